@@ -139,6 +139,15 @@ def declared_encoding(declared: str, dialect: str, decimals: Decimals | None) ->
     return ColumnEncoding(name, size, declared.endswith("[]"), decimals)
 
 
+def is_column_for(column: str, sent: str) -> bool:
+    """Whether a column's type is of the kind for which ``column_types`` has returned ``sent``, whatever its size."""
+    given, wanted = (declared_encoding(each, "postgresql", None) for each in (sent, column))
+    pair = given.name, wanted.name
+    # MySQL's BOOLEAN is a TINYINT, and Debezium may describe one column as either.
+    fits = given.name == wanted.name or pair in REFINED or set(pair) == {"number", "boolean"}
+    return fits and given.is_array == wanted.is_array
+
+
 NAMED = {
     "org.apache.kafka.connect.data.Date": ColumnEncoding("date"),
     "org.apache.kafka.connect.data.Time": ColumnEncoding("time", 10**6),

@@ -46,6 +46,8 @@ from .debezium import (
 )
 
 NULL = msgspec.Raw(b"null")
+DEBEZIUM = "<debezium>"
+"""The source in an ``ottla.table`` header that is derived from an event of Debezium itself."""
 ROW_OPERATIONS = ("r", "c", "u", "d")
 INVALID = (msgspec.MsgspecError, ValueError, RecursionError)
 _TEXT_PLACEHOLDERS = frozenset(each for each in ALL_PLACEHOLDERS if isinstance(each, str))
@@ -86,6 +88,7 @@ class _Target(NamedTuple):
     dialect: str
     decimals: Decimals | None
     declares_table: bool
+    origin: tuple[str, str] = ("", "")  # the schema and table to declare, if an event has named them
 
 
 def unwrap(
@@ -151,6 +154,10 @@ def source_table(value: bytes) -> tuple[str, str] | None:
     event = event.payload or event
     if event.op not in ROW_OPERATIONS and event.op != "t":
         raise _no_change(event)
+    return _origin(event)
+
+
+def _origin(event: _Event) -> tuple[str, str] | None:
     source = _source(event)
     if "\0" in f"{source.schema}{source.db}{source.table}":
         raise ValueError("a name has the character NUL")
@@ -184,12 +191,12 @@ class _ColumnReader:
         types |= {name: "bytea" for name in types if types[name] == "point" and self._learn(name)[1].name == "bytes"}
         if types and target.declares_table:
             # Partial, so that no column is dropped: unlike postgres-source, Debezium copies no rows after a rename.
-            self.headers = ((TABLE, _encode(TableHeader("debezium", "", "the table", columns=types, is_partial=True))),)
+            self.headers = ((TABLE, _encode(TableHeader(DEBEZIUM, *target.origin, columns=types, is_partial=True))),)
         elif types:
             self.headers = ((TYPES, _encode(types)),)
 
     def _learn(self, name: str) -> tuple[type | None, ColumnEncoding]:
-        _, dialect, decimals, _ = self._target
+        dialect, decimals = self._target.dialect, self._target.decimals
         encoding = column_encoding(
             declared_encoding(self._sent[name], "postgresql", decimals) if name in self._sent else None,
             self._embedded.get(name),
@@ -250,6 +257,8 @@ class _EventReader:
         if event.op not in ROW_OPERATIONS:
             self._check_truncate(event)
             return TRUNCATE_KEY, None, headers
+        if self._target.declares_table and self._table is None and value is not None:
+            self._read_origin(event)
         keys, fields = self._key(key or b"{}")
         names = tuple(fields)
         if names not in self._with_key:
@@ -266,6 +275,11 @@ class _EventReader:
             rows = self._rows = _column_reader(self._target, self._table, bytes(outer.schema), "after", connector)
         headers = self._with_key[names] + self._convert(rows, event.after)
         return _encode(fields), _encode(event.after), headers
+
+    def _read_origin(self, event: _Event) -> None:
+        if (origin := _origin(event)) and origin != self._target.origin:
+            self._given_target = self._target = self._target._replace(origin=origin)
+            self._keys = self._rows = None
 
     def _decode(self, value: bytes) -> _Event:
         rows = self._rows

@@ -29,7 +29,7 @@ from ottla.client.table_headers import KEY, header
 
 from ...model import Columns
 from ...tasks.calls import call
-from ..envelopes import unwrap
+from ..envelopes import DEBEZIUM, unwrap
 from ..parquet.evolution import MayWiden
 from ..parquet.layouts import FORM, UNCHANGED_FIELDS, TopicConverter, misfits
 from ..tables.destination import TableName
@@ -49,7 +49,7 @@ from ..tables.state import Fact, Facts, advance_generations, current
 from .migrations import by_declared_columns, digest, is_outdated, migrated
 from .schemas import conformed, keeps_files
 from .settings import IcebergSettings
-from .state import REFILL, ColumnState, TablePosition
+from .state import REFILL, ColumnState, RefillError, TablePosition
 
 REST = "_rest"
 APPEND = 'Set mode = "append".'
@@ -203,7 +203,9 @@ class _UpsertConversion:
                 continue
             samples = [run.records for run in upserts]
             if table is not None and (upserts or not table.is_partial):
-                result.state = migrated(result.state, table, newest_ms, is_empty=is_empty)
+                result.state = migrated(
+                    result.state, table, newest_ms, is_empty=is_empty, may_rewrite=result.may_rewrite
+                )
                 samples = samples or [group[0].records.part(slice(1))._replace(values=[b"{}"])]
             if samples:
                 layout, parts = await self._converter().convert(result.state.layout, samples)
@@ -269,13 +271,22 @@ class _UpsertConversion:
         for table in (run.shape.table for run in advance_generations(facts, runs) if run.shape.table):
             copy = (table.source, table.schema, table.table, table.generation) if table.is_copy else None
             result.replaces_all, result.position = True, replace(result.position, copy=copy)
-        if len(tables := {".".join(origin[1:]) for origin in facts.all(Fact.GENERATION)}) > 1:
-            hint = f"Give each table its own topic. Or keep all changes: {APPEND}"
-            raise ConfigError(f"{self._topic} has rows of the tables {' and '.join(sorted(tables))}.", hint=hint)
+        self._check_one_table(facts)
         result.position = replace(result.position, facts=list(facts.known.items()))
         kept = [rest for run in runs if (rest := current(facts, run))]
         result.skipped["superseded"] = _row_count(runs) - _row_count(kept)
         return kept
+
+    def _check_one_table(self, facts: Facts) -> None:
+        origins = [origin for origin in facts.all(Fact.GENERATION) if origin != (DEBEZIUM, "", "")]
+        if len(tables := {".".join(origin[1:]) for origin in origins}) > 1:
+            hint = f"Give each table its own topic. Or keep all changes: {APPEND}"
+            if origins[0][0] == DEBEZIUM:
+                hint = (
+                    "Give each table a new topic, by renaming the tables or with Debezium's topic.naming.strategy, "
+                    "and let Debezium take a snapshot of them. Then delete this topic."
+                )
+            raise ConfigError(f"{self._topic} has rows of the tables {' and '.join(sorted(tables))}.", hint=hint)
 
     def _choose_key(self, runs: Sequence[RecordRun], *, is_empty: bool) -> None:
         """Choose the key columns from the records' headers, the settings or the table. Raises ConfigError on a change.
@@ -289,7 +300,7 @@ class _UpsertConversion:
         for other in named if is_empty else (*named, state.key):
             if key and other and set(other) != set(key):
                 problem = f"the key of {self._topic} has changed from {', '.join(other)} to {', '.join(key)}."
-                raise ConfigError(problem, hint=REFILL)
+                raise RefillError(problem, hint=REFILL)
         self._result.state = replace(state, key=key, declared_ms=-1 if is_empty else state.declared_ms)
 
     # --- rows ---------------------------------------------------------------------------------------------------------
@@ -456,6 +467,8 @@ def _as_partial(run: RecordRun) -> RecordRun:
 
 def _shows_key(run: RecordRun) -> bool:
     table = run.shape.table
+    if table is not None and table.source == DEBEZIUM:  # the names are those in the record's own key
+        return True
     return any(run.records.values) or (run.shape.is_truncate and table is not None and not table.is_partial)
 
 

@@ -16,15 +16,16 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ottla.client import ConfigError
 from ottla.client.captured_tables import CapturedTable
 from ottla.client.spi.tables import FieldType, TableColumn, arrow_type, database_format, field_types as types, free_name
 from ottla.client.table_headers import TableHeader
 
+from ..envelopes import DEBEZIUM
 from ..parquet.layouts import FORM
+from ..tables.column_types import widened
 from ..tables.records import RecordRun
 from .schemas import can_promote
-from .state import REFILL, ColumnState
+from .state import REFILL, ColumnState, RefillError
 
 FORMER_MAX = 50
 
@@ -83,10 +84,12 @@ def needs_no_records(state: ColumnState, table: CapturedTable, written_ms: int) 
     return keeps_types and state.key == table.key and not state.is_transformed and not state.outgoing
 
 
-def migrated(state: ColumnState, header: TableHeader, newest_ms: int, *, is_empty: bool) -> ColumnState:
+def migrated(
+    state: ColumnState, header: TableHeader, newest_ms: int, *, is_empty: bool, may_rewrite: bool
+) -> ColumnState:
     """Return ``state`` after the column renames, drops and type changes that ``header`` implies.
 
-    New columns are added later, when the records are converted. Raises ConfigError.
+    New columns are added later, when the records are converted. Raises RefillError.
     """
     old = state.declared
     new = old | header.columns if header.is_partial else header.columns
@@ -98,12 +101,21 @@ def migrated(state: ColumnState, header: TableHeader, newest_ms: int, *, is_empt
     for field, kind in database_format(header, (), (), ())[0].fields:
         column = state.column_of(field)
         if column and not column.is_given and kind.kind != "null" and old.get(field, new[field]) != new[field]:
-            if field in (state.key or ()) and not is_empty and not _keeps_column(column.type, _column_type(kind)):
-                problem = f"the key column {field} of {header.table} became {new[field]} without a new generation."
-                hint = f"The source may begin one a few seconds later, and the sink then continues. If not: {REFILL}"
-                raise ConfigError(problem, hint=hint)
-            state = _retyped(state, column, _column_type(kind))
+            wanted = _column_type(kind)
+            if field not in (state.key or ()) or is_empty or _keeps_column(column.type, wanted):
+                state = _retyped(state, column, wanted)
+            elif may_rewrite and header.source == DEBEZIUM and _is_exact_cast(column, old[field], new[field], wanted):
+                state = _with_column(state, column, replace(column, type=wanted))  # Debezium sends no new copy
+            else:
+                hint = f"The sink continues if the source begins a new generation a few seconds later. If not: {REFILL}"
+                raise RefillError(f"the key column {field} of {header.table} became {new[field]}.", hint=hint)
     return replace(state, former=(*state.former, digest(old))[-FORMER_MAX:])
+
+
+def _is_exact_cast(column: TableColumn, old: str, new: str, wanted: FieldType) -> bool:
+    """Whether the declared type ``new`` is a decimal of a fixed size that holds all numbers of the type ``old``."""
+    is_decimal = wanted.kind == "decimal" and not wanted.is_open
+    return is_decimal and column.type.kind in ("int64", "decimal") and widened(old, new) == new
 
 
 def _column_type(declared: FieldType) -> FieldType:

@@ -29,7 +29,7 @@ from ottla.client.spi.tables import FieldType, arrow_type
 
 from ..parquet.layouts import FORM
 from .settings import partition_term
-from .state import CREATED, REFILL, ColumnState, name_of
+from .state import CREATED, REFILL, ColumnState, RefillError, name_of
 
 _PRIMITIVES: dict[pa.DataType, IcebergType] = {
     **dict.fromkeys((pa.int8(), pa.int16(), pa.int32(), pa.uint8(), pa.uint16()), iceberg.IntegerType()),
@@ -219,7 +219,7 @@ def _shown_names(state: ColumnState, rows: pa.Schema, *, for_spark: bool) -> Ite
 def _check_partition_columns(table: Table, schema: Schema) -> None:
     sources = {field.source_id for field in table.spec().fields} | {key.source_id for key in table.sort_order().fields}
     for lost in sources - schema.field_ids:
-        raise ConfigError(
+        raise RefillError(
             f"the table {name_of(table)} is partitioned or sorted by {table.schema().find_column_name(lost)}, which "
             "was dropped or has another type now.",
             hint=REFILL,

@@ -20,7 +20,7 @@ import random
 from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import suppress
+from contextlib import contextmanager, suppress
 from uuid import UUID
 
 import msgspec
@@ -62,6 +62,7 @@ from .state import (
     CREATED,
     DEFINITION,
     POSITION,
+    RefillError,
     TablePosition,
     as_text,
     name_of,
@@ -227,13 +228,32 @@ class IcebergWriter(TypedSink):
         records, ends = _by_topic(batch), dict[TopicPartitionKey, int]()
         async with self._committing:
             for topic, some in updates.items():
-                with blaming(topic):
+                with blaming(topic), self._advising_snapshot(records.get(topic, [])):
                     bad = await self._write_topic(records.get(topic, []), some, ends)
                 reasons |= {(topic, *coordinates): reason for coordinates, reason in bad.items()}
         if reasons:
             refused = ((record, reasons.get(record.coordinates[:3])) for record in batch)
             raise BadRecords([Bad(record, reason) for record, reason in refused if reason])
         return ends
+
+    @contextmanager
+    def _advising_snapshot(self, partitions: Sequence[Columns]) -> Iterator[None]:
+        """Replace the hint of a RefillError for events of Debezium itself.
+
+        They have no generations, so a sink that reads their topic again meets the same migration again.
+        """
+        try:
+            yield
+        except RefillError as error:
+            if self._settings.format != "debezium" or header(partitions[0].headers[-1], TABLE):
+                raise
+            topic = partitions[0].topic
+            hint = (
+                f"The table needs a new snapshot. Stop the sink, drop {self._name(topic)} in Iceberg, and run "
+                f"`ottla connect resolve {self.connector_name} -t {topic} --to end`. "
+                "Then let Debezium take a snapshot of the source's table, and start the sink."
+            )
+            raise ConfigError(error.args[0], hint=hint) from None
 
     async def _write_topic(
         self, partitions: list[Columns], updates: Sequence[CheckpointUpdate], ends: dict[TopicPartitionKey, int]

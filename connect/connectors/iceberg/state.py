@@ -34,6 +34,10 @@ CATALOG = "ottla.catalog"
 REFILL = "Drop the table, or change the setting table. The sink then writes the topic from its beginning."
 
 
+class RefillError(ConfigError):
+    """A table cannot follow a migration of its source, and must be written again."""
+
+
 class TablePosition(msgspec.Struct, frozen=True, omit_defaults=True):
     """How far a topic has been written to its Iceberg table, with the change data capture state at that point."""
 

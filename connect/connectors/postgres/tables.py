@@ -13,7 +13,16 @@ import msgspec
 import psycopg
 
 from ...model import DestinationError
-from ..tables.column_types import JSONS, can_round, holds, is_rounded, parse_type, postgres_type, widened
+from ..tables.column_types import (
+    INTEGER_DIGITS,
+    JSONS,
+    can_round,
+    holds,
+    is_rounded,
+    parse_type,
+    postgres_type,
+    widened,
+)
 from ..tables.destination import (
     Cells,
     Column,
@@ -199,6 +208,8 @@ class PostgresTables:
             if name in shape.nulls:
                 return lambda value: msgspec.json.encode(bytes(value).decode())
             return lambda value: _unless_null(value, msgspec.json.encode(bytes(value).decode()))
+        if column.type in INTEGER_DIGITS and shape.schema_type(name) == "boolean":  # see ``is_column_for``
+            return lambda value: {b"true": b"1", b"false": b"0"}.get(bytes(value), bytes(value))
         kind, source = parse_type(column.type), parse_type(declared)
         if kind is None or not can_round(kind) or (source is not None and not is_sqlite and holds(kind, source)):
             return bytes

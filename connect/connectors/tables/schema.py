@@ -1,12 +1,14 @@
 """Creates a destination table, and evolves its schema with that of the source. No column is ever dropped."""
 
+import zlib
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import takewhile
 from typing import NamedTuple
 
+from ..debezium import is_column_for
 from .destination import Column, Database, DestinationTable, TableError, TableName
 from .records import RecordError, RecordRun, named_key, row_at
-from .state import Facts
+from .state import Fact, Facts
 
 ADD_COLUMNS = "or set add_columns = true."
 
@@ -18,6 +20,7 @@ class TableDefinition:
         self, database: Database, table: DestinationTable, *, may_alter: bool, altering: Callable[[str], None]
     ) -> None:
         self._database, self._may_alter, self._altering = database, may_alter, altering
+        self._followed: object = None  # the last topic and types that ``follow_event_types`` has seen
         self.table = table
 
     async def _reload(self) -> None:
@@ -78,6 +81,28 @@ class TableDefinition:
             if column is None:
                 await self._add(name, declared_type(self._database, run, name))
             elif not column.is_generated and (kind := self._database.changed_type(column, declared, run.shape.dialect)):
+                await self._set_type(column, kind)
+
+    async def follow_event_types(self, run: RecordRun, facts: Facts) -> None:
+        """Widen the columns whose types in the schemas of Debezium's events have changed. Raises TableError.
+
+        A schema names only the widest type of a kind, such as text for a UUID. So a column with another type may well
+        be right, and is left alone until the schema changes.
+        """
+        topic, types = run.records.topic, run.shape.schema_types
+        if not run.shape.has_named_key or not types or self._followed == (topic, types):
+            return
+        self._followed = topic, types
+        for name, sent in types:
+            before, now = facts.get(Fact.EVENT_TYPE, topic, name), zlib.crc32(sent.encode())
+            facts.put(Fact.EVENT_TYPE, (topic, name), now)
+            column = self.table.column(name)
+            if before in (None, now) or column is None or column.is_generated or is_column_for(column.type, sent):
+                continue
+            if kind := self._database.changed_type(column, sent, "postgresql"):
+                if not self._may_alter:
+                    problem = f"{self.table.name}.{column.name} is {column.type}, but became {sent} in the source."
+                    raise TableError(problem, hint=f"Change its type to {kind}, {ADD_COLUMNS}")
                 await self._set_type(column, kind)
 
     async def _set_type(self, column: Column, kind: str) -> None:

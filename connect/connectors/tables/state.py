@@ -51,6 +51,7 @@ class Fact(IntEnum):
     INFERRED = -8  # column: 1 if the sink has made it numeric only because its first value was a number
     STAGED = -9  # connector, setting: the number of their batches in ottla_connect_staged
     HAS_STAGED = -10  # topic, connector, setting: 1 if they have ever staged a batch
+    EVENT_TYPE = -11  # topic, column: the CRC-32 of its type in the schema of the last event of Debezium
 
 
 def _listed(*parts: str) -> str:

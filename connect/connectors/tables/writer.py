@@ -714,6 +714,8 @@ class _TableWrite:
                 await self._schema.follow(run, self._facts, follows_key=not self._sink.key_columns, is_new=self._is_new)
         runs = [run for run in runs if not run.shape.is_truncate]
         keyings = {topic: self._keying(topic, runs) for topic in {run.records.topic for run in runs}}
+        if runs:  # a bulk load needs equal schemas, so the first stands for all
+            await self._schema.follow_event_types(runs[0], self._facts)
         if self._facts.changed:  # before rows are written, since a rollback does not return the values of sequences
             self._exclusively()
         if runs and await self._copy(runs, keyings):
@@ -722,7 +724,10 @@ class _TableWrite:
         is_empty = not knows_order and await self._database.is_empty(self._schema.table)
         changes = TableChanges(self.left)
         for run in runs:
+            await self._schema.follow_event_types(run, self._facts)  # the previous run may have added the column
             await self._decode(run, keyings[run.records.topic], changes, is_empty)
+        if self._facts.changed:
+            self._exclusively()
         await self._apply(changes, has_spellings=any(run.shape.table is None for run in runs))
 
     def _keying(self, topic: str, runs: Sequence[RecordRun]) -> Keying:

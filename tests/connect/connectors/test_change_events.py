@@ -5,6 +5,7 @@ from decimal import Decimal
 
 import pytest
 
+from ottla.client import ConfigError
 from ottla.connect import Bad, Batch
 from ottla.connect.connectors.search import SearchSink
 from ottla.connect.model import DestinationError
@@ -20,6 +21,9 @@ EVENTS = {"format": "debezium", "create": True, "add_columns": True}
 INTEGER, UNKNOWN = {"type": "int32"}, {"type": "int64", "name": "org.example.Fortnights"}
 YEAR = {"type": "int32", "name": "io.debezium.time.Year"}
 TIME = {"type": "int64", "name": "io.debezium.time.MicroTime"}
+TEXT, BOOLEAN = {"type": "string"}, {"type": "boolean"}
+DATE = {"type": "int32", "name": "io.debezium.time.Date"}
+DATETIME = {"type": "int64", "name": "io.debezium.time.Timestamp"}
 GEOMETRY = {"type": "struct", "name": "io.debezium.data.geometry.Geometry"}
 
 
@@ -38,6 +42,12 @@ def event(op, number, value=None, kind=INTEGER, table="things", column="v"):
     payload = {"op": op, "after": after, "source": {"connector": "mysql", "db": "shop", "table": table}}
     key = {"schema": struct(id=INTEGER), "payload": {"id": number}}
     return key, op and {"schema": struct(after=struct(id=INTEGER, **{column: kind})), "payload": payload}
+
+
+def keyed(op, kind=INTEGER, **row):
+    """Return an event of a table whose columns are all part of its key."""
+    schema, payload = struct(**dict.fromkeys(row, kind)), event(op, 0)[1]["payload"] | {"after": row}
+    return {"schema": schema, "payload": row}, {"schema": struct(after=schema), "payload": payload}
 
 
 def records(*events, **options):
@@ -144,6 +154,71 @@ async def test_iceberg_names_only_the_bad_events_and_guesses_no_type(lake):
         with pytest.raises(DestinationError, match="the column") as raised:
             await to_lake(lake, unreadable)
         assert raised.value.blamed_topic == "t"
+
+
+@pytest.mark.parametrize("batches", [[[0], [1], [2]], [[0, 1, 2]]])
+@pytest.mark.parametrize(
+    ("old", "new", "texts"),
+    [
+        ((1, INTEGER), ("fQ==", decimal(2, 5)), ["1", "1.25"]),
+        ((1, INTEGER), ("007", TEXT), ["1", "007"]),
+        ((1, INTEGER), (False, BOOLEAN), ["1", "0"]),
+        ((0, DATE), (1000, DATETIME), ["1970-01-01", "1970-01-01 00:00:01"]),
+    ],
+)
+async def test_a_database_follows_a_changed_type(copy, batches, old, new, texts):
+    events = event("c", 0, column="other"), event("c", 1, *old), event("c", 2, *new)
+    for batch in batches:
+        await copy.write(*records(*(events[number] for number in batch)), **EVENTS)
+    rows = await copy.rows("id, CAST(v AS text)")
+    assert [text.replace("T", " ").removesuffix(" 00:00:00") for _, text in rows[1:]] == texts
+
+
+@pytest.mark.real_system
+async def test_a_changed_type_holds_a_table_that_may_not_be_altered(pg):
+    await pg.sql("CREATE TABLE things (id integer PRIMARY KEY, v smallint)")
+    await pg.write(*records(event("c", 1, 1)), **EVENTS)
+    changed = event("c", 2, "fQ==", decimal(2, 5))
+    with pytest.raises(DestinationError, match=r"things\.v is smallint"):
+        await pg.write(*records(changed), format="debezium")
+    await pg.sql("ALTER TABLE things ALTER v TYPE numeric(5,2)")
+    await pg.write(*records(changed), format="debezium")
+    assert await pg.rows() == [(1, 1), (2, Decimal("1.25"))]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("op", ["c", "d"])
+async def test_iceberg_does_not_mix_the_tables_of_one_topic(lake, op):
+    first, second = event("c", 1, 1, table="客户"), event(op, 1, 2, table="订单")
+    await to_lake(lake, event(None, 9), first)
+    for batch in ([second], [first, second]):
+        with pytest.raises(ConfigError, match=r"shop\.客户 and shop\.订单"):
+            await to_lake(lake, *batch)
+    assert lake.rows("id", "v") == [(1, 1)]
+    del second[1]["payload"]["source"]  # as for the shards of one table
+    await to_lake(lake, second)
+    assert lake.rows("id", "v") == [(1, 2)] * (op == "c")
+
+
+@pytest.mark.slow
+async def test_iceberg_widens_a_numeric_key(lake):
+    wide = decimal(0, 20)
+    await to_lake(lake, *(keyed("r", id=number) for number in (1, 2, 3)))
+    later = keyed("u", wide, id="Ag=="), keyed("d", wide, id="Aw=="), keyed("c", wide, id="AP//////////")
+    await to_lake(lake, keyed("c", id=4), *later)
+    assert lake.types() == {"id": "decimal(20, 0)"}
+    assert sorted(lake.ids()) == [1, 2, 4, 2**64 - 1]
+
+
+@pytest.mark.slow
+async def test_iceberg_asks_for_a_snapshot_after_any_other_migration_of_the_key(lake):
+    await to_lake(lake, keyed("r", id=1))
+    for changed in (keyed("u", new=1), keyed("d", new=1), keyed("c", id=1, more=2), keyed("u", TEXT, id="1")):
+        with pytest.raises(ConfigError, match="the key") as raised:
+            await to_lake(lake, changed)
+        assert "-t t --to end" in raised.value.hint
+        assert "generation" not in str(raised.value)
+    assert lake.ids() == [1]
 
 
 def test_a_search_index_gets_whole_rows():

@@ -4,7 +4,7 @@ import getpass
 import os
 import subprocess
 from contextlib import closing
-from datetime import date
+from datetime import date, datetime
 
 import psycopg
 import pytest
@@ -23,6 +23,7 @@ from .mysql_types import KEY_TYPES, TYPES, single
 
 pytestmark = [pytest.mark.real_system, pytest.mark.nightly]
 TABLES = {"kinds": list(TYPES), "keyed": KEY_TYPES}
+*SETUP, SNAPSHOT, REPLACEMENT = blocks_of(ROOT / "docs/guides/mysql.md")
 STREAMED, LAST = 10, 99
 CHANGED_BY_THE_SNAPSHOT = {(3, "FLOAT"): single(1.23457), (2, "YEAR"): 2000}
 """What Debezium itself changes, by the row and the type. The guide lists these."""
@@ -105,8 +106,8 @@ def cells(table, rows):
     }
 
 
-def follow_the_guide(reader):
-    for block in blocks_of(ROOT / "docs/guides/mysql.md"):
+def follow(reader, *blocks):
+    for block in blocks:
         if name := block.options.get("save"):
             text = block.text
             for shown, real in reader.addresses.items():
@@ -124,7 +125,7 @@ def test_both_copies_equal_mysql(reader):
         insert(reader, table, 0)
     zeros = "SET sql_mode = ''; INSERT INTO zeros VALUES ({}, 0, 0)"
     mysql(reader, f"CREATE TABLE zeros (id INT PRIMARY KEY, a DATE, b DATE NOT NULL); {zeros.format(1)}")
-    follow_the_guide(reader)
+    follow(reader, *SETUP)
     mysql(reader, f"TRUNCATE orders; {zeros.format(2)}")
     for table in TABLES:
         insert(reader, table, STREAMED)
@@ -152,3 +153,38 @@ def test_both_copies_equal_mysql(reader):
     assert {row[1:] for row in in_postgres(reader, "zeros")} == {(None, date(1970, 1, 1))}
     for sink in ("reports", "lake"):
         reader.enter(f"ottla consume {dead_letter_topic(sink)}", '..."op":"t"...', ["poll"])
+
+
+def wait_for_rows(reader, table, expected):
+    wait_until(lambda: all(sorted(map(tuple, read(reader, table))) == expected for read in (in_postgres, in_iceberg)))
+
+
+def test_the_copies_follow_migrations_or_the_guides_remedy_works(reader):
+    mysql(reader, "CREATE TABLE wide (id INT PRIMARY KEY, b LONGBLOB); INSERT INTO wide (id) VALUES (1), (2), (3)")
+    mysql(reader, "CREATE TABLE typed (id INT PRIMARY KEY, n INT, d DATE); INSERT INTO typed VALUES (1, 1, '2020-1-1')")
+    for table in ("客户", "订单"):
+        mysql(reader, f"CREATE TABLE `{table}` (id INT PRIMARY KEY); INSERT INTO `{table}` VALUES (1)")
+    follow(reader, *SETUP)
+    command, sinks, log = reader.running[-1]
+    wait_until(lambda: "shop.客户 and shop.订单" in log.read_text())
+    wait_for_rows(reader, "wide", [(1, None), (2, None), (3, None)])
+
+    mysql(reader, "ALTER TABLE wide MODIFY id BIGINT UNSIGNED; DELETE FROM wide WHERE id = 3")
+    for letter in "xy":
+        mysql(reader, f"UPDATE wide SET b = REPEAT('{letter}', 10000000) WHERE id = 2")
+    mysql(reader, "ALTER TABLE typed MODIFY n DECIMAL(5,2), MODIFY d DATETIME")
+    mysql(reader, "UPDATE typed SET n = 1.25, d = '2020-1-1 10:11:12'")
+    wait_for_rows(reader, "wide", [(1, None), (2, b"y" * 10_000_000)])
+    wait_for_rows(reader, "typed", [(1, 1.25, datetime(2020, 1, 1, 10, 11, 12))])
+
+    mysql(reader, "ALTER TABLE orders RENAME COLUMN id TO number; UPDATE orders SET total = 5 WHERE number = 1")
+    wait_until(lambda: "ottla connect resolve lake -t mysql.shop.orders --to end" in log.read_text())
+    reader.running.pop()
+    sinks.terminate()
+    sinks.wait()
+    print(log.read_text())
+    follow(reader, REPLACEMENT, SNAPSHOT)
+    reader.enter("ottla consume mysql.shop.orders", '..."number":"AP//////////"...', ["poll"])
+    reader.enter(command)
+    mysql(reader, "INSERT INTO orders VALUES (2, 'Bern', 1)")
+    wait_for_rows(reader, "orders", [(1, "Rome", 5), (2, "Bern", 1), (2**64 - 1, None, 12)])
