@@ -102,4 +102,4 @@ def taken(items: Sequence[T], indexes: Sequence[int]) -> Sequence[T]:
     """Return the items at these indexes."""
     if isinstance(indexes, range):
         return items[indexes.start : indexes.stop]
-    return [items[index] for index in indexes]
+    return list(itemgetter(*indexes)(items)) if len(indexes) > 1 else [items[index] for index in indexes]

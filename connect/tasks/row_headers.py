@@ -21,7 +21,7 @@ from ottla.client.table_headers import BLOBS, KEY, NULLS, TABLE, UNSET, header, 
 
 from ..model import Headers
 from .encoding import encoded
-from .record_lists import equal_rows, is_uniform, shared_prefix, taken
+from .record_lists import equal_rows, shared_prefix, taken
 
 log = logging.getLogger("ottla.connect")
 
@@ -76,13 +76,12 @@ class HeaderCorrector:
         if not signatures:
             return list(headers), {}
         with suppress(TypeError, LookupError):  # a function has returned malformed headers
-            if len(headers) > 2 and is_uniform(numbers) and (prefix := shared_prefix(headers, ROW_HEADERS)):
-                # The fast path. The first row may show a rename, so it is the second that stands for the rest.
-                (first, rest), errors = self._each(rows, [headers[0], prefix], numbers[:2], signatures)
-                if not errors and (size := len(prefix)) < len(headers[0]):
-                    return [first, *[rest + own[size:] for own in headers[1:]]], {}
-                if not errors:
-                    return [first] + [rest] * (len(headers) - 1), {}
+            if all(map(self._cache.__contains__, signatures)) and (prefix := shared_prefix(headers, ROW_HEADERS)):
+                # The fast path: no row shows anything new. The last prefix is that of the number -1.
+                prefixes = [*(_corrected(prefix, self._cache[signature]) for signature in signatures), prefix]
+                if (size := len(prefix)) == len(headers[0]):
+                    return [prefixes[number] for number in numbers], {}
+                return [prefixes[number] + own[size:] for number, own in zip(numbers, headers, strict=True)], {}
         return self._each(rows, headers, numbers, signatures)
 
     def _each(
@@ -273,6 +272,8 @@ def _is_equal(one: msgspec.Raw, other: msgspec.Raw) -> bool:
 def _are_equal(old: Sequence[Any], old_kinds: set[type], new: Sequence[Any]) -> list[bool]:
     """Return ``_is_equal`` for each pair of decoded values."""
     kinds = set(map(type, new))
+    if kinds == {dict} and dict not in old_kinds:
+        return [False] * len(old)
     if float in kinds or kinds & old_kinds & {dict, list}:  # the float 0.1 equals the decimal only as JSON
         new = _EXACT.decode(encoded(new) or b"")
     if bool in kinds | old_kinds:

@@ -145,10 +145,13 @@ async def main():
             bench.fill(options.nulls)
             for path in options.paths.split(","):
                 measure = getattr(bench, path)
-                plain_us = min([await measure({}) for _ in range(options.rounds + 1)])
-                print(f"{path:9}{'plain':19}{plain_us:6.1f} us", flush=True)
-                for name in (name for name in options.only.split(",") if (path, name) not in IMPOSSIBLE):
-                    took_us = min([await measure(CASES[name]) for _ in range(options.rounds)])
+                names = [name for name in options.only.split(",") if (path, name) not in IMPOSSIBLE]
+                cases = {"plain": {}} | {name: CASES[name] for name in names}
+                await measure({})
+                # The cases take turns, so that a change of the machine's load affects all of them.
+                rounds = [{name: await measure(case) for name, case in cases.items()} for _ in range(options.rounds)]
+                for name in cases:
+                    took_us, plain_us = (min(each[case] for each in rounds) for case in (name, "plain"))
                     print(f"{path:9}{name:19}{took_us:6.1f} us {took_us / plain_us:5.1f} times", flush=True)
 
 

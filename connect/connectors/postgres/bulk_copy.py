@@ -219,7 +219,7 @@ def _lines(values: Sequence[Any], columns: Sequence[Column], typed: frozenset[st
         if _drops_zeros(rows, untyped):
             raise NotCopyable
         if any(are_jsonb) or any(each in lines for each in UNLIKE_CSV):
-            lines = _joined(map(_cell, row, are_jsonb) for row in rows)
+            lines = _joined(zip(*map(_cells, zip(*rows, strict=True), are_jsonb), strict=True))
             if END in lines:
                 raise NotCopyable
     except (msgspec.MsgspecError, ValueError) as error:  # no JSON, or other fields
@@ -239,6 +239,16 @@ def _present(values: list[Any]) -> list[Any]:
 
 def _joined(rows: Iterable[Iterable[Any]]) -> bytes:
     return b"\n".join(map(b",".join, rows)) + b"\n"
+
+
+def _cells(values: Sequence[Any], is_jsonb: bool) -> Sequence[Any]:
+    """Return the ``_cell`` of each value of a column."""
+    joined = b"\0" + b"\0".join(values)  # JSON has no NUL
+    if not is_jsonb and not any(each in joined for each in UNLIKE_CSV):
+        return values
+    if joined.count(b"\0{") == len(values):
+        return (joined.replace(b'"', b'""').replace(b"\0", b'"\0"') + b'"').split(b"\0")[1:]
+    return [_cell(value, is_jsonb) for value in values]
 
 
 def _cell(value: msgspec.Raw, is_jsonb: bool) -> bytes:

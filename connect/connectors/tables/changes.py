@@ -268,6 +268,29 @@ class Decoder:
                 return None, change
         return self._identity({field: row[field] for field in key_fields.values()}), change
 
+    def with_key_fields(self, run: RecordRun) -> RecordRun:
+        """Copy the records' keys into their values for a bulk load, if the first value lacks a key column.
+
+        As in ``upsert``, a field of the value wins, since it comes later. Raises ValueError and UnknownOrderError.
+        """
+        records, names = run.records, list(self._key.values())
+        first = next(filter(None, records.values), None)
+        if not self._shape.key or first is None or named_key(first).keys() >= set(names):
+            return run
+        pairs = zip(self._key_fields(records.keys, names), records.values, strict=True)
+        values = [value and value.replace(b"{", b"{%b," % fields, 1) for fields, value in pairs]
+        return RecordRun(run.shape, records._replace(values=values))
+
+    def _key_fields(self, keys: Sequence[bytes | None], names: Sequence[str]) -> list[bytes]:
+        """Return each key's ``_key_row`` as JSON without its braces."""
+        encode, plain = msgspec.json.encode, [key for key in keys if key and key[0] not in b'{"']
+        if len(self._keying.order) != 1 or self._keying.order != tuple(names) or len(plain) < len(keys):
+            return [encode(self._key_row(key))[1:-1] for key in keys]
+        label, kind = encode(names[0]) + b":", self._type(names[0])
+        if kind in NUMBERS and all(map(bytes.isdigit, plain)):
+            return [label + key for key in plain]
+        return [label + bytes(key_value(key.decode(), kind)) for key in plain]
+
     def _check_generated_key(self, key_fields: dict[str, str], cells: Cells, key: bytes | None) -> None:
         """Raise ValueError unless the database can generate the key columns that a row lacks."""
         absent = [name for name in self._key if name not in key_fields]

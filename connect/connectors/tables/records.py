@@ -24,7 +24,7 @@ from ottla.client.table_headers import (
 )
 
 from ...model import Columns, Headers
-from ...tasks.record_lists import is_uniform, map_runs, shared_prefix
+from ...tasks.record_lists import is_uniform, map_runs, shared_prefix, taken
 from ..debezium import UNAVAILABLE, Decimals
 from ..envelopes import InvalidEvent, unwrap
 from .column_types import JSONS, NUMBERS, TIMESTAMP, TIMESTAMPTZ, parse_type
@@ -155,7 +155,7 @@ def long_runs_of(records: Columns) -> Iterator[RecordRun]:
         runs[number].append(index)
         by_key[key] = number
     for indexes in runs:
-        lists: list[Any] = [[column[index] for index in indexes] for column in records[2:]]
+        lists: list[Any] = [taken(column, indexes) for column in records[2:]]
         yield RecordRun(shapes[numbers[indexes[0]]], Columns(records.topic, records.partition, *lists))
 
 

@@ -179,3 +179,24 @@ async def test_rows_with_different_null_fields_keep_the_order_of_each_key(copy, 
         records.append(record(key, expected[key] and {"id": key, "a": a, "b": b, "secret": "s"}, columns))
     await write(copy, kafka("MaskField$Value", fields="secret"), *records)
     assert set(await copy.rows()) == set(expected.values()) - {None}
+
+
+@pytest.mark.real_system
+@pytest.mark.parametrize(
+    ("types", "keys"),
+    [
+        ({"id": "bigint"}, [[1], [20]]),
+        ({"id": "bigint"}, [[-1], [20]]),
+        ({"id": "text"}, [["007"], ["1"]]),
+        ({"id": "text"}, [["null"], ['a,"\\\n']]),
+        ({"id": "text"}, [['{"id":1}'], ['"a"'], [""]]),
+        ({"n": "integer", "id": "text"}, [[1, "2"], [2, "1"]]),
+    ],
+)
+async def test_values_without_their_key_columns_are_written_with_copy(pg, monkeypatch, types, keys):
+    monkeypatch.delattr("ottla.connect.connectors.postgres.tables.PostgresTables.write")
+    for text in ('inserted "{', "updated\n"):
+        rows = [(key, dict(zip(types, key, strict=True)) | {"v": text}) for key in keys]
+        records = (record(key if key[1:] else key[0], row, types | {"v": "text"}, [*types]) for key, row in rows)
+        await write(pg, kafka("HoistField$Value", field="doc"), *records)
+        assert await pg.rows() == sorted(((*key, row) for key, row in rows), key=repr)
