@@ -11,7 +11,8 @@ from ...checkpoints import Checkpoint
 from ...model import Bad, Batch
 from ...secrets import Secret
 from ..tables.destination import TableName
-from ..tables.writer import DatabaseWriter, StagedCopy, TableSink
+from ..tables.sink import StagedCopy, TableSink
+from ..tables.writer import DatabaseWriter
 from .connection import abort, connected
 from .tables import PostgresTables
 
@@ -40,6 +41,7 @@ class PostgresSink(TableSink):
     """The connection is closed if the server has not completed a transaction in this time."""
 
     batch_records = 20_000
+    _writer: DatabaseWriter
 
     async def open(self) -> None:
         if not hasattr(self, "_writer"):

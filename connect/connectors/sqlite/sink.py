@@ -43,7 +43,8 @@ from ..tables.destination import (
     quoted,
 )
 from ..tables.records import RecordRun, RecordShape, key_value, text_of
-from ..tables.writer import DatabaseWriter, StagedCopy, TableSink
+from ..tables.sink import StagedCopy, TableSink
+from ..tables.writer import DatabaseWriter
 from .cells import CellConverter, DecimalStorage, is_integer
 from .database import open_database
 
@@ -504,6 +505,7 @@ class SqliteSink(TableSink):
     decimal_storage: DecimalStorage = "auto"
     """``auto`` stores a decimal as a number if that is exact, and else as text. ``number`` rounds it instead. ``text``
     creates ``TEXT`` columns."""
+    _writer: DatabaseWriter
 
     def open(self) -> None:  # type: ignore[override]
         if not hasattr(self, "_writer"):

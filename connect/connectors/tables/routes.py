@@ -5,6 +5,7 @@ from functools import cached_property
 
 from ...model import Batch, Columns, Record
 from ...tasks.sink.transformed import TransformedBatch
+from .records import RecordRun
 from .staging import Coordinates, ReadRecords
 
 
@@ -47,3 +48,11 @@ def input_topics(routes: ReadRecords, records: Columns) -> list[str]:
         return [records.topic]
     read = (each for offset in records.offsets for each in routes[records.topic, records.partition, offset])
     return list(dict.fromkeys(record.topic for record in read))
+
+
+def first_topic(runs: Sequence[RecordRun], routes: ReadRecords) -> str:
+    """Return the topic from which the first record was read, or "" if there is none."""
+    if not runs:
+        return ""
+    records = runs[0].records
+    return input_topics(routes, records.part(slice(1)))[0] if routes else records.topic

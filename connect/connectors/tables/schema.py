@@ -169,6 +169,14 @@ def inferred_numbers(database: Database, table: DestinationTable, run: RecordRun
     return [name for name in undeclared if name in table.columns and table.columns[name].type == numeric]
 
 
+def note_inferred(
+    database: Database, facts: Facts, table: DestinationTable, run: RecordRun, created: Iterable[str]
+) -> None:
+    """Remember which of the ``created`` columns are numeric only because their first values were numbers."""
+    for name in inferred_numbers(database, table, run, created):
+        facts.put(Fact.INFERRED, (name,), 1)
+
+
 def _check_name(run: RecordRun, name: str) -> None:
     if not name or "\0" in name:
         records = run.records
