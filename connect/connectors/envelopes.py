@@ -265,16 +265,19 @@ class _EventReader:
             self._with_key[names] = (*(pair for pair in headers if pair[0] not in (KEY, NULLS)), (KEY, _encode(names)))
         if event.op == "d":
             # With the types of the rows around it, a deletion does not end their run.
-            typed = keys if self._target.declares_table else self._rows
+            around = self._rows if value is None else self._row_reader(outer)
+            typed = keys if self._target.declares_table else around
             return _encode(fields), None, self._with_key[names] + (typed.headers if typed else ())
         if event.after is None:
             raise ValueError("it has no row in after")
-        rows = self._rows
-        if rows is None or rows.schema != outer.schema:
-            connector = _source(event).connector or ""
-            rows = self._rows = _column_reader(self._target, self._table, bytes(outer.schema), "after", connector)
-        headers = self._with_key[names] + self._convert(rows, event.after)
+        headers = self._with_key[names] + self._convert(self._row_reader(outer), event.after)
         return _encode(fields), _encode(event.after), headers
+
+    def _row_reader(self, outer: _Event) -> _ColumnReader:
+        if self._rows is None or self._rows.schema != outer.schema:
+            connector = _source(outer.payload or outer).connector or ""
+            self._rows = _column_reader(self._target, self._table, bytes(outer.schema), "after", connector)
+        return self._rows
 
     def _read_origin(self, event: _Event) -> None:
         if (origin := _origin(event)) and origin != self._target.origin:

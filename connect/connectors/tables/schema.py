@@ -58,17 +58,24 @@ class TableDefinition:
     def _renamed(self, run: RecordRun, before: Sequence[str]) -> list[tuple[str, str]]:
         """Return the old and new names of key columns if renames alone explain the new key, and otherwise []."""
         renamed = [(old, new) for old, new in zip(before, run.shape.key, strict=False) if old != new]
-        is_renamed = all(old not in run.shape.types and self.table.column(new) is None for old, new in renamed)
+        first_row = named_key(next(filter(None, run.records.values), None))
+        present = {*run.shape.types, *dict(run.shape.schema_types), *first_row}
+        is_renamed = all(old not in present and self.table.column(new) is None for old, new in renamed)
         return renamed if is_renamed and len(before) == len(run.shape.key) else []
 
     async def _rename_key(self, run: RecordRun, before: Sequence[str]) -> None:
         """Rename the key columns as the source did. Raises TableError if the key change cannot be applied that way."""
         names, renamed = run.shape.key, self._renamed(run, before)
         if not self._may_alter or not renamed:
-            raise TableError(
-                f"the key of {run.records.topic} has changed from {', '.join(before)} to {', '.join(names)}.",
-                hint=f"Change the primary key of {self.table.name}" + ("." if self._may_alter else f", {ADD_COLUMNS}"),
-            )
+            topic = run.records.topic
+            hint = f"Change the primary key of {self.table.name}" + ("." if self._may_alter else f", {ADD_COLUMNS}")
+            if run.shape.has_named_key and run.shape.table is None:
+                hint += (
+                    f" If its rows lack the new key's values: stop the sink, drop the table, run `ottla connect "
+                    f"resolve NAME -t {topic} --to end`, let Debezium take a snapshot of it, and start the sink."
+                )
+            problem = f"the key of {topic} has changed from {', '.join(before)} to {', '.join(names)}."
+            raise TableError(problem, hint=hint)
         for old, new in renamed:
             self._altering(f"renames {self.table.name}.{old} to {new}")
             await self._database.rename_column(self.table, old, new)

@@ -201,10 +201,14 @@ async def test_iceberg_does_not_mix_the_tables_of_one_topic(lake, op):
 
 
 @pytest.mark.slow
-async def test_iceberg_widens_a_numeric_key(lake):
+async def test_iceberg_widens_the_numeric_key_of_a_small_table(lake, monkeypatch):
     wide = decimal(0, 20)
     await to_lake(lake, *(keyed("r", id=number) for number in (1, 2, 3)))
     later = keyed("u", wide, id="Ag=="), keyed("d", wide, id="Aw=="), keyed("c", wide, id="AP//////////")
+    with monkeypatch.context() as patch:
+        patch.setattr("ottla.connect.connectors.iceberg.sink.REWRITTEN_FILES_MAX", 0)
+        with pytest.raises(ConfigError, match="needs a new snapshot"):
+            await to_lake(lake, *later)
     await to_lake(lake, keyed("c", id=4), *later)
     assert lake.types() == {"id": "decimal(20, 0)"}
     assert sorted(lake.ids()) == [1, 2, 4, 2**64 - 1]
@@ -228,3 +232,12 @@ def test_a_search_index_gets_whole_rows():
     assert deleted.startswith(r'{"delete":{"_index":"t","_id":"{\"id\":1}"')
     with pytest.raises(Bad, match="lacks"):
         list(sink.describe(Batch(records(event("u", 1, "__debezium_unavailable_value", {"type": "string"})))))
+
+
+@pytest.mark.parametrize("op", ["u", "d"])
+async def test_a_new_key_column_is_a_rename_only_if_the_old_one_is_gone(lite, op):
+    await lite.write(*records(keyed("c", id=1)), **EVENTS)
+    with pytest.raises(DestinationError, match="has changed from id to new"):
+        await lite.write(record(keyed(op, new=7)[0], keyed(op, id=1, new=7)[1]), **EVENTS)
+    await lite.write(*records(keyed("c", id=2), keyed(op, new=2)), **EVENTS)
+    assert await lite.rows("new") == [(1,), (2,)][: 1 + (op == "u")]

@@ -106,14 +106,14 @@ def cells(table, rows):
     }
 
 
-def follow(reader, *blocks):
+def follow(reader, *blocks, table="orders"):
     for block in blocks:
         if name := block.options.get("save"):
             text = block.text
             for shown, real in reader.addresses.items():
                 text = text.replace(shown, real)
             (reader.directory / name).write_text(text)
-        for command, shown in COMMAND.findall(block.text):
+        for command, shown in COMMAND.findall(block.text.replace("orders", table)):
             reader.enter(f"exec {command}", shown, block.options)
 
 
@@ -177,6 +177,13 @@ def test_the_copies_follow_migrations_or_the_guides_remedy_works(reader):
     wait_for_rows(reader, "wide", [(1, None), (2, b"y" * 10_000_000)])
     wait_for_rows(reader, "typed", [(1, 1.25, datetime(2020, 1, 1, 10, 11, 12))])
 
+    mysql(reader, "RENAME TABLE `客户` TO customers, `订单` TO purchases")
+    follow(reader, SNAPSHOT, table="customers")
+    reader.enter("ottla topic rm mysql.shop.__ --yes")
+    wait_for_rows(reader, "customers", [(1,)])
+
+    mysql(reader, "ALTER TABLE typed DROP PRIMARY KEY, ADD k SERIAL PRIMARY KEY FIRST; UPDATE typed SET d = NULL")
+    wait_until(lambda: "reports holds the topic mysql.shop.typed" in log.read_text())
     mysql(reader, "ALTER TABLE orders RENAME COLUMN id TO number; UPDATE orders SET total = 5 WHERE number = 1")
     wait_until(lambda: "ottla connect resolve lake -t mysql.shop.orders --to end" in log.read_text())
     reader.running.pop()
@@ -185,6 +192,10 @@ def test_the_copies_follow_migrations_or_the_guides_remedy_works(reader):
     print(log.read_text())
     follow(reader, REPLACEMENT, SNAPSHOT)
     reader.enter("ottla consume mysql.shop.orders", '..."number":"AP//////////"...', ["poll"])
+    reader.enter('psql "$REPORTS_URL" -c "DROP TABLE typed"')
+    reader.enter("ottla connect resolve reports -t mysql.shop.typed --to end --yes")
+    follow(reader, REPLACEMENT, SNAPSHOT, table="typed")
     reader.enter(command)
+    wait_for_rows(reader, "typed", [(1, 1, 1.25, None)])
     mysql(reader, "INSERT INTO orders VALUES (2, 'Bern', 1)")
     wait_for_rows(reader, "orders", [(1, "Rome", 5), (2, "Bern", 1), (2**64 - 1, None, 12)])
