@@ -1,12 +1,14 @@
 """Creates a destination table, and evolves its schema with that of the source. No column is ever dropped."""
 
+import zlib
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import takewhile
 from typing import NamedTuple
 
+from ..debezium import is_column_for
 from .destination import Column, Database, DestinationTable, TableError, TableName
 from .records import RecordError, RecordRun, named_key, row_at
-from .state import Facts
+from .state import Fact, Facts
 
 ADD_COLUMNS = "or set add_columns = true."
 
@@ -18,6 +20,7 @@ class TableDefinition:
         self, database: Database, table: DestinationTable, *, may_alter: bool, altering: Callable[[str], None]
     ) -> None:
         self._database, self._may_alter, self._altering = database, may_alter, altering
+        self._followed: object = None  # the last topic and types that ``follow_event_types`` has seen
         self.table = table
 
     async def _reload(self) -> None:
@@ -55,17 +58,24 @@ class TableDefinition:
     def _renamed(self, run: RecordRun, before: Sequence[str]) -> list[tuple[str, str]]:
         """Return the old and new names of key columns if renames alone explain the new key, and otherwise []."""
         renamed = [(old, new) for old, new in zip(before, run.shape.key, strict=False) if old != new]
-        is_renamed = all(old not in run.shape.types and self.table.column(new) is None for old, new in renamed)
+        first_row = named_key(next(filter(None, run.records.values), None))
+        present = {*run.shape.types, *dict(run.shape.schema_types), *first_row}
+        is_renamed = all(old not in present and self.table.column(new) is None for old, new in renamed)
         return renamed if is_renamed and len(before) == len(run.shape.key) else []
 
     async def _rename_key(self, run: RecordRun, before: Sequence[str]) -> None:
         """Rename the key columns as the source did. Raises TableError if the key change cannot be applied that way."""
         names, renamed = run.shape.key, self._renamed(run, before)
         if not self._may_alter or not renamed:
-            raise TableError(
-                f"the key of {run.records.topic} has changed from {', '.join(before)} to {', '.join(names)}.",
-                hint=f"Change the primary key of {self.table.name}" + ("." if self._may_alter else f", {ADD_COLUMNS}"),
-            )
+            topic = run.records.topic
+            hint = f"Change the primary key of {self.table.name}" + ("." if self._may_alter else f", {ADD_COLUMNS}")
+            if run.shape.has_named_key and run.shape.table is None:
+                hint += (
+                    f" If its rows lack the new key's values: stop the sink, drop the table, run `ottla connect "
+                    f"resolve NAME -t {topic} --to end`, let Debezium take a snapshot of it, and start the sink."
+                )
+            problem = f"the key of {topic} has changed from {', '.join(before)} to {', '.join(names)}."
+            raise TableError(problem, hint=hint)
         for old, new in renamed:
             self._altering(f"renames {self.table.name}.{old} to {new}")
             await self._database.rename_column(self.table, old, new)
@@ -78,6 +88,28 @@ class TableDefinition:
             if column is None:
                 await self._add(name, declared_type(self._database, run, name))
             elif not column.is_generated and (kind := self._database.changed_type(column, declared, run.shape.dialect)):
+                await self._set_type(column, kind)
+
+    async def follow_event_types(self, run: RecordRun, facts: Facts) -> None:
+        """Widen the columns whose types in the schemas of Debezium's events have changed. Raises TableError.
+
+        A schema names only the widest type of a kind, such as text for a UUID. So a column with another type may well
+        be right, and is left alone until the schema changes.
+        """
+        topic, types = run.records.topic, run.shape.schema_types
+        if not run.shape.has_named_key or not types or self._followed == (topic, types):
+            return
+        self._followed = topic, types
+        for name, sent in types:
+            before, now = facts.get(Fact.EVENT_TYPE, topic, name), zlib.crc32(sent.encode())
+            facts.put(Fact.EVENT_TYPE, (topic, name), now)
+            column = self.table.column(name)
+            if before in (None, now) or column is None or column.is_generated or is_column_for(column.type, sent):
+                continue
+            if kind := self._database.changed_type(column, sent, "postgresql"):
+                if not self._may_alter:
+                    problem = f"{self.table.name}.{column.name} is {column.type}, but became {sent} in the source."
+                    raise TableError(problem, hint=f"Change its type to {kind}, {ADD_COLUMNS}")
                 await self._set_type(column, kind)
 
     async def _set_type(self, column: Column, kind: str) -> None:
@@ -142,6 +174,14 @@ def inferred_numbers(database: Database, table: DestinationTable, run: RecordRun
     numeric = database.inferred_type(b"0", is_key=True)
     undeclared = (name for name in names if name not in run.shape.types and not run.shape.schema_type(name))
     return [name for name in undeclared if name in table.columns and table.columns[name].type == numeric]
+
+
+def note_inferred(
+    database: Database, facts: Facts, table: DestinationTable, run: RecordRun, created: Iterable[str]
+) -> None:
+    """Remember which of the ``created`` columns are numeric only because their first values were numbers."""
+    for name in inferred_numbers(database, table, run, created):
+        facts.put(Fact.INFERRED, (name,), 1)
 
 
 def _check_name(run: RecordRun, name: str) -> None:

@@ -94,13 +94,22 @@ def topic_change(output: Output, setting: str, topic: TopicState, offsets: Topic
         return Change.DELETED
     # A cut never divides a transaction, so positions that were copied at the same cut match the topic.
     is_copied_together = output.offsets_id != offsets.topic_id and is_same_cut(topic, offsets)
-    if topic.origin and offsets.origin and offsets.origin.topic_id == output.offsets_id:
-        is_copied_together &= topic.origin.topic_id == output.topic_id  # or it had been replaced before the cut
+    is_copied_together &= not _was_replaced_before_cut(output, topic, offsets)
     if not is_copied_together and lost_offsets(output, topic):
         return Change.LOST_RECORDS
     if output.tables and topic.partitions != len(output.ends):
         return Change.GROWN
     return Change.OLDER_POSITION if _is_ahead(output, topic, offsets) else Change.NONE
+
+
+def _was_replaced_before_cut(output: Output, topic: TopicState, offsets: TopicState) -> bool:
+    """Whether a topic had been restored or recreated without the positions, before both were copied."""
+    origin = topic.origin
+    if origin is None or offsets.origin is None or origin.topic_id == output.topic_id:
+        return False
+    # An origin names only the last copy. After several, the end offsets still tell, since every copy keeps them.
+    is_shorter = any(origin.end(number) < end for number, end in enumerate(output.ends))
+    return is_shorter or offsets.origin.topic_id == output.offsets_id
 
 
 def _is_ahead(output: Output, topic: TopicState, offsets: TopicState) -> bool:
@@ -132,14 +141,23 @@ def lost_offsets(output: Output, topic: TopicState) -> dict[int, range]:
     return {number: range(kept[number], end) for number, end in enumerate(output.ends) if kept.get(number, end) < end}
 
 
-def origin_change(stored: UnitOrigin, found: UnitOrigin) -> Change:
-    """Compare the origin in which a position was stored with the present one."""
+def origin_change(stored: UnitOrigin, found: UnitOrigin, *, has_known_record: bool = False) -> Change:
+    """Compare the origin in which a position was stored with the present one.
+
+    ``has_known_record`` means that it still has the first or the last record that was read, apart from volatile fields.
+    """
     if stored.position == found.position and None not in (stored.fingerprint, found.fingerprint):
         return Change.NONE if stored.fingerprint == found.fingerprint else Change.OTHER_ORIGIN
     has_moved = stored.settings != found.settings
-    if not (stored.first_records and found.first_records):
-        return Change.DOUBTFUL_ORIGIN if has_moved else Change.NONE
+    inconclusive = Change.DOUBTFUL_ORIGIN if has_moved else Change.NONE
+    if stored.first_records is None or found.first_records is None or has_known_record:
+        return inconclusive
     if set(stored.first_records) & set(found.first_records):
         return Change.NONE
+    if not found.first_records:
+        # A change feed without a position begins at the present, so starting over could skip records.
+        return Change.DOUBTFUL_ORIGIN if stored.first_records and not stored.is_unstable else inconclusive
+    if not stored.first_records:  # nothing was read, so starting over repeats nothing
+        return Change.OTHER_ORIGIN if has_moved else Change.NONE
     # At the same address, updates and retention change the first records too.
-    return Change.OTHER_ORIGIN if has_moved else Change.DOUBTFUL_ORIGIN
+    return Change.OTHER_ORIGIN if has_moved and not stored.is_unstable else Change.DOUBTFUL_ORIGIN
