@@ -127,6 +127,7 @@ class CopiesDescribed(Message, tag="copies_described"):
     """Response to DescribeCopiesRequest."""
 
     copies: tuple[LogCopy, ...]
+    room_bytes: int  # how much the node can store before it deletes any of these copies
 
 
 class ReadCopyRequest(Message, tag="read_copy"):

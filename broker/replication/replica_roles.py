@@ -548,6 +548,7 @@ class PartitionFollower:
             start = result.log_start_offset
             is_below = result.error is ErrorCode.OFFSET_OUT_OF_RANGE and start is not None and log_end < start
             if is_below and result.leader_epoch == self.leader_epoch:
+                self._repeated_offset = None  # or a first batch that begins below ``start`` would count as repeated
                 return FollowerStep(reset_to=start)
             return FollowerStep(wait=True)
         if result.diverging is not None:

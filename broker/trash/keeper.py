@@ -20,10 +20,10 @@ from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.segment import Segment
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import PIECE, pieces
-from ottla.protocol.trash import CopiesDescribed, CopyRead, LogCopy, ReadCopyRequest
+from ottla.protocol.trash import CopiesDescribed, CopyRead, LogCopy, ReadCopyRequest, UndeleteMark
 from ottla.raft.metadata.commands import Body, ExpireTrash, NoteRemovals
-from ottla.raft.metadata.config_tables import DISK_PERCENT, NEWEST_TABLES
-from ottla.raft.metadata.image import ALL_BROKERS, TrashEntry
+from ottla.raft.metadata.config_tables import DISK_PERCENT, NEWEST_TABLES, RESTORE_BACKUP
+from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, TrashEntry
 from ottla.raft.metadata.trash_decisions import unexpired
 
 from ..errors import ApiError
@@ -43,14 +43,23 @@ DELETED_PARTITIONS_MAX = 20_000
 """Beyond this many partitions of deleted topics, the oldest topics leave the trash, which bounds the metadata."""
 
 
-def excess_bytes(space: DiskSpace, reserve_bytes: int, limit: float, trash_bytes: int) -> float:
-    """Return how much of the trash must go, on a disk from which replicas move at the used share ``limit``.
+def room_bytes(space: DiskSpace, reserve_bytes: int) -> int:
+    """Return how much a disk can take before appends need the space of the trash. It is negative if they do."""
+    return space.free_bytes - reserve_bytes - int(min(MARGIN * space.total_bytes, HEADROOM_BYTES))
 
-    A small trash stays on a disk that other files have filled beyond that share, as long as appends have room.
+
+def excess_bytes(space: DiskSpace, limit: float, trash_bytes: int) -> float:
+    """Return how much of the trash must go to keep a disk well below the used share ``limit``.
+
+    A small trash stays on a disk that other files have filled beyond that share.
     """
-    total, free = space.total_bytes, space.free_bytes
-    crowding = min((1 - limit + MARGIN) * total - free, trash_bytes - SMALL * total)
-    return max(crowding, reserve_bytes + min(MARGIN * total, HEADROOM_BYTES) - free)
+    return min((1 - limit + MARGIN) * space.total_bytes - space.free_bytes, trash_bytes - SMALL * space.total_bytes)
+
+
+def being_undeleted(image: MetadataImage) -> set[TopicId]:
+    """Return the ids of the topics from which unfinished undeletes copy."""
+    marks = (UndeleteMark.of(each.configs) for each in image.topics.values() if RESTORE_BACKUP in each.configs)
+    return {each.topic_id for each in marks if each is not None}
 
 
 def is_covered(entry: TrashEntry | None, trashed: TrashedLog) -> bool:
@@ -158,20 +167,22 @@ class TrashKeeper:
             DISK_PERCENT, NEWEST_TABLES.broker[DISK_PERCENT].default
         )
         space = await self._manager.run_blocking(partial(self._storage.disk_space, directory.path))
-        excess = excess_bytes(
-            space, directory.reserve_bytes, min(int(percent) / 100, OFFLOAD_SHARE), directory.trash_bytes
-        )
+        excess = excess_bytes(space, min(int(percent) / 100, OFFLOAD_SHARE), directory.trash_bytes)
+        if max(excess, lack := -room_bytes(space, directory.reserve_bytes)) <= 0:
+            return
+        in_use, freed = being_undeleted(image), 0
 
-        def age(each: TrashedLog) -> tuple[int, TopicIdPartition, int]:
+        def age(each: TrashedLog) -> tuple[bool, int, TopicIdPartition, int]:
             entry = image.trash.get(each.key.topic_id)
             times = () if entry is None else (entry.deleted_ms or 0, *(it.time_ms for it in entry.removals))
-            return max(times, default=0), each.key, each.extent.log_start
+            return each.key.topic_id in in_use, max(times, default=0), each.key, each.extent.log_start
 
-        for each in sorted(trash.logs.copy().values(), key=age) if excess > 0 else ():
-            if excess > 0 and (content := trash.contents.get(each.path.name)) and content.size_bytes:
+        for each in sorted(trash.logs.copy().values(), key=age):
+            is_wanted = freed < lack or (freed < excess and each.key.topic_id not in in_use)
+            if is_wanted and (content := trash.contents.get(each.path.name)) and content.size_bytes:
                 await self._manager.run_blocking(partial(trash.delete, each))
                 self._note_evicted(str(each.path), content.size_bytes, "the disk needs the space")
-                excess -= content.size_bytes
+                freed += content.size_bytes
         directory.count_trash()
 
     # --- entries ------------------------------------------------------------------------------------------------------
@@ -215,6 +226,7 @@ class TrashKeeper:
                     surplus.append(each.topic.topic_id)
                 elif unexpired(image, each, now_ms) != each:
                     expired.append(each.topic.topic_id)
+        expired = sorted({*expired} - being_undeleted(image)) if expired else []
         for topic_ids, time_ms in (expired, now_ms), (surplus, NO_END):
             for piece in pieces(topic_ids, PIECE):
                 await self._execute(ExpireTrash(piece, time_ms))
@@ -224,17 +236,20 @@ class TrashKeeper:
     async def describe(self, topic_ids: Sequence[TopicId]) -> CopiesDescribed:
         """Return this node's directories and replicas of these topics."""
         await self._manager.wait_until_applied()
-        wanted, copies = set(topic_ids), []
+        wanted, copies, room = set(topic_ids), [], 0
         for replica in (each for topic_id in topic_ids for each in self._replicas(topic_id)):
             own, end = replica.log, replica.high_watermark
             offsets = own.segments[0].base_offset, end, own.log_start_offset, end, end
             copies.append(LogCopy(replica.topic_id, replica.partition, "", LIVE, *offsets))
         for directory in self._logs.healthy:
             await self._measure(directory)
+            with suppress(OSError):  # the next write reports a failed disk
+                space = await self._manager.run_blocking(partial(self._storage.disk_space, directory.path))
+                room += room_bytes(space, directory.reserve_bytes) + directory.trash_bytes
             for name, (_, key, (kind, start, committed, end)) in directory.trash.logs.copy().items():
                 if key.topic_id in wanted and (it := directory.trash.contents.get(name)):
                     copies.append(LogCopy(*key, name, kind, it.first, it.end, start, committed, end, it.size_bytes))
-        return CopiesDescribed(tuple(copies))
+        return CopiesDescribed(tuple(copies), max(0, room - sum(each.size_bytes for each in copies)))
 
     async def read(self, request: ReadCopyRequest) -> CopyRead:
         """Read a directory that ``describe`` has returned. Raises ApiError if it has changed since."""

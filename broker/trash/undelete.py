@@ -5,6 +5,7 @@ can resume the work, even while another one still does it.
 """
 
 import asyncio
+import statistics
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
@@ -14,7 +15,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from ottla.common.messages import some_of
+from ottla.common.messages import show_bytes, some_of
 from ottla.common.tasks import bounded_gather
 from ottla.log.batch.rebuilding import empty_batches
 from ottla.log.batch.records import RecordBatch
@@ -34,6 +35,7 @@ from ottla.protocol.backups import (
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.mirrors import OriginChange, TopicOrigin
+from ottla.protocol.offsets import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse
 from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.protocol.trash import (
     CopiesDescribed,
@@ -59,7 +61,7 @@ T = TypeVar("T")
 CONCURRENCY = 4
 PAUSE_S, STALL_S = 0.1, 60.0
 """A step is repeated after this pause, until the undelete has made no progress for this long."""
-PROBLEMS_MAX = 1_000
+PROBLEMS_MAX, START_WAIT_MS = 1_000, 5_000
 KEEP_ALL = {"cleanup.policy": "delete", "retention.bytes": "-1", "retention.ms": "-1"}
 
 
@@ -70,6 +72,7 @@ class Survey:
     image: MetadataImage
     copies: dict[tuple[TopicId, int], list[tuple[BrokerId, LogCopy]]]
     absent: list[BrokerId]
+    room_bytes: Sequence[int] = ()  # of each node that has responded
 
     def topic(self, entry: TrashEntry) -> Topic:
         return self.image.topic_by_id(entry.topic.topic_id) or entry.topic
@@ -122,7 +125,12 @@ class TrashCluster:
                 )
 
         await asyncio.gather(*(ask(node) for node, each in image.brokers.items() if not each.fenced))
-        found = Survey(image, defaultdict(list), sorted(image.brokers.keys() - responses.keys()))
+        found = Survey(
+            image,
+            defaultdict(list),
+            sorted(image.brokers.keys() - responses.keys()),
+            [it.room_bytes for it in responses.values()],
+        )
         for node in sorted(responses, key=lambda each: (each != self.manager.local, each)):
             for each in responses[node].copies:
                 found.copies[each.topic_id, each.partition].append((node, each))
@@ -216,6 +224,7 @@ class Undelete:
             configs = {key: value for key, value in old.configs.items() if key not in dropped}
             configs |= {**(KEEP_ALL if self._request.is_trimmed else {}), RESTORE_BACKUP: str(self._mark)}
             factor = min(old.replication_factor, count_machines(self._manager.image.brokers))
+            self._check_room(factor)
             creation = CreateTopicRequest(name, len(self._plans), factor, configs, self._request.change_id)
             self._topic_id = (await self._cluster.ask(self._manager.local, creation, TopicChanged)).topic_id
             return
@@ -224,6 +233,25 @@ class Undelete:
             self._missing[f"{name} lacks any records that the interrupted attempt has skipped"] = None
         elif self._mark.skips_missing:
             await self._set_mark(ConfigOp(RESTORE_BACKUP, "set", str(self._mark)))
+
+    def _check_room(self, factor: int) -> None:
+        """Raise ApiError if the copy would displace its own source from the disks."""
+        size, rooms = 0.0, self._survey.room_bytes
+        for number, plan in enumerate(self._plans):
+            by_node = defaultdict[BrokerId, float](float)
+            start = (
+                plan.start
+                if self._request.is_trimmed
+                else max(plan.start, self._survey.pointer(self._entry, number).uploaded_end)
+            )
+            for node, it in self._survey.copies.get((self._request.topic_id, number), ()):
+                by_node[node] += (
+                    it.size_bytes * len(range(max(start, it.first), min(plan.end, it.end))) / max(1, it.end - it.first)
+                )
+            size += max(by_node.values(), default=0)
+        if rooms and (share := size * min(1, factor / len(rooms))) > statistics.median_high(rooms):
+            problem = f"the copy needs about {show_bytes(int(share))} on each node beside the trash"
+            raise ApiError(ErrorCode.POLICY_VIOLATION, f"nothing was undeleted, because {problem}. Free some space")
 
     async def _set_mark(self, change: ConfigOp) -> None:
         await self._cluster.ask(
@@ -298,6 +326,9 @@ class Undelete:
         )
         if end < plan.start:
             end = await self._append(number, end)
+            # This waits for the followers. One that learned the start only after appends would get batches twice.
+            trim = DeleteRecordsRequest(START_WAIT_MS, (DeleteRecordsPartition(self._topic_id, number, end),))
+            await self._ask_leader(number, trim, DeleteRecordsResponse)
         while end < plan.end:
             try:
                 found = await reader.read(end)
