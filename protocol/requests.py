@@ -51,6 +51,13 @@ from .nodes import (
 from .offsets import DeleteRecordsRequest, DeleteRecordsResponse, ListOffsetsRequest, ListOffsetsResponse
 from .produce import InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse
 from .replicas import ReplicaRequest, ReplicaResponse
+from .saved_offsets import (
+    AdoptPositionsRequest,
+    DescribeUndoRequest,
+    PositionsAdopted,
+    UndoDescribed,
+    UndoOffsetsRequest,
+)
 from .schemas import SchemasRequest, SchemasResponse
 from .scrub import ScrubRequest, ScrubResponse
 from .security.requests import SecurityRequest, SecurityResponse
@@ -113,6 +120,9 @@ Request = (
     | CheckPermissionRequest
     | ScrubRequest
     | TrashRequest
+    | DescribeUndoRequest
+    | UndoOffsetsRequest
+    | AdoptPositionsRequest
     | ConnectAccessRequest
     | ConnectRecordsRequest
 )
@@ -149,6 +159,8 @@ Response = (
     | PermissionGranted
     | ScrubResponse
     | TrashResponse
+    | UndoDescribed
+    | PositionsAdopted
     | ConnectResponse
     | ErrorResponse
 )

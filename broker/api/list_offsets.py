@@ -222,6 +222,7 @@ async def _handle(
     try:
         replica = manager.require(query.topic_id, query.partition)
         leader = check_epoch(replica, query.current_leader_epoch)
+        replica.require_complete()
         end = leader.high_watermark
         end = replica.log.last_stable_offset(end) if committed else end
         if has_waited and query.position == LATEST:

@@ -172,6 +172,7 @@ def _epoch_end(manager: ReplicaManager, query: EpochQuery) -> EpochEnd:
     try:
         replica = manager.require(query.topic_id, query.partition)
         check_epoch(replica, query.current_leader_epoch)
+        replica.require_complete()
     except ApiError as refused:
         leader, _ = manager.leader_of(query.topic_id, query.partition)
         return EpochEnd(query.topic_id, query.partition, refused.error, message=str(refused), leader=leader)

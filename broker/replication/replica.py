@@ -28,6 +28,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import AbortedRange, DivergingEpoch, FetchPartition, FetchResult
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.mirrors import writer_error
+from ottla.protocol.trash import UndeleteMark
 from ottla.raft.metadata.image import MetadataImage, Partition
 
 from ..errors import ApiError
@@ -287,10 +288,15 @@ class Replica:
             self._note_growth(leader)
         return result
 
+    def require_complete(self) -> None:
+        """Raise a retriable ApiError while the topic is being undeleted. Readers would take its end for the real one."""
+        if UndeleteMark.of({"restore.backup": self.log.config.restore_backup}) is not None:
+            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, f"{self.name.topic} is being undeleted")
+
     def _until_writable(self) -> str:
         if mirror := self.log.config.mirror_writer.partition("/")[0]:
             return f"while the mirror {mirror} writes its topic: see ottla mirror promote"
-        return "until a backup is restored into its topic: see restore.backup"
+        return "until a backup is restored into its topic, or its undelete ends: see restore.backup"
 
     def _too_few_replicas(self, leader: PartitionLeader) -> ApiError:
         in_sync = len(leader.isr.committed)
@@ -724,6 +730,8 @@ def read(
     """
     try:
         leader = check_epoch(replica, fetch.current_leader_epoch)
+        if replica.log.refuses_producers:
+            replica.require_complete()
         diverging = check_position(replica, fetch)
     except ApiError as refused:
         return refusal(replica, fetch, refused.error, str(refused)), b""

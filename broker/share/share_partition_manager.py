@@ -408,6 +408,7 @@ class SharePartitionManager:
                 raise refused  # the next request reads the state again
             found = None
         if found is None:
+            replica.require_complete()
             found = self._share_partitions[key] = SharePartition(
                 key,
                 replica,

@@ -15,7 +15,7 @@ from typing import TypeVar
 
 from msgspec.structs import replace
 
-from ottla.common.messages import show_bytes, some_of
+from ottla.common.messages import counted, show_bytes, some_of
 from ottla.common.tasks import bounded_gather
 from ottla.log.batch.rebuilding import empty_batches
 from ottla.log.batch.records import RecordBatch
@@ -37,6 +37,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.mirrors import OriginChange, TopicOrigin
 from ottla.protocol.offsets import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse
 from ottla.protocol.requests import ErrorResponse, Request, Response
+from ottla.protocol.saved_offsets import AdoptPositionsRequest, PositionsAdopted
 from ottla.protocol.trash import (
     CopiesDescribed,
     CopyRead,
@@ -51,6 +52,7 @@ from ottla.raft.metadata.config_tables import NOT_RESTORED, PROTECTED, RESTORE_B
 from ottla.raft.metadata.image import MetadataImage, Topic, TrashEntry
 from ottla.raft.metadata.placement import count_machines
 
+from ..coordinator.group.decision import INTERNAL_TOPIC
 from ..errors import ApiError
 from ..replication.replica_manager import ReplicaManager
 from .plan import LogPlan, lacks, plan_deleted, plan_removed
@@ -149,6 +151,7 @@ class Undelete:
         self._missing: dict[str, None] = {}
         self._warnings: dict[object, str] = {}
         self._topic_id = TopicId("")
+        self._groups = 0
         self._progress_s = self._manager.clock.monotonic()
 
     def progress(self) -> UndeleteProgress:
@@ -172,11 +175,12 @@ class Undelete:
         )
         if not request.is_trimmed:
             await self._retrying(self._adopt)
+            await self._adopt_positions()
         await self._retrying(partial(self._set_mark, ConfigOp(RESTORE_BACKUP, "delete", "")))
         if not (request.is_trimmed or self._missing or self._warnings) and request.name == self._entry.topic.name:
             await self._retrying(partial(cluster.decide, PurgeTrash(request.topic_id, is_undeleted=True)))
         missing, warnings = (tuple(each)[:PROBLEMS_MAX] for each in (self._missing, self._warnings.values()))
-        return replace(self.progress(), is_done=True, missing=missing, warnings=warnings)
+        return replace(self.progress(), is_done=True, groups=self._groups, missing=missing, warnings=warnings)
 
     def _note_missing(self, problems: Sequence[str]) -> None:
         if problems and not self._request.skips_missing:
@@ -267,6 +271,25 @@ class Undelete:
         await self._cluster.decide(AlterOrigins((OriginChange(self._topic_id, "", "", origin),)))
         if self._topic_id in image.remote.pointers:
             await self._cluster.ask(self._manager.local, TakeOverRequest(self._topic_id), TakenOver)
+
+    async def _adopt_positions(self) -> None:
+        """Have each group coordinator copy the positions in the deleted topic to the new one."""
+        if (offsets := self._manager.image.topics.get(INTERNAL_TOPIC)) is None:
+            return
+        ends, results = tuple(each.end for each in self._plans), list[PositionsAdopted]()
+
+        async def adopt(shard: int) -> None:
+            if (leader := self._manager.leader_of(offsets.topic_id, shard)[0]) is None:
+                raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{INTERNAL_TOPIC}-{shard} has no leader")
+            request = AdoptPositionsRequest(shard, self._topic_id, ends)
+            results.append(await self._cluster.ask(leader, request, PositionsAdopted))
+
+        shards = range(len(offsets.partitions))
+        await bounded_gather(CONCURRENCY, (partial(self._retrying, partial(adopt, each)) for each in shards))
+        self._groups = sum(each.exact for each in results)
+        if inexact := sum(each.inexact for each in results):  # the caller may have no right to their names
+            text = f"the positions of {counted(inexact, 'group')} are not exact"
+            self._warnings["groups"] = f"{text}: see undelete.position_lost in the nodes' logs"
 
     # --- its logs -----------------------------------------------------------------------------------------------------
 

@@ -4,6 +4,8 @@ from typing import Annotated
 
 import typer
 
+from ottla.common.command_errors import UsageProblem
+
 from ..help import command_group
 from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, Watch, Yes, examples
 from ..output import Output
@@ -26,7 +28,9 @@ def group_app() -> typer.Typer:
         "seek",
         help="Change the committed offsets of a group without members.",
         epilog=examples(
-            "ottla group seek billing --to @-1h --dry-run", "ottla group seek billing --to orders:0:5 --to orders:1:7"
+            "ottla group seek billing --to @-1h --dry-run",
+            "ottla group seek billing --to orders:0:5 --to orders:1:7",
+            "ottla group seek billing --undo",
         ),
     )(_seek)
     app.command(
@@ -59,13 +63,16 @@ def _show(
 def _seek(
     name: Group,
     to: Annotated[
-        list[str],
+        list[str] | None,
         typer.Option(
             "--to",
             metavar="start|end|@TIME|TOPIC:PARTITION:OFFSET",
             help="Next record to read. TOPIC:PARTITION:OFFSET may be repeated.",
         ),
-    ],
+    ] = None,
+    undo: Annotated[
+        bool, typer.Option("--undo", help="Return to the offsets before the last reset or removal.")
+    ] = False,
     topics: Annotated[
         list[str] | None,
         typer.Option(
@@ -77,8 +84,15 @@ def _seek(
     yes: Yes = False,
     output: OutputOption = Output.table,
 ) -> None:
-    from .groups import seek
+    from .groups import seek, undo_seek
 
+    if undo and (to or topics):
+        raise UsageProblem("--undo does not work with --to or -t.", hint="It restores all that the last reset changed.")
+    if undo:
+        undo_seek(servers, name, dry_run=dry_run, yes=yes, output=output)
+        return
+    if not to:
+        raise UsageProblem("missing option '--to'.", hint="Give the new offsets with --to, or use --undo.")
     seek(servers, name, to, topics or [], dry_run=dry_run, yes=yes, output=output)
 
 

@@ -14,7 +14,7 @@ from ottla.protocol.message import SHARE
 from ..cluster.status import updates
 from ..incomplete import leaderless_partitions
 from ..options import confirm
-from ..output import Output, show_document, show_rows, show_table
+from ..output import Output, show_document, show_rows, show_table, time_cell
 from ..records.positions import parse_targets
 from ..sdk import with_client
 from .queues import count_dead_letters, dead_letters_text
@@ -84,6 +84,29 @@ def seek(
         exact = {(change.topic, change.partition): change.after for change in plan}
         plan = _of_group(servers, name, lambda client: client.admin.set_offsets(name, exact))
     show_rows([_change(change) for change in plan], SEEK_COLUMNS, output)
+
+
+def undo_seek(servers: str, name: str, *, dry_run: bool, yes: bool, output: Output) -> None:
+    """Return a group to the offsets before its last reset or removal."""
+    from ottla.client.administration.group_admin import apply_undo
+
+    plan = _of_group(
+        servers,
+        name,
+        lambda client: client.admin.undo_offsets(name, validate_only=True),
+        hint="The removal of a group can be undone for 7 days, but not that of a queue.",
+        needs=to_consume([], name),
+    )
+    what = f"the offsets that it had before {time_cell(plan.time_ms)} in {counted(len(plan.changes), 'partition')}"
+    if plan.deleted_topics:
+        eprint(f"Warning: the offsets in deleted topics are not restored: {some_of(plan.deleted_topics)}.")
+    if not dry_run:
+        confirm(f"Return {name} to {what}?", yes)
+        _of_group(servers, name, lambda client: apply_undo(client.cluster, name, plan))
+    eprint(f"{'Would return' if dry_run else 'Returned'} {name} to {what}.")
+    changes = sorted(plan.changes, key=lambda each: (each.topic, each.partition))
+    rows = [{"topic": it.topic, "partition": it.partition, "committed": it.before, "new": it.after} for it in changes]
+    show_rows(rows, (*FORGET_COLUMNS, "new"), output)
 
 
 def _effect(plan: "Sequence[OffsetChange]") -> str:

@@ -36,6 +36,7 @@ from ottla.protocol.message import CONSUMER, PIECE, SHARE, STREAMS, pieces
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.protocol.offsets import EARLIEST, LATEST, OffsetResult
 from ottla.protocol.requests import ErrorResponse
+from ottla.protocol.saved_offsets import DescribeUndoRequest, OffsetsUndo, UndoDescribed, UndoOffsetsRequest
 from ottla.protocol.streams_groups import StreamsGroupDescribeRequest, StreamsGroupDescribeResponse
 from ottla.protocol.subscriptions import decode_assignment
 
@@ -346,6 +347,22 @@ class GroupAdmin:
             await store(group, planned, validate_only=False)
         return tuple(change for change, _ in planned)
 
+    async def undo_offsets(self, group: str, *, validate_only: bool = False) -> OffsetsUndo:
+        """Return a group without members to the offsets before its last reset or removal. A second call reverts that.
+
+        The result's ``changes`` have ``topic``, ``partition``, ``before`` and ``after``. ``validate_only`` returns them
+        without applying them. Raises RequestFailed with NON_EMPTY_GROUP, GROUP_ID_NOT_FOUND, or POLICY_VIOLATION if
+        there is nothing to undo or the group is a queue.
+        """
+        described = await send_to_coordinator(self._cluster, group, DescribeUndoRequest(group), UndoDescribed)
+        with _explain_active_members(group):
+            check_response(described.error, described.message)
+        assert described.undo is not None
+        await apply_undo(self._cluster, group, described.undo, validate_only=True)
+        if not validate_only:
+            await apply_undo(self._cluster, group, described.undo)
+        return described.undo
+
     async def _targets(
         self, target: OffsetTarget, committed: Iterable[TopicPartitionKey], topics: str | Iterable[str] | None
     ) -> dict[TopicPartitionKey, OffsetTarget]:
@@ -421,6 +438,16 @@ class GroupAdmin:
         if deleted.error is ErrorCode.GROUP_ID_NOT_FOUND:
             raise no_group(group)
         check_response(deleted.error, deleted.error.name)
+
+
+async def apply_undo(cluster: Cluster, group: str, undo: OffsetsUndo, *, validate_only: bool = False) -> None:
+    """Apply an undo that the coordinator has described. Raises OttlaError, also if another reset has followed."""
+    for some in pieces(undo.changes, PIECE):
+        partitions = tuple(OffsetPartition(each.topic, each.partition) for each in some)
+        request = UndoOffsetsRequest(group, undo.point, undo.version, partitions, validate_only)
+        response = await send_to_coordinator(cluster, group, request, OffsetCommitResponse)
+        with _explain_active_members(group):
+            check_response(response.error, response.message)
 
 
 async def _commit_without_members(

@@ -9,6 +9,7 @@ from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorRe
 from ottla.protocol.groups import GroupRequest, GroupResponse
 from ottla.protocol.mirrors import MirrorQueueRequest
 from ottla.protocol.requests import ErrorResponse
+from ottla.protocol.saved_offsets import DescribeUndoRequest, UndoDescribed, UndoOffsetsRequest
 
 from ..cluster.backoff import backoff_s
 from ..cluster.connection import ConnectionLost
@@ -24,7 +25,8 @@ _TRY_AGAIN = frozenset(
     {ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
 )
 
-R = TypeVar("R", bound=GroupResponse | QueueRestored)
+R = TypeVar("R", bound=GroupResponse | QueueRestored | UndoDescribed)
+CoordinatorRequest = GroupRequest | MirrorQueueRequest | DescribeUndoRequest | UndoOffsetsRequest
 
 
 def check_group(group: object) -> None:
@@ -34,9 +36,7 @@ def check_group(group: object) -> None:
     check_name("group", group, GROUP_MAX)
 
 
-async def send_to_coordinator(
-    cluster: Cluster, group: str, request: GroupRequest | MirrorQueueRequest, kind: type[R]
-) -> R:
+async def send_to_coordinator(cluster: Cluster, group: str, request: CoordinatorRequest, kind: type[R]) -> R:
     """Send a request to the group's coordinator, and return the response.
 
     Retries for TIMEOUT_S if the coordinator is moving, loading or unreachable. Raises OttlaError.
@@ -61,7 +61,7 @@ async def send_to_coordinator(
         attempt += 1
 
 
-async def _send_once(cluster: Cluster, group: str, request: GroupRequest | MirrorQueueRequest) -> GroupResponse:
+async def _send_once(cluster: Cluster, group: str, request: CoordinatorRequest) -> GroupResponse:
     found = (await cluster.ask_any(FindCoordinatorRequest((group,)), timeout_s=TIMEOUT_S)).response
     if not isinstance(found, FindCoordinatorResponse):
         assert isinstance(found, ErrorResponse)

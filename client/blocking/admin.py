@@ -28,6 +28,7 @@ class Admin(BlockingWrapper):
     describe_group = blocking(_admin.Admin.describe_group)
     delete_group = blocking(_admin.Admin.delete_group)
     set_offsets = blocking(_admin.Admin.set_offsets)
+    undo_offsets = blocking(_admin.Admin.undo_offsets)
     delete_offsets = blocking(_admin.Admin.delete_offsets)
     move_partitions = blocking(_admin.Admin.move_partitions)
     unpin_partitions = blocking(_admin.Admin.unpin_partitions)

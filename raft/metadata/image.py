@@ -22,6 +22,7 @@ from ottla.protocol.security.requests import (
     ResourceType as ResourceType,
     TokenDigest as TokenDigest,
 )
+from ottla.protocol.trash import UndeleteMark
 
 from .array_pieces import LongArray, pieces
 
@@ -458,6 +459,10 @@ class Topic(msgspec.Struct, frozen=True):
     @property
     def replication_factor(self) -> int:
         return len(self.partitions[0].target)
+
+    @property
+    def is_being_undeleted(self) -> bool:
+        return UndeleteMark.of(self.configs) is not None
 
     @property
     def mirror_writer(self) -> str:

@@ -41,7 +41,7 @@ from ..eviction import EvictionQueue
 from ..runtime import SWEEP_RECORDS, CoordinatorContext, CoordinatorRuntime
 from ..share.interface import Persister, SharePartitionKey
 from ..state_machine import CoordinatorBatch, EncodedRecord, TransactionalProducer
-from . import migration
+from . import migration, undo
 from .assigned_partitions import NO_PARTITIONS
 from .classic_state import CONSUMERS, ClassicGroup
 from .consumer_state import ConsumerGroupState
@@ -50,6 +50,7 @@ from .group_table import GroupTable
 from .matched_topics import MatchedTopics
 from .offsets import is_of_current_topic, must_wait
 from .records import GroupRecord, OffsetCommitKey, decode_offset_commit, decode_record, encode_key, encode_value
+from .saved_offsets import TRASHED
 from .shard import GroupCoordinatorShard
 from .share.offsets import StateChanges, StateDeletion, StateInitialization
 from .share.state import ShareGroupState
@@ -80,6 +81,7 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
         super().__init__(replica, state, clock, commit_timeout_s)
         self._changed: asyncio.Event | None = None  # exists while a request waits for the next change
         self._assigning: dict[str, asyncio.Task[None]] = {}  # the tasks that compute targets, by group id
+        self.has_trash: Callable[[], bool] = lambda: False
         self._outdated: set[str] = set()  # groups that may have changed since their task took its input
 
     @staticmethod
@@ -156,6 +158,8 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
         return self.end
 
     def _append(self, records: list[GroupRecord]) -> None:
+        if self.has_trash() and (saved := list(self.state.saved.displaced(records, self._clock.now_ms()))):
+            super()._append(saved)  # separately, since ``records`` may belong to a transaction
         super()._append(records)
         self._note_change()
 
@@ -191,7 +195,7 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
     def sweep_steps(self) -> Iterator[None]:
         """Remove expired offsets and groups, yielding between steps so that other tasks can run. Raises ApiError."""
         work = 0
-        for done in chain(self._sweep_active(), self._sweep_inactive()):
+        for done in chain(self._sweep_active(), self._sweep_inactive(), self._sweep_saved()):
             if (work := work + GROUP_WORK + done) >= SWEEP_RECORDS:
                 work = 0
                 yield
@@ -225,6 +229,31 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
             if records := self.state.sweep_inactive(group_id, some, evicts=evicts):
                 self.apply_result(GroupResult(records))
             yield len(some)
+
+    def _sweep_saved(self) -> Iterator[int]:
+        """Delete the saved offsets that have expired, and the undo points of surplus groups that no longer exist."""
+        saved, queue = self.state.saved, EvictionQueue()
+        for group_id in list(saved.groups):
+            yield from self._delete_saved(group_id, [TRASHED, *undo.superseded(self.state, group_id)])
+            if not (numbers := saved.undo_points(group_id)):
+                continue
+            saved_ms = next(iter(saved.point(group_id, numbers[-1]).values())).saved_ms
+            if saved_ms + undo.UNDO_MS <= expiry_ms(self._clock):
+                yield from self._delete_saved(group_id, numbers)
+            elif group_id not in self.state:
+                queue.add(group_id, saved_ms)
+        for group_id in queue.surplus():
+            if group_id not in self.state:
+                log.info("groups.undo_evicted", group=group_id)
+                yield from self._delete_saved(group_id, saved.undo_points(group_id))
+
+    def _delete_saved(self, group_id: str, points: Iterable[int]) -> Iterator[int]:
+        saved = self.state.saved
+        for some in pieces([key for number in points for key in saved.point(group_id, number)], SWEEP_RECORDS):
+            gone = (key for key in some if key.point != TRASHED or not saved.is_trashed(key.topic_id))
+            self.apply_result(GroupResult([GroupRecord(key, None) for key in gone]))
+            yield len(some)
+        yield 0
 
     # --- metrics -----------------------------------------------------------------------------------------------------
 
@@ -446,12 +475,14 @@ NAMES_MAX = 500
 
 
 def _changed_names(before: Mapping[str, Topic], now: Mapping[str, Topic]) -> list[str]:
-    """Return the names of the topics that were created or deleted, or whose partition count has changed."""
+    """Return the names of the topics that were created, deleted or undeleted, or whose partition count has changed."""
     changed = changed_topics(before, now)
     grown = [
         each.name
         for each in changed
-        if each.name not in before or len(before[each.name].partitions) != len(each.partitions)
+        if each.name not in before
+        or len(before[each.name].partitions) != len(each.partitions)
+        or before[each.name].is_being_undeleted != each.is_being_undeleted
     ]
     return list(dict.fromkeys([*grown, *replaced_topics(before, now)]))
 
@@ -548,6 +579,8 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         state.count_all = self._count_all
         state.configs_of = lambda group_id: self._manager.image.group_configs.get(group_id, {})
         context = GroupCoordinatorContext(replica, state, self.clock, self._commit_timeout_s)
+        state.is_incomplete, state.saved.is_trashed = self._is_incomplete, self._is_trashed
+        context.has_trash = lambda: bool(self._manager.image.trash)
         state.defer_large_targets(partial(context.assign_later, self._manager.run_blocking))
         return context
 
@@ -572,6 +605,14 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
     def find_topic(self, name: str) -> tuple[TopicId, int] | None:
         topic = self._manager.image.topics.get(name)
         return None if topic is None else (topic.topic_id, len(topic.partitions))
+
+    def _is_incomplete(self, name: str) -> bool:
+        topic = self._manager.image.topics.get(name)
+        return topic is not None and bool(topic.configs) and topic.is_being_undeleted
+
+    def _is_trashed(self, topic_id: TopicId) -> bool:
+        entry = self._manager.image.trash.get(topic_id)
+        return entry is not None and entry.deleted_ms is not None
 
     def leader_epoch(self, topic_id: TopicId, partition: int) -> LeaderEpoch | None:
         """Return the leader epoch of a partition in the newest image, or None if there is no such partition."""

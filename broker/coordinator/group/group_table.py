@@ -1,6 +1,6 @@
 """The groups in one partition of `__consumer_offsets`, as its records define them. No I/O."""
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import islice
 from typing import Any
 
@@ -28,7 +28,9 @@ from .records import (
     GroupRecord,
     MemberKey,
     OffsetCommitKey,
+    SavedOffsetKey,
 )
+from .saved_offsets import SavedOffsets
 from .share import records as share
 from .share.offsets import expired as expired_progress
 from .share.state import ShareGroupState
@@ -59,7 +61,12 @@ class GroupTable:
     ) -> None:
         self.limits = limits
         self.find_topic = find_topic
-        self.topics = TopicLookup(find_topic, matching or (lambda pattern: ()), lambda who: self.visibility_of(who))
+        self.is_incomplete: Callable[[str], bool] = lambda name: False  # whether a topic is being undeleted
+        self.topics = TopicLookup(
+            lambda name: None if self.is_incomplete(name) else find_topic(name),
+            matching or (lambda pattern: ()),
+            lambda who: self.visibility_of(who),
+        )
         self.visibility_of: FindVisibility = lambda identity: EVERYTHING
         self.topics_version = self.permissions_version = 0
         # For each group with patterns: the version of the permissions at its last check, and their effect.
@@ -69,6 +76,7 @@ class GroupTable:
         # offsets, but never joins.
         self.groups: dict[str, AnyGroup] = {}
         self.offsets = OffsetMetadataManager()
+        self.saved = SavedOffsets(self.offsets)
         self.configs_of: Callable[[str], Mapping[str, str]] = lambda group_id: {}  # a group's own configs
         self.count_all: Callable[[], tuple[int, int]] = self._count  # counts the groups of all shards of the broker
         self.pending_share_groups: set[str] = set()  # their share state must still be initialized or deleted
@@ -76,6 +84,11 @@ class GroupTable:
 
     def limits_of(self, group_id: str) -> GroupLimits:
         return limits_with(self.limits, self.configs_of(group_id))
+
+    def require_complete(self, topics: Iterable[str]) -> None:
+        """Raise a retriable ApiError if a topic is being undeleted, since its positions may still be missing."""
+        for name in filter(self.is_incomplete, topics):
+            raise ApiError(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, f"{name} is being undeleted")
 
     def have_topics_changed(self, group: ConsumerGroupState | ShareGroupState) -> bool:
         """Return whether the topics of a group may have changed since its last heartbeat."""
@@ -109,6 +122,8 @@ class GroupTable:
         key = record.key
         if isinstance(key, OffsetCommitKey):
             self.offsets.replay(record)
+        elif isinstance(key, SavedOffsetKey):
+            self.saved.replay(key, record.value)
         elif isinstance(key, GroupKey) and key.kind == GROUP:
             self._replay_classic(key.group_id, record.value)
         else:
@@ -189,7 +204,8 @@ class GroupTable:
         """
         group, committed = self.groups.get(group_id), self.offsets.of(group_id)
         if isinstance(group, ShareGroupState):
-            return expired_progress(group, self.find_topic) or ([] if group.in_use else self.forget_group(group))
+            expired = expired_progress(group, self.find_topic, self.saved.is_trashed)
+            return expired or ([] if group.in_use else self.forget_group(group))
         pending = self.offsets.pending.of(group_id)
         if among is None:
             among = self.offsets.partitions_of(group_id)
@@ -237,10 +253,13 @@ class GroupTable:
         """Return whether the partition has offsets, and they belong to a deleted topic.
 
         Pending offsets take precedence over the committed one: they may belong to a new topic with the same name.
+        Those of a topic in the trash stay until their transaction ends.
         """
         if partition in pending:
             return not any(
-                is_of_current_topic(partition, each, self.find_topic) for each in pending[partition].values()
+                is_of_current_topic(partition, each, self.find_topic)
+                or (each.topic_id and self.saved.is_trashed(each.topic_id))
+                for each in pending[partition].values()
             )
         return partition in committed and not is_of_current_topic(partition, committed[partition], self.find_topic)
 

@@ -10,7 +10,7 @@ A partition has an active or an inactive offset, never both. Inactive ones end w
 or by ``eviction``.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
 
@@ -101,6 +101,10 @@ class OffsetMetadataManager:
     def of(self, group_id: str) -> dict[TopicPartitionKey, CommittedOffset]:
         return self._groups.get(group_id, {})
 
+    def stored(self, group_id: str, where: TopicPartitionKey) -> CommittedOffset | None:
+        """Return a group's active or inactive offset, which may belong to a deleted topic."""
+        return self.of(group_id).get(where) or self.inactive.get(group_id, {}).get(where)
+
     def resumable(self, group_id: str) -> dict[TopicPartitionKey, CommittedOffset]:
         """Return a group's active and dormant offsets."""
         if (inactive := self.inactive.get(group_id)) is None:
@@ -163,6 +167,7 @@ def commit(
     find_topic: FindTopic,
     now_ms: int,
     metadata_bytes_max: int,
+    is_incomplete: Callable[[str], bool] = lambda name: False,
 ) -> tuple[list[GroupRecord], tuple[CommittedPartition, ...]]:
     """Return records for the partitions that can be committed, and the outcome of each partition.
 
@@ -174,7 +179,7 @@ def commit(
     records, results = [], []
     held = offsets.of(request.group_id) if of is None else {}
     for requested in request.partitions:
-        found = find_topic(requested.topic)
+        found = None if is_incomplete(requested.topic) else find_topic(requested.topic)
         error = _commit_error(requested, found, metadata_bytes_max)
         results.append(CommittedPartition(requested.topic, requested.partition, error))
         if not error and found is not None:

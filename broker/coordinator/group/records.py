@@ -6,6 +6,7 @@ which is the type of the record. A value starts with its own version. A null val
 
 import struct
 from collections.abc import Callable
+from enum import IntEnum
 from functools import lru_cache
 from typing import TypeAlias
 
@@ -82,6 +83,37 @@ class CommittedOffset(_Struct, frozen=True, gc=False):
     timestamp_ms: int
     topic_id: TopicId | None = None
     state: int = ACTIVE
+
+
+SAVED_OFFSET = 10_000
+"""The version of a SavedOffsetKey. Kafka has no such record, and its tools skip it."""
+
+
+class SavedOffsetKey(_Struct, frozen=True, gc=False):
+    """Key of an offset that is kept after it was replaced; see ``saved_offsets``."""
+
+    group_id: str
+    point: int
+    topic_id: TopicId
+    partition: int
+
+
+class Cause(IntEnum):
+    """What has replaced a saved offset; see ``undo``. REMOVAL is that of the whole group."""
+
+    RESET = 0
+    TENTATIVE = 1
+    REMOVAL = 2
+
+
+class SavedOffset(_Struct, frozen=True, gc=False):
+    """A replaced offset, which is None if the partition had none. ``version`` counts its undos."""
+
+    topic: str
+    offset: CommittedOffset | None
+    saved_ms: int
+    cause: Cause = Cause.RESET
+    version: int = 0
 
 
 class ClassicMemberValue(_Struct, frozen=True):
@@ -180,9 +212,10 @@ class CurrentValue(_Struct, frozen=True):
     revoking: AssignedPartitions = NO_PARTITIONS
 
 
-GroupRecordKey: TypeAlias = OffsetCommitKey | GroupKey | MemberKey
+GroupRecordKey: TypeAlias = OffsetCommitKey | SavedOffsetKey | GroupKey | MemberKey
 GroupRecordValue: TypeAlias = (
     CommittedOffset
+    | SavedOffset
     | ClassicGroupValue
     | ConsumerGroupValue
     | MemberValue
@@ -214,6 +247,9 @@ def encode_key(key: GroupRecordKey) -> bytes:
     """Encode a record's key."""
     if isinstance(key, OffsetCommitKey):
         return _offset_key_prefix(key.group_id, key.topic) + INT32.pack(key.partition)
+    if isinstance(key, SavedOffsetKey):
+        partition = topic_id_bytes(key.topic_id) + i32(key.partition)
+        return i16(SAVED_OFFSET) + string(key.group_id) + i64(key.point) + partition
     if isinstance(key, MemberKey):
         return i16(key.kind) + string(key.group_id) + string(key.member_id)
     return i16(key.kind) + string(key.group_id)
@@ -231,6 +267,9 @@ def encode_value(value: GroupRecordValue) -> bytes:
     if isinstance(value, ShareValue):
         return encode_share_value(value)
     match value:
+        case SavedOffset():
+            head = i16(0) + compact(value.topic) + i64(value.saved_ms) + i8(value.cause) + i32(value.version)
+            return head + tags({} if value.offset is None else {0: _offset(value.offset)})
         case ClassicGroupValue():
             return _classic(value)
         case ConsumerGroupValue():
@@ -316,6 +355,8 @@ def decode_record(key: bytes, value: bytes | None) -> GroupRecord | None:
     version = reader.i16()
     if version in (0, OFFSET_COMMIT):
         parsed: GroupRecordKey = OffsetCommitKey(reader.text(), reader.text(), reader.i32())
+    elif version == SAVED_OFFSET:
+        parsed = SavedOffsetKey(reader.text(), reader.i64(), reader.uuid(), reader.i32())
     elif version in _OF_MEMBERS:
         parsed = MemberKey(version, reader.text(), reader.text())
     elif version in _VALUES:
@@ -383,6 +424,15 @@ def _read_offset(reader: RecordCursor) -> CommittedOffset:
     topic_id = RecordCursor(tagged[0]).uuid() if 0 in tagged else None
     state = RecordCursor(tagged[STATE_TAG]).i8() if STATE_TAG in tagged else ACTIVE
     return CommittedOffset(offset, None if epoch < 0 else LeaderEpoch(epoch), metadata, timestamp_ms, topic_id, state)
+
+
+def _read_saved(reader: RecordCursor) -> SavedOffset:
+    reader.i16()
+    topic, saved_ms, cause, version = reader.compact(), reader.i64(), reader.i8(), reader.i32()
+    if cause not in tuple(Cause):
+        raise Malformed(f"a saved offset has the unknown cause {cause}")
+    offset = _read_offset(RecordCursor(tagged[0])) if 0 in (tagged := reader.tagged_fields()) else None
+    return SavedOffset(topic, offset, saved_ms, Cause(cause), version)
 
 
 def _read_classic(reader: RecordCursor) -> ClassicGroupValue:
@@ -460,6 +510,7 @@ _OF_MEMBERS = {MEMBER, TARGET_MEMBER, CURRENT, *share.OF_MEMBERS, *streams.OF_ME
 _VALUES: dict[int, Callable[[RecordCursor], GroupRecordValue]] = {
     0: _read_offset,
     OFFSET_COMMIT: _read_offset,
+    SAVED_OFFSET: _read_saved,
     GROUP: _read_classic,
     CONSUMER_GROUP: _read_group,
     MEMBER: _read_member,

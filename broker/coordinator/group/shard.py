@@ -349,7 +349,7 @@ class GroupCoordinatorShard(GroupTable):
         self._check_commit(request, now_s)
         self.check_capacity(joins=False, group_id=request.group_id)
         records, results = offsets.commit(
-            self.offsets, request, self.find_topic, now_ms, self.limits.metadata_bytes_max
+            self.offsets, request, self.find_topic, now_ms, self.limits.metadata_bytes_max, self.is_incomplete
         )
         return CoordinatorResult(  # calling the generic alias GroupResult takes several times as long
             [] if request.validate_only else records, [(waiter, OffsetCommitResponse(ErrorCode.NONE, results))]
@@ -387,6 +387,7 @@ class GroupCoordinatorShard(GroupTable):
             consumer.check_epoch(group, request.member_id, request.member_epoch)
         if request.member_epoch is not None and isinstance(group, StreamsGroupState):
             check_fetch(group, request.member_id, request.member_epoch)
+        self.require_complete(each.topic for each in request.partitions or ())
         found = offsets.fetch(self.offsets, request, self.find_topic)
         return GroupResult(replies=[(waiter, OffsetFetchResponse(ErrorCode.NONE, found))])
 

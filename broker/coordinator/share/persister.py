@@ -185,7 +185,7 @@ def _fail(futures: "list[asyncio.Future[StateResult]]", error: ApiError) -> None
             future.exception()  # the waiting operation may have been cancelled
 
 
-# --- progress from a backup or a mirror -------------------------------------------------------------------------------
+# --- progress from a backup, a mirror or the trash --------------------------------------------------------------------
 
 
 def snapshot_in(key: SharePartitionKey, progress: bytes) -> ShareSnapshot:
@@ -197,6 +197,16 @@ def snapshot_in(key: SharePartitionKey, progress: bytes) -> ShareSnapshot:
     assert record is not None
     assert isinstance(record.value, ShareSnapshot)
     return record.value
+
+
+async def read_progress(states: RemotePersister, key: SharePartitionKey) -> ShareSnapshot | None:
+    """Return the state of a share partition that has no leader any more, or None. Raises ApiError."""
+    summary = await states.execute_with_retries(ReadStateSummary(key))
+    if summary.error is ErrorCode.GROUP_ID_NOT_FOUND:
+        return None
+    epoch = LeaderEpoch(max(0, _checked(summary).leader_epoch))
+    found = _checked(await states.execute_with_retries(ReadState(key, epoch)))
+    return ShareSnapshot(0, 0, epoch, found.start, 0, 0, found.jobs, found.finished)
 
 
 async def write_progress(

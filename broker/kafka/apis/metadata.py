@@ -36,6 +36,7 @@ from ottla.protocol.primitives import (
     topic_id_of,
     with_errors,
 )
+from ottla.protocol.trash import UndeleteMark
 from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.security.decisions import CLUSTER
 
@@ -351,6 +352,8 @@ def _topic(
     errors: list[int],
 ) -> bytes:
     """Encode a topic, and add its errors to ``errors``."""
+    if topic.configs and UndeleteMark.of(topic.configs):  # so that no group assigns it, and producers wait
+        topic = replace(topic, error=ErrorCode.LEADER_NOT_AVAILABLE, partitions=())
     if topic.error:
         errors.append(topic.error)
     tags = NO_TAGS if flexible else b""

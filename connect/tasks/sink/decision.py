@@ -199,9 +199,9 @@ def fork_offset(own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint) -
         return replaced.start if replaced and not has_passed else ALL
     if stored.topic_id == origin.topic_id and copies in (None, 1):
         return ALL if origin.is_planned and stored.partial_end == ALL else origin.fork(own.partition)
-    return (
-        origin.fork(own.partition) if copies is None and max(stored.offset, stored.partial_end) <= confirmed else None
-    )
+    # A topic remembers only its last origin, but each undelete has passed the sink's commit on.
+    is_inherited = copies is None or (copies > 1 and origin.is_planned)
+    return origin.fork(own.partition) if is_inherited and max(stored.offset, stored.partial_end) <= confirmed else None
 
 
 def decide(traits: Traits, own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint | None) -> Decision:

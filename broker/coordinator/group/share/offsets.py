@@ -4,7 +4,7 @@ A decision only records which state must be initialized or deleted. ``ShareState
 decision records the completion. So after a crash in between, the work is repeated, and never skipped.
 """
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from math import inf
 from typing import NamedTuple
 
@@ -77,15 +77,20 @@ def remove(decision: ShareGroupDecision, topic_ids: Iterable[TopicId]) -> None:
     _write(decision, {each: replace(progress[each], making={}, deleting=True) for each in topic_ids})
 
 
-def expired(group: ShareGroupState, find_topic: FindTopic) -> list[GroupRecord]:
-    """Return the records that mark the group's share state in deleted topics for removal."""
+def expired(group: ShareGroupState, find_topic: FindTopic, is_trashed: Callable[[TopicId], bool]) -> list[GroupRecord]:
+    """Return the records that mark the group's share state in deleted topics for removal.
+
+    That of a topic in the trash stays, unless it waits for a start offset that only the deleted log could give.
+    """
     decision = ShareGroupDecision(group)
     remove(
         decision,
         [
             topic_id
             for topic_id, topic in group.progress.items()
-            if not topic.deleting and (find_topic(topic.name) or (None,))[0] != topic_id
+            if not topic.deleting
+            and (find_topic(topic.name) or (None,))[0] != topic_id
+            and not (is_trashed(topic_id) and all(isinstance(each, int) for each in topic.making.values()))
         ],
     )
     return decision.records
@@ -181,6 +186,7 @@ def requested_partitions(
         return {
             (topic.name, number): topic_id
             for topic_id, topic in sorted(group.progress.items(), key=lambda each: each[1].name)
+            if (find_topic(topic.name) or (None,))[0] == topic_id
             for number in sorted(topic.initialized)
         }
     found: dict[TopicPartitionKey, TopicId | None] = {}

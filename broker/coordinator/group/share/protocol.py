@@ -1,5 +1,6 @@
 """Decides on the requests to the share groups of one partition of `__consumer_offsets`. No I/O."""
 
+from collections.abc import Callable
 from math import inf
 
 from ottla.log.model import TopicId
@@ -198,6 +199,7 @@ class ShareProtocol:
             raise ApiError(ErrorCode.INVALID_REQUEST, f"start is {start!r}, not {START_SHOWN}")
         group = self.find(request.group_id, ErrorCode.INCONSISTENT_GROUP_PROTOCOL)
         decision = self._begin(request.group_id, group)
+        self._table.require_complete(request.topics)
         topics = {name: self._table.find_topic(name) for name in request.topics}
         if missing := [name for name, topic in topics.items() if topic is None]:
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {missing[0]}")
@@ -239,7 +241,7 @@ class ShareProtocol:
 
         While an earlier change is pending, nothing is changed, and the response has the error STATE_PENDING.
         """
-        group, find_topic = self.existing(request.group_id, idle=True), self._table.find_topic
+        group, find_topic = self.existing(request.group_id, idle=True), self._table.topics.find
         if not group.is_stored:
             return _still_changing(request, waiter)
         decision = ShareGroupDecision(group)
@@ -307,7 +309,9 @@ def _opened(*, ready: bool) -> OpenQueueResponse:
 # --- describe ---------------------------------------------------------------------------------------------------------
 
 
-def describe(group: ShareGroupState) -> DescribedShareGroup:
+def describe(
+    group: ShareGroupState, is_trashed: Callable[[TopicId], bool] = lambda topic_id: False
+) -> DescribedShareGroup:
     """Return the group's full description."""
     members = tuple(
         DescribedShareMember(
@@ -332,7 +336,7 @@ def describe(group: ShareGroupState) -> DescribedShareGroup:
         tuple(
             SharedPartitions(topic_id, topic.name, tuple(sorted(topic.initialized)))
             for topic_id, topic in sorted(group.progress.items(), key=lambda each: each[1].name)
-            if not topic.deleting
+            if not topic.deleting and not is_trashed(topic_id)
         ),
     )
 

@@ -1,0 +1,237 @@
+"""Groups, queues, Streams applications and sinks continue exactly in an undeleted topic."""
+
+import asyncio
+from contextlib import suppress
+
+import pytest
+
+from ottla.broker.trash.undelete import Undelete
+from ottla.client.errors import OttlaError, TransactionAborted
+from ottla.client.spi.cluster import set_commits
+from ottla.common.tasks import cancel_and_wait
+from ottla.streams import App
+from ottla.streams.runtime.worker import ApplicationWorker
+from tests.streams.releases.sites import on_a_site
+
+from .signals import as_client, check
+from .test_trash import restart_all
+
+pytestmark = pytest.mark.slow
+
+
+def run(story, brokers=1):
+    async def whole(cluster):
+        cluster.start_all()
+        await cluster.until_ready()
+        await as_client(cluster, lambda client: story(cluster, client))
+
+    check(whole, brokers=brokers, settings={"offsets_retention_check_interval_ms": 2_000})
+
+
+async def send(client, values, topic="t"):
+    async with client.producer(value=int) as producer:
+        for each in values:
+            await producer.send(topic, each, partition=0)
+
+
+async def commits(client, group="g"):
+    found = (await client.admin.describe_group(group)).partitions
+    return {(it.topic, it.partition): (it.committed, it.metadata) for it in found}
+
+
+def shards(cluster):
+    return [each.state for it in cluster.running() for each in it.node.components.groups.shards()]
+
+
+@pytest.fixture
+def slow_undelete(monkeypatch):
+    """The new topic stays empty for a while."""
+    copy = Undelete._copy
+
+    async def later(self, number):
+        await asyncio.sleep(4)
+        await copy(self, number)
+
+    monkeypatch.setattr(Undelete, "_copy", later)
+
+
+def test_offsets_and_undo_points_outlast_a_new_topic_a_sweep_and_a_restart():
+    async def story(cluster, client):
+        admin = client.admin
+        await admin.create_topic("t", 2)
+        await send(client, range(6))
+        for group in "g", "idle":
+            await set_commits(client.cluster, group, {("t", 0): (3, "note")})
+        await admin.set_offsets("idle", "latest", topics="t")
+        await admin.delete_topic("t")
+        await admin.create_topic("t", 1)
+        await admin.set_offsets("g", "latest", topics="t")
+        await asyncio.sleep(4)
+        assert [it.group_id for it in (await admin.list_groups()).groups] == ["g"]
+        await restart_all(cluster)
+        assert (await admin.undelete_topic("t", "old")).groups == 2
+        assert await commits(client) == {("t", 0): (0, ""), ("old", 0): (3, "note")}
+        assert await commits(client, "idle") == {("old", 0): (6, ""), ("old", 1): (0, "")}
+        await admin.undo_offsets("idle")
+        assert await commits(client, "idle") == {("old", 0): (3, "note")}
+        await admin.purge_trash("t")
+        await cluster.until(lambda: not any(it.saved.point("g", 0) for it in shards(cluster)), "swept")
+
+    run(story, brokers=3)
+
+
+@pytest.mark.usefixtures("slow_undelete")
+@pytest.mark.parametrize("protocol", ["consumer", "classic"])
+@pytest.mark.parametrize("is_running", [False, True])
+def test_a_group_continues_and_a_producer_waits(protocol, is_running):
+    async def story(cluster, client):
+        seen = []
+
+        async def consume():
+            options = {"pattern": "t"} if is_running else {"topic": "t"}
+            async with client.consumer(**options, group="g", value=int, group_protocol=protocol) as consumer:
+                async for record in consumer:
+                    seen.append(record.value)
+                    await consumer.commit()
+
+        async def read_all():
+            async with client.consumer("t", value=int) as consumer:
+                return [it.value async for it in consumer.read_to_end()]
+
+        await client.admin.create_topic("t", 1)
+        await send(client, range(3))
+        task = asyncio.create_task(consume())
+        await asyncio.sleep(5)
+        if not is_running:
+            await cancel_and_wait(task)
+        await client.admin.delete_topic("t")
+        await asyncio.sleep(3)
+        undelete = asyncio.create_task(client.admin.undelete_topic("t"))
+        await asyncio.sleep(1)
+        task = task if is_running else asyncio.create_task(consume())
+        everything, *_ = await asyncio.gather(read_all(), send(client, [3]), undelete)
+        await cluster.until(lambda: 3 in seen or (task.done() and task.result()), "consumed")
+        await cancel_and_wait(task)
+        assert (seen, everything[:3]) == ([0, 1, 2, 3], [0, 1, 2])
+
+    run(story)
+
+
+@pytest.mark.usefixtures("slow_undelete")
+def test_a_queue_gets_only_its_unfinished_jobs_after_two_undeletes():
+    async def story(cluster, client):
+        await client.admin.create_topic("t", 2)
+        await send(client, range(5))
+        async with client.queue("t", group="q", value=int) as queue:
+            for job in [await queue.get() for _ in range(5)]:
+                if job.value in (0, 2, 3):
+                    await job.ack()
+        with pytest.raises(OttlaError, match="is a queue"):
+            await client.admin.undo_offsets("q")
+        await client.admin.delete_topic("t")
+        await asyncio.sleep(4)
+        assert await commits(client, "q") == {}
+        assert (await client.admin.undelete_topic("t")).groups == 1
+        await client.admin.delete_topic("t")
+        undelete, seen = asyncio.create_task(client.admin.undelete_topic("t")), []
+        await asyncio.sleep(1)
+        with suppress(TimeoutError):
+            async with client.queue("t", group="q", value=int) as queue, asyncio.timeout(40):
+                async for job in queue:
+                    seen.append(job.value)
+                    await job.ack()
+        assert (sorted(seen), (await undelete).groups) == ([1, 4], 1)
+        assert [len(it.groups["q"].progress) for it in shards(cluster) if "q" in it] == [1]
+
+    run(story)
+
+
+def test_an_operator_sees_and_removes_an_unfinished_topic(monkeypatch):
+    async def story(cluster, client):
+        await client.admin.create_topic("t", 1)
+        await send(client, range(3))
+        await set_commits(client.cluster, "g", {("t", 0): (2, "")})
+        await client.admin.delete_topic("t")
+        with monkeypatch.context() as patched:
+            patched.setattr(Undelete, "_set_mark", lambda self, _: self._cluster.ask(None, None, None))
+            undelete = asyncio.create_task(client.admin.undelete_topic("t"))
+            await asyncio.sleep(3)
+            assert "restore.backup" in (await client.admin.describe_topic("t")).configs
+            with pytest.raises(OttlaError):
+                await set_commits(client.cluster, "g", {("t", 0): (0, "")})
+            await client.admin.delete_topic("t")
+            with pytest.raises(OttlaError, match="deleted during"):
+                await undelete
+        await asyncio.sleep(3)
+        await client.admin.undelete_topic("t")
+        assert await commits(client) == {("t", 0): (2, "")}
+
+    run(story)
+
+
+def test_a_transaction_does_not_commit_without_its_records_in_a_deleted_topic():
+    async def story(cluster, client):
+        async def write(*topics, deletes=False):
+            async with client.transaction("w") as transaction:
+                for topic in topics:
+                    await transaction.send(topic, b"x")
+                await transaction.flush()
+                if deletes:
+                    await as_client(cluster, lambda other: other.admin.delete_topic("t"))
+
+        await write("t", "u")
+        with pytest.raises(TransactionAborted, match="deleted"):
+            await write("t", "u", deletes=True)
+        await write("u")
+        async with client.consumer("u") as consumer:
+            assert len([it async for it in consumer.read_to_end()]) == 2
+
+    run(story)
+
+
+def counting():
+    app = App("shop")
+    app.stream("in", key=str, value=int).repartition().count("counts").to_stream().to("out")
+    return app
+
+
+async def topic_like(site, part):
+    return next(it.name for it in await site.admin.list_topics() if it.name.endswith(part))
+
+
+@pytest.mark.usefixtures("slow_undelete")
+@pytest.mark.parametrize("deleted", ["in", "out", "changelog", "repartition"])
+@pytest.mark.parametrize("mode", ["stopped", "starting", "running", "busy"])
+@on_a_site
+async def test_a_streams_application_continues(site, deleted, mode):
+    async def supervised():
+        while True:
+            try:
+                await ApplicationWorker(counting(), site.servers, None, str(site.data)).run()
+            except OttlaError as error:
+                print("STOPPED", repr(error))
+            await asyncio.sleep(2)
+
+    await site.topics("in", "out")
+    await site.send("in", ("a", 1, None))
+    task, count = asyncio.create_task(supervised()), 2
+    await asyncio.sleep(6)
+    if mode in ("stopped", "starting"):
+        await cancel_and_wait(task)
+    topic = await topic_like(site, deleted)
+    for _ in range(2 if mode == "stopped" else 1):
+        await site.admin.delete_topic(topic)
+        if mode == "busy" and deleted != "in":
+            await site.send("in", ("a", 1, None))
+            count += 1
+        await asyncio.sleep(10)
+        undelete = asyncio.create_task(site.admin.undelete_topic(topic))
+        await asyncio.sleep(1)
+        task = asyncio.create_task(supervised()) if mode == "starting" else task
+        await undelete
+    task = asyncio.create_task(supervised()) if mode == "stopped" else task
+    await site.send("in", ("a", 1, None))
+    await asyncio.sleep(20)
+    await cancel_and_wait(task)
+    values = await site.values("out")
+    assert (values[0], values[-1], values) == (1, count, sorted(set(values)))
