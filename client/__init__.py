@@ -13,6 +13,7 @@ from ottla.common import compiled as _compiled  # noqa: F401  # installs the imp
 if TYPE_CHECKING:
     from ottla.protocol.error_codes import ErrorCode
     from ottla.protocol.group_admin import ListedGroup
+    from ottla.protocol.saved_offsets import OffsetsUndo
     from ottla.protocol.security.requests import AclEntry, UserDescription
 
     from .admin import Admin, ClusterDescription, NodeDescription, PartitionDescription, TopicDescription
@@ -117,6 +118,7 @@ __all__ = [
     "NotAuthorized",
     "NotEnoughReplicas",
     "OffsetChange",
+    "OffsetsUndo",
     "OttlaError",
     "Outbox",
     "OutgoingRecord",
@@ -172,6 +174,7 @@ _MODULES = {
     "GroupMember": "ottla.client.administration.group_descriptions",
     "GroupPartition": "ottla.client.administration.group_descriptions",
     "OffsetChange": "ottla.client.administration.group_descriptions",
+    "OffsetsUndo": "ottla.protocol.saved_offsets",
     "PatternConsumer": "ottla.client.pattern_consumer",
     "GroupOptions": "ottla.client.group.options",
     "ListedGroup": "ottla.protocol.group_admin",

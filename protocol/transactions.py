@@ -4,7 +4,7 @@ from typing import Annotated
 
 import msgspec
 
-from ottla.log.model import BrokerId, Offset, ProducerId
+from ottla.log.model import BrokerId, Offset, ProducerId, TopicId
 
 from .error_codes import ErrorCode
 from .message import Int32, Message, Name, OfCluster
@@ -37,10 +37,14 @@ class AddToTransactionRequest(Message, tag="add_to_transaction"):
     version: int = 0
 
 
+TOPIC_DELETED = "a topic that it has written to was deleted"
+
+
 class EndTransactionRequest(Message, tag="end_transaction"):
     """Commit or abort the producer's transaction. ``version`` is as in AddToTransactionRequest.
 
     With ``keeps_partitions``, a commit of version 2 may leave its partitions added for the next transaction.
+    ``topic_ids`` are the topics that have its records. If one was deleted, a commit gets TRANSACTION_ABORTABLE.
     """
 
     transactional_id: Name
@@ -49,6 +53,7 @@ class EndTransactionRequest(Message, tag="end_transaction"):
     commits: bool
     version: int = 0
     keeps_partitions: bool = False
+    topic_ids: Annotated[tuple[TopicId, ...], OfCluster] = ()
 
 
 class TransactionResponse(Message, tag="transaction"):

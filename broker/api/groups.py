@@ -23,7 +23,7 @@ from ottla.protocol.committed_offsets import (
 )
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import PATTERN_IDENTITIES_LEVEL, STREAMS_GROUPS_LEVEL
+from ottla.protocol.features import PATTERN_IDENTITIES_LEVEL, STREAMS_GROUPS_LEVEL, TRASH_LEVEL
 from ottla.protocol.group_admin import (
     DORMANT_STATE,
     ConsumerGroupDescribeRequest,
@@ -68,7 +68,7 @@ from ottla.protocol.streams_groups import (
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import Topic
 
-from ..coordinator.group import consumer
+from ..coordinator.group import consumer, undo
 from ..coordinator.group.assigned_partitions import NO_PARTITIONS
 from ..coordinator.group.classic_state import ClassicGroup
 from ..coordinator.group.consumer import assignor_of
@@ -84,6 +84,7 @@ from ..coordinator.group.decision import INTERNAL_TOPIC, DirectRequest, GroupRes
 from ..coordinator.group.group_table import GroupTable
 from ..coordinator.group.migration import Upgrade
 from ..coordinator.group.offsets import OffsetMetadataManager
+from ..coordinator.group.records import Cause
 from ..coordinator.group.share.protocol import describe as describe_share_group
 from ..coordinator.group.share.service import ShareService
 from ..coordinator.group.share.state import ShareGroupState
@@ -95,6 +96,7 @@ from ..peers.controller_channel import ControllerUnavailable
 from ..replication.replica_manager import ReplicaManager
 from ..security.access import acting_identity
 from ..security.audit import acting
+from ..security.trial import TrialSender
 from ..security.visibility import ClientIdentity
 from .queue_defaults import OWN_CLIENT_IDS, QueueDefaults
 from .security.hidden_topics import classic_without_hidden_topics
@@ -223,6 +225,7 @@ class GroupsApi:
         self._join = join
         self._create_topic = create_topic
         self._queue_defaults = queue_defaults
+        self._sdk = undo.Committer(is_admin=True)  # the SDK's consumers commit only as members
         self.share = ShareService(coordinator, lambda: level_to_use(manager.image), self._still_coordinator)
 
     async def handle(self, request: GroupRequest) -> GroupResponse:
@@ -274,23 +277,43 @@ class GroupsApi:
         return progress_in_pieces(loaded, groups_max, offsets_max, of_group_max)
 
     def begin_commit(
-        self, request: OffsetCommitRequest, on_response: Callable[[OffsetCommitResponse], None]
+        self,
+        request: OffsetCommitRequest,
+        on_response: Callable[[OffsetCommitResponse], None],
+        sender: TrialSender | None = None,
     ) -> DelayedCommit | None:
         """Begin a non-transactional commit without creating a task. ``on_response`` must not raise.
 
         Returns None if this broker cannot serve the group now. The caller then uses ``handle``, which reports why.
         """
         assert request.transaction is None
-        clock = self._coordinator.clock
         try:
             shard = self._coordinator.shard_of(request.group_id, may_be_empty=True)
         except ApiError:
             return None
         pending = DelayedCommit(shard, on_response)
-        shard.submit(
-            request, lambda _: shard.state.commit(request, pending, clock.monotonic(), clock.now_ms()), pending
-        )
+        shard.submit(request, lambda _: self._commit(shard, request, pending, sender), pending)
         return pending
+
+    def _commit(
+        self, shard: GroupCoordinatorContext, request: OffsetCommitRequest, waiter: object, sender: TrialSender | None
+    ) -> GroupResult:
+        clock = self._coordinator.clock
+        result = shard.state.commit(request, waiter, clock.monotonic(), clock.now_ms())
+        if request.member_id or request.transaction is not None or isinstance(request, MirrorOffsetsRequest):
+            return result
+        return self._undoable(shard, request.group_id, result, Cause.RESET, self._committer(sender))
+
+    def _committer(self, sender: TrialSender | None) -> undo.Committer:
+        own: undo.Committer | None = getattr(sender, "committer", None)  # only a Kafka connection has one
+        return own or self._sdk
+
+    def _undoable(
+        self, shard: GroupCoordinatorContext, group_id: str, result: GroupResult, cause: Cause, sender: undo.Committer
+    ) -> GroupResult:
+        if level_to_use(self._manager.image) >= TRASH_LEVEL:
+            undo.save(shard.state, group_id, result, cause, sender, self._coordinator.clock.now_ms())
+        return result
 
     # --- FindCoordinator ---------------------------------------------------------------------------------------------
 
@@ -393,11 +416,12 @@ class GroupsApi:
             require_writer((self._manager.image.topics.get(each.topic) for each in request.partitions), request.writer)
         match request:
             case OffsetCommitRequest():
-                return state.commit(request, waiter, now_s, now_ms)
+                return self._commit(shard, request, waiter, acting.get())
             case OffsetFetchRequest():
                 return state.fetch(request, waiter)
             case OffsetDeleteRequest():
-                return state.delete_offsets(request, waiter)
+                result = state.delete_offsets(request, waiter)
+                return self._undoable(shard, request.group_id, result, Cause.RESET, self._committer(acting.get()))
             case ConsumerGroupHeartbeatRequest():
                 sender = consumer.HeartbeatSender(
                     identity, level_to_use(self._manager.image) >= PATTERN_IDENTITIES_LEVEL
@@ -508,7 +532,9 @@ class GroupsApi:
 
     @staticmethod
     async def _describe_share(shard: GroupCoordinatorContext, group_id: str) -> DescribedShareGroup:
-        return describe_share_group(_group_of_type(shard, group_id, ShareGroupState, "share"))
+        return describe_share_group(
+            _group_of_type(shard, group_id, ShareGroupState, "share"), shard.state.saved.is_trashed
+        )
 
     async def _open_queue(self, request: OpenQueueRequest) -> GroupResponse:
         defaults = self._queue_defaults
@@ -536,7 +562,7 @@ class GroupsApi:
         return await self.share.handle(_with_host(request))
 
     async def _delete(self, group_id: str, validate_only: bool) -> DeletedGroup:
-        request = OffsetDeleteRequest(group_id, ())
+        request, sender = OffsetDeleteRequest(group_id, ()), undo.Committer(is_admin=True)
         try:
             shard = self._coordinator.shard_of(group_id, may_be_empty=True)
             if isinstance(shard.state.groups.get(group_id), ShareGroupState):
@@ -549,7 +575,8 @@ class GroupsApi:
 
         def decide(waiter: Any) -> GroupResult:
             records = shard.state.delete(group_id, STEP)
-            return GroupResult([] if validate_only else records, [(waiter, OffsetDeleteResponse(ErrorCode.NONE))])
+            result = GroupResult([] if validate_only else records, [(waiter, OffsetDeleteResponse(ErrorCode.NONE))])
+            return self._undoable(shard, group_id, result, Cause.REMOVAL, sender)
 
         while True:
             is_last = validate_only or len(shard.state.offsets.stored_partitions(group_id)) <= STEP

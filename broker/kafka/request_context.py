@@ -17,6 +17,7 @@ from ottla.raft.metadata.image import KAFKA, MetadataImage, Operation, ResourceT
 
 from ..api.batch_validator import BatchSource
 from ..api.dispatch import Api
+from ..coordinator.group.undo import Committer
 from ..errors import ApiError
 from ..peers.coordinator_messages import SharePartitionKey
 from ..security.access import ANONYMOUS, AccessControl
@@ -41,6 +42,7 @@ class KafkaClient(BatchSource):
     """
 
     __slots__ = (
+        "_committer",
         "access",
         "certified",
         "fetch_session",
@@ -71,6 +73,7 @@ class KafkaClient(BatchSource):
         self.has_metadata = False  # it has asked for metadata on this connection
         self.has_fetched = False  # it got records since an isolated node last checked
         self.software = ""
+        self._committer: Committer | None = None
         self.subject: object = None  # the request that a handler has decoded last, until its RequestTiming takes it
         self.sasl: SaslSession | None = None
         self.certified: Authentication | None = None  # the login by certificate, which counts without another one
@@ -92,6 +95,13 @@ class KafkaClient(BatchSource):
     @property
     def roles(self) -> frozenset[str]:
         return NO_ROLES if (login := self.login) is None else login.roles
+
+    @property
+    def committer(self) -> Committer:
+        """The state by which a coordinator tells this connection's resets from its routine commits."""
+        if self._committer is None:
+            self._committer = Committer(is_admin=self.client_id.startswith("adminclient"))  # Java's default id
+        return self._committer
 
     @property
     def program(self) -> str:

@@ -289,7 +289,7 @@ class Replica:
         return result
 
     def require_complete(self) -> None:
-        """Raise a retriable ApiError while the topic is being undeleted. Readers would take its end for the real one."""
+        """Raise a retriable ApiError while the topic is being undeleted. Its end offset is not final."""
         if UndeleteMark.of({"restore.backup": self.log.config.restore_backup}) is not None:
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, f"{self.name.topic} is being undeleted")
 

@@ -289,6 +289,7 @@ class Cluster:
         # The offsets after the records of the transactions that this client has committed, until they are stable.
         self.unstable_commits: dict[TopicIdPartition, int] = {}
         self.reads_own_commits = True
+        self.never_created: frozenset[str] = frozenset()  # topics that producers must not create automatically
 
     def use_cluster_time(self) -> None:
         """Make ``clock`` show the cluster time until ``close``, also in the timestamps of later producers."""

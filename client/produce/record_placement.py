@@ -348,7 +348,8 @@ class Staging:
     async def _open_topic(self, topic: ProducerTopic) -> None:
         deadline_s = self._cluster.clock.monotonic() + self._options.delivery_timeout_s
         try:
-            await self._cluster.topic(topic.name, auto_create=True, timeout_s=self._options.delivery_timeout_s)
+            creates = topic.name not in self._cluster.never_created
+            await self._cluster.topic(topic.name, auto_create=creates, timeout_s=self._options.delivery_timeout_s)
             await self._append_staged(topic, deadline_s)
         except OttlaError as error:
             self.fail(topic, advise_grants(error, to_produce(topic.name)))

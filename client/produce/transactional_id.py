@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from ottla.log.model import ProducerEpoch, ProducerIdAndEpoch, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import (
+    TOPIC_DELETED,
     EndTransactionRequest,
     InitTransactionsRequest,
     ListedTransaction,
@@ -148,7 +149,7 @@ class TransactionalId:
                 hint="It is committed as a whole or not at all.",
             ) from error
         await self.abort()
-        if response.error is ErrorCode.TRANSACTION_ABORTABLE:
+        if response.error is ErrorCode.TRANSACTION_ABORTABLE and response.message != TOPIC_DELETED:
             raise self.timed_out()
         reason = response.message or response.error.name
         raise TransactionAborted(f"the transaction {self.name} was aborted: {reason}")
@@ -193,7 +194,8 @@ class TransactionalId:
 
     async def _end(self, *, commits: bool, timeout_s: float, keeps_partitions: bool = False) -> TransactionResponse:
         assert self._identity is not None
-        request = EndTransactionRequest(self.name, *self._identity, commits, RAISES_EPOCH, keeps_partitions)
+        topic_ids = tuple(sorted({each.topic_id for each in self._last_partitions})) if commits else ()
+        request = EndTransactionRequest(self.name, *self._identity, commits, RAISES_EPOCH, keeps_partitions, topic_ids)
         self._unfinished = request
         return await self._request(request, timeout_s)
 

@@ -118,6 +118,8 @@ async def test_seek_moves_only_the_chosen_offsets(ottla, client):
     assert await ottla.destroy("group seek moved --to end -t a", state) == {"a:0": 5, "a:1": 5, "b:0": 0}
     assert await ottla.destroy("group seek moved --to a:1:1 --to b:0:2", state) == {"a:0": 5, "a:1": 1, "b:0": 2}
     assert await ottla.destroy(f"group seek moved --to @{FIRST_MS + 3000}", state) == {"a:0": 3, "a:1": 3, "b:0": 3}
+    assert await ottla.destroy("group seek moved --undo", state) == {"a:0": 5, "a:1": 1, "b:0": 2}
+    assert await ottla.destroy("group seek moved --undo", state) == {"a:0": 3, "a:1": 3, "b:0": 3}
 
 
 async def test_forget_and_rm_delete_only_the_chosen_offsets(ottla, client):

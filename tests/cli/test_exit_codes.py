@@ -266,6 +266,7 @@ DRY_RUNS = [
     ("topic rm doomed -y", None),
     ("group seek billing --to orders:0:99 -y", "OFFSET-OUT-OF-RANGE"),
     ("group seek billing --to end -y", None),
+    ("group seek billing --undo -y", None),
     ("group forget billing compacted -y", None),
     ("group rm missing -y", "NOT-FOUND"),
     ("group rm billing -y", None),

@@ -191,6 +191,7 @@ async def test_admin_requests_name_all_partitions(client: ottla.Client) -> None:
     admin = client.admin
     assert len(await admin.set_offsets("reset", "latest", topics=ALL)) == len(PARTITIONS)
     assert await admin.delete_offsets("reset", ALL) == dict.fromkeys(PARTITIONS, 1)
+    assert len((await admin.undo_offsets("reset")).changes) == len(PARTITIONS)
     assert [each.end_offset for each in (await admin.describe_topic(WIDE)).partitions] == [1] * WIDTH
     assert await admin.offsets_for_time(WIDE, 0) == dict.fromkeys(range(WIDTH), 0)
     states = await admin.replica_states(topic for topic in await admin.list_topics() if topic.name in ALL)

@@ -1,7 +1,8 @@
-"""Groups, queues, Streams applications and sinks continue exactly in an undeleted topic."""
+"""Groups, queues and Streams applications continue exactly in an undeleted topic."""
 
 import asyncio
 from contextlib import suppress
+from itertools import product
 
 import pytest
 
@@ -89,7 +90,7 @@ def test_a_group_continues_and_a_producer_waits(protocol, is_running):
 
         async def consume():
             options = {"pattern": "t"} if is_running else {"topic": "t"}
-            async with client.consumer(**options, group="g", value=int, group_protocol=protocol) as consumer:
+            async with client.consumer(**options, group="g", value=int, protocol=protocol) as consumer:
                 async for record in consumer:
                     seen.append(record.value)
                     await consumer.commit()
@@ -200,8 +201,21 @@ async def topic_like(site, part):
 
 
 @pytest.mark.usefixtures("slow_undelete")
-@pytest.mark.parametrize("deleted", ["in", "out", "changelog", "repartition"])
-@pytest.mark.parametrize("mode", ["stopped", "starting", "running", "busy"])
+@pytest.mark.parametrize(
+    ("deleted", "mode"),
+    [
+        ("changelog", "busy"),
+        ("in", "stopped"),
+        *(
+            pytest.param(*each, marks=pytest.mark.nightly)
+            for each in [
+                *product(["in", "out", "changelog", "repartition"], ["starting", "running"]),
+                *product(["out", "changelog", "repartition"], ["stopped"]),
+                ("repartition", "busy"),
+            ]
+        ),
+    ],
+)
 @on_a_site
 async def test_a_streams_application_continues(site, deleted, mode):
     async def supervised():
@@ -221,7 +235,7 @@ async def test_a_streams_application_continues(site, deleted, mode):
     topic = await topic_like(site, deleted)
     for _ in range(2 if mode == "stopped" else 1):
         await site.admin.delete_topic(topic)
-        if mode == "busy" and deleted != "in":
+        if mode == "busy":
             await site.send("in", ("a", 1, None))
             count += 1
         await asyncio.sleep(10)

@@ -12,7 +12,7 @@ from ottla.common.clock import Clock
 from ottla.common.cluster_clock import expiry_ms
 from ottla.common.failpoints import failpoint
 from ottla.common.scheduling import RunBlocking
-from ottla.log.model import Offset, ProducerId, TopicPartition
+from ottla.log.model import Offset, ProducerId, TopicId, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import (
     AddToTransactionRequest,
@@ -20,6 +20,7 @@ from ottla.protocol.transactions import (
     TransactionRequest,
     TransactionResponse,
 )
+from ottla.raft.metadata.trash_decisions import trash_retention_ms
 
 from ...errors import ApiError
 from ...peers.coordinator_messages import (
@@ -253,7 +254,12 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
 
     def _create_context(self, replica: Replica) -> TransactionCoordinatorContext:
         state = TransactionShard(self._limits)
+        state.is_deleted = self._is_deleted
         return TransactionCoordinatorContext(replica, state, self.clock, self._commit_timeout_s, self._end_and_count)
+
+    def _is_deleted(self, topic_id: TopicId) -> bool:
+        """Return whether a topic is gone. Without a trash that does not matter, as in Kafka."""
+        return topic_id not in self._manager.image.topic_names and trash_retention_ms(self._manager.image, {}) > 0
 
     async def _end_and_count(
         self, name: str, transaction: TransactionMetadata, epoch: int, leads: Callable[[], bool]
@@ -270,6 +276,8 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
             try:
                 if isinstance(request, AddToTransactionRequest) and request.verifies:
                     await self._confirm()  # the response needs no append, which a deposed coordinator could not commit
+                elif isinstance(request, EndTransactionRequest) and any(map(self._is_deleted, request.topic_ids)):
+                    await self._confirm()  # the topic may be new instead
                 shard = self.context(name)
                 # A decision may need a new producer id, but does no I/O and cannot wait for one.
                 await self._give_spare(shard)

@@ -33,12 +33,13 @@ Invariants:
   response gets that response again. An init without a producer id and epoch takes the transactional id over.
 """
 
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple, NoReturn
 
-from ottla.log.model import ProducerId, TopicPartition
+from ottla.log.model import ProducerId, TopicId, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import (
+    TOPIC_DELETED,
     AddToTransactionRequest,
     EndTransactionRequest,
     InitTransactionsRequest,
@@ -394,6 +395,7 @@ class TransactionShard:
         self.ongoing: dict[str, TransactionMetadata] = {}  # open, and not decided yet
         self.timers: Timers[str] = Timers()  # of open transactions
         self.spare_id: ProducerId | None = None
+        self.is_deleted: Callable[[TopicId], bool] = lambda topic_id: False
 
     def replay(self, record: TransactionRecord, written_ms: int) -> None:
         name, transaction = record
@@ -502,6 +504,14 @@ class TransactionShard:
         requester = ProducerIdentity(request.producer_id, request.producer_epoch)
         if isinstance(request, EndTransactionRequest):
             commits, version, keeps = request.commits, request.version, request.keeps_partitions
+            # A log in the trash gets no marker, so an undelete would lack records of a committed transaction.
+            if (
+                commits
+                and current
+                and requester == identity_of(current)
+                and any(map(self.is_deleted, request.topic_ids))
+            ):
+                raise ApiError(ErrorCode.TRANSACTION_ABORTABLE, TOPIC_DELETED)
             return _with_response(
                 end(
                     current,
