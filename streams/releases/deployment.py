@@ -23,7 +23,7 @@ from ..state.store import JOIN
 from ..steps.step import time_keys
 from .history import History
 from .lineage import AUXILIARY, Lineage
-from .positions import Commit, InputPositions, StoreIdentity, StorePosition, digest, has_positions
+from .positions import Commit, InputPositions, StoreIdentity, StorePosition, digest, has_positions, positions_at
 from .task_positions import Release
 
 DELETE_RETENTION_MS = 86_400_000
@@ -133,11 +133,27 @@ class Deployment:
         """Find the ids of the internal topics, and with them ``positions``. Call it again after creating any."""
         ids, identities = await self._list_topics(), {}
         for name, topic in self.lineage.topics.items():
-            is_copy = topic in ids and await origin_of(self.client.cluster, ids[topic]) is not None
+            origin = await origin_of(self.client.cluster, ids[topic]) if topic in ids else None
+            if (
+                origin
+                and origin.is_planned
+                and (origin.cluster_id, origin.generation) == (self.client.cluster.cluster_id, 1)
+            ):
+                self._check_undeleted(name, topic, ("", digest(ids[topic]), digest(origin.topic_id)))
+            is_copy = origin is not None
             identities[name] = StoreIdentity(digest(ids[topic]) if topic in ids else None, is_copy, name in self._newer)
         self.release = self.release._replace(identities=identities)
         partitions = (each for topic in self.graph.topics for each in self.partitions_of(topic))
         self.positions = {each: self.release.positions(each[0], self.commits.get(each)) for each in partitions}
+
+    def _check_undeleted(self, name: str, topic: str, digests: Collection[str]) -> None:
+        """Raise ConfigError if the committed offsets count for another topic that has had this name meanwhile."""
+        for commit in self.commits.values():
+            if (position := positions_at(commit, {}).stores.get(name)) and position.topic_id not in digests:
+                raise ConfigError(
+                    f"{topic} was undeleted, but {self.graph.app} has since run with another topic of that name.",
+                    hint=f"It lacks the newer records. Remove it, and undelete the other or rebuild: ottla topic rm {topic}",
+                )
 
     def partitions_of(self, topic: str) -> list[TopicPartitionKey]:
         return [(topic, number) for number in range(self.present.get(topic, 0))]

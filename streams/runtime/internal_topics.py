@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Any, NamedTuple
 
 from ottla.client import Client, ConfigError, OttlaError, TopicExists
+from ottla.client.spi.origins import is_being_copied
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.common.tasks import wait_at_most
 
@@ -111,6 +112,32 @@ async def create_internal_topics(client: Client, graph: Topology) -> Mapping[str
                 count = len((await client.admin.describe_topic(topic)).partitions)
             present[topic] = count
     return layout_of(graph, present).checked()
+
+
+async def waited_for_undelete(client: Client, graph: Topology) -> bool:
+    """Wait while an internal topic is only in the trash, and return whether one was.
+
+    A restart would create an empty topic, which takes the name of the one with the application's state.
+    """
+    has_waited = False
+    while True:
+        topics = await client.admin.list_topics(current=True)
+        absent = internal_configs(graph).keys() - {each.name for each in topics if not is_being_copied(each.configs)}
+        try:
+            trashed = [
+                it for name in sorted(absent) for it in await client.admin.list_trash(name) if it.reason == "deleted"
+            ]
+        except OttlaError:  # an older cluster has no trash
+            return False
+        if not trashed:
+            return has_waited
+        if not has_waited:
+            text = (
+                "%s waits, since a topic was deleted. Run ottla topic undelete %s, or restart it to use an empty one."
+            )
+            log.warning(text, graph.app, trashed[0].name)
+        has_waited = True
+        await asyncio.sleep(WATCH_S)
 
 
 class PartitionWatch:

@@ -14,7 +14,16 @@ from typing import Any
 
 from aiohttp import ClientSession, web
 
-from ottla.client import Client, ConfigError, GroupConsumer, NotAuthorized, OttlaError, TransactionAborted, connect
+from ottla.client import (
+    Client,
+    ConfigError,
+    GroupConsumer,
+    NotAuthorized,
+    OttlaError,
+    TopicNotFound,
+    TransactionAborted,
+    connect,
+)
 from ottla.client.spi.cluster import check_rack, decide_commits, last_commit, resume_expired_offsets, send_heartbeat
 from ottla.client.spi.http import HttpAuthenticator, TlsOptions, WorkerTls
 from ottla.client.spi.records import TopicPartitionKey
@@ -43,7 +52,7 @@ from .assignor import TaskAssignor, WorkerSubscription
 from .cluster_io import ClusterTransactionalIO, GroupInputs, PromptOutputs
 from .engine import Engine, wall_clock_ms
 from .http_server import StreamsMetrics, http_port, parse_address
-from .internal_topics import PartitionWatch, create_internal_topics, trim_forever
+from .internal_topics import PartitionWatch, create_internal_topics, internal_configs, trim_forever, waited_for_undelete
 from .schedules import Scheduler, run_beside, run_together
 from .transactional_engine import TransactionalEngine
 
@@ -161,6 +170,7 @@ class ApplicationWorker:
             client = await opened.enter_async_context(connect(self._servers))
             client.cluster.rack = self._rack or client.cluster.rack
             client.cluster.use_cluster_time()
+            client.cluster.never_created = frozenset(internal_configs(app.graph))  # they would lack state and settings
             self._registry.progress.reached_ms = client.cluster.time.reached_ms
             while True:
                 try:
@@ -172,6 +182,8 @@ class ApplicationWorker:
                     if isinstance(denial, NotAuthorized):
                         await explain_refusal(client, app, self._name, denial)
                         raise denial from None
+                    if isinstance(denial, TopicNotFound) and await waited_for_undelete(client, app.graph):
+                        continue
                     if (
                         not is_refused_record(error)
                         or await read_limits(client, app.written_topics) == self._first_limits

@@ -31,7 +31,7 @@ def admin(servers):
 
 @pytest.fixture
 def config(servers):
-    return {"bootstrap.servers": servers.kafka, "topic.metadata.refresh.interval.ms": 200}
+    return {"bootstrap.servers": ",".join(servers.kafka_servers), "topic.metadata.refresh.interval.ms": 200}
 
 
 @pytest.fixture

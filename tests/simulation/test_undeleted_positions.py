@@ -192,7 +192,7 @@ def test_a_transaction_does_not_commit_without_its_records_in_a_deleted_topic():
 
 def counting():
     app = App("shop")
-    app.stream("in", key=str, value=int).repartition().count("counts").to_stream().to("out")
+    app.stream("in", key=str, value=int).repartition().count("counts").to("out")
     return app
 
 
@@ -249,3 +249,17 @@ async def test_a_streams_application_continues(site, deleted, mode):
     await cancel_and_wait(task)
     values = await site.values("out")
     assert (values[0], values[-1], values) == (1, count, sorted(set(values)))
+
+
+@on_a_site
+async def test_an_outdated_changelog_is_refused(site):
+    app = App("shop")
+    app.stream("in", key=str, value=int).table("known")
+    await site.topics("in")
+    for _ in range(2):
+        await site.send("in", ("a", 1, None))
+        await site.run(app)
+        await site.admin.delete_topic(topic := await topic_like(site, "changelog"))
+    await site.admin.undelete_topic((await site.admin.list_trash(topic))[-1].topic_id)
+    with pytest.raises(OttlaError, match="has since run with another topic"):
+        await site.run(app)
