@@ -4,7 +4,9 @@ An ACL covers a whole topic. So for users without an ACL on ``connect-offsets`` 
 writes the records that their other permissions entitle them to.
 """
 
-from .message import FetchOffset, Message, Name
+from typing import Annotated, Literal
+
+from .message import FetchOffset, Many, Message, Name
 
 
 class ConnectAccessRequest(Message, tag="connect_access"):
@@ -84,5 +86,26 @@ class DescriptionStored(Message, tag="description_stored"):
     """Response to StoreDescriptionRequest."""
 
 
+ConnectorOperation = Literal["create", "alter-configs", "alter", "restart", "delete", "seek"]
+
+
+class AuditConnectorRequest(Message, tag="audit_connector"):
+    """Report a change of a connector for the audit log, since nodes do not decode the records that make it.
+
+    The sender must be allowed to write ``topic``, which stores the connector's settings or positions. ``values`` has
+    each name with its old and new value. A worker names the user and the address of its REST client in ``caller``.
+    """
+
+    topic: Name
+    connector: str
+    operation: ConnectorOperation
+    values: Annotated[tuple[tuple[str, str | None, str | None], ...], Many]
+    caller: tuple[Name, Name] | None = None
+
+
+class ConnectorAudited(Message, tag="connector_audited"):
+    """Response to AuditConnectorRequest."""
+
+
 ConnectRecordsRequest = ReadPositionsRequest | ReadTablesRequest | ReadClaimsRequest | StoreDescriptionRequest
-ConnectResponse = ConnectAccess | StoredPositions | StoredDescriptions | DescriptionStored
+ConnectResponse = ConnectAccess | StoredPositions | StoredDescriptions | DescriptionStored | ConnectorAudited

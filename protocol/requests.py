@@ -26,7 +26,7 @@ from .admin import (
     TopicChanged,
 )
 from .backups import BackupRequest, BackupResponse
-from .connectors import ConnectAccessRequest, ConnectRecordsRequest, ConnectResponse
+from .connectors import AuditConnectorRequest, ConnectAccessRequest, ConnectRecordsRequest, ConnectResponse
 from .dry_runs import CheckPermissionRequest, PermissionGranted, ValidateRequest
 from .error_codes import ErrorCode
 from .fetch import FetchRequest, FetchResponse, ReplicaFetchRequest
@@ -115,6 +115,7 @@ Request = (
     | TrashRequest
     | ConnectAccessRequest
     | ConnectRecordsRequest
+    | AuditConnectorRequest
 )
 
 Response = (

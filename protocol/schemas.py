@@ -26,7 +26,8 @@ class SchemasRequest(Message, tag="schemas"):
     """A request to the schema registry. ``path`` is the decoded HTTP path, as in ("subjects", "orders-value").
 
     ``properties`` pairs up the URL's repeatable query parameters ``key`` and ``value``. A node that does not lead the
-    registry forwards the request to the leader, or refuses it if it was already forwarded (``passed_on``).
+    registry forwards the request to the leader, or refuses it if it was already forwarded (``passed_on``). It names the
+    client in ``sender``, for the audit log: principal, address, program and port. A client's own claim is ignored.
     """
 
     method: str
@@ -35,6 +36,7 @@ class SchemasRequest(Message, tag="schemas"):
     body: bytes
     passed_on: bool = False
     properties: dict[str, str] = msgspec.field(default_factory=dict)
+    sender: tuple[str, str, str, str] | None = None
 
 
 class SchemasResponse(Message, tag="schemas"):

@@ -31,7 +31,7 @@ class ControllerClient:
     """Executes metadata commands for request handlers.
 
     ``wait_applied(index, timeout_s)`` waits until this node has applied that index, or raises TimeoutError. ``changed``
-    is called for each executed command, with its result and the metadata from before.
+    is called for each command that is not refused, with its result, if that is known, and the metadata from before.
     """
 
     def __init__(
@@ -42,7 +42,7 @@ class ControllerClient:
         channel: ControllerChannel,
         wait_applied: Callable[[int, float], Awaitable[None]],
         timeout_s: float,
-        changed: Callable[[Body, CommandResult, MetadataImage], None] = lambda body, result, before: None,
+        changed: Callable[[Body, CommandResult | None, MetadataImage], None] = lambda body, result, before: None,
     ) -> None:
         self._changed = changed
         self._manager = manager
@@ -67,18 +67,22 @@ class ControllerClient:
         if validate_only:
             return await self._validate(body)
         before = self._manager.image
+        result: CommandResult | None = None
         try:
             result, index = await self._channel.submit(body, self._timeout_s, change_id=change_id or None)
             if isinstance(result, QuorumRefused):
                 # Otherwise this node could refuse to create a topic because it exists, and then not find it.
                 await self.reaches(index)
                 raise ApiError(ErrorCode.named(result.code), result.message)
-            self._changed(body, result, before)
             await self._wait_applied(index, self._timeout_s)
         except (ControllerUnavailable, TimeoutError):
             raise ApiError(
                 ErrorCode.REQUEST_TIMED_OUT, "the metadata quorum did not decide in time; the change may still happen"
             ) from None
+        finally:
+            if not isinstance(result, QuorumRefused):
+                self._changed(body, result, before)
+        assert result is not None
         return result, index
 
     async def _validate(self, body: Body) -> tuple[CommandResult, int]:

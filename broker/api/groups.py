@@ -1,7 +1,7 @@
 """Handles the requests of consumer, streams and share groups, by passing each to the group's coordinator shard."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from contextlib import nullcontext
 from itertools import islice
 from typing import Any, TypeVar
@@ -84,6 +84,7 @@ from ..coordinator.group.decision import INTERNAL_TOPIC, DirectRequest, GroupRes
 from ..coordinator.group.group_table import GroupTable
 from ..coordinator.group.migration import Upgrade
 from ..coordinator.group.offsets import OffsetMetadataManager
+from ..coordinator.group.records import CommittedOffset
 from ..coordinator.group.share.protocol import describe as describe_share_group
 from ..coordinator.group.share.service import ShareService
 from ..coordinator.group.share.state import ShareGroupState
@@ -175,10 +176,11 @@ T = TypeVar("T")
 class DelayedCommit:
     """A pending offset commit. It acts like a future, but calls back at once, without going through the event loop."""
 
-    __slots__ = ("_on_response", "_shard")
+    __slots__ = ("_on_response", "_shard", "on_forget")
 
     def __init__(self, shard: GroupCoordinatorContext, on_response: Callable[[OffsetCommitResponse], None]) -> None:
         self._shard = shard
+        self.on_forget: Callable[[], None] | None = None
         self._on_response: Callable[[OffsetCommitResponse], None] | None = on_response
 
     def done(self) -> bool:
@@ -194,6 +196,8 @@ class DelayedCommit:
 
     def forget(self) -> None:
         """Stop waiting, because the client has gone. The offsets may still be committed."""
+        if self.on_forget is not None and not self.done():
+            self.on_forget()
         self._shard.release(self)
 
 
@@ -291,6 +295,13 @@ class GroupsApi:
             request, lambda _: shard.state.commit(request, pending, clock.monotonic(), clock.now_ms()), pending
         )
         return pending
+
+    def committed(self, group_id: str) -> Mapping[tuple[str, int], CommittedOffset] | None:
+        """Return a view of a group's offsets, or None if this broker cannot serve the group now."""
+        try:
+            return self._coordinator.shard_of(group_id, may_be_empty=True).state.offsets.resumable(group_id)
+        except ApiError:
+            return None
 
     # --- FindCoordinator ---------------------------------------------------------------------------------------------
 

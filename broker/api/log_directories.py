@@ -103,7 +103,13 @@ class LogDirectoriesApi:
             self._moves.want(replica, target)
             if changed:
                 detail = f"partition={requested.partition} node={self._manager.local} directory={target.path}"
-                self._audit.changed("alter", f"topic:{requested.topic}", detail)
+                self._audit.changed(
+                    "alter",
+                    f"topic:{requested.topic}",
+                    detail,
+                    {"directory": str(home.path)},
+                    {"directory": str(target.path)},
+                )
         return ReplicaDirectoryResult(*replica.name, ErrorCode.NONE, "", str(home.path), str(target.path), changed)
 
     def _replica(self, requested: ReplicaDirectory) -> Replica:

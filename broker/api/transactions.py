@@ -100,6 +100,11 @@ class TransactionsApi:
         error = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if len(states) < len(shards) else ErrorCode.NONE
         return ListTransactionsResponse(error, tuple(found), leaderless(self._manager.image, "__transaction_state"))
 
+    def open_epoch(self, transactional_id: str) -> int | None:
+        """Return the producer epoch of this id's open transaction, or None if this broker coordinates none."""
+        known = (it.state.transactions.get(transactional_id) for it in self._coordinator.shards() if it.loaded)
+        return next((it.producer_epoch for it in known if it and it.state is TransactionState.ONGOING), None)
+
     async def handle_hanging(self, request: HangingRequest) -> HangingResponse:
         """List or abort hanging transactions. Raises ApiError."""
         if isinstance(request, ListHangingRequest):

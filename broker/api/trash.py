@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Iterator, Sequence
+from functools import partial
 from typing import Literal, NamedTuple
 
 import structlog
@@ -34,6 +35,7 @@ from ottla.raft.metadata.trash_decisions import kept_ms, trash_retention_ms
 
 from ..errors import ApiError
 from ..replication.replica import Replica
+from ..security.audit import Audit
 from ..trash.keeper import TrashKeeper
 from ..trash.undelete import Survey, TrashCluster, Undelete, problems_of
 from .controller_client import ControllerClient
@@ -53,7 +55,8 @@ class _Job(NamedTuple):
 class TrashApi:
     """Handles the requests of the trash. An undelete continues on this node when its client is gone."""
 
-    def __init__(self, cluster: TrashCluster, controller: ControllerClient, keeper: TrashKeeper) -> None:
+    def __init__(self, cluster: TrashCluster, controller: ControllerClient, keeper: TrashKeeper, audit: Audit) -> None:
+        self._audit = audit
         self._cluster, self._manager, self._controller, self.keeper = cluster, cluster.manager, controller, keeper
         self._jobs: dict[tuple[str, str, bool], _Job] = {}
 
@@ -124,8 +127,18 @@ class TrashApi:
             del self._jobs[key]
         undelete = Undelete(self._cluster, entry, request)
         job = _Job(request, undelete, asyncio.create_task(_logged(undelete, request.name), name="undelete"))
+        job.task.add_done_callback(partial(self._audit_undelete, request, entry.topic.name))
         self._jobs[request.name, request.topic_id, request.is_trimmed] = job
         return job
+
+    def _audit_undelete(
+        self, request: UndeleteRequest, old_name: str, task: asyncio.Task[UndeleteProgress | ApiError]
+    ) -> None:
+        """Audit a finished undelete once, for the client that began it, however often that has polled."""
+        if not task.cancelled() and isinstance(done := task.result(), UndeleteProgress):
+            detail = f"{'trimmed ' * request.is_trimmed}offsets={done.total}{' incomplete' * bool(done.missing)}"
+            old, new = {"name": old_name, "id": request.topic_id}, {"name": done.name, "id": done.topic_id}
+            self._audit.changed("undelete", f"topic:{old_name}", detail, old, new)
 
     async def purge(self, request: PurgeTrashRequest) -> TrashPurged:
         """Take records out of the trash, and delete the remote parts of a deleted topic. Raises ApiError."""

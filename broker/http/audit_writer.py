@@ -1,8 +1,9 @@
 """Writes the audit log: each line to the node's own log, and to the topic ``__audit`` as a client of the cluster."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Sequence
 from datetime import UTC, datetime
+from itertools import chain
 from typing import TYPE_CHECKING
 
 import msgspec
@@ -24,6 +25,27 @@ AT_ONCE = 100
 PAUSE_S = 0.1
 """The pause after a full batch of AT_ONCE lines, so that a flood of lines leaves the node time for its clients."""
 RETRY_S = 5.0
+TEXT_MAX, VALUES_CHARACTERS = 2_000, 4_000
+"""A longer name or value is cut, and further values continue in another line, so that each line fits into a record."""
+
+
+def _cut(text: str) -> str:
+    return text if len(text) <= TEXT_MAX else f"{text[:TEXT_MAX]}..."
+
+
+def _value_pieces(line: AuditLine) -> Iterator[tuple[dict[str, object], dict[str, object]]]:
+    """Yield the old and new values of a line in at least one piece."""
+    old, new, size = dict[str, object](), dict[str, object](), 0
+    for key in chain(line.old, (key for key in line.new if key not in line.old)):
+        if size > VALUES_CHARACTERS:
+            yield old, new
+            old, new, size = {}, {}, 0
+        name = _cut(key) if isinstance(key, str) else f"{key[0]}-{key[1]}"
+        for piece, values in ((old, line.old), (new, line.new)):
+            if key in values:
+                piece[name] = _cut(value) if isinstance(value := values[key], str) else value
+                size += len(name) + len(str(piece[name]))
+    yield old, new
 
 
 class AuditWriter:
@@ -55,14 +77,14 @@ class AuditWriter:
             tasks.create_task(self._store_forever(), name="audit-topic")
             while True:
                 lines = await self._audit.take(AT_ONCE)
-                for document in map(self._document, lines):
+                for number, document in enumerate(chain.from_iterable(map(self._documents, lines)), 1):
                     log.info("audit", **document)
                     if self._unstored.full():
                         self._audit.dropped += 1
                     else:
                         self._unstored.put_nowait(document)
-                if len(lines) == AT_ONCE:
-                    await asyncio.sleep(PAUSE_S)
+                    if not number % AT_ONCE:
+                        await asyncio.sleep(PAUSE_S)
 
     async def _store_forever(self) -> None:
         while True:
@@ -81,11 +103,13 @@ class AuditWriter:
                 return
             await asyncio.sleep(RETRY_S)
 
-    def _document(self, line: AuditLine) -> dict[str, object]:
+    def _documents(self, line: AuditLine) -> Iterator[dict[str, object]]:
         time = datetime.fromtimestamp(line.time_ms / 1000, UTC).isoformat(timespec="milliseconds")
         found = {"time": time.replace("+00:00", "Z"), "by_node": self._node_id, "user": line.principal}
         found |= {name: value for name, value in line._asdict().items() if name not in ("time_ms", "principal")}
-        return {name: value for name, value in found.items() if value != ""}
+        for old, new in _value_pieces(line):
+            found |= {"resource": _cut(line.resource), "old": old, "new": new}
+            yield {name: value for name, value in found.items() if value not in ("", {})}
 
     async def _is_stored(self, documents: Iterable[dict[str, object]]) -> bool:
         try:

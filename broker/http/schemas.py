@@ -12,6 +12,7 @@ from ottla.client.version import VERSION
 from ottla.protocol.requests import ErrorResponse
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 
+from ..security.audit import Attempt
 from .authentication import current_caller
 from .memory import read_body
 
@@ -55,6 +56,7 @@ class SchemaHandlers:
         if known is not None:
             return _response(known.status, known.body)
         client = await self._client()
+        registry_request = msgspec.structs.replace(registry_request, sender=Attempt.of(current_caller()))
         try:
             response, _ = await client.cluster.ask_any(registry_request, timeout_s=TIMEOUT_S, attempt_s=TIMEOUT_S)
         except ConnectFailed as error:

@@ -19,8 +19,9 @@ from .codec.frames import RequestHeader
 from .codec.messages import HandlerResponse, KafkaMessage, ResponseFields, field, id_of
 from .enforcement import complete, narrow, require
 from .hidden_parts import without_hidden_parts
-from .permissions import CHANGES, PERMISSIONS, KafkaPermission, PerElement, PerRequest
+from .permissions import KafkaPermission, PerElement, PerRequest
 from .request_context import BrokerView, KafkaClient, KafkaHandler
+from .request_table import REQUESTS
 from .versions import ApiKey
 
 if TYPE_CHECKING:
@@ -42,10 +43,10 @@ async def handle_authorized(
     """Authorize the request as the security mode demands, and pass it to ``handler``. Raises ApiError.
 
     A request that loses a permission while it waits is restarted, and so gets the response that a new one would get.
-    Requests in CHANGES are not restarted. Nor is ShareFetch, as its session forbids that: its handler checks again.
+    Changes are not restarted. Nor is ShareFetch, as its session forbids that: its handler checks again.
     """
     key, handle = header.key, partial(handler, view, caller, header)
-    if caller.access is None or key in CHANGES or key is ApiKey.SHARE_FETCH:
+    if caller.access is None or REQUESTS[key].is_change or key is ApiKey.SHARE_FETCH:
         return await _handle_in_mode(view, caller, key, request, handle)
     while True:
         caller.granted = set()
@@ -83,7 +84,7 @@ async def handle_permitted(
     """Pass the authorized part of a request to ``handle``, and refuse the rest. Raises ApiError to refuse all of it."""
     if key in _RESPONSES:
         return await _RESPONSES[key](view, caller, request, handle)
-    needs = PERMISSIONS[key]
+    needs = REQUESTS[key].permissions
     request, refused = narrow(view, caller, key, request, needs)
     if key in _MORE_NEEDS:
         request, more = narrow(view, caller, key, request, _MORE_NEEDS[key](view, caller, request))
@@ -168,7 +169,7 @@ async def _add_partitions(
 ) -> HandlerResponse:
     """Authorize and handle AddPartitionsToTxn. If the client may not write one of the topics, nothing is added."""
     key, array = ApiKey.ADD_PARTITIONS_TO_TXN, "results_by_topic_v3_and_below"
-    narrow(view, caller, key, request, PERMISSIONS[key])
+    narrow(view, caller, key, request, REQUESTS[key].permissions)
     topics = request.v3_and_below_topics
     allowed = [caller.is_permitted("write", "topic", topic.name) for topic in topics]
     if all(allowed):
@@ -228,7 +229,7 @@ async def _share_offsets(
 ) -> HandlerResponse:
     """Authorize and handle DescribeShareGroupOffsets. A request for all topics omits those hidden from the client."""
     key, path = ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS, ("groups", "topics")
-    request, refused_groups = narrow(view, caller, key, request, PERMISSIONS[key])
+    request, refused_groups = narrow(view, caller, key, request, REQUESTS[key].permissions)
     split = [_split(view, caller, group) for group in request.groups]
     response = await handle(replace(request, groups=tuple(part for part, _ in split)))
     assert not callable(response)

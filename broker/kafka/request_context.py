@@ -17,6 +17,7 @@ from ottla.raft.metadata.image import KAFKA, MetadataImage, Operation, ResourceT
 
 from ..api.batch_validator import BatchSource
 from ..api.dispatch import Api
+from ..api.security.audit_rules import CommitCounts
 from ..errors import ApiError
 from ..peers.coordinator_messages import SharePartitionKey
 from ..security.access import ANONYMOUS, AccessControl
@@ -43,6 +44,7 @@ class KafkaClient(BatchSource):
     __slots__ = (
         "access",
         "certified",
+        "commit_counts",
         "fetch_session",
         "gates",
         "granted",
@@ -67,6 +69,7 @@ class KafkaClient(BatchSource):
         self.has_tls = has_tls
         self.number = next(_numbers)
         self.share_sessions: dict[Any, Any] = {}  # see ShareSessions
+        self.commit_counts: CommitCounts = {}
         self.fetch_session: Any = None  # see apis/fetch.py
         self.has_metadata = False  # it has asked for metadata on this connection
         self.has_fetched = False  # it got records since an isolated node last checked

@@ -95,42 +95,7 @@ def _handlers() -> dict[ApiKey, KafkaHandler]:
 
     They are loaded at first use: a node without Kafka clients does not need them.
     """
-    from .apis import (
-        acls,
-        client_quotas,
-        configs,
-        create_topics,
-        describe_cluster,
-        describe_groups,
-        join_group,
-        list_offsets,
-        offset_commit,
-        partition_reassignments,
-        push_telemetry,
-        share_fetch,
-        share_group_heartbeat,
-        streams_group_heartbeat,
-        transactions,
-        user_scram_credentials,
-    )
     from .authorization import handle_authorized
+    from .request_table import REQUESTS
 
-    modules = (
-        acls,
-        client_quotas,
-        configs,
-        create_topics,
-        describe_cluster,
-        describe_groups,
-        join_group,
-        list_offsets,
-        offset_commit,
-        partition_reassignments,
-        push_telemetry,
-        share_fetch,
-        share_group_heartbeat,
-        streams_group_heartbeat,
-        transactions,
-        user_scram_credentials,
-    )
-    return {key: partial(handle_authorized, handler) for module in modules for key, handler in module.HANDLERS.items()}
+    return {key: partial(handle_authorized, row.handler) for key, row in REQUESTS.items() if row.handler is not None}

@@ -57,9 +57,10 @@ from ottla.wire.traffic import sent_bytes, traffic_of
 from ottla.wire.zero_copy import MessagePart, copied_bytes
 
 from ..api.batch_validator import BatchSource
-from ..api.dispatch import Api, ApiResponse
+from ..api.dispatch import Api
 from ..api.fetch import Authorize
 from ..api.fetch_session import FetchSession
+from ..api.handlers import ApiResponse
 from ..api.produce import DelayedProduce
 from ..api.security.authorization import RequestAuthorizer
 from ..metrics.request_metrics import errors_in

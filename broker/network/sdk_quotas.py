@@ -21,7 +21,8 @@ from ottla.protocol.keys import AppendIfRequest, KeysResponse, ReadKeysRequest
 from ottla.protocol.requests import ErrorResponse, Request
 from ottla.raft.metadata.image import CONSUME, MUTATIONS, PRODUCE, REQUESTS
 
-from ..api.dispatch import Api, ApiResponse
+from ..api.dispatch import Api
+from ..api.handlers import ApiResponse
 from ..metrics.request_timing import waiting_as
 from ..security.access import Caller
 from ..security.quota_gates import QuotaGate, QuotaGates

@@ -2,9 +2,11 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Callable
+from collections.abc import Callable, Hashable, Mapping
 from contextvars import ContextVar
-from typing import NamedTuple
+from enum import Enum, auto
+from types import MappingProxyType
+from typing import Any, NamedTuple
 
 from ottla.common.clock import Clock
 from ottla.protocol.security.refusals import resource_text
@@ -18,9 +20,35 @@ WAITING_MAX = 10_000
 AGAIN_MS = 60_000
 """The same refusal, or use of data, is noted once in this time."""
 KNOWN_MAX = 10_000
+DAY_MS = 86_400_000
 
 acting: ContextVar[TrialSender | None] = ContextVar("acting", default=None)
 """The client whose request is being handled in this task, or None for the node itself."""
+
+
+class Audited(Enum):
+    """The audit rule of a request or route that needs no function to describe its changes."""
+
+    READ = auto()  # no line: it changes nothing, or only a session, a membership or a lease
+    ROUTINE = auto()  # no line: it writes records, or the progress of a running program
+    BY_COMMANDS = auto()  # each metadata command that it sends has a line (api/security/audited_changes.py)
+    BY_REQUESTS = auto()  # it sends SDK requests with the caller's name and address, and their rules apply
+    BY_HANDLER = auto()  # only its handler knows what has changed, or when
+
+
+Values = Mapping[Any, object]
+"""Values by name, or by topic and partition. None stands for a value that is not set."""
+NO_VALUES: Values = MappingProxyType({})
+
+
+class AuditedChange(NamedTuple):
+    """One change of a resource, as the audit log describes it. It contains no secrets."""
+
+    operation: str
+    resource: str
+    detail: str = ""
+    old: Values = NO_VALUES
+    new: Values = NO_VALUES
 
 
 class AuditLine(NamedTuple):
@@ -33,8 +61,10 @@ class AuditLine(NamedTuple):
     port: str  # kafka, sdk or http: how the client is connected
     operation: str
     resource: str
-    outcome: str  # done, allowed, refused or failed
+    outcome: str  # done, allowed, refused, failed, or unknown for a change that may have happened
     detail: str
+    old: Values = NO_VALUES
+    new: Values = NO_VALUES
 
 
 class Audit:
@@ -49,25 +79,41 @@ class Audit:
         self._arrived = asyncio.Event()
         self._noted: set[tuple[str, str, str, MissingPermission]] = set()
         self._forget_at_ms = 0
+        self._today: set[Hashable] = set()
+        self._day = 0
         self.with_data = False
         self.dropped = 0
 
     def refused(self, sender: TrialSender, lack: MissingPermission, reason: Callable[[], str]) -> None:
         """Audit a refusal, at most once per AGAIN_MS. ``reason`` returns the deciding ACL entry, or ""."""
         if self._is_first_in_interval("refused", sender, lack):
-            self._add(sender, lack.operation, resource_text(lack.resource_type, lack.name), "refused", reason())
+            self.add(
+                sender, "refused", AuditedChange(lack.operation, resource_text(lack.resource_type, lack.name), reason())
+            )
 
     def used(self, sender: TrialSender, lack: MissingPermission) -> None:
         """Audit an allowed read or write, at most once per AGAIN_MS. ``lack`` is the permission it used."""
         if self._is_first_in_interval("allowed", sender, lack):
-            self._add(sender, lack.operation, resource_text(lack.resource_type, lack.name), "allowed", "")
+            self.add(sender, "allowed", AuditedChange(lack.operation, resource_text(lack.resource_type, lack.name)))
 
     def login_failed(self, sender: TrialSender, reason: str) -> None:
-        self._add(sender, "log-in", "cluster", "failed", reason)
+        self.add(sender, "failed", AuditedChange("log-in", "cluster", reason))
 
-    def changed(self, operation: str, resource: str, detail: str) -> None:
+    def changed(
+        self, operation: str, resource: str, detail: str, old: Values = NO_VALUES, new: Values = NO_VALUES
+    ) -> None:
         """Audit a change, in the name of the current request's client, or else of the node itself."""
-        self._add(acting.get(), operation, resource, "done", detail)
+        self.add(acting.get(), "done", AuditedChange(operation, resource, detail, old, new))
+
+    def is_first_today(self, sender: TrialSender | None, subject: Hashable) -> bool:
+        """Return whether a change that programs repeat all day is this sender's first one today, and so gets a line."""
+        if (day := self._now_ms() // DAY_MS) != self._day:
+            self._day, self._today = day, set()
+        key = (sender and (sender.principal, sender.host, sender.program), subject)
+        if key in self._today or len(self._today) >= KNOWN_MAX:
+            return False
+        self._today.add(key)
+        return True
 
     def _is_first_in_interval(self, outcome: str, sender: TrialSender, lack: MissingPermission) -> bool:
         now_ms = self._now_ms()
@@ -83,7 +129,9 @@ class Audit:
         self._noted.add(key)
         return True
 
-    def _add(self, sender: TrialSender | None, operation: str, resource: str, outcome: str, detail: str) -> None:
+    def add(self, sender: TrialSender | None, outcome: str, change: AuditedChange) -> None:
+        """Add a line in the name of ``sender``, or of the node itself."""
+        operation, resource, detail, old, new = change
         if len(self._waiting) >= WAITING_MAX:
             self.dropped += 1
             return
@@ -92,7 +140,7 @@ class Audit:
         else:
             principal, host, program, port = sender.principal, sender.host, sender.program[:TEXT_MAX], sender.port
         self._waiting.append(
-            AuditLine(self._now_ms(), principal, host, program, port, operation, resource, outcome, detail)
+            AuditLine(self._now_ms(), principal, host, program, port, operation, resource, outcome, detail, old, new)
         )
         self._arrived.set()
 
@@ -110,12 +158,16 @@ class Audit:
 
 
 class Attempt(NamedTuple):
-    """A client that has tried to log in."""
+    """A client that has tried to log in, or whose request another node has forwarded."""
 
     principal: str
     host: str
     program: str
     port: str
+
+    @classmethod
+    def of(cls, sender: TrialSender) -> "Attempt":
+        return cls(sender.principal, sender.host, sender.program, sender.port)
 
 
 class SecurityLog:

@@ -12,11 +12,6 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
 
-from ottla.raft.metadata.image import Operation
-
-CHANGING: frozenset[Operation] = frozenset({"write", "create", "delete", "alter", "alter-configs", "idempotent-write"})
-"""A request that needs one of these operations changes something."""
-
 
 @dataclass(slots=True, eq=False)
 class _InFlight:

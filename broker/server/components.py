@@ -97,7 +97,7 @@ from ..replication.scrub_steps import ScrubSteps
 from ..replication.scrubber import Scrubber
 from ..replication.truncation_guard import TruncationGuard
 from ..resources.environment import Environment
-from ..security.audit import SecurityLog
+from ..security.audit import SecurityLog, acting
 from ..settings import Settings
 from ..trash.keeper import TrashKeeper
 from ..trash.undelete import TrashCluster
@@ -247,6 +247,7 @@ class Components(QuorumComponents):
             self.sdk_handlers.ask,
             environment.run_for_schemas,
             self.founder_count,
+            security_log.audit,
         )
         self.api.scrub = self.comparison.handle
         self.api.schemas = self.schemas.handle
@@ -435,7 +436,7 @@ class Components(QuorumComponents):
 
         decide = partial(controller.decide, change_id="")
         cluster = TrashCluster(self.manager, send, decide, lambda: self.remote and self.remote.store)
-        return TrashApi(cluster, controller, self.trash)
+        return TrashApi(cluster, controller, self.trash, self._security_log.audit)
 
     def _make_log_cleaner(self) -> LogCleaner:
         settings, environment = self._settings, self._environment
@@ -652,10 +653,10 @@ class Components(QuorumComponents):
         checks = (self._environment.session.tls_problem(each.host, each.port) for each in others if not each.fenced)
         return [problem for problem in await asyncio.gather(*checks) if problem]
 
-    def _changed(self, body: Body, result: CommandResult, before: MetadataImage) -> None:
+    def _changed(self, body: Body, result: CommandResult | None, before: MetadataImage) -> None:
         """Write the audit log entries for a metadata command that this node has sent to the quorum."""
-        for change in changes_of(body, result, before):
-            self._security_log.audit.changed(*change)
+        for change in changes_of(body, result, before, self.manager.image):
+            self._security_log.audit.add(acting.get(), "unknown" if result is None else "done", change)
 
     def _log_balanced(self, change: AutomaticMove | RetireNode) -> None:
         super()._log_balanced(change)

@@ -51,6 +51,7 @@ from ..peers.coordinator_messages import (
 )
 from ..peers.node_streams import CoordinatorClient, SendToBroker, send_or_refuse
 from ..replication.replica_manager import ReplicaManager
+from ..security.audit import Audit
 from ..settings import Settings
 from ..share.limits import ShareLimits, share_limits
 from ..share.retention import ConsumedRetention
@@ -375,7 +376,9 @@ class SchemaComponents:
         send: ForwardRequest,
         run_blocking: RunBlocking,
         voters: int,
+        audit: Audit,
     ) -> None:
+        self._audit = audit
         self._manager = manager
         self._topics = topics
         self._confirm = confirm
@@ -410,7 +413,9 @@ class SchemaComponents:
     def _make(self) -> "SchemaCoordinator":
         from ..coordinator.schemas.coordinator import SchemaCoordinator
 
-        return SchemaCoordinator(self._manager, self._create_topic, self._confirm, self._forward, self._run_blocking)
+        return SchemaCoordinator(
+            self._manager, self._create_topic, self._confirm, self._forward, self._run_blocking, self._audit
+        )
 
     async def _create_topic(self) -> None:
         from ..coordinator.schemas.coordinator import CONFIGS

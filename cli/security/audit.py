@@ -25,6 +25,8 @@ class _Line(msgspec.Struct):
     user: str = "-"  # a login with a bad token has no user
     host: str = "-"
     detail: str = ""
+    old: dict[str, object] = {}
+    new: dict[str, object] = {}
 
 
 def show_audit(servers: str, start: str, limit: int | None, *, follow: bool, as_json: bool) -> None:
@@ -39,4 +41,12 @@ def show_audit(servers: str, start: str, limit: int | None, *, follow: bool, as_
 def _text(record: "ConsumerRecord") -> bytes:
     line = msgspec.json.decode(record.value or b"", type=_Line)
     words = (line.time, line.user.removeprefix("User:"), line.host, line.outcome, line.operation, line.resource)
-    return visible("  ".join((*words, f"({line.detail})" if line.detail else "")).rstrip()).encode() + b"\n"
+    names = line.old | line.new if line.old or not line.detail else {}  # the detail describes a creation
+    values = ", ".join(f"{name}: {_value(line.old.get(name))} -> {_value(line.new.get(name))}" for name in names)
+    return visible("  ".join(filter(None, (*words, line.detail and f"({line.detail})", values)))).encode() + b"\n"
+
+
+def _value(value: object) -> str:
+    if value is None:
+        return "none"
+    return value if isinstance(value, str) else msgspec.json.encode(value).decode()

@@ -20,9 +20,9 @@ import msgspec
 import pytest
 from msgspec import inspect
 
-from ottla.broker.api.security.permissions import is_change
+from ottla.broker.api.request_table import is_change
 from ottla.broker.http.permissions import ROUTES, SCHEMA_PATHS, RouteProtection
-from ottla.broker.kafka.permissions import CHANGES
+from ottla.broker.kafka.request_table import REQUESTS
 from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey
 from ottla.client import OttlaError, connect
 from ottla.protocol.primitives import topic_id_bytes
@@ -327,7 +327,11 @@ def test_requests_of_kafka(teams: Shared) -> None:
         rng = random.Random(key)
         for version in (versions.oldest, versions.newest):
             for owners, names in all_names:
-                if (key in CHANGES or "GROUP" in key.name) and owners[0] == "a" and not key.name.endswith("DESCRIBE"):
+                if (
+                    (REQUESTS[key].is_change or "GROUP" in key.name)
+                    and owners[0] == "a"
+                    and not key.name.endswith("DESCRIBE")
+                ):
                     continue
                 topic_id = UUID(bytes=topic_id_bytes(names.topic_id))
                 request = kafka_example(request_class(key, version), rng, names.of, topic_id)

@@ -37,8 +37,9 @@ from ottla.raft.metadata.security.decisions import CLUSTER
 
 from ...errors import ApiError
 from ...security.access import ANONYMOUS, Caller
+from ..request_table import REQUESTS, is_change
 from .hidden_topics import without_hidden_topics
-from .permissions import PERMISSIONS, PerName, is_change
+from .permissions import PerName
 from .schema_access import SchemaAccess
 
 AuthorizedResponse = tuple[Response, Sequence[Content]]
@@ -185,10 +186,7 @@ class RequestAuthorizer:
             return
         if isinstance(request, AlterUsersRequest) and self._is_own_password(request):
             return
-        row = PERMISSIONS.get(type(request))
-        if row is None:  # a bug, which must not grant access
-            raise self._refusal("all", "cluster", CLUSTER)
-        for need in row:
+        for need in REQUESTS[type(request)].permissions:
             if isinstance(need, PerName):
                 for name in need.names(request, image):
                     if name is None:
@@ -241,7 +239,7 @@ class RequestAuthorizer:
             return ListTokensResponse(
                 tuple(each for each in response.tokens if f"User:{each.user}" == self.caller.principal)
             )
-        for need in PERMISSIONS[type(request)]:
+        for need in REQUESTS[type(request)].permissions:
             if isinstance(need, Filtered) and not (need.or_cluster and may(need.operation, "cluster", CLUSTER)):
                 elements = getattr(response, need.array)
                 shown = tuple(

@@ -2,7 +2,6 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine
-from functools import partial
 from typing import Any
 
 import msgspec
@@ -19,8 +18,10 @@ from ottla.raft.metadata.feature_levels import level_to_use
 from ...errors import ApiError
 from ...replication.replica import Replica
 from ...replication.replica_manager import ReplicaManager
+from ...security.audit import Attempt, Audit, AuditedChange
 from ..runtime import CoordinatorContext, CoordinatorRuntime, read_records
 from ..state_machine import CoordinatorResult, EncodedRecord, ResponseHandle
+from .audited_records import changes_of
 from .preparation import DecideSchemaRequest, Preparation
 from .reads import RegistryResult
 from .records import RegistryError, RegistryRecord, decode_record, encode_key, encode_value
@@ -78,8 +79,10 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
         confirm: Callable[[], Awaitable[None]],
         forward: ForwardToLeader,
         run_blocking: RunBlocking,
+        audit: Audit,
     ) -> None:
         super().__init__(manager, create_topic, sweep_s=3_600.0)
+        self._audit = audit
         self._confirm = confirm
         self._forward = forward
         self._preparation = Preparation(run_blocking, lambda: level_to_use(manager.image))
@@ -140,9 +143,28 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
                 if shard is None:
                     return _to_response(decide(table))
                 if table.changes == changes:  # otherwise it was compared with versions that are not the newest ones
-                    return await shard.handle(request, partial(_outcome, decide, table, parsed_request.validate_only))
+                    return await self._commit(shard, request, decide)
         except RegistryError as refusal:
             return refused(refusal)
+
+    async def _commit(
+        self, shard: SchemaCoordinatorContext, request: SchemasRequest, decide: DecideSchemaRequest
+    ) -> SchemasResponse:
+        """Decide a request, wait until its records are committed, and audit them."""
+        changes, outcome = list[AuditedChange](), "unknown"
+
+        def decide_audited(waiter: ResponseHandle) -> CoordinatorResult[RegistryRecord, SchemasResponse]:
+            result = _outcome(decide, shard.state, isinstance(request, ValidateSchemasRequest), waiter)
+            changes.extend(changes_of(result.records, shard.state))
+            return result
+
+        try:
+            response = await shard.handle(request, decide_audited)
+            outcome = "done" if response.status < 300 else outcome
+            return response
+        finally:
+            for change in changes:
+                self._audit.add(None if request.sender is None else Attempt(*request.sender), outcome, change)
 
 
 def _to_response(response: RegistryResult) -> SchemasResponse:

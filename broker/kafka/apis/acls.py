@@ -25,8 +25,7 @@ from ...errors import ApiError
 from ..codec.acls import entry_of, fields_of, filter_of
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, in_turns, pieces
-from ..request_context import BrokerView, KafkaClient, KafkaHandler, failed
-from ..versions import ApiKey
+from ..request_context import BrokerView, KafkaClient, failed
 
 if TYPE_CHECKING:
     from ..codec import requests, responses
@@ -104,10 +103,3 @@ async def delete_acls(
 def _refused(refused: ApiError) -> ResponseFields:
     error, message = failed(refused)
     return {"error_code": error, "error_message": message}
-
-
-HANDLERS: dict[ApiKey, KafkaHandler] = {
-    ApiKey.DESCRIBE_ACLS: describe_acls,
-    ApiKey.CREATE_ACLS: create_acls,
-    ApiKey.DELETE_ACLS: delete_acls,
-}

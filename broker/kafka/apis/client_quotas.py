@@ -19,8 +19,7 @@ from ottla.protocol.security.requests import (
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, pieces, repeated
-from ..request_context import BrokerView, KafkaClient, KafkaHandler, failed
-from ..versions import ApiKey
+from ..request_context import BrokerView, KafkaClient, failed
 
 if TYPE_CHECKING:
     from ..codec import requests, responses
@@ -117,9 +116,3 @@ def _change(entity: tuple[tuple[str, str | None], ...], ops: Sequence[requests.Q
         raise ApiError(ErrorCode.INVALID_REQUEST, f"{', '.join(sorted(double))} is in the request twice")
     limits: dict[str, float | None] = {op.key: None if op.remove else op.value for op in ops}
     return QuotaChange(tuple((kind, ANY if name is None else name) for kind, name in entity), limits)
-
-
-HANDLERS: dict[ApiKey, KafkaHandler] = {
-    ApiKey.DESCRIBE_CLIENT_QUOTAS: describe_quotas,
-    ApiKey.ALTER_CLIENT_QUOTAS: alter_quotas,
-}

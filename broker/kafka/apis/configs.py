@@ -32,8 +32,7 @@ from ...errors import ApiError
 from ...settings import Settings, setting_name
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, field, in_turns, repeated
-from ..request_context import BrokerView, KafkaClient, KafkaHandler, advertised_host, failed
-from ..versions import ApiKey
+from ..request_context import BrokerView, KafkaClient, advertised_host, failed
 
 if TYPE_CHECKING:
     from ..codec import requests, responses
@@ -368,11 +367,3 @@ async def list_config_resources(
         "error_code": ErrorCode.NONE,
         "config_resources": [{"resource_name": name, "resource_type": kind} for kind, name in resources],
     }
-
-
-HANDLERS: dict[ApiKey, KafkaHandler] = {
-    ApiKey.DESCRIBE_CONFIGS: describe_configs,
-    ApiKey.ALTER_CONFIGS: alter_configs,
-    ApiKey.INCREMENTAL_ALTER_CONFIGS: incremental_alter_configs,
-    ApiKey.LIST_CONFIG_RESOURCES: list_config_resources,
-}

@@ -24,9 +24,8 @@ from ottla.raft.metadata.image import MUTATIONS
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, id_of, repeated, uuid_of
-from ..request_context import BrokerView, KafkaClient, KafkaHandler, failed
+from ..request_context import BrokerView, KafkaClient, failed
 from ..throttling import charge, check_mutations
-from ..versions import ApiKey
 from .configs import CHANGES_AT_ONCE, config_source
 from .describe_cluster import METADATA_TOPIC
 
@@ -262,10 +261,3 @@ async def create_partitions(
 
     results = await _each(view, grow, request.topics, validate_only=request.validate_only)
     return {"results": _once(results, twice)}
-
-
-HANDLERS: dict[ApiKey, KafkaHandler] = {
-    ApiKey.CREATE_TOPICS: create_topics,
-    ApiKey.DELETE_TOPICS: delete_topics,
-    ApiKey.CREATE_PARTITIONS: create_partitions,
-}

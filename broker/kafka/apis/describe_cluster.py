@@ -14,8 +14,7 @@ from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, field, uuid_of
 from ..hidden_parts import UNKNOWN_OPERATIONS
-from ..request_context import BrokerView, KafkaClient, KafkaHandler, advertised_controller
-from ..versions import ApiKey
+from ..request_context import BrokerView, KafkaClient, advertised_controller
 from .metadata import ALL_CLUSTER_OPERATIONS, ALL_TOPIC_OPERATIONS
 
 if TYPE_CHECKING:
@@ -186,10 +185,3 @@ def _partition(partition: PartitionMetadata, reachable: Container[BrokerId]) -> 
         "last_known_elr": () if partition.last_known_leader is None else (partition.last_known_leader,),
         "offline_replicas": tuple(each for each in partition.replicas if each not in reachable),
     }
-
-
-HANDLERS: dict[ApiKey, KafkaHandler] = {
-    ApiKey.DESCRIBE_CLUSTER: describe_cluster,
-    ApiKey.DESCRIBE_QUORUM: describe_quorum,
-    ApiKey.DESCRIBE_TOPIC_PARTITIONS: describe_topic_partitions,
-}

@@ -31,8 +31,7 @@ from ...errors import ApiError
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, field, pieces, uuid_of
 from ..hidden_parts import UNKNOWN_OPERATIONS
-from ..request_context import BrokerView, KafkaClient, KafkaHandler
-from ..versions import ApiKey
+from ..request_context import BrokerView, KafkaClient
 
 if TYPE_CHECKING:
     from ..codec import requests, responses
@@ -191,11 +190,3 @@ async def _assigned(view: BrokerView, assignment: tuple[TopicPartitions, ...]) -
 
     # As in Kafka, deleted topics are left out. Without a name, it is not known who may see them.
     return await map_in_turns(named, [each for each in assignment if each.topic_id in names])
-
-
-HANDLERS: dict[ApiKey, KafkaHandler] = {
-    ApiKey.LIST_GROUPS: list_groups,
-    ApiKey.DESCRIBE_GROUPS: describe_groups,
-    ApiKey.DELETE_GROUPS: delete_groups,
-    ApiKey.CONSUMER_GROUP_DESCRIBE: consumer_group_describe,
-}

@@ -37,8 +37,7 @@ from ottla.raft.metadata.image import KAFKA
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
 from ..codec.messages import KafkaMessage, ResponseFields, duration, field, id_of, milliseconds, pieces, uuid_of
-from ..request_context import AdvertisedAddress, BrokerView, KafkaClient, KafkaHandler, call_checked, failed
-from ..versions import ApiKey
+from ..request_context import AdvertisedAddress, BrokerView, KafkaClient, call_checked, failed
 
 if TYPE_CHECKING:
     from ..codec import requests, responses
@@ -238,13 +237,3 @@ def _owned(topic: KafkaMessage) -> TopicPartitions:
 
 def _assigned(topic: TopicPartitions) -> ResponseFields:
     return {"topic_id": uuid_of(topic.topic_id), "partitions": topic.partitions}
-
-
-HANDLERS: dict[ApiKey, KafkaHandler] = {
-    ApiKey.FIND_COORDINATOR: find_coordinator,
-    ApiKey.JOIN_GROUP: join_group,
-    ApiKey.SYNC_GROUP: sync_group,
-    ApiKey.HEARTBEAT: heartbeat,
-    ApiKey.LEAVE_GROUP: leave_group,
-    ApiKey.CONSUMER_GROUP_HEARTBEAT: consumer_group_heartbeat,
-}

@@ -28,8 +28,7 @@ from ottla.protocol.replicas import EpochEnd, EpochQuery, OffsetForLeaderEpochRe
 
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, field, milliseconds, repeated
-from ..request_context import BrokerView, KafkaClient, KafkaHandler
-from ..versions import ApiKey
+from ..request_context import BrokerView, KafkaClient
 from .fetch import READ_COMMITTED
 from .produce import NO_TOPIC
 
@@ -190,10 +189,3 @@ def _deleted(topic: str, partition: requests.DeleteRecordsPartition, result: Del
         "low_watermark": -1 if low is None else low,
         "error_code": error,
     }
-
-
-HANDLERS: dict[ApiKey, KafkaHandler] = {
-    ApiKey.LIST_OFFSETS: list_offsets,
-    ApiKey.OFFSET_FOR_LEADER_EPOCH: offset_for_leader_epoch,
-    ApiKey.DELETE_RECORDS: delete_records,
-}

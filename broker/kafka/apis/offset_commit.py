@@ -36,8 +36,8 @@ from ...coordinator.runtime import partition_of
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, field, id_of, pieces, uuid_of
-from ..request_context import BrokerView, KafkaClient, KafkaHandler, call_checked, check_bounds
-from ..versions import JOINS_SINCE, ApiKey
+from ..request_context import BrokerView, KafkaClient, call_checked, check_bounds
+from ..versions import JOINS_SINCE
 from .small_commit import known_to_commits
 from .transactions import call_coordinator
 
@@ -358,12 +358,3 @@ def _known(error: ErrorCode, version: int) -> ErrorCode:
     if error is ErrorCode.TRANSACTION_ABORTABLE and version < ABORTABLE_SINCE:
         return ErrorCode.INVALID_TXN_STATE
     return error
-
-
-HANDLERS: dict[ApiKey, KafkaHandler] = {
-    ApiKey.OFFSET_COMMIT: offset_commit,
-    ApiKey.OFFSET_FETCH: offset_fetch,
-    ApiKey.OFFSET_DELETE: offset_delete,
-    ApiKey.ADD_OFFSETS_TO_TXN: add_offsets_to_txn,
-    ApiKey.TXN_OFFSET_COMMIT: txn_offset_commit,
-}

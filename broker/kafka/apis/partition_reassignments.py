@@ -28,8 +28,7 @@ from ottla.raft.metadata.image import MetadataImage
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, field, pieces
-from ..request_context import BrokerView, KafkaClient, KafkaHandler, failed
-from ..versions import ApiKey
+from ..request_context import BrokerView, KafkaClient, failed
 
 if TYPE_CHECKING:
     from ..codec import requests, responses
@@ -232,12 +231,3 @@ def _directory(directory: LogDirectory, requested: dict[str, set[int]] | None) -
         "total_bytes": -1,
         "usable_bytes": -1 if directory.usable_bytes is None else directory.usable_bytes,
     }
-
-
-HANDLERS: dict[ApiKey, KafkaHandler] = {
-    ApiKey.ALTER_PARTITION_REASSIGNMENTS: alter_partition_reassignments,
-    ApiKey.LIST_PARTITION_REASSIGNMENTS: list_partition_reassignments,
-    ApiKey.ELECT_LEADERS: elect_leaders,
-    ApiKey.ALTER_REPLICA_LOG_DIRS: alter_replica_log_dirs,
-    ApiKey.DESCRIBE_LOG_DIRS: describe_log_dirs,
-}

@@ -15,8 +15,7 @@ from ottla.protocol.primitives import Malformed
 from ...metrics.clients import POINTS_MAX, ClientTelemetry, DataPoint, Reporter
 from ..codec.frames import RequestHeader
 from ..codec.messages import duration
-from ..request_context import BrokerView, KafkaClient, KafkaHandler
-from ..versions import ApiKey
+from ..request_context import BrokerView, KafkaClient
 from .api_versions import wants_telemetry
 
 if TYPE_CHECKING:
@@ -217,9 +216,3 @@ def _kept(view: BrokerView) -> ClientTelemetry:
     if view.api.client_metrics is None:
         view.api.client_metrics = ClientTelemetry(view.api.now_s)
     return view.api.client_metrics
-
-
-HANDLERS: dict[ApiKey, KafkaHandler] = {
-    ApiKey.GET_TELEMETRY_SUBSCRIPTIONS: get_subscriptions,
-    ApiKey.PUSH_TELEMETRY: push,
-}

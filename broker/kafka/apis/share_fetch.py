@@ -17,9 +17,8 @@ from ...share.share_partition_manager import AcknowledgementBatch, ShareFetch, S
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, duration, field, id_of, milliseconds, uuid_of
 from ..enforcement import require
-from ..request_context import FINAL, FIRST, BrokerView, KafkaClient, KafkaHandler, ShareSession
+from ..request_context import FINAL, FIRST, BrokerView, KafkaClient, ShareSession
 from ..throttling import gate_of, pause
-from ..versions import ApiKey
 
 if TYPE_CHECKING:
     from ..codec import requests, responses
@@ -341,6 +340,3 @@ def _endpoints(
         for leader, address in found.items()
         if address is not None
     ]
-
-
-HANDLERS: dict[ApiKey, KafkaHandler] = {ApiKey.SHARE_FETCH: share_fetch, ApiKey.SHARE_ACKNOWLEDGE: share_acknowledge}

@@ -25,8 +25,7 @@ from ottla.protocol.share_groups import (
 
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, duration, uuid_of
-from ..request_context import BrokerView, KafkaClient, KafkaHandler, call_checked
-from ..versions import ApiKey
+from ..request_context import BrokerView, KafkaClient, call_checked
 from .describe_groups import call_for_groups, group_fields, group_operations, java_host
 
 if TYPE_CHECKING:
@@ -175,12 +174,3 @@ async def delete_share_group_offsets(
         for each in response.topics
     ]
     return {"error_code": response.error, "error_message": response.message or None, "responses": topics}
-
-
-HANDLERS: dict[ApiKey, KafkaHandler] = {
-    ApiKey.SHARE_GROUP_HEARTBEAT: share_group_heartbeat,
-    ApiKey.SHARE_GROUP_DESCRIBE: share_group_describe,
-    ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS: describe_share_group_offsets,
-    ApiKey.ALTER_SHARE_GROUP_OFFSETS: alter_share_group_offsets,
-    ApiKey.DELETE_SHARE_GROUP_OFFSETS: delete_share_group_offsets,
-}

@@ -57,7 +57,7 @@ def begin_commit(
         for need in needs:
             if not caller.may("read", *need):
                 return None
-    pending = view.api.begin_commit(commit, partial(_respond, respond, header, commit, topics, caller.pause_ms))
+    pending = view.api.begin_commit(commit, partial(_respond, respond, header, commit, topics, caller.pause_ms), caller)
     if pending is not None:
         caller.subject = commit
         for need in needs:

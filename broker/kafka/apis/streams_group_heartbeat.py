@@ -26,8 +26,7 @@ from ottla.protocol.streams_groups import (
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
 from ..codec.messages import NOT_THROTTLED, ResponseFields, duration, milliseconds
-from ..request_context import BrokerView, KafkaClient, KafkaHandler
-from ..versions import ApiKey
+from ..request_context import BrokerView, KafkaClient
 from .describe_groups import call_for_groups, group_fields, group_operations, java_host
 
 if TYPE_CHECKING:
@@ -218,9 +217,3 @@ def _assignment(assignment: StreamsAssignment) -> ResponseFields:
         "standby_tasks": _tasks(assignment.standby_tasks),
         "warmup_tasks": _tasks(assignment.warmup_tasks),
     }
-
-
-HANDLERS: dict[ApiKey, KafkaHandler] = {
-    ApiKey.STREAMS_GROUP_HEARTBEAT: streams_group_heartbeat,
-    ApiKey.STREAMS_GROUP_DESCRIBE: streams_group_describe,
-}

@@ -39,7 +39,7 @@ from ...coordinator.transaction.shard import RAISES_EPOCH
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, field, milliseconds
-from ..request_context import BrokerView, CloseConnection, KafkaClient, KafkaHandler, call_checked
+from ..request_context import BrokerView, CloseConnection, KafkaClient, call_checked
 from ..versions import ApiKey
 from .list_offsets import by_name
 from .produce import NO_TOPIC
@@ -317,14 +317,3 @@ async def _write(view: BrokerView, marker: requests.WritableTxnMarker, topic: st
         except ApiError as refused:
             error = refused.error
     return {"partition_index": partition, "error_code": error}
-
-
-HANDLERS: dict[ApiKey, KafkaHandler] = {
-    ApiKey.ADD_PARTITIONS_TO_TXN: add_partitions_to_txn,
-    ApiKey.END_TXN: end_txn,
-    ApiKey.DESCRIBE_TRANSACTIONS: describe_transactions,
-    ApiKey.LIST_TRANSACTIONS: list_transactions,
-    ApiKey.INIT_PRODUCER_ID: init_producer_id,
-    ApiKey.DESCRIBE_PRODUCERS: describe_producers,
-    ApiKey.WRITE_TXN_MARKERS: write_txn_markers,
-}

@@ -23,8 +23,7 @@ from ottla.raft.metadata.image import ITERATIONS_MAX, ITERATIONS_MIN, NAME_MAX
 from ...errors import ApiError
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, pieces
-from ..request_context import BrokerView, KafkaClient, KafkaHandler, failed
-from ..versions import ApiKey
+from ..request_context import BrokerView, KafkaClient, failed
 
 if TYPE_CHECKING:
     from ..codec import requests, responses
@@ -107,9 +106,3 @@ def _with(change: UserChange, part: requests.ScramCredentialChange) -> UserChang
 
 def _result(name: str, error: ErrorCode = ErrorCode.NONE, message: str | None = None) -> dict[str, Any]:
     return {"user": name, "error_code": error, "error_message": message}
-
-
-HANDLERS: dict[ApiKey, KafkaHandler] = {
-    ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS: describe_credentials,
-    ApiKey.ALTER_USER_SCRAM_CREDENTIALS: alter_credentials,
-}

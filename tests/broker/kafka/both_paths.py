@@ -45,7 +45,7 @@ class Paths:
 
     async def _counted(self, topic: str) -> Counter[str]:
         api = self.view.api
-        replica = next(each for each in api._manager.replicas.values() if each.name.topic == topic)
+        replica = next(each for each in api.manager.replicas.values() if each.name.topic == topic)
         found = Counter({name: getattr(replica.traffic, name) for name in TopicStats.__slots__ if name != "before"})
         found.update({name: sum(api._metrics.counts_of(name)) for name in ("fetch", "produce")})
         found.update(received=api._metrics.bytes_in, sent=api._metrics.bytes_to_consumers)

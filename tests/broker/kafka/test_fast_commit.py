@@ -54,7 +54,7 @@ class FastPath:
     def exchange(self, raw: Raw, frame: bytes, *, is_on: bool) -> tuple[bytes | None, dict, int]:
         """Return the response, the offsets that it has stored, and the number of counted requests."""
         self.is_on = is_on
-        [shard] = self.on_loop(self.api._groups._coordinator.shards)
+        [shard] = self.on_loop(self.api.groups._coordinator.shards)
         offsets, counts_of = shard.state.offsets._groups, self.api._metrics.counts_of
         self.on_loop(offsets.clear)
         before = sum(counts_of("offset_commit"))
@@ -219,7 +219,7 @@ def test_a_request_after_a_commit_waits_for_its_response(
         response = read_response(key, each.__version__, split_header(key, each.__version__, raw.receive())[1])
         results = response.responses[0].partition_responses if key is ApiKey.PRODUCE else response.topics[0].partitions
         assert results[0].error_code == 0
-    [shard] = path.on_loop(path.api._groups._coordinator.shards)
+    [shard] = path.on_loop(path.api.groups._coordinator.shards)
     assert shard.state.offsets.of("g")["t", 0].offset == 2
     assert events == ["append", "write"] * 3
     assert path.handled >= 1

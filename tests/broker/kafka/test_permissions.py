@@ -8,7 +8,7 @@ from uuid import UUID
 
 import pytest
 
-from ottla.broker.kafka.permissions import PERMISSIONS
+from ottla.broker.kafka.request_table import REQUESTS
 from ottla.broker.kafka.versions import OF_LOGINS, SUPPORTED_VERSIONS, ApiKey
 from ottla.broker.security.authorizer import Filtered, NoPermission
 from ottla.client.testing import LocalCluster
@@ -25,6 +25,7 @@ __all__ = ["servers"]  # fixtures
 REFUSALS = {29, 30, 31, 53}
 OTHERS = {0, 42, 55, 70, 71, 100}
 """Errors of parts that name nothing, that are skipped because of others, or that have an unknown id."""
+PERMISSIONS = {key: row.permissions for key, row in REQUESTS.items()}
 EVERYONE = {key for key, needs in PERMISSIONS.items() if needs == (NoPermission(),)}
 FILTERED = {key for key, needs in PERMISSIONS.items() if any(isinstance(need, Filtered) for need in needs)}
 

@@ -7,8 +7,9 @@ from typing import Any, get_args
 import msgspec
 import pytest
 
+from ottla.broker.api.request_table import REQUESTS
 from ottla.broker.api.security.authorization import RequestAuthorizer
-from ottla.broker.api.security.permissions import PERMISSIONS, PerName
+from ottla.broker.api.security.permissions import PerName
 from ottla.broker.security.access import AccessControl, Caller, own_transactions
 from ottla.broker.security.accounts import CERTIFIED, ISSUED, Authentication
 from ottla.broker.security.authorizer import Filtered, NoPermission
@@ -37,6 +38,8 @@ IMAGE: Any = SimpleNamespace(
     ),
 )
 DENIED = {29, 30, 31, 53}
+
+PERMISSIONS = {kind: row.permissions for kind, row in REQUESTS.items()}
 
 
 def entry(resource: str, operation: str) -> AclEntry:

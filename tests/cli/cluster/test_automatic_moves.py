@@ -182,7 +182,7 @@ def test_audit_lines_of_automatic_changes() -> None:
     assert automatic_change(AutomaticMove("t", 4, (1, 2), None, "disk"), image).detail == (
         "partition=4 before=1,2 move=cancelled reason=disk"
     )
-    assert automatic_change(RetireNode(2), image) == ("delete", "node:2", "reason=replace")
+    assert automatic_change(RetireNode(2), image)[:3] == ("delete", "node:2", "reason=replace")
 
 
 def test_pins_more_replicas_and_a_lost_disk(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
@@ -199,7 +199,7 @@ def test_pins_more_replicas_and_a_lost_disk(capfd: pytest.CaptureFixture[str], m
             return response.read().decode()
 
     audited: list[str] = []
-    monkeypatch.setattr(Audit, "changed", lambda self, *line: audited.append(" ".join(line)))
+    monkeypatch.setattr(Audit, "add", lambda self, sender, outcome, line: audited.append(" ".join(line[:3])))
     with cluster(nodes=3) as running:
         ottla("config set auto.balance=repair")
         ottla("topic create t -p 3 -r 1")

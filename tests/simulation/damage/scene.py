@@ -262,7 +262,7 @@ async def _fill(cluster: SimulatedCluster, stop: str) -> None:
     cluster.loop.spawn(CLIENT, _leave_open(cluster, began))
     await began.wait()
     await as_client(cluster, lambda client: _write(client, range(33, 39)))
-    await on_node(cluster, VICTIM, lambda parts: parts.api._levels.save(SaveMetadataRequest()))
+    await on_node(cluster, VICTIM, lambda parts: parts.api.levels.save(SaveMetadataRequest()))
     await asyncio.sleep(6)
 
 
