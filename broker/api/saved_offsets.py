@@ -108,6 +108,18 @@ class SavedOffsetsApi:
         changes = tuple(by_version[min(versions)])
         return OffsetsUndo(first.saved_ms, changes, tuple(sorted(deleted)), number, min(versions))
 
+    def targets(self, request: UndoOffsetsRequest) -> dict[tuple[str, int], Offset | None]:
+        """Return the offsets that a request would change, with their new values. Empty if it would be refused."""
+        try:
+            records = undo.restore(self._coordinator.shard_of(request.group_id).state, request, 0)
+        except ApiError:
+            return {}
+        return {
+            (each.key.topic, each.key.partition): each.value.offset if isinstance(each.value, CommittedOffset) else None
+            for each in records
+            if isinstance(each.key, OffsetCommitKey)
+        }
+
     async def undo(self, request: UndoOffsetsRequest) -> OffsetCommitResponse:
         def decide(table: GroupTable, step: UndoOffsetsRequest) -> list[GroupRecord]:
             table.require_complete(each.topic for each in step.partitions)

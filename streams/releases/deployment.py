@@ -132,13 +132,10 @@ class Deployment:
     async def identify_stores(self) -> None:
         """Find the ids of the internal topics, and with them ``positions``. Call it again after creating any."""
         ids, identities = await self._list_topics(), {}
+        cluster_id = latest.cluster_id if (latest := self.client.cluster.latest) else ""
         for name, topic in self.lineage.topics.items():
             origin = await origin_of(self.client.cluster, ids[topic]) if topic in ids else None
-            if (
-                origin
-                and origin.is_planned
-                and (origin.cluster_id, origin.generation) == (self.client.cluster.cluster_id, 1)
-            ):
+            if origin and origin.is_planned and (origin.cluster_id, origin.generation) == (cluster_id, 1):
                 self._check_undeleted(name, topic, ("", digest(ids[topic]), digest(origin.topic_id)))
             is_copy = origin is not None
             identities[name] = StoreIdentity(digest(ids[topic]) if topic in ids else None, is_copy, name in self._newer)
@@ -152,7 +149,7 @@ class Deployment:
             if (position := positions_at(commit, {}).stores.get(name)) and position.topic_id not in digests:
                 raise ConfigError(
                     f"{topic} was undeleted, but {self.graph.app} has since run with another topic of that name.",
-                    hint=f"It lacks the newer records. Remove it, and undelete the other or rebuild: ottla topic rm {topic}",
+                    hint=f"Remove it, then undelete the newer one or rebuild the store: ottla topic rm {topic}",
                 )
 
     def partitions_of(self, topic: str) -> list[TopicPartitionKey]:

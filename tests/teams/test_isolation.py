@@ -20,9 +20,9 @@ import msgspec
 import pytest
 from msgspec import inspect
 
-from ottla.broker.api.security.permissions import is_change
+from ottla.broker.api.request_table import is_change
 from ottla.broker.http.permissions import ROUTES, SCHEMA_PATHS, RouteProtection
-from ottla.broker.kafka.permissions import CHANGES
+from ottla.broker.kafka.request_table import REQUESTS
 from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey
 from ottla.client import OttlaError, connect
 from ottla.protocol.primitives import topic_id_bytes
@@ -55,6 +55,7 @@ produce @orders -k : < %.txt | produce @spare --file %.txt --transaction @txn | 
 consume @orders | consume @orders -g @readers -n 1 | consume @orders -g @% -n 1 | consume @spare -g @old -n 1
 sql 'from "@orders"' | txn show @txn
 group show @readers | group seek @readers --to start -y | group forget @old @spare -y | group rm @old -y
+group seek @readers --undo -y
 queue set -g @workers --ordered --attempts 1 | queue put @jobs -k : < %.txt | queue work @jobs -g @workers -n 1 -- true
 queue show @jobs -g @workers | queue pause @jobs -g @workers | queue resume @jobs -g @workers
 queue set -g @others --dead-letters dlq.@% | queue dead @jobs -g @workers | queue dead @jobs -g @workers --retry -y
@@ -174,6 +175,14 @@ def test_commands(teams: Shared) -> None:
         assert_hidden(output, words)
     for words in OTHER_COMMANDS:
         assert_hidden(teams.command("a", words), words)
+
+
+def test_an_undo_neither_names_nor_changes_a_hidden_topic(teams: Shared) -> None:
+    assert teams.command("admin", of("b", "group seek a.mixed -t a.orders -t @% --to end -y"))[0] == 0
+    code, output = teams.command("a", "group seek a.mixed --undo -y")
+    assert_hidden(output, "undo")
+    assert (code, "may not" in output) == (1, True), output
+    assert teams.command("admin", "group rm a.mixed -y")[0] == 0
 
 
 # --- routes -----------------------------------------------------------------------------------------------------------
@@ -327,7 +336,11 @@ def test_requests_of_kafka(teams: Shared) -> None:
         rng = random.Random(key)
         for version in (versions.oldest, versions.newest):
             for owners, names in all_names:
-                if (key in CHANGES or "GROUP" in key.name) and owners[0] == "a" and not key.name.endswith("DESCRIBE"):
+                if (
+                    (REQUESTS[key].is_change or "GROUP" in key.name)
+                    and owners[0] == "a"
+                    and not key.name.endswith("DESCRIBE")
+                ):
                     continue
                 topic_id = UUID(bytes=topic_id_bytes(names.topic_id))
                 request = kafka_example(request_class(key, version), rng, names.of, topic_id)
