@@ -14,6 +14,7 @@ from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.mirrors import MIRROR_WRITER, DescribeOriginsRequest, OriginsDescribed, TopicOrigin
 from ottla.protocol.requests import ErrorResponse
+from ottla.protocol.trash import UndeleteMark
 
 from .cluster.metadata import Cluster, is_unknown_request
 from .errors import ConfigError, error_for
@@ -31,6 +32,11 @@ def continues(origin: TopicOrigin | None, topic_id: str, partition: int, offset:
 def is_being_copied(configs: Mapping[str, str]) -> bool:
     """Whether a topic with these configs is being mirrored or restored, so that producers cannot write to it."""
     return bool(configs.get(MIRROR_WRITER) or configs.get(RESTORE_BACKUP))
+
+
+def is_being_undeleted(configs: Mapping[str, str]) -> bool:
+    """Whether a topic with these configs is being undeleted, so that it cannot be read either."""
+    return UndeleteMark.of(configs) is not None
 
 
 def lacks_origins(response: ErrorResponse) -> bool:
@@ -52,7 +58,7 @@ async def final_origin(cluster: Cluster, topic: str, topic_id: str) -> TopicOrig
     configs = (await cluster.current_topic(topic)).configs  # first, because a copy ends after its origin is stored
     if (described := await _described(cluster, topic_id)) is None:
         return None
-    if is_being_copied(configs):
+    if is_being_copied(configs) and not is_being_undeleted(configs):  # nobody reads that one, so it is a successor
         state, end = ("mirrored", "its promotion") if configs.get(MIRROR_WRITER) else ("being restored", "the restore")
         raise ConfigError(
             f"the destination has offsets of another topic than {topic}, which is {state}.",

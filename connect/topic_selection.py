@@ -8,6 +8,7 @@ from contextlib import suppress
 from ottla.client import Client, ConfigError, TopicNotFound
 from ottla.client.captured_tables import TABLES_TOPIC
 from ottla.client.spi.cluster import matching
+from ottla.client.spi.origins import is_being_undeleted
 from ottla.common.connect_topics import OWN_OFFSETS_PREFIX
 from ottla.common.streams_topics import REGISTRY_SUFFIX, application_of
 
@@ -65,7 +66,8 @@ class TopicSelection:
             if new := sorted(matches.difference(known, present)):
                 await client.cluster.refresh(new)
                 present += new
-        return present
+        cached = client.cluster.known_topic
+        return [name for name in present if not ((topic := cached(name)) and is_being_undeleted(topic.configs))]
 
     def matches(self, topics: Collection[str]) -> set[str]:
         """Return the topics that the patterns select. Pass all topics, or internal ones may go unrecognized."""

@@ -2,6 +2,6 @@
 
 from ottla.protocol.mirrors import TopicOrigin
 
-from ..origins import continues, final_origin, is_being_copied, origin_of
+from ..origins import continues, final_origin, is_being_copied, is_being_undeleted, origin_of
 
-__all__ = ["TopicOrigin", "continues", "final_origin", "is_being_copied", "origin_of"]
+__all__ = ["TopicOrigin", "continues", "final_origin", "is_being_copied", "is_being_undeleted", "origin_of"]

@@ -50,13 +50,24 @@ def consumer_of(config, name, protocol="classic"):
     return closing(Consumer(config | own))
 
 
+def reset(tool, name, number, offset):
+    request = [ConsumerGroupTopicPartitions(name, [TopicPartition(name, number, offset)])]
+    wait_until(lambda: not tool.alter_consumer_group_offsets(request)[name].result(60).topic_partitions[0].error)
+
+
+def test_a_tool_that_skips_records_again_and_again_is_no_consumer(admin, config, name):
+    reset(tool := AdminClient(config), name, 0, 1)
+    for offset in range(2, 7):
+        reset(tool, name, 0, offset)
+        assert [(it.before, it.after) for it in admin.undo_offsets(name).changes] == [(offset, 1)]
+
+
 @pytest.mark.parametrize("has_epochs", [False, True])
 @pytest.mark.parametrize("wrong", [0, 5])
 def test_a_reset_in_two_requests_outlasts_the_commits_of_assign(admin, config, name, wrong, has_epochs):
     tool = AdminClient(config)
     for number, offset in (0, 3), (0, wrong), (1, 0):
-        reset = ConsumerGroupTopicPartitions(name, [TopicPartition(name, number, offset)])
-        tool.alter_consumer_group_offsets([reset])[name].result(60)
+        reset(tool, name, number, offset)
     with consumer_of(config, name) as consumer:
         consumer.assign([TopicPartition(name, 0)])
         for message in consumer.consume(1 if has_epochs else 4, 60):
@@ -66,7 +77,7 @@ def test_a_reset_in_two_requests_outlasts_the_commits_of_assign(admin, config, n
     assert [(it.partition, it.committed) for it in admin.describe_group(name).partitions] == [(0, 3)]
 
 
-@pytest.mark.parametrize("is_running", [False, pytest.param(True, marks=pytest.mark.nightly)])
+@pytest.mark.parametrize("is_running", [False, True])
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
 def test_a_consumer_and_a_producer_wait_for_the_undelete(admin, config, name, protocol, is_running, monkeypatch):
     copy, steps, seen = Undelete._copy, set(), []
@@ -102,3 +113,27 @@ def test_a_consumer_and_a_producer_wait_for_the_undelete(admin, config, name, pr
         assert undelete.result().groups == 1
         wait_until(lambda: 10 in poll())
     assert seen == [7, 8, 9, 10]
+
+
+@pytest.mark.parametrize("protocol", ["classic", "consumer", "assign"])
+def test_a_running_consumer_continues_although_the_leader_epochs_start_over(servers, admin, config, name, protocol):
+    def read_up_to(value):
+        (producer := Producer(config)).produce(name, b"%d" % value, partition=0)
+        assert not producer.flush(60)
+        wait_until(
+            lambda: seen.extend(int(it.value()) for it in consumer.consume(20, 0.05) if not it.error()) or value in seen
+        )
+        consumer.commit(asynchronous=False)
+
+    seen = []
+    servers.kill(1)
+    servers.start(1)
+    with consumer_of(
+        {"bootstrap.servers": config["bootstrap.servers"]}, name, protocol.replace("assign", "classic")
+    ) as consumer:
+        consumer.assign([TopicPartition(name, 0)]) if protocol == "assign" else consumer.subscribe([name])
+        read_up_to(10)
+        admin.delete_topic(name)
+        admin.undelete_topic(name)
+        read_up_to(11)
+    assert seen == list(range(12))

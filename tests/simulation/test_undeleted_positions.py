@@ -124,7 +124,7 @@ def test_a_queue_gets_only_its_unfinished_jobs_after_two_undeletes():
         await client.admin.create_topic("t", 2)
         await send(client, range(5))
         async with client.queue("t", group="q", value=int) as queue:
-            for job in [await queue.get() for _ in range(5)]:
+            for job in [await queue.take() for _ in range(5)]:
                 if job.value in (0, 2, 3):
                     await job.ack()
         with pytest.raises(OttlaError, match="is a queue"):

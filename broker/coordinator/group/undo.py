@@ -31,7 +31,7 @@ UNDO_MS = 7 * 24 * 3_600_000
 JOIN_MS = 10_000
 """A connection's requests for different partitions are one reset, unless there is a longer pause between them."""
 CONSUMER_ADVANCES = 3
-"""A connection that advances a partition this many times in a row is a consumer's."""
+"""A connection that advances a partition this many times in a row, and as the only one, is a consumer's."""
 POINTS_MAX, GROUPS_MAX, TOMBSTONES_MAX = 32, 100, 1_000
 """The limits of a group's undo points, of the groups that a connection tracks, and of a decision's extra work."""
 
@@ -40,6 +40,7 @@ class _LastReset(NamedTuple):
     point: int = -1
     time_ms: int = 0
     advances: int = 0
+    sample: "_Change | None" = None  # of its last request
 
 
 class Committer:
@@ -96,6 +97,10 @@ def save(table: GroupTable, group_id: str, result: GroupResult, cause: Cause, se
             sender.last.pop(group_id, None)
         return
     last = sender.last.get(group_id, _LastReset())
+    if (sample := last.sample) and position(table, group_id, (sample.key.topic, sample.key.partition)) != sample.new:
+        last = _LastReset()  # another client has committed since
+    last = last._replace(sample=changes[0])
+    result.accept = lambda: sender.note(group_id, last)
     if not sender.is_admin and not any(each.goes_back for each in changes):
         if last.advances >= CONSUMER_ADVANCES or any(it.new and it.new.leader_epoch is not None for it in changes):
             return
@@ -112,7 +117,7 @@ def save(table: GroupTable, group_id: str, result: GroupResult, cause: Cause, se
             result.records += (GroupRecord(key, None) for key in own)
     else:
         return
-    result.accept = lambda: sender.note(group_id, reset)
+    result.accept = lambda: sender.note(group_id, reset._replace(sample=changes[0]))
     if reset.advances < CONSUMER_ADVANCES:
         obsolete = (key for number in superseded(table, group_id) for key in table.saved.point(group_id, number))
         result.records += (GroupRecord(key, None) for key in islice(obsolete, len(changes) + TOMBSTONES_MAX))

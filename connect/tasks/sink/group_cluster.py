@@ -49,6 +49,8 @@ class GroupCluster:
             topic_id = topic_id_of(consumer, topic, last)
             origin, count = await origin_of(cluster, topic_id), len((await cluster.topic(topic)).partitions)
             commits = await fetch_topic_commits(consumer, topic, count := max(count, last + 1))
+            if (await cluster.current_topic(topic)).topic_id != topic_id:  # its origin and commits went with it
+                raise TopicNotFound(f"the topic {topic} was deleted.", code="OTTLA-UNKNOWN-TOPIC-ID")
             self._origins[topic] = topic_id, origin
             logs = {key[1]: Log(starts[key], ends[key], origin) for key in keys if key[0] == topic}
             found[topic] = InputTopic(topic_id, count, logs, {n: Commit.of(*each) for n, each in commits.items()})

@@ -358,7 +358,7 @@ async def _rejoining_after_deletion(client: Client, name: str, topics: Sequence[
         yield
     except TopicNotFound as error:
         await client.cluster.refresh(topics)
-        if all(map(client.cluster.known_topic, topics)):
+        if error.code != "OTTLA-UNKNOWN-TOPIC-ID" and all(map(client.cluster.known_topic, topics)):
             raise
         log.warning("%s checks its positions again: %s", name, error.args[0])
         raise TopicsChanged from error
