@@ -60,6 +60,11 @@ def _committed(copies: Copies) -> list[Source]:
     return [Source(node, it.directory, it.first, min(it.end, it.high_watermark)) for node, it in copies]
 
 
+def _log_start(logs: Sequence[LogCopy], pointer: RemotePointer) -> int:
+    starts = [it.log_start for it in logs if it.kind == Kind.LEADER] or [it.log_start for it in logs]
+    return pointer.start_offset if pointer.has_records else max([pointer.start_offset, *starts])
+
+
 def plan_deleted(state: Partition, copies: Copies, pointer: RemotePointer) -> LogPlan:
     """Plan a partition that had this state when its topic was deleted."""
     logs = [(node, it) for node, it in copies if it.kind not in (Kind.PART, LIVE)]
@@ -67,8 +72,7 @@ def plan_deleted(state: Partition, copies: Copies, pointer: RemotePointer) -> Lo
     whole = [it.end if it.log_end == UNKNOWN else it.log_end for _, it in eligible if it.kind != Kind.UNSYNCED]
     # Each whole log has all committed records, so the shortest has the fewest unacknowledged ones.
     end = min(whole) if whole else max((it.end for _, it in eligible), default=0)
-    starts = [it.log_start for _, it in eligible if it.kind == Kind.LEADER] or [it.log_start for _, it in logs]
-    start = pointer.start_offset if pointer.has_records else max([pointer.start_offset, *starts])
+    start = _log_start([it for _, it in logs], pointer)
     end = max(start, end, pointer.uploaded_end, *(it.high_watermark for _, it in logs))
     sources = [Source(node, it.directory, it.first, min(it.end, end)) for node, it in eligible]
     sources += _committed([each for each in copies if each not in eligible])
