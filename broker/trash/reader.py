@@ -12,7 +12,7 @@ from functools import partial
 
 from ottla.log.batch.checksum import crc32c
 from ottla.log.batch.markers import read_marker
-from ottla.log.batch.rebuilding import restored, truncated
+from ottla.log.batch.rebuilding import clipped, restored
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.model import BrokerId, Buffer, TopicIdPartition
 from ottla.log.remote.part import DamagedPart, Footer, folder_of
@@ -136,9 +136,10 @@ class CommittedReader:
         for count, batch in enumerate(batches_in(memoryview(found.batches)), 1):
             if batch.base_offset >= self._end:
                 break
-            is_open = batch.is_transactional and batch.record_count and not batch.is_control
-            data = restored(batch, is_committed=not is_open or await self._is_committed(batch))
-            converted.append(data if batch.next_offset <= self._end else truncated(RecordBatch.parse(data), self._end))
+            needs_marker = batch.is_transactional and batch.record_count and not batch.is_control
+            data = restored(batch, is_committed=not needs_marker or await self._is_committed(batch))
+            is_within = offset <= batch.base_offset and batch.next_offset <= self._end
+            converted.append(data if is_within else clipped(RecordBatch.parse(data), offset, self._end))
             if not count % BATCHES_PER_TURN:
                 await asyncio.sleep(0)
         return CopyRead(b"".join(converted), min(found.end, self._end), problem=found.problem)

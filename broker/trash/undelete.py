@@ -172,7 +172,7 @@ class Undelete:
         )
         if not request.is_trimmed:
             await self._retrying(self._adopt)
-        await self._retrying(partial(self._set_mark, ConfigOp(RESTORE_BACKUP, "delete", "")))
+        await self._retrying(self._finish)
         if not (request.is_trimmed or self._missing or self._warnings) and request.name == self._entry.topic.name:
             await self._retrying(partial(cluster.decide, PurgeTrash(request.topic_id, is_undeleted=True)))
         missing, warnings = (tuple(each)[:PROBLEMS_MAX] for each in (self._missing, self._warnings.values()))
@@ -223,6 +223,7 @@ class Undelete:
             dropped |= {RETENTION_GROUPS, PROTECTED} if self._request.is_trimmed else set()
             configs = {key: value for key, value in old.configs.items() if key not in dropped}
             configs |= {**(KEEP_ALL if self._request.is_trimmed else {}), RESTORE_BACKUP: str(self._mark)}
+            configs["flush"] = "ack"  # so that the copy is durable before it replaces the trash
             factor = min(old.replication_factor, count_machines(self._manager.image.brokers))
             self._check_room(factor)
             creation = CreateTopicRequest(name, len(self._plans), factor, configs, self._request.change_id)
@@ -232,7 +233,7 @@ class Undelete:
         if mark.skips_missing:
             self._missing[f"{name} lacks any records that the interrupted attempt has skipped"] = None
         elif self._mark.skips_missing:
-            await self._set_mark(ConfigOp(RESTORE_BACKUP, "set", str(self._mark)))
+            await self._configure(ConfigOp(RESTORE_BACKUP, "set", str(self._mark)))
 
     def _check_room(self, factor: int) -> None:
         """Raise ApiError if the copy would displace its own source from the disks."""
@@ -253,9 +254,15 @@ class Undelete:
             problem = f"the copy needs about {show_bytes(int(share))} on each node beside the trash"
             raise ApiError(ErrorCode.POLICY_VIOLATION, f"nothing was undeleted, because {problem}. Free some space")
 
-    async def _set_mark(self, change: ConfigOp) -> None:
+    async def _finish(self) -> None:
+        flush = self._survey.topic(self._entry).configs.get("flush", "")
+        await self._configure(
+            ConfigOp(RESTORE_BACKUP, "delete"), ConfigOp("flush", "set" if flush else "delete", flush)
+        )
+
+    async def _configure(self, *changes: ConfigOp) -> None:
         await self._cluster.ask(
-            self._manager.local, AlterConfigsRequest(self._request.name, "", (change,)), ConfigsAltered
+            self._manager.local, AlterConfigsRequest(self._request.name, "", changes), ConfigsAltered
         )
 
     async def _adopt(self) -> None:

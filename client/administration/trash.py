@@ -40,9 +40,10 @@ def chosen(listed: TrashListed, topic: str, *, trimmed: bool) -> TrashItem:
     items: Sequence[TrashItem] = [each for each in listed.items if not trimmed or each.reason != "deleted"]
     if items:
         return next((each for each in items if each.records or each.problem), items[0])
-    hint = "To list it: ottla topic ls --deleted"
+    hint = "To list the trash: ottla topic ls --deleted"
     if not listed.retention_ms:
-        hint = "It is off. To turn it on for later mistakes: ottla config set trash.retention.ms=1d"
+        hint = "The trash is off. To turn it on for later mistakes: ottla config set trash.retention.ms=1d"
+    hint = f"A backup or `ottla remote undelete` may have them. {hint}"
     raise TopicNotFound(f"the trash has no {'trimmed records' if trimmed else 'records'} of {topic}.", hint=hint)
 
 

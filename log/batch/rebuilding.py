@@ -306,12 +306,12 @@ def restored(batch: RecordBatch, *, is_committed: bool) -> Buffer:
     return plain
 
 
-def truncated(batch: RecordBatch, end: int) -> bytes:
-    """Return a batch without its offsets from ``end`` on."""
+def clipped(batch: RecordBatch, start: int, end: int) -> bytes:
+    """Return a batch with only its records from ``start`` to ``end``. It keeps its base offset."""
     data, spans = spans_of(batch)
     shorter = RecordBatch.parse(batch.buffer)
-    shorter.last_offset_delta = end - 1 - batch.base_offset
-    return rebuilt(shorter, data, (span for span in spans if span.offset_delta <= shorter.last_offset_delta))
+    shorter.last_offset_delta = min(end, batch.next_offset) - 1 - batch.base_offset
+    return rebuilt(shorter, data, (span for span in spans if start <= batch.base_offset + span.offset_delta < end))
 
 
 OFFSETS_MAX = 2**31

@@ -33,7 +33,7 @@ def client(cluster):
 
 @pytest.fixture
 def servers(cluster):
-    return {"bootstrap.servers": cluster.kafka_servers}
+    return {"bootstrap.servers": ",".join(cluster.kafka_servers)}
 
 
 def write(servers, topic):
