@@ -124,6 +124,10 @@ def history_of(generation: int, *replaced: int) -> str:
     return f"{generation}.{digest(*replaced)}" if replaced else str(generation)
 
 
+def _generation(checkpoint: Checkpoint) -> int:
+    return int(checkpoint.history.partition(".")[0] or 0)
+
+
 def choose(own: Checkpoint, log: Log, commit: Commit, found: Sequence[Checkpoint]) -> Checkpoint | None:
     """Return the sink's checkpoint among those of a partition. ``own`` describes the sink and the topic as of now."""
 
@@ -134,9 +138,12 @@ def choose(own: Checkpoint, log: Log, commit: Commit, found: Sequence[Checkpoint
         is_confirmed = commit.written is not None and (commit.is_released or each.offset <= commit.written)
         return each.transforms in (None, own.transforms) or is_confirmed
 
-    def rank(each: Checkpoint) -> tuple[bool, ...]:
+    def rank(each: Checkpoint) -> tuple[int, ...]:
         is_of_origin = log.origin is not None and each.topic_id == log.origin.topic_id
-        return is_own(each), each.owner == own.owner, each.topic_id == own.topic_id, bool(each.history), is_of_origin
+        is_same = each.topic_id == own.topic_id
+        # A sink with record ids that was renamed twice has an entry under each name. The latest has all suffixes.
+        age = (_generation(each), each.epoch) if each.id_suffixes and (is_same or is_of_origin) else (0, 0)
+        return is_own(each), each.owner == own.owner, *age, is_same, bool(each.history), is_of_origin
 
     return max(found if commit.adopt == own.topic_id else filter(is_own, found), key=rank, default=None)
 
@@ -189,7 +196,7 @@ def fork_offset(own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint) -
     origin, replaced = log.origin, _replaced(log, own.partition)
     if origin is None or (stored.topic_id, stored.history) == (own.topic_id, own.history):
         return ALL if stored.topic_id == own.topic_id else None
-    copies = origin.generation - int(stored.history.partition(".")[0]) if stored.history else None
+    copies = origin.generation - _generation(stored) if stored.history else None
     # A mirror moves commits back. So a later one of the sink shows that it has passed an earlier release's check.
     confirmed = 0 if commit.is_seek else commit.written or commit.offset or 0
     if stored.topic_id == own.topic_id:

@@ -63,6 +63,8 @@ def directed_cases():
     for side, kinds, names in QUICK:
         story, _, events = SIDES[side]
         yield case(kinds.split(), story, directed(events, *names.split()), id=f"{side}-{kinds.replace(' ', '-')}")
+    history = "send run rename run mirror promote send run fail_back rename send run"
+    yield case(["by_id"], SinkStory, history, id="sinks-found-renamed_twice", nightly=True)
     for name, (kinds, history) in FOUND_IN_SOURCES.items():
         yield case(kinds.split(), SourceStory, history, id=f"sources-found-{name}", nightly=True)
     for side, (story, rows, events) in SIDES.items():
