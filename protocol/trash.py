@@ -8,6 +8,8 @@ from ottla.log.model import BrokerId, TopicId
 from .admin import ChangeId
 from .message import FetchOffset, Int32, Many, Message, Name
 
+DELETION_DISABLED = "the deletion of topics is disabled"
+"""The start of a POLICY_VIOLATION. Only Kafka's clients get its own error code, which released SDKs cannot decode."""
 _PREFIX = "restoring:de1e7ed-"
 
 

@@ -10,6 +10,7 @@ from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, De
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import AUTO_BALANCE_LEVEL, LARGE_CLUSTERS_LEVEL
 from ottla.protocol.message import AUDIT_TOPIC, SCHEMA_TOPIC
+from ottla.protocol.trash import DELETION_DISABLED
 from ottla.raft.metadata.commands import (
     Body,
     CreatePartitions,
@@ -121,8 +122,8 @@ class TopicsApi:
                 f"{request.name} cannot be deleted: it stores {_CONTENTS[request.name]}",
             )
         if not self._may_delete:
-            problem = "the deletion of topics is disabled: this node was started with delete.topic.enable=false"
-            raise ApiError(ErrorCode.TOPIC_DELETION_DISABLED, problem)
+            problem = f"{DELETION_DISABLED}: this node was started with delete.topic.enable=false"
+            raise ApiError(ErrorCode.POLICY_VIOLATION, problem)
         topic = await self._controller.topic(request.name)
         body = DeleteTopic(topic.topic_id)
         _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from ottla.log.model import TopicId
 from ottla.protocol.features import TRASH_LEVEL
 from ottla.protocol.message import INTERNAL_TOPICS
-from ottla.protocol.trash import UndeleteMark
+from ottla.protocol.trash import DELETION_DISABLED, UndeleteMark
 
 from .commands import ExpireTrash, NoteRemovals, PurgeTrash
 from .config_tables import DELETE_TOPIC_ENABLE, PROTECTED, RESTORE_BACKUP, TRASH_RETENTION, tables_at
@@ -56,7 +56,7 @@ def with_trashed_topic(image: MetadataImage, topic_id: TopicId, deletion: Decisi
     is_unfinished = UndeleteMark.of(topic.configs) is not None  # the trash still has its records
     if image.broker_configs.get(ALL_BROKERS, {}).get(DELETE_TOPIC_ENABLE) == "false":
         hint = f"To allow it: ottla config set {DELETE_TOPIC_ENABLE}=true"
-        return refuse("TOPIC_DELETION_DISABLED", f"the deletion of topics is disabled. {hint}")
+        return refuse("POLICY_VIOLATION", f"{DELETION_DISABLED}. {hint}")
     if reason := protection_error(topic, "it cannot be deleted"):
         return refuse("POLICY_VIOLATION", reason)
     entry = None
