@@ -179,7 +179,11 @@ def _epoch_end(manager: ReplicaManager, query: EpochQuery) -> EpochEnd:
     end = replica.log.end_offset_for_epoch(query.leader_epoch)
     if end is None:
         return EpochEnd(query.topic_id, query.partition, ErrorCode.NONE)
-    return EpochEnd(query.topic_id, query.partition, ErrorCode.NONE, end.leader_epoch, end.offset)
+    offset, origin = end.offset, manager.image.origins.get(query.topic_id)
+    if origin is not None and origin.cluster_id == manager.image.cluster_id:
+        # An undeleted topic has its records in a new epoch. A consumer with an old one must not see a truncation.
+        offset = Offset(max(offset, min(origin.fork(query.partition), replica.log.log_end_offset)))
+    return EpochEnd(query.topic_id, query.partition, ErrorCode.NONE, end.leader_epoch, offset)
 
 
 async def _producers(manager: ReplicaManager, topic_id: TopicId, partition: int) -> PartitionProducers:

@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from ottla.log.model import TopicId
 from ottla.protocol.features import TRASH_LEVEL
 from ottla.protocol.message import INTERNAL_TOPICS
-from ottla.protocol.trash import UndeleteMark
+from ottla.protocol.trash import DELETION_DISABLED, UndeleteMark
 
 from .commands import ExpireTrash, NoteRemovals, PurgeTrash
 from .config_tables import DELETE_TOPIC_ENABLE, PROTECTED, RESTORE_BACKUP, TRASH_RETENTION, tables_at
@@ -56,7 +56,7 @@ def with_trashed_topic(image: MetadataImage, topic_id: TopicId, deletion: Decisi
     is_unfinished = UndeleteMark.of(topic.configs) is not None  # the trash still has its records
     if image.broker_configs.get(ALL_BROKERS, {}).get(DELETE_TOPIC_ENABLE) == "false":
         hint = f"To allow it: ottla config set {DELETE_TOPIC_ENABLE}=true"
-        return refuse("TOPIC_DELETION_DISABLED", f"the deletion of topics is disabled. {hint}")
+        return refuse("POLICY_VIOLATION", f"{DELETION_DISABLED}. {hint}")
     if reason := protection_error(topic, "it cannot be deleted"):
         return refuse("POLICY_VIOLATION", reason)
     entry = None
@@ -71,6 +71,17 @@ def with_trashed_topic(image: MetadataImage, topic_id: TopicId, deletion: Decisi
     if entry is None and topic_id not in image.trash:
         return deletion
     return Decision([*deletion.events, TrashChanged(topic_id, entry)], deletion.result)
+
+
+def undeleted_epoch(image: MetadataImage, name: str, configs: Mapping[str, str]) -> int:
+    """Return the first leader epoch of a new topic: 0, or for an undeleted one above those that its name has had.
+
+    A running librdkafka ignores metadata with a lower epoch, even if the topic's id has changed.
+    """
+    deleted = (
+        (each.topic for each in image.trash.values() if each.topic.name == name) if UndeleteMark.of(configs) else ()
+    )
+    return max((state.leader_epoch + 1 for topic in deleted for state in topic.partitions), default=0)
 
 
 def with_lowered_retention(image: MetadataImage, change: Decision, now_ms: int) -> Decision:

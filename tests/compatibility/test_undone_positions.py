@@ -111,12 +111,13 @@ def test_a_consumer_and_a_producer_wait_for_the_undelete(admin, config, name, pr
         finally:
             steps.add("released")
         assert undelete.result().groups == 1
+        assert not producer.flush(60)
         wait_until(lambda: 10 in poll())
     assert seen == [7, 8, 9, 10]
 
 
 @pytest.mark.parametrize("protocol", ["classic", "consumer", "assign"])
-def test_a_running_consumer_continues_although_the_leader_epochs_start_over(servers, admin, config, name, protocol):
+def test_a_running_consumer_continues_from_a_later_leader_epoch(servers, admin, config, name, protocol):
     def read_up_to(value):
         (producer := Producer(config)).produce(name, b"%d" % value, partition=0)
         assert not producer.flush(60)

@@ -154,7 +154,7 @@ def test_an_operator_sees_and_removes_an_unfinished_topic(monkeypatch):
         await set_commits(client.cluster, "g", {("t", 0): (2, "")})
         await client.admin.delete_topic("t")
         with monkeypatch.context() as patched:
-            patched.setattr(Undelete, "_set_mark", lambda self, _: self._cluster.ask(None, None, None))
+            patched.setattr(Undelete, "_finish", lambda self: self._cluster.ask(None, None, None))
             undelete = asyncio.create_task(client.admin.undelete_topic("t"))
             await asyncio.sleep(3)
             assert "restore.backup" in (await client.admin.describe_topic("t")).configs
@@ -218,17 +218,12 @@ async def topic_like(site, part):
 )
 @on_a_site
 async def test_a_streams_application_continues(site, deleted, mode):
-    async def supervised():
-        while True:
-            try:
-                await ApplicationWorker(counting(), site.servers, None, str(site.data)).run()
-            except OttlaError as error:
-                print("STOPPED", repr(error))
-            await asyncio.sleep(2)
+    def worker():
+        return ApplicationWorker(counting(), site.servers, None, str(site.data)).run()
 
     await site.topics("in", "out")
     await site.send("in", ("a", 1, None))
-    task, count = asyncio.create_task(supervised()), 2
+    task, count = asyncio.create_task(worker()), 2
     await asyncio.sleep(6)
     if mode in ("stopped", "starting"):
         await cancel_and_wait(task)
@@ -241,9 +236,9 @@ async def test_a_streams_application_continues(site, deleted, mode):
         await asyncio.sleep(10)
         undelete = asyncio.create_task(site.admin.undelete_topic(topic))
         await asyncio.sleep(1)
-        task = asyncio.create_task(supervised()) if mode == "starting" else task
+        task = asyncio.create_task(worker()) if mode == "starting" else task
         await undelete
-    task = asyncio.create_task(supervised()) if mode == "stopped" else task
+    task = asyncio.create_task(worker()) if mode == "stopped" else task
     await site.send("in", ("a", 1, None))
     await asyncio.sleep(20)
     await cancel_and_wait(task)
