@@ -2,7 +2,7 @@
 
 import asyncio
 import ssl
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from functools import partial
 from typing import TYPE_CHECKING, Protocol
 
@@ -12,16 +12,12 @@ from aiohttp.typedefs import Handler
 
 from ottla.common.errors import OttlaError
 from ottla.common.tasks import wait_at_most
-from ottla.protocol.frames import STREAM_PATH
 from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.nodes import PlainClient
 from ottla.protocol.requests import Response
-from ottla.raft.consensus.snapshot_transfer import SNAPSHOT_PATH
-from ottla.raft.consensus.transport import RAFT_PATH
 from ottla.raft.membership.bootstrap import BootstrapHandler
-from ottla.raft.membership.joining import JOIN_PATH, JoinHandler
-from ottla.raft.membership.observer_fetch import TAIL_PATH
-from ottla.raft.membership.unsafe_recovery import RECOVERY_PATH, RecoveryHandler
+from ottla.raft.membership.joining import JoinHandler
+from ottla.raft.membership.unsafe_recovery import RecoveryHandler
 
 from .http.authentication import AuthMiddleware, current_caller, show_session
 from .http.console_pages import ConsolePages
@@ -29,24 +25,15 @@ from .http.event_format import retry_reconnects
 from .http.external import external_response, is_external, mark_external
 from .http.memory import within_budget
 from .http.middleware import measuring, refuse_conditions, within_quota
-from .http.permissions import (
-    CA_PATH,
-    KEY_PATH,
-    LOGIN_PATH,
-    REGISTRY_PATH,
-    REST,
-    SCHEMA_METHODS,
-    SCHEMA_PATHS,
-    WORKER_CERTIFICATES_PATH,
-)
 from .http.problem import invalid_request, json_response, problem, problems
+from .http.route_table import OF_CLIENTS, OF_NODES, OF_REGISTRY, REST, Peer, Rest, Route, Server
 from .http.worker_certificates import WorkerCertificates
 from .metrics.clients import OpenConnection
 from .metrics.node_metrics import CONTENT_TYPE, Metrics
 from .network.http_listener import HttpListener, limiter_middleware
 from .network.sdk_handshake import SdkAcceptor
-from .peers.node_streams import CLIENT_PATH, CONTROL_PATH, COORDINATOR_PATH, REPLICA_PATH
 from .resources.file_budget import Budgets
+from .security.audit import Audited
 from .security.http_logins import HttpLogins
 from .server.components import Components
 from .server.node_report import NodeReporter
@@ -127,97 +114,42 @@ class HttpServer:
         self._worker_certificates = WorkerCertificates()
         self._quiet_until_s = 0.0
         self._logins = logins
-        self._auth_middleware = AuthMiddleware(logins, settings.handshake_timeout_ms / 1000, settings.http_hosts)
+        self.auth_middleware = AuthMiddleware(logins, settings.handshake_timeout_ms / 1000, settings.http_hosts)
         self._streams = SdkAcceptor(settings, metrics, budgets.memory, logins)
-        self._app = self._make_app(handler, joining, recovery)
+        self.bootstrap, self.joining, self.recovery = handler, joining, recovery
+        self.pages = ConsolePages(lambda read: asyncio.to_thread(read))
+        self._app = self._make_app(self._listener, (*OF_NODES, *OF_CLIENTS))
 
     def _listeners(self) -> list[HttpListener]:
         return [listener for listener in (self._listener, self._registry, self._external) if listener is not None]
 
-    def _empty_app(self, listener: HttpListener) -> web.Application:
-        return web.Application(
+    def _make_app(self, listener: HttpListener, routes: Iterable[Route]) -> web.Application:
+        app = web.Application(
             middlewares=[
                 within_budget(self._budgets.memory, self._settings.stream_send_timeout_ms / 1000),
                 retry_reconnects,
                 measuring(self._metrics.by_request),
                 limiter_middleware(lambda: listener.guard),
                 problems,
-                self._auth_middleware.handle,
+                self.auth_middleware.handle,
                 _refuse_dry_runs,
                 refuse_conditions,
             ],
             client_max_size=self._settings.frame_bytes_max,
         )
-
-    def _add_registry(self, app: web.Application) -> None:
-        app.router.add_get(REGISTRY_PATH, self._through_sdk(lambda to: to.schemas.describe))
-        for path in SCHEMA_PATHS:
-            for method in SCHEMA_METHODS:
-                pattern = path.replace("{rest}", "{rest:(?:/.*)?}")
-                app.router.add_route(method, pattern, self._through_sdk(lambda to: to.schemas.handle))
-
-    def _make_app(self, handler: BootstrapHandler, joining: JoinHandler, recovery: RecoveryHandler) -> web.Application:
-        app = self._empty_app(self._listener)
-        handler.add_routes(app)
-        app.router.add_post(JOIN_PATH, joining.handle)
-        app.router.add_post(RECOVERY_PATH, recovery.handle)
-        app.router.add_get(RAFT_PATH, self._for_nodes(lambda to: to.quorum.raft_handler))
-        app.router.add_get(SNAPSHOT_PATH, self._for_nodes(lambda to: to.quorum.snapshot_handler))
-        app.router.add_get(TAIL_PATH, self._for_nodes(lambda to: to.quorum.tail_handler))
-        app.router.add_get(CONTROL_PATH, self._for_nodes(lambda to: to.internal.control))
-        app.router.add_get(COORDINATOR_PATH, self._for_nodes(lambda to: to.internal.transaction))
-        app.router.add_get(REPLICA_PATH, self._for_nodes(lambda to: to.internal.replica))
-        app.router.add_get(CLIENT_PATH, self._node_stream)
-        self._add_client_routes(app)
+        for route in routes:
+            for method in ("GET", "HEAD") if route.method == "GET" else (route.method,):
+                app.router.add_route(method, route.pattern, self._handler(route))
         return app
 
-    def _add_client_routes(self, app: web.Application) -> None:
-        app.router.add_get(STREAM_PATH, self._stream)
-        app.router.add_post(LOGIN_PATH, self._log_in)
-        app.router.add_get(CA_PATH, self._ca)
-        app.router.add_post(WORKER_CERTIFICATES_PATH, self._certify_worker)
-        pages = ConsolePages(lambda read: asyncio.to_thread(read))
-        app.router.add_get("/", partial(self._console, pages))
-        app.router.add_get("/console/{version}/{name:.+}", pages.file)
-        app.router.add_get("/health/live", self._live)
-        app.router.add_get("/health/ready", self._ready)
-        app.router.add_get("/health/settled", self._settled)
-        app.router.add_get("/v1/session", self._session)
-        app.router.add_post("/v1/session", self._auth_middleware.open_session)
-        app.router.add_get("/metrics", self._scrape)
-        app.router.add_get("/metrics/kafka", self._scrape_kafka)
-        app.router.add_get("/metrics/clients", self._scrape_clients)
-        app.router.add_get("/v1/node", self._describe)
-        through = self._through_sdk
-        app.router.add_post(
-            "/v3/clusters/{cluster}/topics/{topic}/records", through(lambda to: to.records.writer.produce)
-        )
-        app.router.add_get("/v1/topics/{topic}/records", through(lambda to: to.records.consume))
-        value = "/v1/topics/{topic}/records/{partition}/{offset}/value"
-        app.router.add_get(value, through(lambda to: to.records.value))
-        app.router.add_post("/v1/topics/{topic}/records", through(lambda to: to.records.writer.produce_all))
-        key = KEY_PATH.replace("{key}", "{key:[^/]*}")  # by default, aiohttp takes no braces
-        app.router.add_get(key, through(lambda to: to.keys.get_key))
-        app.router.add_put(key, through(lambda to: to.keys.put_key))
-        app.router.add_delete(key, through(lambda to: to.keys.delete_key))
-        app.router.add_get(f"{key}/history", through(lambda to: to.keys.key_history))
-        for method, path in REST:
-            app.router.add_route(method, path, through(_by_the_table))
-        self._add_registry(app)
-        app.router.add_get("/v1/groups", through(lambda to: to.groups.list))
-        app.router.add_get("/v1/groups/{group}", through(lambda to: to.groups.show))
-        app.router.add_get("/v1/transactions", through(lambda to: to.transactions.list))
-        app.router.add_post("/v1/transactions", through(lambda to: to.transactions.writer.write))
-        app.router.add_get("/v1/transactions/{id}", through(lambda to: to.transactions.show))
-        app.router.add_post("/v1/transactions/{id}/abort", through(lambda to: to.transactions.abort))
-        app.router.add_get("/v1/hanging-transactions", through(lambda to: to.transactions.list_hanging))
-        hanging = r"/v1/hanging-transactions/{topic}/{partition:[0-9]{1,9}}/{producer:[0-9]{1,18}}/abort"
-        app.router.add_post(hanging, through(lambda to: to.transactions.abort_hanging))
-        queue = "/v1/queues/{topic}/groups/{group}"
-        app.router.add_post("/v1/queues/{topic}", through(lambda to: to.queues.put))
-        app.router.add_get(queue, through(lambda to: to.queues.show))
-        app.router.add_post(f"{queue}/leases", through(lambda to: to.queues.lease))
-        app.router.add_post(f"{queue}/leases/settle", through(lambda to: to.queues.acknowledge))
+    def _handler(self, route: Route) -> Handler:
+        if isinstance(route.handler, Server):
+            handler: Handler = route.handler.select(self)
+            return handler
+        if isinstance(route.handler, Peer):
+            return self._for_nodes(route.handler.select)
+        select = _by_the_table if isinstance(route.handler, Rest) else route.handler.select
+        return self._through_sdk(select, is_audited=route.audit is Audited.BY_REQUESTS)
 
     async def open(self, host: str, port: int) -> int:
         """Start to listen. Returns the port, which the system chooses if ``port`` is 0. Raises OSError."""
@@ -226,17 +158,15 @@ class HttpServer:
     async def open_external(self, host: str, port: int) -> int:
         """Open the listener for external clients, which has no routes between nodes. Returns its port."""
         self._external = HttpListener(self._settings, self._budgets, self._note_kafka_client, self._over_quota_s)
-        app = self._empty_app(self._external)
+        app = self._make_app(self._external, OF_CLIENTS)
         app.middlewares.append(mark_external)
-        self._add_client_routes(app)
         return await self._external.open(app, host, port)
 
     async def open_registry(self, host: str, port: int) -> int:
         """Listen on a second port, which has only the schema registry. Returns the port, like ``open``."""
         self._registry = HttpListener(self._settings, self._budgets, over_quota_s=self._over_quota_s)
-        app = self._empty_app(self._registry)
+        app = self._make_app(self._registry, OF_REGISTRY)
         app.router.add_get("/", self._greet)
-        self._add_registry(app)
         return await self._registry.open(app, host, port)
 
     def accept_tls(self, context: Callable[[], ssl.SSLContext | None]) -> None:
@@ -285,13 +215,13 @@ class HttpServer:
         self._logins.close()
 
     def connections(self) -> list[OpenConnection]:
-        return [*self._streams.connections(), *self._auth_middleware.connections()]
+        return [*self._streams.connections(), *self.auth_middleware.connections()]
 
     def plain_clients(self) -> list[PlainClient]:
         return self._streams.plain_clients()
 
     def security_changed(self) -> None:
-        self._auth_middleware.security_changed()
+        self.auth_middleware.security_changed()
         self._streams.security_changed()
 
     # --- Requests of other nodes --------------------------------------------------------------------------------------
@@ -310,15 +240,15 @@ class HttpServer:
     def _ready_components(self) -> Components | None:
         return self._node.components if self._node.ready else None
 
-    async def _stream(self, request: web.Request) -> web.StreamResponse:
+    async def stream(self, request: web.Request) -> web.StreamResponse:
         components = self._ready_components()
         return self._not_ready() if components is None else await self._streams.serve(request, components)
 
-    async def _node_stream(self, request: web.Request) -> web.StreamResponse:
+    async def node_stream(self, request: web.Request) -> web.StreamResponse:
         components = self._ready_components()
         return self._not_ready() if components is None else await self._streams.serve_node(request, components)
 
-    async def _log_in(self, request: web.Request) -> web.StreamResponse:
+    async def log_in(self, request: web.Request) -> web.StreamResponse:
         if (components := self._ready_components()) is None:
             return self._not_ready()
 
@@ -326,15 +256,15 @@ class HttpServer:
             response, _ = await components.api.begin(MetadataRequest(()), memoryview(b""))
             return external_response(response, components.manager.image) if is_external() else response
 
-        return await self._auth_middleware.log_in(request, brokers)
+        return await self.auth_middleware.log_in(request, brokers)
 
-    async def _console(self, pages: ConsolePages, request: web.Request) -> web.StreamResponse:
+    async def console(self, request: web.Request) -> web.StreamResponse:
         """Return the console's page. While the browser loads it, this node prepares the data that it will request."""
         if (components := self._ready_components()) is not None:
             components.sdk_handlers.prepare()
-        return await pages.index(request)
+        return await self.pages.index(request)
 
-    async def _certify_worker(self, request: web.Request) -> web.StreamResponse:
+    async def certify_worker(self, request: web.Request) -> web.StreamResponse:
         if (components := self._ready_components()) is None:
             return self._not_ready()
         certificates = self._node.certificates
@@ -342,10 +272,10 @@ class HttpServer:
             request, current_caller(), certificates, components.manager.image, components.sdk_handlers.ask
         )
 
-    async def _session(self, request: web.Request) -> web.StreamResponse:
+    async def session(self, request: web.Request) -> web.StreamResponse:
         return self._not_ready() if self._ready_components() is None else show_session(current_caller(), request)
 
-    def _through_sdk(self, choose: "Callable[[UserHandlers], Handler]") -> Handler:
+    def _through_sdk(self, choose: "Callable[[UserHandlers], Handler]", *, is_audited: bool) -> Handler:
         """Return a route handler that runs one of the caller's SDK-based handlers under the caller's quota.
 
         ``choose`` selects that handler, for example ``lambda to: to.groups.list``.
@@ -357,10 +287,11 @@ class HttpServer:
                 return self._not_ready()
             caller = current_caller()
             try:
-                async with components.sdk_handlers.acting_for(caller) as handlers:
+                async with components.sdk_handlers.acting_for(caller, is_audited=is_audited) as handlers:
                     return await within_quota(components.api, caller, request, lambda: choose(handlers)(request))
             except OttlaError as error:
-                caller.note_refusal(error)
+                if not is_audited:  # otherwise the refusing node had the address, and has written the line
+                    caller.note_refusal(error)
                 raise
 
         return handle
@@ -370,15 +301,15 @@ class HttpServer:
     async def _greet(self, request: web.Request) -> web.Response:
         return web.json_response({})
 
-    async def _live(self, request: web.Request) -> web.Response:
+    async def live(self, request: web.Request) -> web.Response:
         return web.json_response({"status": "live", "state": self._node.reported_state})
 
-    async def _ready(self, request: web.Request) -> web.Response:
+    async def ready(self, request: web.Request) -> web.Response:
         if self._node.reported_state != "ready":  # a draining node still serves its clients, but should get no new ones
             return self._not_ready()
         return web.json_response({"status": "ready", "state": self._node.reported_state})
 
-    async def _settled(self, request: web.Request) -> web.Response:
+    async def settled(self, request: web.Request) -> web.Response:
         components = self._node.components
         if components is not None and (wait_s := components.readiness.founding_s):
             await asyncio.sleep(wait_s)  # a refusal would fail the scripts that check a new cluster once
@@ -392,7 +323,7 @@ class HttpServer:
             body["warning"] = f"Other nodes are down: {names}. Stopping one more may stop the cluster."
         return web.json_response(body)
 
-    async def _ca(self, request: web.Request) -> web.Response:
+    async def ca(self, request: web.Request) -> web.Response:
         certificates = self._node.certificates
         ca = None if certificates is None or certificates.now is None else certificates.now.ca
         if ca is None:
@@ -400,14 +331,14 @@ class HttpServer:
             return problem(404, "OTTLA-NO-CA", "this node has no certificate of a CA to show", hint=hint)
         return web.Response(body=ca, content_type="application/x-pem-file")
 
-    async def _scrape(self, request: web.Request) -> web.Response:
+    async def scrape(self, request: web.Request) -> web.Response:
         if (components := self._ready_components()) is not None:
             await components.group_metrics.renew()
         if self._node.report is not None:
             await self._node.report.renew()
         return web.Response(body=await self._metrics.exposition_in_turns(), headers={"Content-Type": CONTENT_TYPE})
 
-    async def _scrape_kafka(self, request: web.Request) -> web.Response:
+    async def scrape_kafka(self, request: web.Request) -> web.Response:
         """Respond with the metrics that Kafka dashboards use. `?scope=cluster` queries all nodes."""
         components, scope = self._ready_components(), request.query.get("scope", "node")
         if request.query.keys() - {"scope"} or scope not in ("node", "cluster"):
@@ -417,7 +348,7 @@ class HttpServer:
         page = await components.kafka_metrics.page(of_cluster=scope == "cluster")
         return web.Response(body=page, headers={"Content-Type": CONTENT_TYPE})
 
-    async def _scrape_clients(self, request: web.Request) -> web.Response:
+    async def scrape_clients(self, request: web.Request) -> web.Response:
         """Respond with the metrics that Kafka clients have reported to this node."""
         components = self._ready_components()
         if components is None:
@@ -425,7 +356,7 @@ class HttpServer:
         kept = components.api.client_metrics
         return web.Response(body=b"" if kept is None else kept.page(), headers={"Content-Type": CONTENT_TYPE})
 
-    async def _describe(self, request: web.Request) -> web.Response:
+    async def describe(self, request: web.Request) -> web.Response:
         report = self._node.report
         described: dict[str, object] = {"state": self._node.reported_state, "version": self._node.version}
         if report is not None:

@@ -30,8 +30,8 @@ from ..security.http_logins import HINT, HttpLogins, UsersNotLoaded
 from ..security.plain import TooManyLogins
 from ..security.tokens import CONSOLE_LIFE_MS
 from ..security.trial import TEXT_MAX
-from .permissions import CHANGE_ACCESS, DELIVERING, ROUTES, RouteProtection
 from .problem import invalid_request, problem
+from .route_table import CHANGE_ACCESS, ROUTES, RouteProtection
 
 # --- Cross-site requests and DNS rebinding ----------------------------------------------------------------------------
 # A foreign web page can make a browser send requests to a node that only this browser can reach. It can also point a
@@ -175,7 +175,8 @@ class AuthMiddleware:
         if resource is None:  # there is no such path, or no such method
             return await handler(request)
         method = "GET" if request.method == "HEAD" else request.method
-        rule = ROUTES.get((method, resource.canonical))
+        route = ROUTES[method, resource.canonical]
+        rule = route.protection
         if rule is RouteProtection.PUBLIC or rule is RouteProtection.BOOTSTRAP:
             return await handler(request)
         if self._logins.access.is_exposed(request.remote or "", has_tls=request.secure):
@@ -201,11 +202,11 @@ class AuthMiddleware:
             timing.client = caller
         refusal = self._refuse_unauthenticated(request, caller, resource.canonical)
         if refusal is None and not isinstance(rule, RouteProtection):
-            refusal = self._refuse_unauthorized(caller, "all" if rule is None else rule.operation)
+            refusal = self._refuse_unauthorized(caller, rule.operation)
         if refusal is not None:
             return refusal
         _caller.set(caller)
-        if resources := DELIVERING.get((method, resource.canonical)):
+        if resources := route.delivers:
             handler = partial(_deliver, handler, caller, resources)
         return await self._handle(request, caller, handler)
 

@@ -17,8 +17,8 @@ from ..metrics.request_metrics import RequestMetrics, status_error
 from ..metrics.request_timing import RequestTiming, current_timing
 from ..security.access import ANONYMOUS, Caller
 from ..security.quota_gates import QuotaGate
-from .permissions import KEY_PATH
 from .problem import CLIENT_LEFT, CONTENT_TYPE, invalid_request, problem
+from .route_table import KEY_PATH
 
 NOT_MEASURED = ("/internal/", "/health/")
 """Requests of nodes and probes. The status of a health check is its result, and no error."""

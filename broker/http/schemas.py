@@ -51,7 +51,8 @@ class SchemaHandlers:
         parts = tuple(unquote(part) for part in path.split("/") if part)
         pairs = zip(request.query.getall("key", []), request.query.getall("value", []), strict=False)
         body = await read_body(request)
-        registry_request = SchemasRequest(request.method, parts, dict(request.query), body, properties=dict(pairs))
+        method = "GET" if request.method == "HEAD" else request.method
+        registry_request = SchemasRequest(method, parts, dict(request.query), body, properties=dict(pairs))
         known = self._known(registry_request) if current_caller().mode == "open" else None
         if known is not None:
             return _response(known.status, known.body)

@@ -114,9 +114,15 @@ class SdkHandlers:
         self.known_schema: Callable[[SchemasRequest], SchemasResponse | None]  # the same
 
     @asynccontextmanager
-    async def acting_for(self, caller: Caller) -> AsyncIterator[UserHandlers]:
-        """Yield the handlers that act in the caller's name. Raises OttlaError if too many users are active."""
+    async def acting_for(self, caller: Caller, *, is_audited: bool = False) -> AsyncIterator[UserHandlers]:
+        """Yield the handlers that act in the caller's name. Raises OttlaError if too many users are active.
+
+        With ``is_audited``, their requests have the caller's address. Other handlers are shared by all addresses of a
+        user, who may have thousands.
+        """
         who = NODE if caller.mode == "open" else Principal(caller.principal, caller.relevant_host, caller.roles)
+        if is_audited:
+            who = Principal(who.principal if caller.login is None else caller.principal, caller.host, caller.roles)
         handlers = await self._opened(who)
         handlers.uses += 1
         try:

@@ -80,7 +80,7 @@ class Audit:
         self._noted: set[tuple[str, str, str, MissingPermission]] = set()
         self._forget_at_ms = 0
         self._today: set[Hashable] = set()
-        self._day = 0
+        self._day_ends_ms = 0
         self.with_data = False
         self.dropped = 0
 
@@ -107,8 +107,8 @@ class Audit:
 
     def is_first_today(self, sender: TrialSender | None, subject: Hashable) -> bool:
         """Return whether a change that programs repeat all day is this sender's first one today, and so gets a line."""
-        if (day := self._now_ms() // DAY_MS) != self._day:
-            self._day, self._today = day, set()
+        if (now_ms := self._now_ms()) >= self._day_ends_ms:
+            self._day_ends_ms, self._today = now_ms + DAY_MS, set()
         key = (sender and (sender.principal, sender.host, sender.program), subject)
         if key in self._today or len(self._today) >= KNOWN_MAX:
             return False

@@ -1,10 +1,13 @@
 """Requests that ask a node to read or write Connect's shared topics, so that the client needs no ACL on them."""
 
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Sequence
 
 from ottla.protocol.connectors import (
+    AuditConnectorRequest,
     ConnectAccess,
     ConnectAccessRequest,
+    ConnectorAudited,
+    ConnectorOperation,
     DescriptionStored,
     ReadClaimsRequest,
     ReadPositionsRequest,
@@ -13,6 +16,7 @@ from ottla.protocol.connectors import (
     StoreDescriptionRequest,
     StoredPositions,
 )
+from ottla.protocol.message import PIECE, pieces
 
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError
@@ -28,6 +32,25 @@ async def connect_access(cluster: Cluster, connector: str = "") -> ConnectAccess
         if is_unknown_request(error):
             return None
         raise
+
+
+async def audit_connector(
+    cluster: Cluster,
+    topic: str,
+    connector: str,
+    operation: ConnectorOperation,
+    values: Sequence[tuple[str, str | None, str | None]],
+    caller: tuple[str, str] | None,
+) -> None:
+    """Report a connector's change for the audit log, unless the node is too old for that. Raises OttlaError."""
+    try:
+        for some in pieces(values, PIECE) if values else [()]:
+            await ask(
+                cluster, AuditConnectorRequest(topic, connector, operation, tuple(some), caller), ConnectorAudited
+            )
+    except OttlaError as error:
+        if not is_unknown_request(error):
+            raise
 
 
 async def positions_through_node(cluster: Cluster, connector: str, *, waits: bool) -> dict[bytes, bytes]:

@@ -1,8 +1,9 @@
 """SDK internals for Connect: access to its shared topics through a node, for users without permission on them."""
 
-from ottla.protocol.connectors import ConnectAccess
+from ottla.protocol.connectors import ConnectAccess, ConnectorOperation
 
 from ..administration.connect_topics import (
+    audit_connector,
     connect_access,
     descriptions_through_node,
     positions_through_node,
@@ -11,6 +12,8 @@ from ..administration.connect_topics import (
 
 __all__ = [
     "ConnectAccess",
+    "ConnectorOperation",
+    "audit_connector",
     "connect_access",
     "descriptions_through_node",
     "positions_through_node",

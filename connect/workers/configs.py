@@ -1,9 +1,10 @@
 """The desired state of all connectors, replayed from the config topic (Kafka Connect's ``config.storage.topic``)."""
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
 from enum import StrEnum
 from typing import Any, NamedTuple
 
+from ..tasks.audit import ConnectorChange
 from ..tasks.supervisor import ConnectorStatus
 from .groups import ConnectorTaskId
 from .properties import Properties, is_sink, task_count
@@ -143,6 +144,25 @@ def restarted(name: str, *, include_tasks: bool, only_failed: bool) -> ConfigRec
 def restarted_task(task: ConnectorTaskId) -> ConfigRecords:
     """Return the record that restarts one task."""
     return {f"{RESTART_TASK}{task[0]}-{task[1]}": {}}
+
+
+def changes_in(records: ConfigRecords, before: Configs, topic: str) -> Iterator[ConnectorChange]:
+    """Describe records for the audit log, except those with which workers assign tasks and clean up."""
+    for key, value in records.items():
+        if key.startswith(CONNECTOR):
+            old = before.connectors.get(name := key.removeprefix(CONNECTOR), {})
+            if value is None:
+                yield ConnectorChange(topic, name, "delete", old, {})
+            elif old != value["properties"]:
+                yield ConnectorChange(topic, name, "alter-configs" if old else "create", old, value["properties"])
+        elif key.startswith(TARGET) and value is not None:
+            if (state := before.target(name := key.removeprefix(TARGET))) != value["state.v2"]:
+                yield ConnectorChange(topic, name, "alter", {"state": state}, {"state": value["state.v2"]})
+        elif key.startswith(RESTART) and value is not None:
+            yield ConnectorChange(topic, key.removeprefix(RESTART), "restart", {}, {})
+        elif key.startswith(RESTART_TASK) and value is not None:
+            name, _, number = key.removeprefix(RESTART_TASK).rpartition("-")
+            yield ConnectorChange(topic, name, "restart", {}, {"task": number})
 
 
 def moved(before: Configs, assignment: Mapping[ConnectorTaskId, int]) -> ConfigRecords:

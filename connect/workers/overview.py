@@ -12,8 +12,9 @@ from ottla.client import Client, Fenced, OttlaError, TopicNotFound, TransactionA
 from ottla.client.spi.cluster import group_if_any
 from ottla.client.version import VERSION
 
+from ..tasks.audit import report
 from ..tasks.supervisor import ConnectorStatus
-from .configs import STATES, ConfigRecords, Configs, TargetState
+from .configs import STATES, ConfigRecords, Configs, TargetState, changes_in
 from .groups import WorkerGroup, changer_needs, reader_needs, require_for_group, transactional_id_of
 from .properties import Properties
 from .statuses import CONNECTOR, TASK, TOPIC, Status, Statuses, status_record
@@ -166,12 +167,13 @@ async def change_through(new_client: Callable[[], Client], group: WorkerGroup, d
             async with new_client() as client:
                 await check_may_change(client, group)
                 async with client.transaction(transactional_id_of(group), timeout_s=TIMEOUT_S) as transaction:
-                    records = decide(await read_configs(client, group))
+                    records = decide(before := await read_configs(client, group))
                     sent = [
                         transaction.send_nowait(group.configs, encoded(value), key=key.encode())
                         for key, value in records.items()
                     ]
                     offsets = [(await each).offset or 0 for each in sent]
+                await report(client, *changes_in(records, before, group.configs))
                 if offsets:
                     await _wait_until_readable(client, group.configs)
                 return max(offsets, default=-1)

@@ -21,7 +21,7 @@ import pytest
 from msgspec import inspect
 
 from ottla.broker.api.request_table import is_change
-from ottla.broker.http.permissions import ROUTES, SCHEMA_PATHS, RouteProtection
+from ottla.broker.http.route_table import ROUTES, SCHEMA_PATHS, RouteProtection
 from ottla.broker.kafka.request_table import REQUESTS
 from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey
 from ottla.client import OttlaError, connect
@@ -237,8 +237,11 @@ def call(shared: Shared, user: str, row: str) -> tuple[int, str]:
 
 def test_every_route_is_in_the_matrix() -> None:
     called = [" ".join(row.split(" ")[:2]).partition("?")[0] for row in (*OWN_ROUTES, *OTHER_ROUTES)]
-    for (method, path), protection in ROUTES.items():
-        if protection not in (RouteProtection.PROOF, RouteProtection.BOOTSTRAP):  # those need the cluster's secret
+    for (method, path), route in ROUTES.items():
+        if route.protection not in (
+            RouteProtection.PROOF,
+            RouteProtection.BOOTSTRAP,
+        ):  # those need the cluster's secret
             pattern = re.sub(r"{\w+}", "[^/]+", path.replace("{rest}", ".*"))
             pattern = f"{'[A-Z]+' if path in SCHEMA_PATHS else method} {pattern}"
             assert any(re.fullmatch(pattern, row) for row in called), (method, path)

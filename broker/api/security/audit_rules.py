@@ -179,7 +179,9 @@ def commit_rule(call: Call) -> Finish | None:
     if request.member_id or request.transaction is not None or not (old := _committed(call, request.partitions)):
         return None
     new = {(each.topic, each.partition): each.offset for each in request.partitions}
-    return _of_offsets(call, "seek", old, new, may_be_consumer=call.sender is not None and call.sender.port == "kafka")
+    sender = call.sender  # "adminclient" begins the default client id of Java's tools
+    may_be_consumer = sender is not None and sender.port == "kafka" and not sender.program.startswith("adminclient")
+    return _of_offsets(call, "seek", old, new, may_be_consumer=may_be_consumer)
 
 
 async def commit(call: Call) -> Finish | None:

@@ -51,12 +51,14 @@ from ottla.common.dead_letters import connector_topic
 
 from ... import clock
 from ...model import Bad, Headers, Record, Records
+from ..audit import ConnectorChange, report
 from ..encoding import encoded, headers_error, position_value, unit_key
 from ..offsets_topic import (
     MOVED,
     Copies,
     move_positions,
     newest,
+    positions_in,
     read_copies,
     read_positions as read_positions,
     scan_copies,
@@ -474,8 +476,11 @@ async def move_to_group(client: Client, name: str, old: tuple[str, str], new: tu
         count, left = len(found), unit_key(name, LEFT)
         annotations = annotations_in(newest(await records_in_group(client, name, old_topic)))
         found |= {unit_key(name, annotation_unit(key)): each for key, each in annotations.items()}
-        await write_positions(client, transaction, name, {**found, left: None}, new_topic)
-        await write_positions(client, transaction, name, {**dict.fromkeys(found), left: {"position": None}}, old_topic)
+        added = await write_positions(client, transaction, name, {**found, left: None}, new_topic)
+        removed = await write_positions(
+            client, transaction, name, {**dict.fromkeys(found), left: {"position": None}}, old_topic
+        )
+    await report(client, added, removed)
     return count
 
 
@@ -510,13 +515,17 @@ async def change_positions(
     ``positions`` maps ``unit_key(name, unit)`` to a position, or to None to delete it. ``positions=None`` deletes all.
     """
     async with client.transaction(f"{group}-{name}") as transaction:
-        await write_positions(client, transaction, name, positions, topic)
+        change = await write_positions(client, transaction, name, positions, topic)
+    await report(client, change)
 
 
 async def write_positions(
     client: Client, transaction: Transaction[bytes, bytes], name: str, positions: Mapping[bytes, Any] | None, topic: str
-) -> None:
-    """Write what ``change_positions`` takes, or annotations, in a transaction with the source's transactional id."""
+) -> ConnectorChange:
+    """Write what ``change_positions`` takes, or annotations, in a transaction with the source's transactional id.
+
+    Returns the change, to be reported once the transaction is committed.
+    """
     copies: Copies = {}
     if await topic_to_write(client, name, topic) != topic:
         topic = await prepare_offsets(client, name, topic)
@@ -528,11 +537,23 @@ async def write_positions(
             copies = await read_copies(client, name, topic)
     if positions is None:
         positions = {key: None for key, each in copies.items() if any(value for _, value in each.values())}
+    written: dict[bytes, bytes] = {}
     for key, position in positions.items():
         encode = annotation_value if isinstance(position, Annotation) else position_value
         value = None if position is None else encode(position)
         for partition in copies.get(key) or (None,):
             await transaction.send(topic, value, key=key, partition=partition)
+        if value is not None:
+            written[key] = value
+    replaced = {key: value for key, value in newest(copies).items() if key in positions}
+    return ConnectorChange(topic, name, "seek", _as_text(replaced), _as_text(written))
+
+
+def _as_text(values: dict[bytes, bytes]) -> dict[str, str]:
+    try:
+        return {position_text(unit): position_text(position) for unit, position in positions_in(values)}
+    except (ValueError, msgspec.DecodeError):  # a reset must be able to remove damaged positions
+        return {"positions": "unreadable"}
 
 
 def position_text(given: Any) -> str:

@@ -8,6 +8,7 @@ from typing import Any
 
 from ottla.client import Client, ConfigError
 
+from ..audit import report
 from ..encoding import unit_key
 from ..offsets_topic import newest, positions_in
 from .annotations import STOP, Stop, annotation_unit, annotations_in, of_kind
@@ -42,7 +43,9 @@ async def accept_stops(client: Client, name: str, group: str, offsets: str) -> N
     if await _pending(client, name, offsets) is None:
         return
     async with client.transaction(f"{group}-{name}") as transaction:
-        if (stop := await _pending(client, name, offsets)) is not None:  # again, now that all tasks are fenced
-            changes = [*(stop.changes or ()), (annotation_unit(STOP), None)]
-            positions = None if stop.changes is None else {unit_key(name, unit): at for unit, at in changes}
-            await write_positions(client, transaction, name, positions, offsets)
+        if (stop := await _pending(client, name, offsets)) is None:  # again, now that all tasks are fenced
+            return
+        changes = [*(stop.changes or ()), (annotation_unit(STOP), None)]
+        positions = None if stop.changes is None else {unit_key(name, unit): at for unit, at in changes}
+        change = await write_positions(client, transaction, name, positions, offsets)
+    await report(client, change)

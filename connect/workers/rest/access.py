@@ -22,14 +22,14 @@ from ottla.client.spi.http import TLS_REQUIRED, HttpAuthenticator, is_loopback, 
 
 from ...configuration import installed_connectors
 from ...secrets import REFERENCE
+from ...tasks.audit import rest_caller
 from ..groups import WorkerGroup, grant_warning, group_of
 from ..properties import OF_KAFKA, Properties, full_class, use_of
 from .problems import RestError
+from .route_table import ROUTES, Needs, Route
 
 SECRET_BYTES_MIN = 16
 LOGIN_HINT = "Send the secret as the password (curl -u :SECRET), or a token of a user."
-OPEN = ("/health",)
-"""Paths that need no secret."""
 READING = ("GET", "HEAD")
 
 
@@ -56,17 +56,15 @@ Permission = tuple[str, str]
 """An operation and a resource."""
 ADMINISTRATION, MONITORING = ("alter", "cluster"), ("describe", "cluster")
 """The permissions of administrators and monitors. The first allows everything, since it can grant any other."""
-MONITORED = (
-    "/",
-    "/metrics",
-    "/admin/loggers",
-    "/admin/loggers/{logger}",
-    "/connector-plugins",
-    "/connectors",
-    "/connectors/{name}/status",
-    "/connectors/{name}/tasks/{task}/status",
-)
-"""The routes that show no settings, and that MONITORING may therefore read."""
+
+
+def _route_of(request: web.Request) -> Route | None:
+    resource = request.match_info.route.resource
+    return (
+        None
+        if resource is None
+        else ROUTES.get(("GET" if request.method in READING else request.method, resource.canonical))
+    )
 
 
 class _Access:
@@ -90,19 +88,21 @@ class _Access:
                 continue
             if self._needs_login and caller.user is None:
                 raise AuthenticationFailed("The secret is missing or wrong")
+            if caller.user is not None and rest_caller.get() is not None:
+                rest_caller.set((caller.user, host))
             return permission
         raise refusals[0]
 
     async def authorize(self, group: WorkerGroup) -> None:
         """Require ``read`` on the group's config topic, and for a change also ``write``. Administrators always pass.
 
-        The permission MONITORING is enough to read MONITORED routes without ``expand=info``; that sets ``is_monitor``.
+        The permission MONITORING is enough to read MONITOR routes without ``expand=info``; that sets ``is_monitor``.
         """
         request = self._request
-        route = request.match_info.route.resource
-        is_monitored = request.method in READING and route is not None and route.canonical in MONITORED
-        others = [MONITORING] if is_monitored and "info" not in request.query.getall("expand", ()) else []
-        if request.method not in READING:
+        route = _route_of(request)
+        needs = route.needs if route else Needs.READ if request.method in READING else Needs.WRITE
+        others = [MONITORING] if needs is Needs.MONITOR and "info" not in request.query.getall("expand", ()) else []
+        if needs is Needs.WRITE:
             await self.require_any(("write", f"topic:{group.configs}"), ADMINISTRATION)
         found = await self.require_any(("read", f"topic:{group.configs}"), ADMINISTRATION, *others)
         self.is_monitor = found == MONITORING
@@ -137,13 +137,15 @@ def guard(secret: str | None, authenticator: HttpAuthenticator, group: WorkerGro
     @web.middleware
     async def middleware(request: web.Request, handler: Handler) -> web.StreamResponse:
         _access.set(None)
+        route = _route_of(request)
+        rest_caller.set(("-", request.remote or "") if route and route.is_reported else None)
         if secret is None:
             host = request.host.rpartition(":")[0] if re.search(r":\d+$", request.host) else request.host
             if "origin" in request.headers or not is_loopback(host.strip("[]")):
                 raise RestError(403, "Web pages may not use this port", hint="Use it from a program, or set a secret.")
         elif hmac.compare_digest(_given(request).encode(), secret.encode()):
             return await handler(request)
-        if request.path in OPEN:
+        if route and route.needs is Needs.PUBLIC:
             return await handler(request)
         _access.set(access := _Access(request, authenticator, needs_login=secret is not None))
         authorize = partial(access.authorize, group)

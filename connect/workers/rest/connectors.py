@@ -7,10 +7,12 @@ from typing import Any
 
 from aiohttp import web
 
+from ottla.client import connect
 from ottla.client.version import VERSION
 from ottla.common.tasks import wait_at_most
 
 from ...secrets import HIDDEN, shown_settings
+from ...tasks.audit import ConnectorChange, report
 from ...tasks.supervisor import ConnectorStatus
 from ..configs import STATES, ConfigRecords, Configs, TargetState, created, removed, restarted, restarted_task, targeted
 from ..groups import ConnectorTaskId
@@ -34,28 +36,6 @@ class ConnectorHandlers:
         self._own_files = own_files
         self._worker = worker
         self._allowed = allowed
-
-    def routes(self) -> list[web.RouteDef]:
-        one = "/connectors/{name}"
-        return [
-            web.get("/connectors", self.all),
-            web.post("/connectors", self.create),
-            web.get(one, self.info),
-            web.delete(one, self.remove),
-            web.get(f"{one}/config", self.config),
-            web.put(f"{one}/config", self.put),
-            web.patch(f"{one}/config", self.patch),
-            web.get(f"{one}/status", self.status),
-            web.get(f"{one}/tasks", self.tasks),
-            web.get(f"{one}/tasks/{{task}}/status", self.task_status),
-            web.post(f"{one}/tasks/{{task}}/restart", self.restart_task),
-            web.post(f"{one}/restart", self.restart),
-            web.put(f"{one}/pause", self._target(TargetState.PAUSED, 202)),
-            web.put(f"{one}/resume", self._target(TargetState.STARTED, 202)),
-            web.put(f"{one}/stop", self._target(TargetState.STOPPED, 204)),
-            web.get(f"{one}/topics", self.topics),
-            web.put(f"{one}/topics/reset", self.reset_topics),
-        ]
 
     # --- reading -----------------------------------------------------------------------------------------------------
 
@@ -216,7 +196,9 @@ class ConnectorHandlers:
         )
         return web.Response(status=204)
 
-    def _target(self, target: TargetState, status: int) -> Any:
+    def target(self, target: TargetState, status: int) -> Any:
+        """Return the handler that gives a connector this target state."""
+
         async def handle(request: web.Request) -> web.Response:
             name = self.find(request)
             await self._change(lambda configs: {} if configs.target(name) is target else targeted(name, target))
@@ -245,8 +227,10 @@ class ConnectorHandlers:
     async def reset_topics(self, request: web.Request) -> web.Response:
         """Forget the topics that a connector has used."""
         name = request.match_info["name"]
-        topics = self._worker.statuses.topics.get(name, ())
+        topics, location = sorted(self._worker.statuses.topics.get(name, ())), self._worker.location
         await self._worker.write_statuses([(f"{TOPIC}{topic}:connector-{name}", None) for topic in topics])
+        async with connect(location.servers) as client:
+            await report(client, ConnectorChange(location.group.status, name, "alter", {"used topics": topics}, {}))
         return web.Response(status=202)
 
 

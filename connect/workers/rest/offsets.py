@@ -13,6 +13,7 @@ from ottla.client.spi.cluster import group_if_any
 from ...checkpoints import Strategy
 from ...configuration import BUILT_IN, find_connector
 from ...connector import Sink
+from ...tasks.audit import ConnectorChange, report
 from ...tasks.encoding import position_value, unit_key
 from ...tasks.offsets_topic import topic_to_write
 from ...tasks.sink.released import traits_of
@@ -44,10 +45,6 @@ class OffsetHandlers:
     def __init__(self, worker: ConnectWorker, connectors: ConnectorHandlers) -> None:
         self._worker = worker
         self._find = connectors.find
-
-    def routes(self) -> list[web.RouteDef]:
-        path = "/connectors/{name}/offsets"
-        return [web.get(path, self.show), web.patch(path, self.alter), web.delete(path, self.reset)]
 
     async def show(self, request: web.Request) -> web.Response:
         name = self._find(request)
@@ -82,7 +79,7 @@ class OffsetHandlers:
         location = self._worker.location
         async with connect(location.servers) as client:
             if is_sink(self._worker.configs.connectors[name]):
-                await _commit(client, name, dict(map(_sink_offset, changes)))
+                await self._seek_sink(client, name, dict(map(_sink_offset, changes)))
             else:
                 positions = {unit_key(name, each["partition"]): each.get("offset") for each in changes}
                 await change_positions(client, name, positions, location.group.name, location.group.offsets)
@@ -93,10 +90,17 @@ class OffsetHandlers:
         name, location = await self._stopped(request), self._worker.location
         async with connect(location.servers) as client:
             if is_sink(self._worker.configs.connectors[name]):
-                await _commit(client, name, dict.fromkeys(await _committed(client, name)))
+                await self._seek_sink(client, name, dict.fromkeys(await _committed(client, name)))
             else:
                 await change_positions(client, name, None, location.group.name, location.group.offsets)
         return json_response({"message": "The offsets for this connector have been reset successfully"})
+
+    async def _seek_sink(self, client: Client, name: str, offsets: Mapping[tuple[str, int], int | None]) -> None:
+        """Change a sink's offsets, and report the caller. The line of its group names only this worker."""
+        before = await _committed(client, name)
+        await _commit(client, name, offsets)
+        old, new = ({f"{key[0]}-{key[1]}": each.get(key) for key in offsets} for each in (before, offsets))
+        await report(client, ConnectorChange(self._worker.location.group.configs, name, "seek", old, new))
 
     async def _stopped(self, request: web.Request) -> str:
         """Return the name of the request's connector. Raises RestError unless its offsets may be changed now."""

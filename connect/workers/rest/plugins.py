@@ -31,13 +31,11 @@ TEXTS = {
 """Type, default and meaning of the settings that each connector has."""
 
 
-def routes(allowed: Collection[str] | None) -> list[web.RouteDef]:
-    """Return the routes of /connector-plugins. ``allowed`` restricts the code that they may import; None allows all."""
-    return [
-        web.get("/connector-plugins", _all),
-        web.get("/connector-plugins/{plugin}/config", partial(_config, allowed)),
-        web.put("/connector-plugins/{plugin}/config/validate", partial(_validate, allowed)),
-    ]
+class PluginHandlers:
+    """The handlers of /connector-plugins. ``allowed`` restricts the code that they may import; None allows all."""
+
+    def __init__(self, allowed: Collection[str] | None) -> None:
+        self.all, self.config, self.validate = _all, partial(_config, allowed), partial(_validate, allowed)
 
 
 async def _all(request: web.Request) -> web.Response:

@@ -6,6 +6,7 @@ import socket
 import time
 from collections.abc import AsyncIterator, Collection, Iterable
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 from typing import Any
 
 from aiohttp import web
@@ -23,8 +24,9 @@ from ..worker import ConnectWorker
 from .access import guard
 from .connectors import ConnectorHandlers
 from .offsets import OffsetHandlers
-from .plugins import routes as plugin_routes
+from .plugins import PluginHandlers
 from .problems import RestError, body_of, json_response, problems
+from .route_table import ROUTES
 
 # --- metrics ----------------------------------------------------------------------------------------------------------
 
@@ -71,10 +73,6 @@ class LoggerHandlers:
         self._worker = worker
         self._changed_ms: dict[str, int] = {}
 
-    def routes(self) -> list[web.RouteDef]:
-        one = "/admin/loggers/{logger}"
-        return [web.get("/admin/loggers", self._all), web.get(one, self._one), web.put(one, self._set)]
-
     def _shown(self, name: str) -> dict[str, Any]:
         level = logging.getLogger(name).getEffectiveLevel()
         return {
@@ -82,18 +80,18 @@ class LoggerHandlers:
             "last_modified": self._changed_ms.get(name),
         }
 
-    async def _all(self, request: web.Request) -> web.Response:
+    async def all(self, request: web.Request) -> web.Response:
         known = logging.root.manager.loggerDict
         names = [name for name, each in known.items() if isinstance(each, logging.Logger) and each.level]
         return json_response({name: self._shown(name) for name in sorted({"root", *names})})
 
-    async def _one(self, request: web.Request) -> web.Response:
+    async def one(self, request: web.Request) -> web.Response:
         name = request.match_info["logger"]
         if name != "root" and name not in logging.root.manager.loggerDict:
             raise RestError(404, f"Logger {name} not found.")
         return json_response(self._shown(name))
 
-    async def _set(self, request: web.Request) -> web.Response:
+    async def set(self, request: web.Request) -> web.Response:
         body, name = await body_of(request), request.match_info["logger"]
         if "level" not in body:
             raise RestError(400, "Desired 'level' parameter was not specified in request.")
@@ -155,10 +153,16 @@ async def serve(
         return json_response({"version": VERSION, "commit": "", "kafka_cluster_id": await worker.cluster_id()})
 
     site = web.Application(middlewares=[problems, guard(secret, authenticator, worker.location.group)])
-    site.add_routes([web.get("/", root), web.get("/health", health), web.get("/metrics", metrics)])
-    for part in (connectors, OffsetHandlers(worker, connectors), LoggerHandlers(worker)):
-        site.add_routes(part.routes())
-    site.add_routes(plugin_routes(allowed))
+    handlers = SimpleNamespace(
+        root=root,
+        health=health,
+        metrics=metrics,
+        connectors=connectors,
+        offsets=OffsetHandlers(worker, connectors),
+        loggers=LoggerHandlers(worker),
+        plugins=PluginHandlers(allowed),
+    )
+    site.add_routes([web.route(each.method, each.path, each.handler(handlers)) for each in ROUTES.values()])
     runner = web.AppRunner(site, access_log=None, shutdown_timeout=LAST_REQUESTS_S)
     async with serving(runner, tls) as listeners:
         listeners.adopt(port)

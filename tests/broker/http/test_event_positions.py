@@ -10,8 +10,8 @@ from aiohttp import web
 from aiohttp.test_utils import TestServer, make_mocked_request
 
 from ottla.broker.http.memory import within_budget
-from ottla.broker.http.permissions import ROUTES
 from ottla.broker.http.records import RecordHandlers
+from ottla.broker.http.route_table import ROUTES
 from ottla.client.client import connect
 from ottla.common.clock import SystemClock
 from ottla.connect.workers.rest.problems import problems

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from ottla.broker.config import load_settings
-from ottla.broker.http.permissions import ROUTES
+from ottla.broker.http.route_table import ROUTES
 from ottla.broker.server.node_certificate import NodeCertificate
 from ottla.broker.tls.certificates import Certificates
 from ottla.cli.cluster.machine_settings import settings_of

@@ -12,7 +12,7 @@ import pytest
 from structlog.testing import capture_logs
 
 from ottla.broker import node as node_module
-from ottla.broker.http.permissions import ROUTES
+from ottla.broker.http.route_table import ROUTES
 from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey
 from ottla.broker.metrics import request_metrics, request_timing
 from ottla.broker.metrics.kafka_names import WINDOW_S, MetricsPage, RequestLines

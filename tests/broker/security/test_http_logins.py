@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator
 import pytest
 from msgspec.structs import replace
 
-from ottla.broker.http.permissions import ROUTES, RouteProtection
+from ottla.broker.http.route_table import ROUTES, RouteProtection
 from ottla.broker.network.sdk_quotas import ClientQuota
 from ottla.broker.security import plain
 from ottla.broker.security.accounts import LoginFailed
@@ -47,7 +47,7 @@ def node(monkeypatch: pytest.MonkeyPatch) -> Iterator[Node]:
 
 
 def test_only_these_paths_are_public() -> None:
-    public = {path for path, rule in ROUTES.items() if rule is RouteProtection.PUBLIC}
+    public = {path for path, rule in ROUTES.items() if rule.protection is RouteProtection.PUBLIC}
     health = {("GET", f"/health/{name}") for name in ("live", "ready", "settled")}
     console = {("GET", "/"), ("GET", "/console/{version}/{name}")}
     assert public == {*health, *console, ("GET", "/v1/ca"), ("POST", "/v1/login")}

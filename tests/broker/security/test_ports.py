@@ -14,7 +14,7 @@ from typing import Any, NamedTuple
 import aiohttp
 import pytest
 
-from ottla.broker.http.permissions import ROUTES, RouteProtection
+from ottla.broker.http.route_table import ROUTES, RouteProtection
 from ottla.broker.http_server import HttpServer
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.metrics.node_metrics import Metrics
@@ -30,7 +30,6 @@ from ottla.common.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
 from ottla.protocol.frames import decode_response
 from ottla.protocol.requests import ErrorResponse
-from ottla.raft.membership.bootstrap import BOOTSTRAP_PATH
 from ottla.raft.membership.joining import JoinHandler
 from ottla.raft.membership.unsafe_recovery import RecoveryHandler
 from ottla.raft.metadata.image import NO_SECURITY, Security
@@ -177,9 +176,7 @@ def test_a_node_that_starts_lets_nobody_in_before_it_knows_the_users(tmp_path: P
 
 def test_every_path_has_a_row() -> None:
     async def routes() -> set[tuple[str, str]]:
-        handler: Any = SimpleNamespace(
-            add_routes=lambda app: app.router.add_post(BOOTSTRAP_PATH, JoinHandler(None).handle)
-        )
+        handler: Any = JoinHandler(None)
         logins = HttpLogins(lambda: NO_SECURITY, None, SystemClock(), SystemRandomSource())
         http_server = HttpServer(
             SimpleNamespace(),
@@ -200,7 +197,7 @@ def test_every_path_has_a_row() -> None:
 CLOSED = [
     route
     for route, rule in ROUTES.items()
-    if rule not in (RouteProtection.PUBLIC, RouteProtection.BOOTSTRAP, RouteProtection.PROOF)
+    if rule.protection not in (RouteProtection.PUBLIC, RouteProtection.BOOTSTRAP, RouteProtection.PROOF)
     and route[1] != "/v1/stream"
 ]
 QUERIES = {

@@ -18,7 +18,7 @@ import aiohttp
 import pytest
 
 import ottla.client as ottla
-from ottla.broker.api import dispatch
+from ottla.broker.api import dispatch, request_table
 from ottla.broker.api.backups import BackupApi
 from ottla.broker.api.fetch import LongPoll
 from ottla.broker.api.groups import GroupsApi
@@ -370,7 +370,7 @@ async def kafka_committed_offsets(scene: Scene) -> Start:
 
 async def kafka_list_offsets(scene: Scene) -> Start:
     await scene.admin.admin.revoke("a", "write", f"topic:{scene.name}")  # it would allow describe
-    scene.hold(dispatch, "list_offsets_when_open")
+    scene.hold(request_table, "list_offsets_when_open")
     schema = request_class(ApiKey.LIST_OFFSETS, 2)
     partition = inner(schema, "topics", "partitions")(partition_index=0, timestamp=-1)
     topics = (inner(schema, "topics")(name=scene.name, partitions=(partition,)),)

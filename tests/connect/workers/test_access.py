@@ -1,6 +1,7 @@
 """Connectors from the network use only allowed files and addresses, and only callers with the secret may send them."""
 
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 from aiohttp import web
@@ -11,6 +12,7 @@ from ottla.client.cluster.worker_authentication import is_loopback
 from ottla.connect.workers.rest import plugins
 from ottla.connect.workers.rest.access import check_allowed, read_secret
 from ottla.connect.workers.rest.problems import problems
+from ottla.connect.workers.rest.route_table import ROUTES
 
 pytestmark = pytest.mark.slow
 
@@ -106,7 +108,8 @@ async def test_the_routes_of_plugins_import_only_allowed_code(method, path, body
 
     monkeypatch.setattr(plugins, "separately", here)
     app = web.Application(middlewares=[problems])
-    app.add_routes(plugins.routes(ALLOWED))
+    handlers = SimpleNamespace(plugins=plugins.PluginHandlers(ALLOWED))
+    app.add_routes([web.route(*key, row.handler(handlers)) for key, row in ROUTES.items() if "plugin" in row.path])
     async with TestClient(TestServer(app)) as client:
         response = await client.request(method, f"/connector-plugins/{path}", json=body)
         assert response.status == status

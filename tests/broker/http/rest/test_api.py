@@ -7,8 +7,8 @@ from unittest.mock import patch
 
 import pytest
 
-from ottla.broker.http.permissions import REST
 from ottla.broker.http.rest.routes import BY_ROUTE, KEY_ROUTES, document
+from ottla.broker.http.route_table import REST
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 
