@@ -65,6 +65,7 @@ nav:
       - guides/security.md
       - guides/teams.md
       - guides/passwords.md
+      - guides/undo.md
       - guides/backups.md
       - guides/standby.md
       - guides/tiered-storage.md
@@ -79,6 +80,7 @@ nav:
       - reference/degraded-nodes.md
       - reference/network.md
       - reference/security.md
+      - reference/trash.md
       - reference/backups.md
       - reference/mirrors.md
       - reference/remote-store.md
