@@ -29,6 +29,7 @@ from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
 from ottla.protocol.message import GROUP_ID_BYTES_MAX, pieces
 from ottla.protocol.primitives import Malformed
 from ottla.protocol.subscriptions import decode_assignment_by_topic
+from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.image import NO_SECURITY, Topic
 from ottla.raft.metadata.image_changes import changed_topics, replaced_topics
 
@@ -579,7 +580,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         state.count_all = self._count_all
         state.configs_of = lambda group_id: self._manager.image.group_configs.get(group_id, {})
         context = GroupCoordinatorContext(replica, state, self.clock, self._commit_timeout_s)
-        state.is_incomplete, state.saved.is_trashed = self._is_incomplete, self._is_trashed
+        state.find_complete, state.saved.is_trashed = self._find_complete, self._is_trashed
         context.has_trash = lambda: bool(self._manager.image.trash)
         state.defer_large_targets(partial(context.assign_later, self._manager.run_blocking))
         return context
@@ -606,9 +607,11 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         topic = self._manager.image.topics.get(name)
         return None if topic is None else (topic.topic_id, len(topic.partitions))
 
-    def _is_incomplete(self, name: str) -> bool:
+    def _find_complete(self, name: str) -> tuple[TopicId, int] | None:
         topic = self._manager.image.topics.get(name)
-        return topic is not None and bool(topic.configs) and topic.is_being_undeleted
+        if topic is None or (RESTORE_BACKUP in topic.configs and topic.is_being_undeleted):
+            return None
+        return topic.topic_id, len(topic.partitions)
 
     def _is_trashed(self, topic_id: TopicId) -> bool:
         entry = self._manager.image.trash.get(topic_id)

@@ -61,9 +61,9 @@ class GroupTable:
     ) -> None:
         self.limits = limits
         self.find_topic = find_topic
-        self.is_incomplete: Callable[[str], bool] = lambda name: False  # whether a topic is being undeleted
+        self.find_complete = find_topic  # does not find a topic that is being undeleted
         self.topics = TopicLookup(
-            lambda name: None if self.is_incomplete(name) else find_topic(name),
+            lambda name: self.find_complete(name),
             matching or (lambda pattern: ()),
             lambda who: self.visibility_of(who),
         )
@@ -84,6 +84,9 @@ class GroupTable:
 
     def limits_of(self, group_id: str) -> GroupLimits:
         return limits_with(self.limits, self.configs_of(group_id))
+
+    def is_incomplete(self, name: str) -> bool:
+        return self.find_complete(name) is None and self.find_topic(name) is not None
 
     def require_complete(self, topics: Iterable[str]) -> None:
         """Raise a retriable ApiError if a topic is being undeleted, since its positions may still be missing."""

@@ -10,7 +10,7 @@ A partition has an active or an inactive offset, never both. Inactive ones end w
 or by ``eviction``.
 """
 
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
+from collections.abc import Collection, Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
 
@@ -167,7 +167,6 @@ def commit(
     find_topic: FindTopic,
     now_ms: int,
     metadata_bytes_max: int,
-    is_incomplete: Callable[[str], bool] = lambda name: False,
 ) -> tuple[list[GroupRecord], tuple[CommittedPartition, ...]]:
     """Return records for the partitions that can be committed, and the outcome of each partition.
 
@@ -179,7 +178,7 @@ def commit(
     records, results = [], []
     held = offsets.of(request.group_id) if of is None else {}
     for requested in request.partitions:
-        found = None if is_incomplete(requested.topic) else find_topic(requested.topic)
+        found = find_topic(requested.topic)
         error = _commit_error(requested, found, metadata_bytes_max)
         results.append(CommittedPartition(requested.topic, requested.partition, error))
         if not error and found is not None:

@@ -349,7 +349,7 @@ class GroupCoordinatorShard(GroupTable):
         self._check_commit(request, now_s)
         self.check_capacity(joins=False, group_id=request.group_id)
         records, results = offsets.commit(
-            self.offsets, request, self.find_topic, now_ms, self.limits.metadata_bytes_max, self.is_incomplete
+            self.offsets, request, self.find_complete, now_ms, self.limits.metadata_bytes_max
         )
         return CoordinatorResult(  # calling the generic alias GroupResult takes several times as long
             [] if request.validate_only else records, [(waiter, OffsetCommitResponse(ErrorCode.NONE, results))]

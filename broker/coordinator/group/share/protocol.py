@@ -241,7 +241,7 @@ class ShareProtocol:
 
         While an earlier change is pending, nothing is changed, and the response has the error STATE_PENDING.
         """
-        group, find_topic = self.existing(request.group_id, idle=True), self._table.topics.find
+        group, find_topic = self.existing(request.group_id, idle=True), self._table.find_complete
         if not group.is_stored:
             return _still_changing(request, waiter)
         decision = ShareGroupDecision(group)
