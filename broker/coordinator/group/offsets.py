@@ -103,7 +103,7 @@ class OffsetMetadataManager:
 
     def stored(self, group_id: str, where: TopicPartitionKey) -> CommittedOffset | None:
         """Return a group's active or inactive offset, which may belong to a deleted topic."""
-        return self.of(group_id).get(where) or self.inactive.get(group_id, {}).get(where)
+        return self._groups.get(group_id, {}).get(where) or self.inactive.get(group_id, {}).get(where)
 
     def resumable(self, group_id: str) -> dict[TopicPartitionKey, CommittedOffset]:
         """Return a group's active and dormant offsets."""

@@ -9,9 +9,10 @@ An undo swaps each saved offset with the committed one, and raises its version. 
 an interrupted undo is resumed with the offsets of the lowest version, and a second undo reverts the first.
 """
 
-from collections.abc import Iterator
 from dataclasses import dataclass
+from functools import partial
 from itertools import islice
+from operator import attrgetter
 from typing import NamedTuple
 
 from msgspec.structs import replace
@@ -83,25 +84,27 @@ def position(table: GroupTable, group_id: str, where: TopicPartitionKey) -> Comm
     return found if found and found.state != EXPIRED and is_of_current_topic(where, found, table.find_topic) else None
 
 
-def _changes(table: GroupTable, records: list[GroupRecord]) -> Iterator[_Change]:
+def _changes(table: GroupTable, records: list[GroupRecord]) -> list[_Change]:
+    changes = []
     for record in records:
         if isinstance(key := record.key, OffsetCommitKey) and (topic := table.find_topic(key.topic)) is not None:
             new = record.value if isinstance(record.value, CommittedOffset) else None
-            yield _Change(key, topic[0], position(table, key.group_id, (key.topic, key.partition)), new)
+            changes.append(_Change(key, topic[0], position(table, key.group_id, (key.topic, key.partition)), new))
+    return changes
 
 
 def save(table: GroupTable, group_id: str, result: GroupResult, cause: Cause, sender: Committer, now_ms: int) -> None:
     """Extend the result of a commit without a member, or of a removal, so that it can be undone."""
-    if not (changes := list(_changes(table, result.records))):
+    if not (changes := _changes(table, result.records)):
         if sender.is_admin:  # the SDK validates each reset first, which separates it from the one before
             sender.last.pop(group_id, None)
         return
     last = sender.last.get(group_id, _LastReset())
-    if (sample := last.sample) and position(table, group_id, (sample.key.topic, sample.key.partition)) != sample.new:
+    if (it := last.sample) and table.offsets.stored(group_id, (it.key.topic, it.key.partition)) != it.new:
         last = _LastReset()  # another client has committed since
     last = last._replace(sample=changes[0])
-    result.accept = lambda: sender.note(group_id, last)
-    if not sender.is_admin and not any(each.goes_back for each in changes):
+    result.accept = partial(sender.note, group_id, last)
+    if not sender.is_admin and not any(map(attrgetter("goes_back"), changes)):
         if last.advances >= CONSUMER_ADVANCES or any(it.new and it.new.leader_epoch is not None for it in changes):
             return
         cause = Cause.TENTATIVE
@@ -111,13 +114,13 @@ def save(table: GroupTable, group_id: str, result: GroupResult, cause: Cause, se
     is_recent = last.point == newest and now_ms - last.time_ms <= JOIN_MS
     if is_open and is_recent and not any(each.saved_key(last.point) in own for each in changes):
         reset = _LastReset(last.point, now_ms, last.advances if cause is Cause.TENTATIVE else 0)
-    elif any(each.is_effective for each in changes):
+    elif any(map(attrgetter("is_effective"), changes)):
         reset = _LastReset(max(newest + 1, now_ms), now_ms, last.advances + 1 if cause is Cause.TENTATIVE else 0)
         if is_open and last.advances and reset.advances:
             result.records += (GroupRecord(key, None) for key in own)
     else:
         return
-    result.accept = lambda: sender.note(group_id, reset._replace(sample=changes[0]))
+    result.accept = partial(sender.note, group_id, reset._replace(sample=changes[0]))
     if reset.advances < CONSUMER_ADVANCES:
         obsolete = (key for number in superseded(table, group_id) for key in table.saved.point(group_id, number))
         result.records += (GroupRecord(key, None) for key in islice(obsolete, len(changes) + TOMBSTONES_MAX))
