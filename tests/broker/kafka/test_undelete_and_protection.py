@@ -1,13 +1,11 @@
 """librdkafka reads the same records after an undelete, and its admin client cannot get past a protection."""
 
+import confluent_kafka as kafka
 import pytest
+from confluent_kafka.admin import AdminClient, ConfigResource
 
 from ottla.client import sync, testing
 from tests.helpers.polling import wait_until
-
-kafka = pytest.importorskip("confluent_kafka")
-
-from confluent_kafka.admin import AdminClient, ConfigResource
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore:alter_configs")]
 
@@ -23,7 +21,7 @@ KINDS = {
 @pytest.fixture(scope="module")
 def cluster(tmp_path_factory):
     settings = {"log_cleaner_backoff_ms": 100, "log_retention_check_interval_ms": 200}
-    with testing.cluster(kafka=True, remote_storage_url=tmp_path_factory.mktemp("store").as_uri(), **settings) as made:
+    with testing.cluster(kafka=True, remote_storage_url=str(tmp_path_factory.mktemp("store")), **settings) as made:
         yield made
 
 
@@ -35,7 +33,7 @@ def client(cluster):
 
 @pytest.fixture
 def servers(cluster):
-    return {"bootstrap.servers": cluster.kafka_servers}
+    return {"bootstrap.servers": ",".join(cluster.kafka_servers)}
 
 
 def write(servers, topic):
