@@ -18,7 +18,7 @@ async def test_only_deletions_are_not_repeated(
     monkeypatch.setattr(coordinators, "level_to_use", lambda image: coordinators.SCHEMA_REGISTRY_LEVEL)
     manager: Any = SimpleNamespace(image=None, clock=SystemClock())
     none: Any = None
-    parts = coordinators.SchemaComponents(manager, none, none, none, none, 1)
+    parts = coordinators.SchemaComponents(manager, none, none, none, none, 1, none)
     responses = [SchemasResponse(500, b'{"error_code":50002}'), SchemasResponse(200, b"{}")]
 
     async def handle(request: SchemasRequest) -> SchemasResponse:

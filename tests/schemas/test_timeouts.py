@@ -48,7 +48,9 @@ async def test_status_503_has_an_error_code(monkeypatch: pytest.MonkeyPatch) -> 
         return b""
 
     monkeypatch.setattr(http, "read_body", read_body)
-    monkeypatch.setattr(http, "current_caller", lambda: SimpleNamespace(mode="on"))
+    monkeypatch.setattr(
+        http, "current_caller", lambda: SimpleNamespace(mode="on", principal="", host="", program="", port="")
+    )
     response = await http.SchemaHandlers(client, "", lambda request: None).handle(
         make_mocked_request("GET", "/subjects")
     )

@@ -150,7 +150,7 @@ topic rm t -y
     delete topic:t partitions: 1 -> none*
 topic undelete t
     create topic:t (partitions=1)
-    alter-configs topic:t (restore.backup=) *
+    alter-configs topic:t (restore.backup=*
     undelete topic:t (offsets=7) name: t -> t, id: * -> *
 """
 
@@ -177,6 +177,7 @@ def test_commands_and_the_sdk(log: Log, monkeypatch: pytest.MonkeyPatch) -> None
     with log.gets("http", "abort transactional-id:x (epoch=*)"), pytest.raises(OttlaError):  # noqa: PT012, SIM117
         with log.client.transaction("x") as transaction:
             transaction.send("t", b"x")
+            asyncio.run(until(lambda: any(it.state == "Ongoing" for it in log.admin.list_transactions().transactions)))
             log.http("POST /v1/transactions/x/abort")
 
 
