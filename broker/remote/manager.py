@@ -352,7 +352,7 @@ class RemoteLogManager:
     ) -> _ExpiredParts | None:
         """Return the next parts to delete, without those in the trash."""
         entry = self._manager.image.trash.get(replica.topic_id)
-        removed = entry and entry.removed(replica.partition)
+        removed = None if entry is None else entry.removed(replica.partition)
         if (number := pointer.kept_number if removed is None else removed.first_part) <= pointer.deleted_number:
             return None
         if entry is not None and entry.purged_ms is not None:

@@ -434,7 +434,7 @@ class Components(QuorumComponents):
             return await self.sdk_handlers.send_or_explain(node, request, TRASH_TIMEOUT_S)
 
         decide = partial(controller.decide, change_id="")
-        cluster = TrashCluster(self.manager, send, decide, lambda: self.remote and self.remote.store)
+        cluster = TrashCluster(self.manager, send, decide, lambda: self.remote.store if self.remote else None)
         return TrashApi(cluster, controller, self.trash)
 
     def _make_log_cleaner(self) -> LogCleaner:

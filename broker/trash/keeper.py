@@ -108,7 +108,8 @@ class TrashKeeper:
     def take_segments(self, partition_log: PartitionLog, segments: Sequence[Segment]) -> None:
         """Move the segments that have just left a log into the trash, if a removal covers them."""
         name, entry = partition_log.topic_partition, self._manager.image.trash.get(partition_log.topic_id)
-        if (removed := entry and entry.removed(name.partition)) is None or (home := self._logs.home_of(name)) is None:
+        removed = None if entry is None else entry.removed(name.partition)
+        if removed is None or (home := self._logs.home_of(name)) is None:
             return
         end = min(removed.end, partition_log.log_start_offset)  # later ones are only offloaded
         if kept := [each for each in segments if each.next_offset > removed.start and each.base_offset < end]:
@@ -238,7 +239,7 @@ class TrashKeeper:
         await self._manager.wait_until_applied()
         wanted, copies, room = set(topic_ids), [], 0
         for replica in (each for topic_id in topic_ids for each in self._replicas(topic_id)):
-            own, end = replica.log, replica.high_watermark
+            own, end = replica.log, int(replica.high_watermark)
             offsets = own.segments[0].base_offset, end, own.log_start_offset, end, end
             copies.append(LogCopy(replica.topic_id, replica.partition, "", LIVE, *offsets))
         for directory in self._logs.healthy:
