@@ -103,7 +103,7 @@ class TransactionsApi:
     def open_epoch(self, transactional_id: str) -> int | None:
         """Return the producer epoch of this id's open transaction, or None if this broker coordinates none."""
         known = (it.state.transactions.get(transactional_id) for it in self._coordinator.shards() if it.loaded)
-        return next((it.producer_epoch for it in known if it and it.state is TransactionState.ONGOING), None)
+        return next((it.epoch for it in known if it and it.state is TransactionState.ONGOING), None)
 
     async def handle_hanging(self, request: HangingRequest) -> HangingResponse:
         """List or abort hanging transactions. Raises ApiError."""

@@ -33,7 +33,7 @@ from ottla.protocol.jobs import OpenQueueRequest
 from ottla.protocol.schemas import SchemasRequest
 from tests.broker.http.rest.requests import ask
 from tests.broker.kafka.kio_bytes import inner, request_class
-from tests.helpers.polling import until
+from tests.helpers.polling import until, wait_until
 from tests.teams.shared_cluster import PASSWORD, Shared, shared  # noqa: F401
 
 slow = pytest.mark.slow
@@ -111,7 +111,7 @@ class Log:
 @pytest.fixture
 def log(shared: Shared) -> Iterator[Log]:  # noqa: F811
     with shared.connect("admin") as client:
-        asyncio.run(until(lambda: "__audit" in {each.name for each in client.admin.list_topics()}))
+        wait_until(lambda: "__audit" in {each.name for each in client.admin.list_topics()})
         with client.consumer("__audit") as consumer:
             yield Log(shared, client, consumer)
 
@@ -177,7 +177,7 @@ def test_commands_and_the_sdk(log: Log, monkeypatch: pytest.MonkeyPatch) -> None
     with log.gets("http", "abort transactional-id:x (epoch=*)"), pytest.raises(OttlaError):  # noqa: PT012, SIM117
         with log.client.transaction("x") as transaction:
             transaction.send("t", b"x")
-            asyncio.run(until(lambda: any(it.state == "Ongoing" for it in log.admin.list_transactions().transactions)))
+            wait_until(lambda: any(it.state == "Ongoing" for it in log.admin.list_transactions().transactions))
             log.http("POST /v1/transactions/x/abort")
 
 
