@@ -64,6 +64,7 @@ nav:
       - guides/operations.md
       - guides/security.md
       - guides/teams.md
+      - guides/setup-in-git.md
       - guides/passwords.md
       - guides/backups.md
       - guides/standby.md
@@ -74,6 +75,7 @@ nav:
       - upgrading.md
   - Reference:
       - reference/cli.md
+      - reference/apply.md
       - reference/configuration.md
       - reference/cluster.md
       - reference/degraded-nodes.md

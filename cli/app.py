@@ -29,6 +29,7 @@ from .manage.queue_commands import queue_app
 from .manage.quorum_commands import quorum_app
 from .manage.topic_commands import topic_app
 from .manage.transaction_commands import transaction_app
+from .manifest.commands import apply_command, export_command
 from .mirror.commands import mirror_app
 from .options import DEFAULT_SERVERS, ConfigFile, OutputOption, Servers, Watch, examples, interval, seconds
 from .output import Output
@@ -128,6 +129,16 @@ def _add_topics(app: typer.Typer) -> None:
     app.add_typer(transaction_app(), name="txn")
     app.add_typer(schema_app(), name="schema")
     app.add_typer(config_app(), name="config")
+    app.command(
+        "apply",
+        help="Make topics, queues, schemas and access match a file.",
+        epilog=examples("ottla apply cluster.toml --dry-run", "ottla apply pay.toml --prune pay."),
+    )(apply_command)
+    app.command(
+        "export",
+        help="Print the cluster's setup as a file for `ottla apply`.",
+        epilog=examples("ottla export", "ottla export --prefix pay. --schemas schemas"),
+    )(export_command)
 
 
 def _add_security(app: typer.Typer) -> None:

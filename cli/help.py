@@ -11,7 +11,7 @@ from typer.core import TyperCommand, TyperGroup
 
 TASKS = {
     "Get started": ("dev", "topic", "produce", "consume", "get", "sql"),
-    "Build applications": ("group", "queue", "txn", "schema", "streams", "connect"),
+    "Build applications": ("group", "queue", "txn", "schema", "streams", "connect", "apply", "export"),
     "Monitor a cluster": ("status", "health", "doctor", "top", "bench"),
     "Run a cluster": ("start", "node", "config", "partition", "rebalance", "quota", "upgrade", "generate"),
     "Back up and recover": ("backup", "mirror", "remote", "quorum", "log"),

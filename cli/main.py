@@ -18,7 +18,7 @@ from ottla.common.messages import eprint
 from .signals import end_early_on_ctrl_c
 
 _ONLY_PRINT = frozenset(
-    {"audit", "consume", "dump", "generate", "get", "ls", "settings", "show", "sql", "status", "top", "try"}
+    {"audit", "consume", "dump", "export", "generate", "get", "ls", "settings", "show", "sql", "status", "top", "try"}
 )
 _SERVERS = frozenset({"dev", "run", "start"})
 _CANNOT_WRITE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EBADF)

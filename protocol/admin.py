@@ -280,3 +280,20 @@ class DescribeConfigsResponse(Message, tag="describe_configs"):
     """All configs of the group, topic or broker."""
 
     configs: tuple[ConfigEntry, ...]
+
+
+class ListGroupConfigsRequest(Message, tag="list_group_configs"):
+    """Request the current configs that users have set on groups, also on those that do not exist yet."""
+
+
+class GroupConfigs(Message):
+    """A group's own configs, without those that a node has set for a new queue."""
+
+    group_id: str
+    configs: dict[str, str]
+
+
+class ListGroupConfigsResponse(Message, tag="list_group_configs"):
+    """The groups with configs that the caller may describe, sorted by name."""
+
+    groups: tuple[GroupConfigs, ...]

@@ -13,6 +13,8 @@ from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId
 from .error_codes import ErrorCode
 from .message import FetchOffset, Int32, Many, Message
 
+INDEX_RETENTION = {"retention.bytes": "-1", "retention.ms": "-1"}
+"""The defaults of a topic that is created with a key index: retention would cut off the beginning of each history."""
 KEY_INDEX = "key.index"
 HISTORY_PAGE_MAX = 1_000
 

@@ -18,6 +18,8 @@ from .admin import (
     DescribeReplicasResponse,
     DrainBrokerRequest,
     ElectLeadersRequest,
+    ListGroupConfigsRequest,
+    ListGroupConfigsResponse,
     MetadataSaved,
     PartitionsChangedResponse,
     RetireNodeRequest,
@@ -93,6 +95,7 @@ Request = (
     | RetireNodeRequest
     | DescribeReplicasRequest
     | DescribeConfigsRequest
+    | ListGroupConfigsRequest
     | DescribeNodeRequest
     | KafkaMetricsRequest
     | HistoryRequest
@@ -130,6 +133,7 @@ Response = (
     | PartitionsChangedResponse
     | DescribeReplicasResponse
     | DescribeConfigsResponse
+    | ListGroupConfigsResponse
     | DescribeNodeResponse
     | KafkaMetricsResponse
     | HistoryResponse

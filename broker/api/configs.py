@@ -6,12 +6,16 @@ from typing import Literal
 
 import msgspec
 
+from ottla.common.scheduling import in_turns
 from ottla.protocol.admin import (
     AlterConfigsRequest,
     ConfigEntry,
     ConfigsAltered,
     DescribeConfigsRequest,
     DescribeConfigsResponse,
+    GroupConfigs,
+    ListGroupConfigsRequest,
+    ListGroupConfigsResponse,
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL, CONFIG_TABLES_LEVEL
@@ -29,7 +33,7 @@ from ottla.raft.metadata.config_tables import (
     tables_at,
 )
 from ottla.raft.metadata.feature_levels import NEWEST, for_level, level_to_use
-from ottla.raft.metadata.group_configs import group_configs_at
+from ottla.raft.metadata.group_configs import AUTOMATIC, group_configs_at
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
 from ottla.raft.metadata.placement import count_machines
 from ottla.raft.metadata.topic_decisions import DEFAULT_REPLICATION_FACTOR
@@ -41,6 +45,7 @@ from ..replication.log_configs import topic_settings
 from ..replication.replica_manager import ReplicaManager
 from ..settings import Settings, setting_name
 from .controller_client import ControllerClient
+from .queue_defaults import automatic_configs
 
 # --- misplaced configs ------------------------------------------------------------------------------------------------
 # Finds the right scope for a setting that was given in a wrong one: topic, cluster, or a node's start-up settings.
@@ -196,6 +201,17 @@ class ConfigsApi:
         if is_own:
             entries += self._of_settings()
         return DescribeConfigsResponse(tuple(entries))
+
+    async def list_groups(self, request: ListGroupConfigsRequest) -> ListGroupConfigsResponse:
+        """Return the configs that users have set on groups. Raises ApiError without a quorum."""
+        await self._controller.catch_up()
+        stored, groups = self._manager.image.group_configs, []
+        async for some in in_turns(sorted(stored)):
+            for group in some:
+                automatic = {AUTOMATIC, *automatic_configs(stored[group])}
+                if configs := {name: value for name, value in stored[group].items() if name not in automatic}:
+                    groups.append(GroupConfigs(group, configs))
+        return ListGroupConfigsResponse(tuple(groups))
 
     async def _of_topic(self, name: str) -> tuple[ConfigEntry, ...]:
         topic = self._manager.image.topics.get(name)

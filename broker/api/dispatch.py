@@ -20,6 +20,7 @@ from ottla.protocol.admin import (
     DescribeReplicasRequest,
     DrainBrokerRequest,
     ElectLeadersRequest,
+    ListGroupConfigsRequest,
     RetireNodeRequest,
     SaveMetadataRequest,
     SetLevelRequest,
@@ -320,6 +321,8 @@ class Api:
                 return await self._configs.alter(request)
             case DescribeConfigsRequest():
                 return await self._configs.describe(request)
+            case ListGroupConfigsRequest():
+                return await self._configs.list_groups(request)
             case CheckPermissionRequest():  # a caller without the permission was refused before
                 return PermissionGranted()
             case ConnectAccessRequest():  # the authorizer adds what the caller may do

@@ -10,6 +10,7 @@ from ..help import command_group
 from ..options import (
     DEFAULT_SERVERS,
     DryRun,
+    IfNotExists,
     OutputOption,
     PartitionNumbers,
     Partitions,
@@ -86,11 +87,12 @@ def _create(
         list[str] | None,
         typer.Option("-c", "--config", metavar="KEY=VALUE", help="Set a setting of the topic; may be repeated."),
     ] = None,
+    if_not_exists: IfNotExists = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from .topics import create
 
-    create(servers, name, partitions, replication, configs or [])
+    create(servers, name, partitions, replication, configs or [], if_not_exists)
 
 
 def _ls(

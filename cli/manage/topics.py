@@ -1,9 +1,10 @@
 """`ottla topic`: creates, lists, shows, grows and deletes topics."""
 
 from collections.abc import Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from ottla.client.errors import NotAuthorized
+from ottla.client.errors import NotAuthorized, TopicExists, TopicNotFound
 from ottla.client.grants import Need
 from ottla.common.messages import counted, eprint
 from ottla.common.streams_topics import application_of
@@ -31,15 +32,29 @@ SHOW_COLUMNS = ("partition", "leader", "epoch", "replicas", "isr", "start", "end
 REMOTE_COLUMNS = ("local_start", "remote_end", "remote_size", "not_uploaded")
 
 
-def create(servers: str, name: str, partitions: int | None, replication: int | None, configs: Sequence[str]) -> None:
+def create(
+    servers: str,
+    name: str,
+    partitions: int | None,
+    replication: int | None,
+    configs: Sequence[str],
+    exist_ok: bool = False,
+) -> None:
     """Create a topic. If ``partitions`` or ``replication`` is None, the cluster's default applies."""
     config = without_units(parse_pairs(configs))
     # The permission to create may also be one for the cluster, so its request decides.
     needs = [Need("describe", "topic", name), Need("create", "topic", name, is_optional=True)]
-    created = with_client(
-        servers, lambda client: client.admin.create_topic(name, partitions, replication, config), needs=needs
-    )
-    eprint(f"Created {name}: {_shape(created)}.")
+
+    async def create_topic(client: "Client") -> str:
+        try:
+            return f"Created {name}: {_shape(await client.admin.create_topic(name, partitions, replication, config))}."
+        except (TopicExists, NotAuthorized):
+            with suppress(TopicNotFound):
+                if exist_ok:
+                    return f"{name} exists, and stays as it is: {_shape(await client.cluster.current_topic(name))}."
+            raise
+
+    eprint(with_client(servers, create_topic, needs=needs))
 
 
 def grow(servers: str, name: str, partitions: int) -> None:

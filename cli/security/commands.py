@@ -9,7 +9,7 @@ import typer
 from ottla.common.command_errors import UsageProblem
 
 from ..help import command_group
-from ..options import DEFAULT_SERVERS, OutputOption, Servers, Yes, examples, seconds
+from ..options import DEFAULT_SERVERS, IfNotExists, OutputOption, Servers, Yes, examples, seconds
 from ..output import Output
 
 Who = Annotated[str, typer.Argument(metavar="WHO", help="Name of a user; '*' is everybody, Role:NAME a role.")]
@@ -192,11 +192,12 @@ def _add_user(
     is_super: Annotated[bool, typer.Option("--super", help="The user may do everything.")] = False,
     password_file: PasswordFile = None,
     generate: Generate = False,
+    if_not_exists: IfNotExists = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from .users import add
 
-    add(servers, name, password_file, generate=generate, is_super=is_super)
+    add(servers, name, password_file, generate=generate, is_super=is_super, exist_ok=if_not_exists)
 
 
 def _passwd(

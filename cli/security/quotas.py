@@ -15,7 +15,7 @@ if TYPE_CHECKING:
     from ottla.client.client import Client
 
 COLUMNS = ("user", "client", "ip", "produce", "consume", "requests", "mutations", "connections")
-_IN_BYTES = ("produce", "consume")
+IN_BYTES = ("produce", "consume")
 
 
 class QuotaTarget(NamedTuple):
@@ -33,20 +33,20 @@ def set_quota(servers: str, entity: QuotaTarget, pairs: Sequence[str]) -> None:
         name, equals, value = pair.partition("=")
         if not equals:
             raise UsageProblem(f"{pair!r} is not a quota", hint="For example: produce=10MB")
-        limits[name.strip()] = _limit(name.strip(), value.strip())
+        limits[name.strip()] = parse_limit(name.strip(), value.strip())
     user, client_id, ip = entity
     with_client(servers, lambda client: client.admin.set_quota(limits, user=user, client=client_id, ip=ip))
     eprint("Set the quota.")
 
 
-def _limit(name: str, value: str) -> float:
+def parse_limit(name: str, value: str) -> float:
     """Parse the value of the quota ``name``: a number, a byte rate such as 10MB/s, or a percentage such as 50%."""
     plain = value.removesuffix("%") if name == "requests" else value.removesuffix("/s")
     try:
-        in_bytes = amount(plain, SIZE) if name in _IN_BYTES else None
+        in_bytes = amount(plain, SIZE) if name in IN_BYTES else None
         return float(plain if in_bytes is None else in_bytes)
     except ValueError as error:
-        example = {"requests": "50%"}.get(name, "10MB" if name in _IN_BYTES else "10")
+        example = {"requests": "50%"}.get(name, "10MB" if name in IN_BYTES else "10")
         raise UsageProblem(f"{name} is {value!r}", hint=f"For example: {name}={example}") from error
 
 

@@ -8,10 +8,11 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
-from ottla.client.errors import NotAuthorized, OttlaError
+from ottla.client.errors import NotAuthorized, OttlaError, RequestFailed
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import counted, eprint
 from ottla.common.text_files import NotText, read_text
+from ottla.protocol.error_codes import ErrorCode
 
 from ..options import confirm
 from ..output import Output, show_document, show_rows
@@ -24,15 +25,22 @@ if TYPE_CHECKING:
 COLUMNS = ("user", "super", "mechanisms")
 
 
-def add(servers: str, name: str, password_file: Path | None, *, generate: bool, is_super: bool) -> None:
+def add(
+    servers: str, name: str, password_file: Path | None, *, generate: bool, is_super: bool, exist_ok: bool = False
+) -> None:
     """Add a user. Raises UsageProblem, OttlaError."""
     password = new_password(name, password_file, generate)
     what = "super user" if is_super else "user"
-    with_admin(
-        servers,
-        lambda admin: admin.add_user(name, password, is_super=is_super, check_length=True),
-        lambda _: report_change(f"Added {what} {name}.", password if generate else None),
-    )
+    try:
+        with_admin(
+            servers,
+            lambda admin: admin.add_user(name, password, is_super=is_super, check_length=True),
+            lambda _: report_change(f"Added {what} {name}.", password if generate else None),
+        )
+    except RequestFailed as error:
+        if not exist_ok or error.error is not ErrorCode.DUPLICATE_RESOURCE:
+            raise
+        eprint(f"The user {name} exists, and stays as it is, with its password.")
 
 
 def change_password(

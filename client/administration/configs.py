@@ -110,10 +110,14 @@ async def new_index_warning(cluster: Cluster, topic: str, changes: Mapping[str, 
     return " ".join([*(loss or ()), *[OTHER_PARTITIONERS] * (partitions > 1)]) or None
 
 
-async def alter_group_configs(cluster: Cluster, group: str, changes: Mapping[str, object]) -> None:
+async def alter_group_configs(
+    cluster: Cluster, group: str, changes: Mapping[str, object], *, validate_only: bool = False
+) -> None:
     """Change configs of a group, all of them or none. A value of None unsets a config. Raises ConfigError."""
     ops = _operations(changes)
-    request = AlterConfigsRequest(None, "", ops, change_id=new_id(cluster.rng), group=group)
+    request = AlterConfigsRequest(
+        None, "", ops, validate_only=validate_only, change_id=new_id(cluster.rng), group=group
+    )
     await change(cluster, request, ConfigsAltered)
 
 

@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch
 from ottla.protocol.features import LARGE_CLUSTERS_LEVEL
-from ottla.protocol.keys import KEY_INDEX, is_indexed
+from ottla.protocol.keys import INDEX_RETENTION, KEY_INDEX, is_indexed
 from ottla.protocol.topic_names import MAX_TOPIC_NAME as MAX_TOPIC_NAME, topic_name_error as topic_name_error
 
 from .commands import (
@@ -164,8 +164,7 @@ def create_topic(context: DecisionContext, body: CreateTopic) -> Decision:
     if isinstance(replicas, PlacementTask):
         replicas = _placed(replicas, body)
     pinned = isinstance(body, CreateTopic4) and body.assignments is not None
-    # Retention would cut off the beginning of each key's history, so it is off by default with a key index.
-    kept = {"retention.bytes": "-1", "retention.ms": "-1"} if is_indexed(configs) else {}
+    kept = INDEX_RETENTION if is_indexed(configs) else {}
     topic = Topic(body.name, body.topic_id, _new_partitions(image, replicas, pinned=pinned), {**kept, **configs})
     return Decision([TopicCreated(topic)], _creation(topic, created=True))
 

@@ -27,8 +27,10 @@ def _root():
 
 def options_of(line: str) -> dict[str, str]:
     """Map each spelling of the options of a line's command to the long one."""
-    group, name = line.split()[:2]
-    options = [each for each in _root().commands[group].commands[name].params if each.param_type_name == "option"]
+    command = _root()
+    for word in line.split()[:2]:
+        command = command.commands[word] if hasattr(command, "commands") else command
+    options = [each for each in command.params if each.param_type_name == "option"]
     return {spelling: max(each.opts, key=len) for each in options for spelling in each.opts}
 
 

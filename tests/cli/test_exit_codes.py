@@ -108,6 +108,8 @@ def secured(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shell]:
         "cluster.key": "0123456789abcdef0123456789abcdef\n",
         "counter.py": PROGRAM,
         "lines.toml": CONNECTOR,
+        "setup.toml": "[topics.declared]\npartitions = 1",
+        "wide.toml": "[topics.wide]\nreplication = 9",
         "long.avsc": '"long"',
         "string.avsc": '"string"',
         "password": "a-long-password\n",
@@ -162,7 +164,7 @@ mirror run --from 127.0.0.1:1 | mirror show | mirror promote -y | mirror resync 
 backup create other | backup restore copies --as old. -y | cert show | remote check | remote take-over -y
 remote deleted | remote undelete orders | remote purge orders -y | remote resume orders -y
 bench consume -t orders | bench end-to-end -t orders --count 1 | bench produce -t orders --count 1
-config ls | config set log.retention.ms=7d | config unset log.retention.ms
+apply setup.toml | config ls | config set log.retention.ms=7d | config unset log.retention.ms
 connect apply lines.toml -y | connect dead lines | connect ls | connect offsets lines | connect pause lines
 connect restart lines | connect resume lines | connect rm lines -y | connect show lines | connect stop lines
 connect resolve lines -y
@@ -187,6 +189,7 @@ user add eve --generate | user ls | user passwd admin --generate | user rm admin
 FILTERED = ("group ls", "partition ls", "queue ls", "schema ls", "streams ls", "topic ls", "txn ls", "txn ls --hanging")
 """These list what the user may see."""
 ELSEWHERE = {
+    "export": "prints what the user may see, which tests/teams checks",
     "cert ca": "needs no login",
     "quorum recover": "proves the cluster's secret",
     "queue put": "is produce with a header",
@@ -251,6 +254,8 @@ def test_health_names_a_bad_token(ottla: Shell) -> None:
 # --- dry runs --------------------------------------------------------------------------------------------------------
 
 DRY_RUNS = [
+    ("apply setup.toml", None),
+    ("apply wide.toml", "INVALID-REPLICATION-FACTOR"),
     ("config set log.retention.ms=7d", None),
     ("config set log.retention.ms=-5", "INVALID-CONFIG"),
     ("config set --node 1 min.insync.replicas=2", "INVALID-CONFIG"),

@@ -50,7 +50,8 @@ def rows(text: str) -> list[str]:
 OWN_COMMANDS = rows("""
 topic create @orders -c key.index=true | topic create @% | topic create @spare | topic grow @spare -p 2
 topic set @orders retention.groups=@% | topic show @orders | topic show @orders -a
-partition ls @orders | partition show @orders
+partition ls @orders | partition show @orders | topic create @orders --if-not-exists
+apply @toml --dry-run | apply @toml --prune @declared | apply @toml --check
 produce @orders -k : < %.txt | produce @spare --file %.txt --transaction @txn | get @orders %
 consume @orders | consume @orders -g @readers -n 1 | consume @orders -g @% -n 1 | consume @spare -g @old -n 1
 sql 'from "@orders"' | txn show @txn
@@ -65,7 +66,9 @@ bench produce -t @bench --count 1 | bench consume -t @bench | bench end-to-end -
 topic trim @spare --to end -y | topic rm @spare -y
 """)
 """Each team runs these for its own prefix, in this order. For the other's, they are refused."""
-LISTS = rows("topic ls | partition ls | group ls | queue ls | schema ls | txn ls | consume --pattern '.*orders'")
+LISTS = rows(
+    "export | topic ls | partition ls | group ls | queue ls | schema ls | txn ls | consume --pattern '.*orders'"
+)
 """These show a team's own resources."""
 OTHER_COMMANDS = rows("""
 acl grant a team b.* | acl ls | acl revoke b -y | acl test b read topic:b.orders | audit | txn ls --hanging
@@ -83,6 +86,11 @@ user passwd b --generate | user rm b -y | user show b | streams ls
 """These are for operators, or show nothing to a team."""
 ELSEWHERE = ("connect", "streams", "schema copy", "quorum recover")
 """The last two need another registry, and the cluster's secret."""
+MANIFEST = """
+topics."@declared".retention.ms = "30d"
+queues."@declared".dead_letters = "dlq.@declared"
+schemas."@declared-value" = { text = '"int"', compatibility = "FULL" }
+"""
 
 
 def of(team: str, text: str, marker: str | None = None) -> str:
@@ -140,6 +148,7 @@ def busy(shared: Shared) -> Shared:
         for suffix, name in (("", "Order"), ("-money", "Money")):
             schema = {"type": "record", "name": name, "fields": [{"name": marker, "type": "int"}]}
             (shared.directory / f"{marker}{suffix}.avsc").write_text(json.dumps(schema))
+        (shared.directory / f"{team}.toml").write_text(of(team, MANIFEST))
         for words in OWN_COMMANDS:
             code, output = shared.command(team, of(team, words))
             assert (code, "grant" in output) == (0, False), (words, output)
@@ -174,6 +183,21 @@ def test_commands(teams: Shared) -> None:
         assert_hidden(output, words)
     for words in OTHER_COMMANDS:
         assert_hidden(teams.command("a", words), words)
+
+
+def test_a_team_applies_files_with_its_own_grant(teams: Shared) -> None:
+    def apply(text: str, options: str = "") -> str:
+        (teams.directory / "own.toml").write_text(text)
+        output = teams.command("a", f"apply own.toml {options}")[1]
+        assert_hidden(output, text)
+        return output
+
+    exported = re.sub("Not exported.*", "", teams.command("a", "export")[1])
+    assert "The cluster matches" in apply(exported, "--prune a. --prune b. --allow-data-loss")
+    assert "may not" in apply('[teams."b.*"]\nmembers = ["a"]')
+    assert "Made 1 change" in apply('[topics."a.declared"]\nretention.ms = "40d"')
+    assert "may delete records" in apply('[topics."a.declared"]')
+    assert "Made 3 changes" in apply("[topics]\n[queues]\n[schemas]", "--prune a.declared --allow-data-loss")
 
 
 # --- routes -----------------------------------------------------------------------------------------------------------

@@ -32,6 +32,7 @@ from ottla.protocol.admin import (
     DescribeReplicasRequest,
     DrainBrokerRequest,
     ElectLeadersRequest,
+    ListGroupConfigsRequest,
     RetireNodeRequest,
     SaveMetadataRequest,
     SetLevelRequest,
@@ -241,6 +242,7 @@ _ROWS: Mapping[type, SdkPermissions] = {
         PerName("describe-configs", "group", _field("group")),
         PerName("describe-configs", "cluster", _without_owner),
     ),
+    ListGroupConfigsRequest: (Filtered("describe-configs", "group", "groups", "group_id"),),
     # the trash
     trash.ListTrashRequest: (Filtered("describe", "topic", "items", "name"),),
     trash.UndeleteRequest: (

@@ -229,9 +229,14 @@ def _rotated(user: User, body: RotatePassword, index: int) -> User:
     return User(index, user.is_super, credentials, OldPassword(user.version, user.credentials))
 
 
+def user_name_error(name: str) -> str | None:
+    """Return why no user can have this name, or None."""
+    return f"{name!a} cannot be the name of a user" if name in RESERVED_NAMES or _CONTROL.search(name) else None
+
+
 def _check_new(name: str, count: int) -> None:
-    if name in RESERVED_NAMES or _CONTROL.search(name):
-        raise _Illegal("UNACCEPTABLE_CREDENTIAL", f"{name!a} cannot be the name of a user")
+    if reason := user_name_error(name):
+        raise _Illegal("UNACCEPTABLE_CREDENTIAL", reason)
     if count >= USERS_MAX:
         raise _Illegal("POLICY_VIOLATION", f"there already are {USERS_MAX} users, and more are not allowed")
 
