@@ -9,8 +9,6 @@ from ottla.common.command_errors import UsageProblem
 
 from ..options import DEFAULT_SERVERS, DryRun, Servers
 
-DATA_LOSS, KEY_MOVES = "--allow-data-loss", "--allow-key-moves"
-
 
 def apply_command(
     file: Annotated[Path, typer.Argument(metavar="FILE", help="A TOML file, as `ottla export` prints it.")],
@@ -20,11 +18,14 @@ def apply_command(
         list[str] | None,
         typer.Option(metavar="PREFIX", help="Remove what has this prefix and is not in the file; may be repeated."),
     ] = None,
-    data_loss: Annotated[bool, typer.Option(DATA_LOSS, help="Allow changes that delete records.")] = False,
-    key_moves: Annotated[bool, typer.Option(KEY_MOVES, help="Allow adding partitions, which moves keys.")] = False,
+    data_loss: Annotated[bool, typer.Option("--allow-data-loss", help="Allow changes that delete records.")] = False,
+    key_moves: Annotated[
+        bool, typer.Option("--allow-key-moves", help="Allow adding partitions, which moves keys.")
+    ] = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> int:
     """Run `ottla apply`."""
+    from .plan import DATA_LOSS, KEY_MOVES
     from .run import apply
 
     allowed = [DATA_LOSS] * data_loss + [KEY_MOVES] * key_moves

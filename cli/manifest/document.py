@@ -45,7 +45,8 @@ class Manifest:
         except OSError as error:
             raise NotFound(f"{path} cannot be read: {error.strerror}") from error
         except (NotText, tomllib.TOMLDecodeError) as error:
-            raise UsageProblem(f"{path}: {error}", hint='The file is TOML, as in: retention.ms = "7d"') from error
+            hint = 'The file is TOML, with plain spaces and quotes, as in: retention.ms = "7d"'
+            raise UsageProblem(f"{path}: {error}", hint=hint) from error
         self.root.allow_only(SECTIONS)
 
     def place(self, keys: Keys) -> str:
@@ -139,7 +140,7 @@ class Table(NamedTuple):
     def get(self, key: str, kind: type[T]) -> T | None:
         """Return a value, or None if it is missing or has another type."""
         try:
-            return msgspec.convert(self.values[key], kind) if key in self.values else None
+            return msgspec.convert(self.values[key], kind, strict=False) if key in self.values else None
         except msgspec.ValidationError:
             self.refuse(f"this must be {_TYPES[kind]}", key)
             return None

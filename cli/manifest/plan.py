@@ -8,6 +8,8 @@ from ottla.client.client import Client
 
 from .document import Table
 
+DATA_LOSS, KEY_MOVES = "--allow-data-loss", "--allow-key-moves"
+
 
 class Risk(NamedTuple):
     """What a change may destroy, and the flag that allows it."""

@@ -14,10 +14,9 @@ from ottla.common.dead_letters import PER_TOPIC, PER_TOPIC_CONFIG, TOPIC_CONFIG,
 from ottla.protocol.admin import ListGroupConfigsRequest, ListGroupConfigsResponse
 from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS as RULES
 
-from .commands import DATA_LOSS
 from .configs import declarable, read_configs, written
 from .document import Table, Tables
-from .plan import Plan, Risk, difference, sign
+from .plan import DATA_LOSS, Plan, Risk, difference, sign
 
 ALIASES = {
     "attempts": "share.delivery.count.limit",

@@ -25,11 +25,10 @@ from ottla.raft.metadata.config_tables import (
 from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
 from ottla.raft.metadata.retention import Retention
 
-from .commands import DATA_LOSS, KEY_MOVES
 from .configs import declarable, flattened, read_configs, written
 from .document import Table, Tables
 from .owners import ClusterTopics
-from .plan import Plan, Risk, difference
+from .plan import DATA_LOSS, KEY_MOVES, Plan, Risk, difference
 
 RULES = NEWEST_TABLES.topic
 COUNTS = ("partitions", "replication")

@@ -27,7 +27,7 @@ def record(name, **fields):
 
 WHOLE = f"""
 [topics."pay.orders"]
-partitions = 2
+partitions = "2"
 retention.ms = "30d"
 cleanup.policy = ["compact", "delete"]
 flush = "ack"
