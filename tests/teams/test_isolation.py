@@ -193,6 +193,7 @@ def test_a_team_applies_files_with_its_own_grant(teams: Shared) -> None:
         return output
 
     exported = re.sub("Not exported.*", "", teams.command("a", "export")[1])
+    assert_hidden(exported, "export")
     assert "The cluster matches" in apply(exported, "--prune a. --prune b. --allow-data-loss")
     assert "may not" in apply('[teams."b.*"]\nmembers = ["a"]')
     assert "Made 1 change" in apply('[topics."a.declared"]\nretention.ms = "40d"')
