@@ -66,6 +66,7 @@ nav:
       - guides/teams.md
       - guides/setup-in-git.md
       - guides/passwords.md
+      - guides/undo.md
       - guides/backups.md
       - guides/standby.md
       - guides/tiered-storage.md
@@ -81,6 +82,7 @@ nav:
       - reference/degraded-nodes.md
       - reference/network.md
       - reference/security.md
+      - reference/trash.md
       - reference/backups.md
       - reference/mirrors.md
       - reference/remote-store.md
