@@ -18,6 +18,8 @@ from .admin import (
     DescribeReplicasResponse,
     DrainBrokerRequest,
     ElectLeadersRequest,
+    ListGroupConfigsRequest,
+    ListGroupConfigsResponse,
     MetadataSaved,
     PartitionsChangedResponse,
     RetireNodeRequest,
@@ -100,6 +102,7 @@ Request = (
     | RetireNodeRequest
     | DescribeReplicasRequest
     | DescribeConfigsRequest
+    | ListGroupConfigsRequest
     | DescribeNodeRequest
     | KafkaMetricsRequest
     | HistoryRequest
@@ -141,6 +144,7 @@ Response = (
     | PartitionsChangedResponse
     | DescribeReplicasResponse
     | DescribeConfigsResponse
+    | ListGroupConfigsResponse
     | DescribeNodeResponse
     | KafkaMetricsResponse
     | HistoryResponse
