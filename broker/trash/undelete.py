@@ -372,7 +372,12 @@ class Undelete:
             self._copied[number], self._progress_s = end - plan.start, self._manager.clock.monotonic()
 
     def _note_undecided(self, name: str, batch: RecordBatch, is_lost: bool) -> None:
-        if is_lost:
+        may_end = not is_lost and self._request.topic_id in self._manager.image.topic_names
+        if may_end and not self._request.skips_missing:  # a high watermark is also too low for a while after a restart
+            raise ApiError(
+                ErrorCode.REPLICA_NOT_AVAILABLE, f"the transaction at offset {batch.base_offset} of {name} is open"
+            )
+        if is_lost or may_end:
             self._note_missing([lacks(name, range(batch.base_offset, batch.next_offset))])
         else:
             text = f"{name} had an open transaction from offset {batch.base_offset} on, whose records were left out"

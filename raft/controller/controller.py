@@ -55,6 +55,7 @@ from ..metadata.digests import DigestVotes
 from ..metadata.image import Broker, MetadataImage
 from ..metadata.large_placements import with_placement
 from ..metadata.results import CommandResult, Refused, decode_result, encode_result
+from ..metadata.security.commands import SecurityCommand
 from ..metadata.state_machine import MetadataStateMachine
 from .balance_manager import BalanceManager
 from .clock_votes import ClockVotes
@@ -209,7 +210,9 @@ class Controller:
             body = replace(body, full=self._moves.avoided(self._machine.image, body))
         if self._run_blocking is not None:
             body = await with_placement(body, self._machine, self._run_blocking)
-        data = encode_command(replace(command, proposed_at_ms=expiry_ms(self._clock), body=body))
+        # Tokens expire by this time, while the trash stores it. An untrusted clock must shorten neither's life.
+        time_ms = expiry_ms(self._clock) if isinstance(body, SecurityCommand) else self._clock.now_ms()
+        data = encode_command(replace(command, proposed_at_ms=time_ms, body=body))
         if len(data) > MAX_COMMAND_BYTES:
             return Submitted(SubmitOutcome.FAILED, self._leader_id(), reason="COMMAND_TOO_LARGE")
         proposal = await self._quorum.propose(data, self._settings.propose_timeout_s)

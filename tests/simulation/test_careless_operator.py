@@ -139,10 +139,37 @@ class Operator:
             with suppress(TopicNotFound):
                 await self.admin.delete_topic("t")
 
+        offsets = await self.commit()
         await asyncio.gather(self.amid_fault(delete), self.keep_writing())
         assert "t" not in [each.name for each in await retried(lambda: self.admin.list_topics(current=True))]
         self.records, self.removed = await self.undelete(topic_id, "t", self.records), {}
+        assert await self.committed() == offsets or self.may_lack
         self.may_lack = False
+
+    async def commit(self):
+        offsets = {("t", partition): offset for partition, offset in self.rng.sample(sorted(self.records), 2)}
+        await retried(lambda: self.admin.set_offsets("g", offsets))
+        return await self.committed()
+
+    async def committed(self):
+        group = await retried(lambda: self.admin.describe_group("g"))
+        return {(it.topic, it.partition): it.committed for it in group.partitions if it.committed is not None}
+
+    async def seek(self, topic_id):
+        await self.commit()
+        async with self.client.consumer("t", group="g", start="earliest") as consumer:
+            await consumer.poll(30)
+        offsets, attempts = await self.committed(), []
+
+        async def remove():
+            if any(it.group_id == "g" for it in (await self.admin.list_groups()).groups) or not attempts:
+                attempts.append(None)
+                await self.admin.delete_group("g")
+
+        await self.amid_fault(self.rng.choice([remove, lambda: self.admin.set_offsets("g", "latest")]))
+        await self.fault()
+        await self.amid_fault(lambda: self.admin.undo_offsets("g"))
+        assert await self.committed() == offsets
 
     async def trim(self, topic_id):
         (partition, offset), for_good = self.rng.choice(sorted(self.records)), self.rng.random() < 0.3
@@ -172,14 +199,14 @@ class Operator:
         await self.admin.create_topic("t", PARTITIONS, 3, {"segment.bytes": 1_500, "retention.ms": -1})
         for _ in range(ROUNDS):
             await self.write()
-            mistake = self.rng.choice([self.delete, self.delete, self.trim, self.trim, self.lower_retention])
+            mistake = self.rng.choice([self.delete, self.delete, self.trim, self.trim, self.lower_retention, self.seek])
             await mistake((await self.admin.describe_topic("t", current=True)).topic_id)
             await self.cluster.until(self.cluster.in_sync, "in sync", 120)
             assert await self.read() == self.records
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("seed", [0, 1, 10])
+@pytest.mark.parametrize("seed", range(3))
 def test_each_undo_is_exact_or_says_what_is_missing(seed):
     async def story(cluster):
         cluster.start_all()

@@ -6,6 +6,7 @@ from contextlib import suppress
 import pytest
 
 from ottla.client.errors import OttlaError, TopicExists, TopicNotFound
+from ottla.common.cluster_clock import NOTHING_EXPIRES, ClusterClock
 from ottla.log.directory import trash
 from ottla.log.remote.part import PartName
 
@@ -212,3 +213,58 @@ def test_a_tiered_topic_returns_with_its_remote_and_local_records(mistake):
         await t.cluster.until(lambda: not any(map(PartName.parse, t.store.objects)), "purged", 20)
 
     run_tiered(story, settings={"remote_delete_grace_ms": None})
+
+
+def test_an_item_keeps_its_time_while_the_clocks_are_unconfirmed(monkeypatch):
+    async def story(cluster, client):
+        await client.admin.create_topic("t")
+        with monkeypatch.context() as patch:
+            patch.setattr(ClusterClock, "expiry_ms", lambda _: NOTHING_EXPIRES)
+            await client.admin.delete_topic("t")
+        await asyncio.sleep(10)
+        assert len(await client.admin.list_trash()) == 1
+
+    run(story)
+
+
+def test_an_open_transaction_among_trimmed_records_is_awaited():
+    async def story(cluster, client):
+        await client.admin.create_topic("t", 1)
+        async with client.transaction("w") as transaction:
+            await transaction.send("t", b"open")
+            await client.admin.delete_records("t", {0: 1})
+            undelete = asyncio.create_task(client.admin.undelete_topic("t", "old"))
+            await asyncio.sleep(2)
+        await undelete
+        assert list(await read(client, "old")) == [(0, 0)]
+
+    run(story)
+
+
+def test_a_follower_resumes_after_a_full_disk_in_a_log_that_begins_inside_a_batch():
+    async def story(cluster, client):
+        await fill(client)
+        await client.admin.delete_records("t", {0: 2, 1: 2})
+        await client.admin.delete_topic("t")
+        for member in cluster.running():
+            member.storage.capacity = member.node.components.logs.managers[0].reserve_bytes
+            await asyncio.sleep(2)
+            undelete = asyncio.create_task(client.admin.undelete_topic("t"))
+            await asyncio.sleep(8)
+            member.storage.capacity = None
+            await undelete
+            await cluster.until(cluster.in_sync, "in sync")
+            await client.admin.delete_topic("t")
+
+    run(story)
+
+
+@pytest.mark.parametrize(("name", "config"), [("t-repartition", {}), ("t", {"file.delete.delay.ms": 0})])
+def test_routine_trims_and_an_explicit_delay_bypass_the_trash(name, config):
+    async def story(cluster, client):
+        await client.admin.create_topic(name, 1, config=config)
+        async with client.producer() as producer:
+            await producer.send(name, b"v")
+        assert (await client.admin.delete_records(name, {0: 1}), await client.admin.list_trash()) == ({0: 1}, [])
+
+    run(story)
