@@ -12,6 +12,7 @@ from ottla.client.version import VERSION
 from ottla.protocol.requests import ErrorResponse
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 
+from ..security.audit import Attempt
 from .authentication import current_caller
 from .memory import read_body
 
@@ -50,11 +51,13 @@ class SchemaHandlers:
         parts = tuple(unquote(part) for part in path.split("/") if part)
         pairs = zip(request.query.getall("key", []), request.query.getall("value", []), strict=False)
         body = await read_body(request)
-        registry_request = SchemasRequest(request.method, parts, dict(request.query), body, properties=dict(pairs))
+        method = "GET" if request.method == "HEAD" else request.method
+        registry_request = SchemasRequest(method, parts, dict(request.query), body, properties=dict(pairs))
         known = self._known(registry_request) if current_caller().mode == "open" else None
         if known is not None:
             return _response(known.status, known.body)
         client = await self._client()
+        registry_request = msgspec.structs.replace(registry_request, sender=Attempt.of(current_caller()))
         try:
             response, _ = await client.cluster.ask_any(registry_request, timeout_s=TIMEOUT_S, attempt_s=TIMEOUT_S)
         except ConnectFailed as error:
