@@ -31,6 +31,7 @@ from ottla.protocol.admin import (
     DescribeReplicasRequest,
     DrainBrokerRequest,
     ElectLeadersRequest,
+    ListGroupConfigsRequest,
     RetireNodeRequest,
     SaveMetadataRequest,
     SetLevelRequest,
@@ -161,6 +162,11 @@ _ROWS: Mapping[type, Row] = {
             PerName("describe-configs", "group", names.in_field("group")),
             PerName("describe-configs", "cluster", names.without_owner),
         ),
+        READ,
+    ),
+    ListGroupConfigsRequest: Row(
+        lambda it: it.api.configs.list_groups(it.request),
+        (Filtered("describe-configs", "group", "groups", "group_id"),),
         READ,
     ),
     # the trash
