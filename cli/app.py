@@ -45,6 +45,7 @@ from .security.commands import (
     quota_app,
     secure_app,
     token_app,
+    use_command,
     user_app,
 )
 from .sql.commands import sql_command
@@ -151,13 +152,18 @@ def _add_security(app: typer.Typer) -> None:
     app.command(
         "login",
         help="Log in once, for all your commands and programs on this machine.",
-        epilog=examples("ottla login a:7080", "ottla login a:7080 --user ci --password-file ci.password -y"),
+        epilog=examples("ottla login a:7080 --use", "ottla login a:7080 --user ci --password-file ci.password -y"),
     )(login_command)
     app.command(
         "logout",
         help="Remove a saved login from this machine.",
         epilog=examples("ottla logout", "ottla logout a:7080"),
     )(logout_command)
+    app.command(
+        "use",
+        help="Choose or show the current cluster. Your commands and programs act on it, unless they name another.",
+        epilog=examples("ottla use a:7080", "ottla use", "ottla use --none"),
+    )(use_command)
     app.command(
         "audit",
         help="Show refused requests, failed logins and administrative changes. Those are changes of users, "

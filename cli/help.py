@@ -15,7 +15,7 @@ TASKS = {
     "Monitor a cluster": ("status", "health", "doctor", "top", "bench"),
     "Run a cluster": ("start", "node", "config", "partition", "rebalance", "quota", "upgrade", "generate"),
     "Back up and recover": ("backup", "mirror", "remote", "quorum", "log"),
-    "Control access": ("secure", "login", "logout", "user", "acl", "token", "cert", "audit"),
+    "Control access": ("secure", "login", "logout", "use", "user", "acl", "token", "cert", "audit"),
 }
 """The sections of `ottla --help`, with all commands in the order in which they are shown."""
 

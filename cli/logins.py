@@ -16,6 +16,8 @@ import typer
 from ottla.client.errors import ConfigError
 from ottla.common.command_errors import UsageProblem
 
+from .target import acting_on
+
 OPTIONS: Mapping[str, tuple[str, Any]] = {
     "login_user": (
         "OTTLA_USER",
@@ -78,7 +80,7 @@ def _with_login(command: Callable[..., Any]) -> Callable[..., Any]:
     def run(**given: Any) -> Any:
         options = {variable: given.pop(name, None) for name, variable in added.items()}
         chosen = {variable for variable, value in options.items() if value is not None}
-        with _in_environment(options):
+        with _in_environment(options), acting_on(given["servers"]):
             if PASSWORD_FILE in chosen and not os.environ.get(USER):
                 raise UsageProblem("--password-file has no user", hint="Name the user, too: --user NAME")
             try:

@@ -1,7 +1,8 @@
 """Command-line options that several commands share, their parsers, and the confirmation prompt."""
 
 import os
-from collections.abc import Mapping
+import sys
+from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated, TypeVar
@@ -14,9 +15,15 @@ from ottla.common.units import DURATION, SIZE, amount, plain_setting
 
 from .output import Output
 from .problems import EXIT_FAILED
+from .target import DEFAULT_SERVERS as DEFAULT_SERVERS, implicit_servers, name_cluster
 
 T = TypeVar("T")
-DEFAULT_SERVERS = "127.0.0.1:7080"
+
+
+def or_current(context: typer.Context, parameter: typer.CallbackParam, value: str) -> str:
+    """Replace the default of an address by the current cluster. An explicit one stays, even if it is the same."""
+    source = context.get_parameter_source(parameter.name or "")
+    return implicit_servers() if source is not None and source.name == "DEFAULT" else value
 
 
 def node_number(text: str | int) -> int:
@@ -76,7 +83,8 @@ Servers = Annotated[
         "--servers",
         envvar="OTTLA_SERVERS",
         metavar="HOST:PORT,...",
-        help="HTTP addresses of one or more nodes of the cluster.",
+        callback=or_current,
+        help="HTTP addresses of one or more nodes of the cluster. `ottla use` changes the default.",
     ),
 ]
 OutputOption = Annotated[Output, typer.Option("-o", "--output", help="Format of the output.")]
@@ -151,10 +159,22 @@ def without_units(changes: Mapping[str, T]) -> dict[str, T | str]:
         raise UsageProblem(str(error)) from error
 
 
-def confirm(question: str, yes: bool) -> None:
-    """Ask the user to confirm an action, unless ``yes``. Without a confirmation, exit with code 1 (typer.Exit)."""
+def is_terminal() -> bool:
+    """Return whether a person can see a question and answer it. A background job would be stopped by it."""
+    if not (sys.stdin.isatty() and sys.stderr.isatty()):
+        return False
+    with suppress(OSError):
+        return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
+    return True
+
+
+def confirm(question: str, yes: bool, facts: Iterable[str] = ()) -> None:
+    """Name the cluster and the ``facts``, and ask, unless ``yes``. Without a confirmation, exit with code 1."""
     if yes:
         return
+    name_cluster()
+    for line in facts:
+        eprint(line)
     try:
         agreed = typer.confirm(question, err=True)
     except (EOFError, typer.Abort) as error:

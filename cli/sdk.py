@@ -27,6 +27,7 @@ from ottla.protocol.error_codes import ErrorCode
 
 from . import end_at_once
 from .signals import clean_up_on_ctrl_c
+from .target import TARGET, unreachable_hint
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription
@@ -67,6 +68,7 @@ def with_client(
     The hints of errors name commands and options instead of the SDK's methods. With ``is_removal``, the hint for a
     missing topic does not suggest to create it.
     """
+    target = TARGET.get()
 
     async def run() -> T:
         from ottla.client.administration.permissions import require_all
@@ -74,6 +76,8 @@ def with_client(
 
         user, password = (login or (None, None)) if secret_file is None else _owner(secret_file)
         async with connect(servers, user=user, password=password) as client:
+            if target is not None and target.servers == servers and client.cluster.latest is not None:
+                target.cluster_id = client.cluster.latest.cluster_id
             await require_all(client.cluster, "this command", needs)
             return await work(client)
 
@@ -203,7 +207,7 @@ def _connection_hint(error: ConnectFailed, servers: str) -> str:
         for part, hint in TLS_HINTS.items():
             if part in problem:
                 return hint.format(server=address)
-    return "Start the cluster, or name one of its nodes with --servers HOST:PORT."
+    return unreachable_hint(servers)
 
 
 def _saved_login_hint(error: ConnectFailed) -> str | None:

@@ -82,7 +82,8 @@ def connect(
 ) -> "Client":
     """Create a client for a cluster. ``servers`` has some of its nodes, as ``"host:port,host:port"`` or a list.
 
-    Without ``servers``, it uses the environment variable OTTLA_SERVERS, or else 127.0.0.1:7080, as the commands do.
+    Without ``servers``, it uses the environment variable OTTLA_SERVERS, else the cluster that you have chosen with
+    `ottla use`, else 127.0.0.1:7080, as the commands do.
 
     The client logs in with ``user`` and ``password``, or with a ``token``. In place of a token, you may give a function
     or coroutine function that returns one: it is called for each connection, and so can renew tokens that expire soon.

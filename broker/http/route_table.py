@@ -188,6 +188,8 @@ OF_CLIENTS = (
     Route("PATCH", f"{_TOPIC}/configs", Rest(lambda to: to.topics.change_settings), AS_CALLER, BY_REQUESTS),
     Route("POST", f"{_TOPIC}/partitions", Rest(lambda to: to.topics.add_partitions), AS_CALLER, BY_REQUESTS),
     Route("GET", f"{_TOPIC}/search", Rest(lambda to: to.search.search), AS_CALLER, READ, _OF_TOPIC),
+    Route("GET", f"{_TOPIC}/losses", Rest(lambda to: to.trash.show_losses), AS_CALLER, READ),
+    Route("GET", "/v1/trash", Rest(lambda to: to.trash.list_trash), AS_CALLER, READ),
     Route("GET", "/v1/group-lags", Rest(lambda to: to.topics.list_group_lags), AS_CALLER, READ),
     Route("DELETE", "/v1/groups/{group}", Rest(lambda to: to.topics.delete_group), AS_CALLER, BY_REQUESTS),
     Route("POST", "/v1/groups/{group}/offsets", Rest(lambda to: to.topics.seek), AS_CALLER, BY_REQUESTS),

@@ -178,6 +178,22 @@ def _certificates(pem: str) -> set[str]:
     return {"".join(body.split()) for body in re.findall(r"BEGIN CERTIFICATE-+([^-]+)", pem)}
 
 
+def servers_option(state: DevState) -> str:
+    """Return the option with which a command reaches this cluster, and warn if another cluster is current."""
+    from ottla.client.cluster.connect_options import default_servers
+    from ottla.client.cluster.login import current_cluster
+
+    first = state.nodes[0].address
+    own = {f"{host}:{node.port}" for node in state.nodes for host in ("127.0.0.1", "localhost")}
+    with suppress(OttlaError):  # an unreadable choice must not stop the cluster
+        if (default := default_servers()).partition(",")[0] in own:
+            return ""
+        if default == current_cluster():
+            eprint(f"Warning: your commands and programs still act on the current cluster, {default}.")
+            eprint(f"To change that: ottla use {first}")
+    return f" --servers {first}"
+
+
 def _show_ready(cluster: DevNodes, seconds: float, rest: str | None) -> None:
     state, leader = cluster.state, cluster.quorum_leader()
     for node in state.nodes:
@@ -189,7 +205,7 @@ def _show_ready(cluster: DevNodes, seconds: float, rest: str | None) -> None:
     if state.remote is not None:
         print(f"Remote store: {state.remote}")
     count = len(state.nodes)
-    servers = "" if state.nodes[0].port == DEFAULT_PORT else f" --servers {state.nodes[0].address}"
+    servers = servers_option(state)
     if state.is_secure:
         servers += login_options(cluster.directory)
         print(f"User: admin. Password: {cluster.directory / PASSWORD}. CA for TLS: {cluster.directory / CA}")

@@ -718,8 +718,8 @@ def _replica_problems(name: str, details: "DescribeNodeResponse") -> Iterator[Do
 def _disk(name: str, free_bytes: int) -> Iterator[DoctorFinding]:
     then = (
         "Add a disk or a node, or move replicas: ottla rebalance. Otherwise shorten retention.ms or retention.bytes, "
-        "which deletes the oldest records for good. Delete nothing in log.dirs. Move *-quarantined directories to "
-        "another disk: they may have the last copy of records."
+        "which deletes the oldest records for good, since a full disk keeps no trash. Delete nothing in log.dirs. "
+        "Move *-quarantined directories to another disk: they may have the last copy of records."
     )
     if free_bytes < FREE_BYTES_FULL:
         yield DoctorFinding(ERROR, f"{name} refuses records, because its disk is full up to the reserve.", then)

@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from ..help import command_group
-from ..options import DEFAULT_SERVERS, ConfigFile, OutputOption, Servers, ValidateOnly, examples, node_number
+from ..options import DEFAULT_SERVERS, ConfigFile, OutputOption, Servers, ValidateOnly, Yes, examples, node_number
 from ..output import Output
 
 Node = Annotated[
@@ -64,23 +64,25 @@ def _set(
     pairs: Annotated[list[str], typer.Argument(metavar="KEY=VALUE...", help="Names and new values of settings.")],
     node: Node = None,
     dry_run: ValidateOnly = False,
+    yes: Yes = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from ..cluster.start import parse_pairs
     from .configs import change_broker_configs
 
-    change_broker_configs(servers, node, parse_pairs(pairs), dry_run)
+    change_broker_configs(servers, node, parse_pairs(pairs), dry_run, yes=yes)
 
 
 def _unset(
     keys: Annotated[list[str], typer.Argument(metavar="KEY...", help="Names of settings.")],
     node: Node = None,
     dry_run: ValidateOnly = False,
+    yes: Yes = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from .configs import change_broker_configs
 
-    change_broker_configs(servers, node, dict.fromkeys(keys), dry_run)
+    change_broker_configs(servers, node, dict.fromkeys(keys), dry_run, yes=yes)
 
 
 def _show(

@@ -10,10 +10,9 @@ from ottla.common.messages import eprint
 from ottla.log.model import BrokerId
 
 from ..cluster.start import CONFIG_FILE, read_config
-from ..options import without_units
+from ..options import confirm, is_terminal, without_units
 from ..output import Output, show_rows
 from ..sdk import with_client
-from .losses import describe_if_possible, setting_losses, tiering_loss, values_if_possible
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
@@ -40,32 +39,53 @@ def list_configs(servers: str, node: int | None, everything: bool, output: Outpu
     show_rows(rows, COLUMNS, output)
 
 
-def change_broker_configs(servers: str, node: int | None, changes: Mapping[str, str | None], dry_run: bool) -> None:
+def change_broker_configs(
+    servers: str, node: int | None, changes: Mapping[str, str | None], dry_run: bool, *, yes: bool = False
+) -> None:
     """Change settings of one node, or of the cluster if ``node`` is None. A value of None resets its setting."""
-    changes = without_units(changes)
-    broker = None if node is None else BrokerId(node)
-
-    async def change(client: "Client") -> list[str]:
-        before = await values_if_possible(client.admin.broker_config(broker))
-        await client.admin.alter_broker_config(broker, dict(changes), validate_only=dry_run)
-        return setting_losses(before, changes, "log.")
-
-    losses = with_client(servers, change)
-    _report(changes, "the cluster" if node is None else f"node {node}", dry_run, losses)
+    _change(servers, None, None if node is None else BrokerId(node), without_units(changes), dry_run=dry_run, yes=yes)
 
 
-def change_topic_configs(servers: str, name: str, changes: Mapping[str, str | None], dry_run: bool) -> None:
+def change_topic_configs(
+    servers: str, name: str, changes: Mapping[str, str | None], dry_run: bool, *, yes: bool = False
+) -> None:
     """Change settings of a topic. A value of None resets its setting to the default."""
-    changes = without_units(changes)
+    _change(servers, name, None, without_units(changes), dry_run=dry_run, yes=yes)
 
-    async def change(client: "Client") -> list[str]:
-        before = await values_if_possible(client.admin.topic_config(name))
-        ends_tiering = (changes.get("remote.storage.enable") or "").strip().lower() == "false"
-        topic = await describe_if_possible(client, name) if ends_tiering else None
-        await client.admin.alter_topic_config(name, dict(changes), validate_only=dry_run)
-        return setting_losses(before, changes) + (tiering_loss(name, topic) if ends_tiering else [])
 
-    _report(changes, name, dry_run, with_client(servers, change))
+def _change(
+    servers: str,
+    topic: str | None,
+    broker: BrokerId | None,
+    changes: Mapping[str, str | None],
+    *,
+    dry_run: bool,
+    yes: bool,
+) -> None:
+    """A change that deletes records asks only on a terminal, since scripts have never had to answer."""
+    from ottla.broker.http.setting_losses import Loss, may_delete, of_brokers, of_topic
+    from ottla.client.administration.configs import alter_configs
+
+    what = topic or ("the cluster" if broker is None else f"node {broker}")
+    asks = not yes and not dry_run and is_terminal()
+
+    async def preview(client: "Client") -> Loss:
+        await alter_configs(client.cluster, topic=topic, broker=broker, changes=changes, validate_only=True)
+        if topic is None:
+            return await of_brokers(client, broker, changes, with_counts=asks or dry_run)
+        return await of_topic(client, topic, changes, with_counts=asks or dry_run)
+
+    async def change(client: "Client") -> None:
+        if topic is None:
+            await client.admin.alter_broker_config(broker, changes, validate_only=dry_run)
+        else:
+            await client.admin.alter_topic_config(topic, changes, validate_only=dry_run)
+
+    loss = with_client(servers, preview) if may_delete(changes) else Loss([], [])
+    lines = loss.counts + loss.warnings
+    confirm(f"Change the settings of {what}?", not (asks and loss.warnings), lines)
+    with_client(servers, change)
+    _report(changes, what, dry_run, [] if asks else lines)
 
 
 def show_settings(config: Path | None, origin: bool, output: Output) -> None:

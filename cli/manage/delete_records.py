@@ -6,8 +6,10 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.grants import Need
 from ottla.common.command_errors import UsageProblem
-from ottla.common.messages import eprint
+from ottla.common.messages import counted, eprint
+from ottla.common.streams_topics import REPARTITION_SUFFIX
 
+from ..options import confirm
 from ..output import Output, show_rows
 from ..records.positions import TimestampPosition, parse_position
 from ..sdk import validating, with_client
@@ -69,10 +71,35 @@ def _warn_of_ends(topic: str, offset: int, ends: Mapping[int, int]) -> None:
         eprint(f"Offset {offset} is above the end, so no record stays there: {', '.join(shorter[:NAMED_MAX])}{more}.")
 
 
+def confirm_and_trim(servers: str, plan: TrimPlan, *, yes: bool, for_good: bool) -> None:
+    """Delete the planned records after a question that says what is lost, and say how to undo that."""
+    from ottla.client.administration.losses import default_trash_ms, describe_loss, trash_ms, way_back
+
+    name = plan.topic
+
+    async def preview(client: "Client") -> tuple[list[str], str]:
+        ranges = {(name, number): range(*offsets) for number, offsets in plan.starts.items()}
+        counts = [] if yes else await describe_loss(client.cluster, ranges)
+        if for_good:
+            return (
+                counts,
+                "The records are deleted for good, also in a remote store, and so are those of earlier trims.",
+            )
+        default_ms = 0 if name.endswith(REPARTITION_SUFFIX) else await default_trash_ms(client.cluster)
+        return counts, way_back(trash_ms(default_ms, (await client.cluster.topic(name)).configs), name, is_trimmed=True)
+
+    if not yes:
+        trim(servers, plan, dry_run=True, for_good=for_good)
+    counts, undo = with_client(servers, preview, is_removal=True)
+    confirm(f"Delete {counted(plan.records, 'record')} of {name}?", yes, [*counts, undo])
+    trim(servers, plan, for_good=for_good)
+    eprint(f"Trimmed {name}. {undo}")
+
+
 def trim(servers: str, plan: TrimPlan, *, dry_run: bool = False, for_good: bool = False) -> None:
     """Delete the planned records, or with ``dry_run`` only have the leaders validate the deletion."""
     targets: dict[int, int | None] = {
-        number: after for number, (before, after) in plan.starts.items() if after > before
+        number: after for number, (before, after) in plan.starts.items() if after > before or for_good
     }
     if targets:
         with validating() if dry_run else nullcontext():

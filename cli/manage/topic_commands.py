@@ -4,7 +4,7 @@ from typing import Annotated
 
 import typer
 
-from ottla.common.messages import counted, eprint
+from ottla.common.messages import eprint
 
 from ..help import command_group
 from ..options import (
@@ -18,7 +18,6 @@ from ..options import (
     Topic,
     ValidateOnly,
     Yes,
-    confirm,
     examples,
 )
 from ..output import Output
@@ -129,12 +128,15 @@ def _set(
         list[str], typer.Argument(metavar="KEY=VALUE...", help="New values. KEY= returns to the default.")
     ],
     dry_run: ValidateOnly = False,
+    yes: Yes = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from ..cluster.start import parse_pairs
     from .configs import change_topic_configs
 
-    change_topic_configs(servers, name, {key: value or None for key, value in parse_pairs(pairs).items()}, dry_run)
+    change_topic_configs(
+        servers, name, {key: value or None for key, value in parse_pairs(pairs).items()}, dry_run, yes=yes
+    )
 
 
 def _grow(
@@ -157,16 +159,15 @@ def _trim(
     yes: Yes = False,
     output: OutputOption = Output.table,
 ) -> None:
-    from .delete_records import plan_trim, trim
+    from .delete_records import confirm_and_trim, plan_trim, trim
 
     plan = plan_trim(servers, name, to, partitions or [])
-    if not plan.records:
+    if not plan.records and not for_good:  # that also deletes what earlier trims have left in the trash
         eprint(f"{name} has no records before that position. Nothing to delete.")
     elif dry_run:
-        trim(servers, plan, dry_run=True)
+        trim(servers, plan, dry_run=True, for_good=for_good)
     else:
-        confirm(f"Delete {counted(plan.records, 'record')} of {name} permanently, also from a remote store?", yes)
-        trim(servers, plan, for_good=for_good)
+        confirm_and_trim(servers, plan, yes=yes, for_good=for_good)
     plan.show(output)
 
 

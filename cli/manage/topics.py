@@ -4,7 +4,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
-from ottla.client.errors import NotAuthorized, TopicExists, TopicNotFound
+from ottla.client.errors import NotAuthorized, OttlaError, TopicExists, TopicNotFound
 from ottla.client.grants import Need
 from ottla.common.messages import counted, eprint
 from ottla.common.streams_topics import application_of
@@ -15,9 +15,8 @@ from ..cluster.status import summarize
 from ..incomplete import check_partitions
 from ..options import confirm, without_units
 from ..output import Output, show_document, show_rows, show_table, size_cell
-from ..sdk import with_client
+from ..sdk import validating, with_client
 from .configs import COLUMNS as CONFIG_COLUMNS, config_row
-from .losses import describe_if_possible, removal_loss, uploaded_records
 
 if TYPE_CHECKING:
     from ottla.client.admin import PartitionDescription, TopicDescription
@@ -67,11 +66,24 @@ def grow(servers: str, name: str, partitions: int) -> None:
 
 def remove(servers: str, name: str, *, yes: bool, for_good: bool = False) -> None:
     """Delete a topic with its records, after a confirmation prompt that says what is lost."""
-    needs = [Need("delete", "topic", name)]
-    topic = with_client(servers, lambda client: describe_if_possible(client, name), is_removal=True, needs=needs)
-    confirm(f"{removal_loss(name, topic)}\nDelete topic {name} with all its records?", yes)
+    from ottla.client.administration.losses import after_deletion, deletion_loss
+
+    async def preview(client: "Client") -> tuple[list[str], str]:
+        if not yes:
+            with validating():
+                await client.admin.delete_topic(name, validate_only=True)
+        try:
+            topic = await client.cluster.current_topic(name)
+        except OttlaError:  # the deletion reports its own error
+            return [f"The records and readers of {name} are unknown."], ""
+        counts = [] if yes else await deletion_loss(client.cluster, [topic])
+        return counts, "" if for_good else await after_deletion(client.cluster, topic)
+
+    counts, undo = with_client(servers, preview, is_removal=True, needs=[Need("delete", "topic", name)])
+    undo = "Its records are deleted for good, also in a remote store." if for_good else undo
+    confirm(f"Delete topic {name} with all its records?", yes, [*counts, undo])
     with_client(servers, lambda client: client.admin.delete_topic(name, for_good=for_good), is_removal=True)
-    eprint(f"Removed {name}. {uploaded_records(name, topic)}".rstrip())
+    eprint(f"Removed {name}. {undo}".rstrip())
 
 
 def preview_removal(servers: str, name: str, output: Output) -> None:

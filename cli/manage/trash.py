@@ -6,8 +6,10 @@ from typing import TYPE_CHECKING
 
 from msgspec.structs import asdict
 
+from ottla.client.administration.permissions import require_all
 from ottla.client.administration.trash import chosen, list_trash
 from ottla.client.errors import TopicExists
+from ottla.client.grants import Need
 from ottla.common.command_errors import NotFound, UsageProblem, incomplete
 from ottla.common.messages import counted, eprint
 from ottla.common.progress import progress
@@ -43,6 +45,8 @@ def list_deleted(servers: str, output: Output) -> None:
 async def undelete(client: "Client", topic: str, new_name: str | None, *, trimmed: bool, skip_missing: bool) -> None:
     """Undelete the newest item with this name or id. Raises OttlaError, also after a result that lacks records."""
     listed = await list_trash(client.cluster, topic)
+    if not listed.items:  # the listing omits what the user may not see
+        await require_all(client.cluster, "this command", [Need("read", "topic", topic)])
     item = chosen(listed, topic, trimmed=trimmed)
     trimmed, beside = item.reason != "deleted", f"ottla topic undelete {topic} --as {item.name}-old"
     for other in [each for each in listed.items if each is not item and each.records][:3]:
@@ -91,10 +95,17 @@ def _report(item: TrashItem, done: UndeleteProgress) -> None:
 
 def purge(servers: str, topic: str, output: Output, *, dry_run: bool, yes: bool) -> None:
     """Delete all that the trash has of the topics with this name or id, after a confirmation."""
-    if not (items := with_client(servers, lambda client: client.admin.list_trash(topic))):
+
+    async def find(client: "Client") -> list[TrashItem]:
+        found = [each for each in await client.admin.list_trash(topic) if topic in (each.name, each.topic_id)]
+        await require_all(client.cluster, "this command", [Need("delete", "topic", found[0].name if found else topic)])
+        return found
+
+    if not (items := with_client(servers, find)):
         raise NotFound(f"the trash has nothing of {topic}.", hint="To list it: ottla topic ls --deleted")
     if not dry_run:
         records = counted(sum(each.records for each in items), "record")
-        confirm(f"Delete up to {records} of {items[0].name} from the trash of {servers} for good?", yes)
+        unknown = "Who had not read these records is unknown. They cannot be undeleted afterwards."
+        confirm(f"Delete up to {records} of {items[0].name} from the trash for good?", yes, [unknown])
         items = with_client(servers, lambda client: client.admin.purge_trash(topic))
     _show(items, output)

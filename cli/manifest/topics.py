@@ -4,11 +4,13 @@ from collections.abc import Mapping
 from functools import partial
 from typing import NamedTuple
 
+from ottla.broker.http.setting_losses import RETENTION_CONFIGS, node_defaults, of_topic
 from ottla.client.administration.configs import alter_configs
+from ottla.client.administration.losses import deletion_loss
 from ottla.client.administration.permissions import check_permission
-from ottla.client.administration.requests import change, on_live_brokers
+from ottla.client.administration.requests import change
 from ottla.client.client import Client
-from ottla.client.errors import ConfigError, NotAuthorized, error_for
+from ottla.client.errors import ConfigError, error_for
 from ottla.common.messages import eprint, some_of
 from ottla.protocol.admin import CreatePartitionsRequest, TopicChanged
 from ottla.protocol.keys import INDEX_RETENTION, KEY_INDEX, is_indexed
@@ -20,11 +22,12 @@ from ottla.raft.metadata.config_tables import (
     NEWEST_TABLES,
     PROTECTED,
     REMOTE_ENABLE,
-    RETENTION_GROUPS,
 )
 from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
 from ottla.raft.metadata.retention import Retention
 
+from ..options import is_terminal
+from ..target import name_cluster
 from .configs import declarable, flattened, read_configs, written
 from .document import Table, Tables
 from .owners import ClusterTopics
@@ -34,12 +37,6 @@ RULES = NEWEST_TABLES.topic
 COUNTS = ("partitions", "replication")
 DEFAULT = "default"
 """The value with which an indexed topic gets the cluster's retention instead of an unlimited one."""
-_STRICTEST = {
-    "cleanup.policy": "compact,delete",
-    "retention.ms": "0",
-    "retention.bytes": "0",
-    "min.compaction.lag.ms": "0",
-}
 
 
 class Topic(NamedTuple):
@@ -102,6 +99,7 @@ async def plan(plan: Plan, declared: Mapping[str, Topic], present: ClusterTopics
             if len(plan.changes) > planned and name in present.owners:
                 raise ConfigError(f"this topic is managed by {present.owners[name]}", hint="Remove it from the file.")
     others = [name for name in present.topics if name.startswith(plan.prefixes) and name not in declared]
+    pruned = []
     for name in _unowned(present, others, "Not pruned"):
         # Nodes create dead-letter topics, so the prefix "d" must not select them.
         if name.startswith(DEAD_LETTERS_PREFIX) and not any(
@@ -112,6 +110,15 @@ async def plan(plan: Plan, declared: Mapping[str, Topic], present: ClusterTopics
         plan.add(plan.root, f"- topic {name}", delete, Risk("deletes its records", DATA_LOSS))
         with plan.root.checking():
             await delete(validate_only=True)
+            pruned.append(present.topics[name])
+    if is_terminal():
+        _show_loss(await deletion_loss(plan.client.cluster, pruned))
+
+
+def _show_loss(lines: list[str]) -> None:
+    if lines:
+        name_cluster()
+        eprint("\n".join(lines))
 
 
 async def _plan_creation(plan: Plan, name: str, topic: Topic) -> None:
@@ -156,6 +163,8 @@ async def _plan_configs(plan: Plan, topic: Topic, present: TopicMetadata) -> Non
         loss = await _loss(plan.client, name, before, after)
         plan.add(topic.table, text, alter, Risk(loss, DATA_LOSS) if loss else None)
         await alter_configs(plan.client.cluster, topic=name, broker=None, changes=changes, validate_only=True)
+        if loss and is_terminal():
+            _show_loss((await of_topic(plan.client, name, changes)).counts)
 
 
 async def _loss(client: Client, name: str, before: Mapping[str, str], after: Mapping[str, str]) -> str | None:
@@ -163,21 +172,9 @@ async def _loss(client: Client, name: str, before: Mapping[str, str], after: Map
         return "deletes its remote records"
     if before.get(PROTECTED) == "true" and PROTECTED not in after:
         return f"ends its protection, although the file does not say {PROTECTED} = false"
-    if all(before.get(key) == after.get(key) for key in (*_STRICTEST, RETENTION_GROUPS)):
+    if all(before.get(key) == after.get(key) for key in RETENTION_CONFIGS):
         return None
-    for defaults in await _defaults(client, name):
+    for defaults in await node_defaults(client, name):
         if Retention.of(after, defaults).deletes_more(Retention.of(before, defaults)):
             return "may delete records"
     return None
-
-
-async def _defaults(client: Client, topic: str) -> list[dict[str, str]]:
-    """Return the configs of each live node. A team sees only those that its topic inherits, and assumes the worst."""
-    try:
-        of_nodes = await on_live_brokers(client.cluster, client.admin.broker_config)
-    except NotAuthorized:
-        entries = await client.admin.topic_config(topic)
-        values = _STRICTEST | {each.name: each.value for each in entries if each.source != "topic"}
-        return [{default: values[name] for default, name in NEWEST_TABLES.defaults.items() if name in values}]
-    every = list(of_nodes.values()) or [await client.admin.broker_config()]
-    return [{each.name: each.value for each in entries} for entries in every]

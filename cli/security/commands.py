@@ -9,7 +9,7 @@ import typer
 from ottla.common.command_errors import UsageProblem
 
 from ..help import command_group
-from ..options import DEFAULT_SERVERS, IfNotExists, OutputOption, Servers, Yes, examples, seconds
+from ..options import DEFAULT_SERVERS, IfNotExists, OutputOption, Servers, Yes, examples, or_current, seconds
 from ..output import Output
 
 Who = Annotated[str, typer.Argument(metavar="WHO", help="Name of a user; '*' is everybody, Role:NAME a role.")]
@@ -322,17 +322,38 @@ def login_command(
     fingerprint: Annotated[
         str | None, typer.Option(metavar="SHA256", help="Accept only a CA with this fingerprint. Default: ask.")
     ] = None,
+    use: Annotated[bool, typer.Option("--use", help="Also make it the current cluster. -y alone does not.")] = False,
     yes: Yes = False,
 ) -> None:
     """Log in, and keep the login."""
     from .login import log_in
 
-    log_in(server, user, password_file, expires, fingerprint, yes=yes)
+    log_in(server, user, password_file, expires, fingerprint, yes=yes, use=use)
+
+
+def use_command(
+    cluster: Annotated[
+        str | None, typer.Argument(metavar="[HOST:PORT,...]", help="HTTP addresses of one or more nodes.")
+    ] = None,
+    none: Annotated[bool, typer.Option("--none", help=f"Remove the choice, and use {DEFAULT_SERVERS} again.")] = False,
+) -> None:
+    """Choose or show the current cluster."""
+    from .login import show_current, use_cluster
+
+    if none and cluster is not None:
+        raise typer.BadParameter("give an address or --none, not both")
+    if none or cluster is not None:
+        use_cluster(cluster)
+    else:
+        show_current()
 
 
 def logout_command(
     server: Annotated[
-        str, typer.Argument(metavar="[HOST:PORT]", envvar="OTTLA_SERVERS", help="HTTP address of a node.")
+        str,
+        typer.Argument(
+            metavar="[HOST:PORT]", envvar="OTTLA_SERVERS", callback=or_current, help="HTTP address of a node."
+        ),
     ] = DEFAULT_SERVERS,
 ) -> None:
     """Remove a saved login."""

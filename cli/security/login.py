@@ -1,13 +1,24 @@
-"""`ottla login` and `logout`: save or remove the login that the CLI and the SDK use for this OS user."""
+"""`ottla login`, `logout` and `use`: the logins and the current cluster of this OS user."""
 
+import os
 import sys
+from contextlib import suppress
 from pathlib import Path
 from shlex import quote
 
 import typer
 
-from ottla.client.cluster.connect_options import parse_servers
-from ottla.client.cluster.login import SavedLogin, logins_file, read_logins, remove_logins, save_login
+from ottla.client.cluster.connect_options import default_servers, parse_servers
+from ottla.client.cluster.login import (
+    SavedLogin,
+    choose_cluster,
+    current_cluster,
+    logins_file,
+    read_logins,
+    remove_logins,
+    save_login,
+    saved_login,
+)
 from ottla.client.cluster.tls import MACHINE
 from ottla.client.errors import AuthenticationFailed, OttlaError, RequestFailed
 from ottla.common.command_errors import NotFound
@@ -15,7 +26,7 @@ from ottla.common.messages import eprint
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
 
-from ..options import confirm
+from ..options import DEFAULT_SERVERS, confirm, is_terminal
 from ..sdk import advised, run_async
 from .certificates import fingerprints, shown_by
 from .users import read_password
@@ -24,7 +35,14 @@ LOOPBACK = frozenset({"127.0.0.1", "::1", "localhost"})
 
 
 def log_in(
-    server: str, user: str | None, password_file: Path | None, expires_s: float, expected: str | None, *, yes: bool
+    server: str,
+    user: str | None,
+    password_file: Path | None,
+    expires_s: float,
+    expected: str | None,
+    *,
+    yes: bool,
+    use: bool = False,
 ) -> None:
     """Log in at a node with a password, and save a token for later commands. Raises OttlaError.
 
@@ -62,7 +80,51 @@ def log_in(
         raise
     path = save_login(saved)
     eprint(f"Logged in as {name}. Commands and programs of yours use this login, which is in {path}.")
-    eprint(f"Try: ottla topic ls --servers {address}")
+    was_asked = not user or password_file is None or (ca is not None and expected is None)  # else it may be a script
+    if use or (was_asked and not yes and not _is_default(saved) and _wants_current(address)):
+        use_cluster(server)
+    elif not _is_default(saved):
+        eprint(f"Commands without --servers still act on {default_servers()}. To change that: ottla use {address}")
+    eprint("Try: ottla topic ls" + f" --servers {address}" * (not _is_default(saved)))
+
+
+def _is_default(login: SavedLogin) -> bool:
+    return any(each.strip() in login.servers for each in default_servers().split(","))
+
+
+def _wants_current(address: Address) -> bool:
+    with suppress(EOFError, typer.Abort):  # the login is saved in any case
+        question = f"Make {address} the current cluster, for commands and programs that name none?"
+        return is_terminal() and typer.confirm(question, err=True)
+    return False
+
+
+def use_cluster(servers: str | None) -> None:
+    """Choose the current cluster, or none. No node is contacted. Raises ConfigError."""
+    if servers is not None:
+        addresses = parse_servers(servers)
+        login = saved_login(addresses)
+        # Only the CA proves that the addresses which the nodes advertise lead to the same cluster from here.
+        others = login.servers if login is not None and login.ca is not None else ()
+        servers = ",".join(dict.fromkeys([*map(str, addresses), *others]))
+    choose_cluster(servers)
+    eprint(f"Your commands and programs that name no cluster now act on {servers or DEFAULT_SERVERS}.")
+    _warn_of_variable()
+
+
+def show_current() -> None:
+    """Print the servers that a command would use, and name the saved logins. Raises ConfigError."""
+    print(default_servers(), flush=True)
+    if current_cluster() is None:
+        eprint("No cluster is current. To choose one: ottla use HOST:PORT")
+    _warn_of_variable()
+    if saved := read_logins(logins_file()):
+        eprint(f"You are logged in at {', '.join(login.servers[0] for login in saved)}.")
+
+
+def _warn_of_variable() -> None:
+    if named := os.environ.get("OTTLA_SERVERS"):
+        eprint(f"Warning: in this shell, OTTLA_SERVERS={named} takes precedence over the current cluster.")
 
 
 def log_out(servers: str) -> None:
@@ -77,6 +139,8 @@ def log_out(servers: str) -> None:
     for login in removed:
         eprint(f"Removed the login for {', '.join(login.servers)} from {path}.")
         eprint(f"Its token is valid until it expires or is removed: ottla token rm {id_of_token(login.token)}")
+        if set((current_cluster() or "").split(",")) & set(login.servers):
+            eprint("It is still the current cluster. To end that: ottla use --none")
 
 
 def _trusted(shown: dict[str, str], expected: str | None, *, yes: bool) -> str:

@@ -4,6 +4,8 @@ import hashlib
 import sys
 from pathlib import Path
 
+from ottla.client.administration.losses import deletion_loss
+from ottla.client.client import Client
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import eprint
 from ottla.streams.releases.deployment import describe_ranges
@@ -104,10 +106,16 @@ def reset(program: str, servers: str, to: str, inputs: list[str], *, dry_run: bo
     if dry_run:
         eprint(f"Would delete {action} from {to}.")
         return
+
+    async def count(client: Client) -> list[str]:
+        topics = await client.admin.list_topics()
+        return await deletion_loss(client.cluster, [each for each in topics if each.name in found.deleted])
+
     confirm(
         f"Delete {action} from {to}? Tables get their earlier rows again. Other state from earlier records, and state "
         "from those that the inputs no longer have, is lost. Outputs are written again.",
         yes,
+        [] if yes else with_client(servers, count),
     )
     with_client(servers, lambda client: reset_application(client, app, target, inputs))
     eprint(f"Reset {app.name}. Its outputs are still there, and new ones are appended.")

@@ -11,7 +11,7 @@ from ottla.common.addresses import has_port, split_address
 from ottla.common.errors import ConfigError
 from ottla.protocol.addresses import Address
 
-from .login import Credentials, TokenFunction, credentials_of, saved_login
+from .login import Credentials, TokenFunction, credentials_of, current_cluster, saved_login
 from .tls import tls_context
 
 
@@ -56,8 +56,8 @@ DEFAULT_SERVERS = "$OTTLA_SERVERS"
 
 
 def default_servers() -> str:
-    """Return the default bootstrap servers: those in OTTLA_SERVERS, or else the default port on 127.0.0.1."""
-    return os.environ.get("OTTLA_SERVERS") or f"127.0.0.1:{DEFAULT_PORT}"
+    """Return the servers in OTTLA_SERVERS, else the current cluster, else the default port on 127.0.0.1."""
+    return os.environ.get("OTTLA_SERVERS") or current_cluster() or f"127.0.0.1:{DEFAULT_PORT}"
 
 
 def parse_servers(servers: str | Iterable[str]) -> tuple[Address, ...]:

@@ -362,9 +362,44 @@ def forget_servers(servers: Iterable[Address], is_stale: Callable[[SavedLogin], 
 
 
 def _write_logins(path: Path, logins: list[SavedLogin]) -> None:
+    _write_privately(path, msgspec.json.format(msgspec.json.encode(logins)))
+
+
+def _write_privately(path: Path, content: bytes) -> None:
     path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
     temporary = path.with_name(path.name + ".tmp")
     temporary.unlink(missing_ok=True)
     with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-        file.write(msgspec.json.format(msgspec.json.encode(logins)) + b"\n")
+        file.write(content + b"\n")
     temporary.replace(path)
+
+
+# --- the current cluster ----------------------------------------------------------------------------------------------
+# It has a file of its own, since it needs no login, and earlier releases rewrite the file of the logins.
+
+
+def _current_file() -> Path:
+    return Path(f"{logins_file()}.current")
+
+
+def current_cluster() -> str | None:
+    """Return the servers that `ottla use` has chosen, or None. Raises ConfigError if the choice cannot be read."""
+    path = _current_file()
+    if not os.path.exists(path):
+        return None
+    try:
+        return path.read_text(encoding="utf-8-sig").strip() or None
+    except (OSError, UnicodeDecodeError) as error:
+        raise ConfigError(f"{path} cannot be read: {error}.", hint="Choose again: ottla use HOST:PORT") from error
+
+
+def choose_cluster(servers: str | None) -> None:
+    """Save the current cluster, or with None remove the choice. Raises ConfigError."""
+    path = _current_file()
+    try:
+        if servers is None:
+            path.unlink(missing_ok=True)
+        else:
+            _write_privately(path, servers.encode())
+    except OSError as error:
+        raise ConfigError(f"{path} cannot be changed: {error.strerror}.") from error

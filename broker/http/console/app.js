@@ -8,7 +8,7 @@ const LOADERS = {
   Access: () => import('./access.js'), Application: () => import('./streams.js'), Applications: () => import('./streams.js'), Clients: () => import('./clients.js'),
   Connector: () => import('./connectors.js'), Connectors: () => import('./connectors.js'), Group: () => import('./groups.js'), Groups: () => import('./groups.js'),
   Mirrors: () => import('./mirrors.js'), Nodes: () => import('./nodes.js'), OwnPassword: () => import('./access_forms.js'), Subject: () => import('./schemas.js'), Subjects: () => import('./schemas.js'),
-  Topic: () => import('./topic.js'), Topics: () => import('./topics.js'),
+  Topic: () => import('./topic.js'), Topics: () => import('./topics.js'), Trash: () => import('./trash.js'),
 };
 const loaded = new Map();
 
@@ -131,6 +131,7 @@ function App() {
     : screen === 'schemas' ? (name ? html`<${Part} part="Subject" name=${name} tab=${tab} key=${name} query=${query} setQuery=${setQuery} />` : html`<${Part} part="Subjects" query=${query} setQuery=${setQuery} />`)
     : screen === 'connectors' ? (name ? html`<${Part} part="Connector" name=${name} key=${name} query=${query} />` : html`<${Part} part="Connectors" query=${query} setQuery=${setQuery} />`)
     : screen === 'streams' ? (name ? html`<${Part} part="Application" name=${name} key=${name} />` : html`<${Part} part="Applications" query=${query} setQuery=${setQuery} />`)
+    : screen === 'trash' ? html`<${Part} part="Trash" query=${query} setQuery=${setQuery} />`
     : screen === 'mirrors' ? html`<${Part} part="Mirrors" query=${query} setQuery=${setQuery} />`
     : screen === 'clients' ? html`<${Part} part="Clients" tab=${name} instance=${tab} key=${name} query=${query} setQuery=${setQuery} />`
     : screen === 'access' ? html`<${Part} part="Access" tab=${name} query=${query} setQuery=${setQuery} />`

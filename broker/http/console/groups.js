@@ -1,4 +1,4 @@
-import { Action, Command, Confirm, Dialog, Loaded, PAGE_ROWS, Paged, Problem, Stat, go, html, link, useHistory, usePoll, useRefusal, useState } from './parts.js';
+import { Action, ClusterName, Command, Confirm, Dialog, Loaded, PAGE_ROWS, Paged, Problem, Stat, go, html, link, useHistory, usePoll, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
 import { Jobs } from './queues.js';
 import { whole } from './text.js';
@@ -48,12 +48,12 @@ function Seek({ group, topics, close, done }) {
   };
   const change = (set) => (event) => { set(event.target.value); setChanges(null); };
   return html`<${Dialog} title=${`Reset offsets of ${group}`} close=${close}><form onSubmit=${(event) => { event.preventDefault(); run(changes === null); }}>
-    <${Problem} error=${error} />
+    <${ClusterName} /><${Problem} error=${error} />
     <label>Topic<input value=${topic} onInput=${change(setTopic)} list="topics" required /><datalist id="topics">${topics.map((each) => html`<option key=${each} value=${each} />`)}</datalist></label>
     <label>Reset to<select value=${to} onChange=${change(setTo)}><option value="start">earliest</option><option value="end">latest: skip existing records</option><option value="time">a time before now</option></select></label>
     ${to === 'time' && html`<label>Time before now, such as 30m, 2h or 1d<input value=${ago} onInput=${change(setAgo)} /></label>`}
     ${changes && html`<${Paged} rows=${changes} noun="partitions">${(page) => html`<table><thead><tr><th class="number">Partition</th><th class="number">Current offset</th><th class="number">New offset</th></tr></thead><tbody>${page.map((each) => html`<tr key=${each.partition}><td class="number">${each.partition}</td><td class="number">${each.before ?? 'none'}</td><td class="number">${each.after}</td></tr>`)}</tbody></table>`}<//>`}
-    <p class="soft">A later offset skips unread records, and an earlier one repeats records. The current offsets are not kept.</p>
+    <p class="soft">A later offset skips unread records, and an earlier one repeats records. To undo it for a consumer group: <code>ottla group seek ${group} --undo</code></p>
     <${Command}>ottla group seek ${group} --topic ${topic} --to ${body.to}<//>
     <menu><button type="button" onClick=${close}>Cancel</button><button class="main">${changes === null ? 'Preview' : 'Apply'}</button></menu></form><//>`;
 }
@@ -94,5 +94,6 @@ export function Group({ name }) {
       ${group.type === 'share' && html`<${Paged} rows=${[...new Set(group.partitions.map((row) => row.topic))]} noun="topics" size=${5}>${(page) => page.map((topic) => html`<${Jobs} key=${topic} topic=${topic} group=${name} />`)}<//>`}
       ${dialog === 'seek' && html`<${Seek} group=${name} topics=${[...new Set(group.partitions.map((row) => row.topic))]} close=${() => setDialog(null)} done=${poll.refresh} />`}`; }}<//>
     ${dialog === 'delete' && html`<${Confirm} title=${`Delete ${name}?`} name=${name} action="Delete the group" command=${`ottla group rm ${name}`} close=${() => setDialog(null)}
-      run=${async () => { await send('DELETE', `v1/groups/${encodeURIComponent(name)}`); go('groups'); }}><p>Its committed offsets, or its progress in queues, are deleted for good. Its next consumers then skip or repeat records. The topics keep their records.</p><//>`}`;
+      run=${async () => { await send('DELETE', `v1/groups/${encodeURIComponent(name)}`); go('groups'); }}><p>Its committed offsets, or its progress in queues, are deleted. Its next consumers then skip or repeat records. The topics keep their records.</p>
+      <p>The progress in queues is gone for good. To bring offsets back: <code>ottla group seek ${name} --undo</code></p><//>`}`;
 }

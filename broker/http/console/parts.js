@@ -164,20 +164,24 @@ export function Dialog({ title, close, children }) {
 
 export const Command = ({ children }) => html`<p class="soft">Equivalent command: <code>${children}</code></p>`;
 
-// A dialog before something is destroyed. The user types its name.
-export function Confirm({ title, name, action, command, run, close, children }) {
+export const ClusterName = ({ id }) => html`<p>Cluster: <strong>${location.host}</strong>${id && ` (id ${id})`}</p>`;
+
+// A dialog before something is destroyed. The user types its name, once it is `ready`.
+export function Confirm({ title, name, action, command, run, close, children, clusterId, ready = true }) {
   const [typed, setTyped] = useState('');
+  const input = useRef(null);
+  useEffect(() => { input.current?.focus(); }, [ready]);
   const [error, setError] = useState(null);
   const submit = async (event) => {
     event.preventDefault();
     try { await run(); close(); } catch (failed) { setError(failed); }
   };
   return html`<${Dialog} title=${title} close=${close}><form onSubmit=${submit}>
-    ${children}<${Problem} error=${error} />
-    <label>Type ${name} to confirm<input value=${typed} onInput=${(event) => setTyped(event.target.value)} autocomplete="off" /></label>
+    <${ClusterName} id=${clusterId} />${children}<${Problem} error=${error} />
+    ${ready && html`<label>Type ${name} to confirm<input value=${typed} onInput=${(event) => setTyped(event.target.value)} autocomplete="off" ref=${input} /></label>`}
     <${Command}>${command}<//>
     <menu><button type="button" onClick=${close}>Cancel</button>
-    <button class="danger" disabled=${typed !== name}>${action}</button></menu></form><//>`;
+    <button class="danger" disabled=${!ready || typed !== name}>${action}</button></menu></form><//>`;
 }
 
 export const link = (...parts) => '#/' + parts.map(encodeURIComponent).join('/');

@@ -1,16 +1,10 @@
 import { Action, Command, Confirm, Dialog, Loaded, Paged, Problem, Stat, go, html, link, useMetrics, usePoll, useRefusal, useState } from './parts.js';
 import { Records } from './records.js';
-import { send } from './api.js';
+import { get, send } from './api.js';
 import { byteRate, bytes, countRate, rate, whole } from './text.js';
 
 const TABS = { records: 'Records', partitions: 'Partitions', groups: 'Groups', settings: 'Settings' };
-const SHORTER = 'A lower limit deletes the oldest records for good, also in the remote store.';
-const LOSSES = {
-  'retention.ms': SHORTER,
-  'retention.bytes': SHORTER,
-  'cleanup.policy': 'Adding delete removes records beyond the retention for good, and adding compact all but the newest of each key.',
-  'remote.storage.enable': 'With false, records that are only in the remote store leave the topic, and are deleted after the grace period. To keep them and stop uploads, set remote.log.copy.disable instead.',
-};
+const Warnings = ({ of }) => of.warnings.map((line) => html`<p key=${line}>${line}</p>`);
 
 function Partitions({ partitions }) {
   const tiered = partitions.some((row) => row.remote);
@@ -26,16 +20,35 @@ function Partitions({ partitions }) {
 function Change({ topic, setting, close, done }) {
   const [value, setValue] = useState(setting.value);
   const [error, setError] = useState(null);
+  const [losses, setLosses] = useState(null);
+  const path = `v1/topics/${encodeURIComponent(topic)}`;
+  const change = async (next) => { await send('PATCH', `${path}/configs`, { configs: { [setting.name]: next } }); done(); };
   const apply = async (next) => {
-    try { await send('PATCH', `v1/topics/${encodeURIComponent(topic)}/configs`, { configs: { [setting.name]: next } }); done(); close(); } catch (failed) { setError(failed); }
+    try {
+      const found = await get(`${path}/losses?${new URLSearchParams({ setting: setting.name, ...(next !== null && { value: next }) })}`);
+      if (found.warnings.length) setLosses({ ...found, next }); else { await change(next); close(); }
+    } catch (failed) { setError(failed); }
   };
+  if (losses) {
+    return html`<${Confirm} title=${`Change ${setting.name}?`} name=${topic} action="Change the setting" command=${`ottla topic set ${topic} ${setting.name}=${losses.next ?? ''}`}
+      clusterId=${losses.cluster_id} close=${close} run=${() => change(losses.next)}><${Warnings} of=${losses} /><//>`;
+  }
   return html`<${Dialog} title=${setting.name} close=${close}><form onSubmit=${(event) => { event.preventDefault(); apply(value); }}>
     <p class="soft">${setting.doc}</p><${Problem} error=${error} />
     <label>Value<input value=${value} onInput=${(event) => setValue(event.target.value)} autocomplete="off" /></label>
-    ${LOSSES[setting.name] && html`<p class="note">${LOSSES[setting.name]}</p>`}
     <${Command}>ottla topic set ${topic} ${setting.name}=${value}<//>
     <menu>${setting.source === 'topic' && html`<button type="button" onClick=${() => apply(null)}>Reset to default</button>`}
     <button type="button" onClick=${close}>Cancel</button><button class="main">Apply</button></menu></form><//>`;
+}
+
+// A refusal, as of a protected topic, takes the place of the question. A node that cannot count does not prevent it.
+function Delete({ topic, close }) {
+  const path = `v1/topics/${encodeURIComponent(topic)}`;
+  const losses = usePoll(`${path}/losses`, 0);
+  const unknown = losses.error?.status >= 500;
+  return html`<${Confirm} title=${`Delete ${topic}?`} name=${topic} action="Delete the topic" command=${`ottla topic rm ${topic}`} close=${close}
+    clusterId=${losses.data?.cluster_id} ready=${unknown || (losses.data !== null && !losses.error)} run=${async () => { await send('DELETE', path); go('topics'); }}>
+    <${Loaded} of=${losses}>${(found) => html`<${Warnings} of=${found} />`}<//>${unknown && html`<p>How many records would go, and who has not read them, is unknown.</p>`}<//>`;
 }
 
 function Settings({ topic, settings, done }) {
@@ -62,7 +75,6 @@ export function Topic({ name, tab = 'records', query, setQuery }) {
   const poll = usePoll(`v1/topics/${encodeURIComponent(name)}`, tab === 'records' ? 10000 : 2000);
   const [deleting, setDeleting] = useState(false);
   const refusal = useRefusal('delete', `topic:${name}`);
-  const uploaded = (poll.data?.partitions ?? []).reduce((sum, each) => sum + (each.remote?.bytes ?? 0), 0);
   return html`<div class="head"><h1>${name}</h1><${Action} refusal=${refusal} class="danger" onClick=${() => setDeleting(true)}>Delete<//></div>
     <${Traffic} topic=${name} />
     <nav class="tabs" aria-label="Topic sections">${Object.entries(TABS).map(([key, title]) => html`<a key=${key} href=${link('topics', name, key)} aria-current=${key === tab ? 'page' : null}>${title}</a>`)}</nav>
@@ -72,8 +84,5 @@ export function Topic({ name, tab = 'records', query, setQuery }) {
       : tab === 'groups' ? (topic.groups.length === 0 ? html`<p class="empty">No group reads this topic.</p>`
         : html`<${Paged} rows=${topic.groups} noun="groups">${(page) => html`<table><tbody>${page.map((each) => html`<tr class="row" key=${each.group}><td><a href=${link('groups', each.group)}>${each.group}</a></td><td class="number">lag ${whole(each.lag)}</td></tr>`)}</tbody></table>`}<//>`)
       : html`<${Records} topic=${name} partitions=${topic.partitions.length} key=${name} query=${query} setQuery=${setQuery} />`}<//>
-    ${deleting && html`<${Confirm} title=${`Delete ${name}?`} name=${name} action="Delete the topic" command=${`ottla topic rm ${name}`} close=${() => setDeleting(false)}
-      run=${async () => { await send('DELETE', `v1/topics/${encodeURIComponent(name)}`); go('topics'); }}>
-      <p>This deletes the topic and its records${poll.data ? ` (about ${whole(poll.data.partitions.reduce((sum, each) => sum + (each.end - each.start), 0))})` : ''}. Those on the disks are gone for good.</p>
-      ${uploaded > 0 && html`<p>The uploaded records (${bytes(uploaded)}) are deleted after the grace period, three days by default. <code>ottla remote undelete ${name}</code> brings them back until then.</p>`}<//>`}`;
+    ${deleting && html`<${Delete} topic=${name} close=${() => setDeleting(false)} />`}`;
 }

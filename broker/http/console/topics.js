@@ -32,7 +32,7 @@ export function Topics({ query, setQuery }) {
   const change = (more) => setQuery({ ...query, ...more });
   const poll = usePages(`v1/topics?match=${encodeURIComponent(match)}&sort=${sort}&internal=${internal === '1'}`);
   const by = [sort, (name) => change({ sort: name })];
-  return html`<div class="head"><h1>Topics</h1><${Action} refusal=${refusal} class="main" onClick=${() => setCreating(true)}>New topic<//></div>
+  return html`<div class="head"><h1>Topics</h1><a href=${link('trash')}>Trash</a><${Action} refusal=${refusal} class="main" onClick=${() => setCreating(true)}>New topic<//></div>
     <div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => change({ match: event.target.value })} /></label>
       <label>Internal topics<select value=${internal} onChange=${(event) => change({ internal: event.target.value })}><option value="">hidden</option><option value="1">shown</option></select></label></div>
     <${Loaded} of=${poll}>${({ topics, total }) => total === 0

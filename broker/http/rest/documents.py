@@ -248,6 +248,40 @@ class SettingsChanged(Done, omit_defaults=True):
     warning: str | None = None
 
 
+class Losses(msgspec.Struct):
+    """Sentences for a person about the records that a change would delete. There are none if it deletes nothing."""
+
+    cluster_id: str
+    warnings: list[str]
+
+
+class TrashRow(msgspec.Struct, kw_only=True):
+    """An item of the trash. ``reason`` is deleted, trimmed or retention, and ``undo`` the command that undeletes it.
+
+    ``records`` is an upper bound, ``bytes`` counts all replicas, and ``problem`` says what an undelete would lack.
+    """
+
+    topic: str
+    topic_id: str
+    reason: str
+    time_ms: int
+    expires_ms: int
+    partitions: int
+    records: int
+    bytes: int
+    problem: str | None
+    undo: str
+
+
+class TrashList(msgspec.Struct):
+    """A page of the trash, by default the newest item first. ``retention_ms`` is 0 if the trash is off."""
+
+    items: list[TrashRow]
+    total: int
+    next: str | None
+    retention_ms: int
+
+
 class RecordPosition(msgspec.Struct):
     """Where a record is stored, and its time."""
 
