@@ -9,6 +9,7 @@ import os
 import signal
 import subprocess
 import sys
+import tempfile
 from collections.abc import Generator, Iterator
 from pathlib import Path
 
@@ -38,6 +39,10 @@ for _variable in (
 ):  # nodes and commands refuse unknown variables that begin with OTTLA_
     if f"OTTLA_{_variable}" in os.environ:
         os.environ[f"TESTS_{_variable}"] = os.environ.pop(f"OTTLA_{_variable}")
+# No test may reach the developer's current cluster, or use a saved login.
+os.environ.pop("OTTLA_LOGINS", None)
+if (Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "ottla").exists():
+    os.environ["XDG_CONFIG_HOME"] = tempfile.mkdtemp(prefix="ottla-config-")
 for _ignored in (signal.SIGHUP, signal.SIGINT):  # under nohup or in the background: the tested programs inherit it
     if signal.getsignal(_ignored) is signal.SIG_IGN:
         signal.signal(_ignored, signal.SIG_DFL if _ignored is signal.SIGHUP else signal.default_int_handler)

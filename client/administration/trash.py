@@ -38,7 +38,8 @@ async def list_trash(cluster: Cluster, topic: str = "") -> TrashListed:
 def chosen(listed: TrashListed, topic: str, *, trimmed: bool) -> TrashItem:
     """Return the newest item, preferring one with records. Raises TopicNotFound."""
     items: Sequence[TrashItem] = [each for each in listed.items if not trimmed or each.reason != "deleted"]
-    if items:
+    deleted = {each.topic_id for each in items if each.reason == "deleted"}  # even if a trim has emptied it before
+    if items := [each for each in items if each.reason == "deleted" or each.topic_id not in deleted]:
         return next((each for each in items if each.records or each.problem), items[0])
     hint = "To list the trash: ottla topic ls --deleted"
     if not listed.retention_ms:

@@ -45,6 +45,7 @@ class Shell:
 
     def __init__(self, servers=()) -> None:
         self._servers = ",".join(servers)
+        self._asked = ""  # the line that gets a terminal, without which a change of settings does not ask
 
     async def __call__(self, line: str, code: int | None = 0) -> Ended:
         words = shlex.split(line) + (["--servers", self._servers] if "--servers" in options_of(line) else [])
@@ -52,6 +53,7 @@ class Shell:
             redirect_stdout(io.StringIO()) as out,
             redirect_stderr(io.StringIO()) as err,
             patch("sys.stdin", io.StringIO("n\n")),
+            patch("ottla.cli.manage.configs.is_terminal", return_value=line == self._asked),
         ):
             ended = Ended(await self._run(words), out.getvalue(), err.getvalue())
         assert code in (None, ended.code), (line, ended)
@@ -78,6 +80,7 @@ class Shell:
             assert await (self.json if "-o" in options else self)(f"{confirmed} --dry-run")
             assert await observed() == before, f"{line} has ignored --dry-run"
         if "-y" in options:
+            self._asked = line
             assert "Nothing changed." in (await self(line, code=1)).err
             assert await observed() == before, f"{line} has not waited for the answer"
         await self(confirmed)

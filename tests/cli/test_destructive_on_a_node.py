@@ -89,6 +89,38 @@ async def test_topic_rm_deletes_only_its_topic(ottla, client):
     assert await ottla.destroy("topic rm gone", state) == ["gone-not"]
 
 
+async def test_for_good_and_purge_take_only_their_records_from_the_trash(ottla, client):
+    async def state():
+        rows = await ottla.json("topic ls --deleted")
+        return {row["name"]: row["records"] for row in rows if row["name"].startswith("bin")}
+
+    for name in ("bin", "bin2", "bin3"):
+        await fill(client, name, 2)
+        await ottla(f"topic trim {name} --to 2 -y")
+    assert await ottla.destroy("topic trim bin --to 2 -p 0 --for-good", state) == {"bin": 2, "bin2": 4, "bin3": 4}
+    assert await ottla.destroy("topic rm bin2 --for-good", state) == {"bin": 2, "bin3": 4}
+    assert await ottla.destroy("topic purge bin", state) == {"bin3": 4}
+    await ottla("topic purge '' -y", code=3)
+    await ottla("topic undelete bin2", code=3)
+
+
+@pytest.mark.slow
+async def test_undelete_overwrites_nothing_and_takes_the_chosen_item(ottla, client):
+    async def extent(name):
+        [found] = (await client.admin.describe_topic(name, current=True)).partitions
+        return found.start_offset, found.end_offset
+
+    await fill(client, "back")
+    await ottla("topic trim back --to 2 -y")
+    assert "--as back-old" in (await ottla("topic undelete back", code=2)).err
+    await ottla("topic rm back -y")
+    await client.admin.create_topic("back")
+    assert "--as back-old" in (await ottla("topic undelete back", code=1)).err
+    await ottla("topic undelete back --as back-rest --skip-missing")
+    await ottla("topic undelete back --as back-head --trimmed")
+    assert [await extent(name) for name in ("back", "back-rest", "back-head")] == [(0, 0), (2, 5), (0, 2)]
+
+
 async def test_topic_set_changes_only_its_config(ottla, client):
     async def state():
         return dict((await client.admin.describe_topic("short", current=True)).configs)

@@ -70,6 +70,7 @@ class Shell:
                 [admin.broker_config(node) for node in (None, 1)],
                 [admin.describe_group(group.group_id).partitions for group in admin.list_groups().groups],
                 [(each.transactional_id, each.state) for each in admin.list_transactions().transactions],
+                [(each.topic_id, each.reason) for each in admin.list_trash()],
                 self("schema ls"),
             )
 
@@ -183,10 +184,21 @@ streams reset counter.py -y | streams top counter
 token add admin | token ls | token rm abcdefgh | sql 'from orders'
 topic create new | topic grow orders -p 2 | topic rm orders -y | topic set orders retention.ms=1d | topic show orders
 topic scrub orders | topic trim orders --to end -y | txn abort finished -y | txn show finished
+topic undelete orders | topic purge orders -y | topic rm orders --for-good -y
 upgrade check | upgrade finalize -y | upgrade status
 user add eve --generate | user ls | user passwd admin --generate | user rm admin -y | user show admin
 """
-FILTERED = ("group ls", "partition ls", "queue ls", "schema ls", "streams ls", "topic ls", "txn ls", "txn ls --hanging")
+FILTERED = (
+    "group ls",
+    "partition ls",
+    "queue ls",
+    "schema ls",
+    "streams ls",
+    "topic ls",
+    "topic ls --deleted",
+    "txn ls",
+    "txn ls --hanging",
+)
 """These list what the user may see."""
 ELSEWHERE = {
     "export": "prints what the user may see, which tests/teams checks",
@@ -269,6 +281,8 @@ DRY_RUNS = [
     ("topic trim compacted --to end -y", "POLICY-VIOLATION"),
     ("topic rm __schemas -y", "INVALID-TOPIC"),
     ("topic rm doomed -y", None),
+    ("topic purge doomed -y", None),
+    ("topic purge doomed -y", "NOT-FOUND"),
     ("group seek billing --to orders:0:99 -y", "OFFSET-OUT-OF-RANGE"),
     ("group seek billing --to end -y", None),
     ("group forget billing compacted -y", None),

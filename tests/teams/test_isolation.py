@@ -25,8 +25,9 @@ from ottla.broker.http.route_table import ROUTES, SCHEMA_PATHS, RouteProtection
 from ottla.broker.kafka.request_table import REQUESTS
 from ottla.broker.kafka.versions import SUPPORTED_VERSIONS, ApiKey
 from ottla.client import OttlaError, connect
+from ottla.protocol import trash
 from ottla.protocol.primitives import topic_id_bytes
-from ottla.protocol.requests import Request
+from ottla.protocol.requests import ErrorResponse, Request
 from tests.broker.kafka.examples import example as kafka_example
 from tests.broker.kafka.kio_bytes import frame_of, request_class
 from tests.broker.security.sample_requests import example
@@ -64,11 +65,14 @@ schema add @spare-value %.avsc | schema check @orders-value %.avsc | schema show
 schema set @orders-value compatibility=FULL | schema rm @spare-value -y
 bench produce -t @bench --count 1 | bench consume -t @bench | bench end-to-end -t @bench --count 1
 topic trim @spare --to end -y | topic rm @spare -y
+topic undelete @spare | topic trim @spare --to end --for-good -y | topic rm @spare --for-good -y | topic purge @spare -y
+topic create @bin | produce @bin < %.txt | topic rm @bin -y | topic undelete @bin --as @%-bin | topic rm @%-bin -y
 """)
 """Each team runs these for its own prefix, in this order. For the other's, they are refused."""
 LISTS = rows(
     "export | topic ls | partition ls | group ls | queue ls | schema ls | txn ls | consume --pattern '.*orders'"
 )
+LISTS += ["topic ls --deleted"]
 """These show a team's own resources."""
 OTHER_COMMANDS = rows("""
 acl grant a team b.* | acl ls | acl revoke b -y | acl test b read topic:b.orders | audit | txn ls --hanging
@@ -131,6 +135,7 @@ def state_of_b(shared: Shared) -> object:
             [(name, admin.group_config(name), admin.describe_group(name).partitions) for name in groups],
             [each for each in admin.list_transactions().transactions if each.transactional_id.startswith("b.")],
             (
+                [(it.topic_id, it.reason, it.records) for it in admin.list_trash() if it.name.startswith("b.")],
                 admin.list_acls(),
                 admin.list_users(),
                 admin.list_tokens(),
@@ -212,6 +217,7 @@ PUT /v1/topics/@orders/keys/k {RECORD} | GET /v1/topics/@orders/keys/k | GET /v1
 DELETE /v1/topics/@orders/keys/k | GET /v1/topics/@orders/search?find=e | GET /v1/history?topic=@orders
 POST /v1/topics {{"topic": "@new"}} | PATCH /v1/topics/@new/configs {{"configs": {{"retention.ms": "9999999"}}}}
 POST /v1/topics/@new/partitions {{"total": 2}} | DELETE /v1/topics/@new
+GET /v1/topics/@orders/losses | GET /v1/topics/@orders/losses?setting=retention.ms&value=1
 GET /v1/groups/@readers | POST /v1/groups/@readers/offsets {{"to": "end"}} | DELETE /v1/groups/@readers?dry_run=true
 POST /v1/transactions {{"records": [{{"topic": "@orders", "value": {{"data": 1}}}}]}} | GET /v1/transactions/@txn
 GET {QUEUE} | GET {QUEUE}/dead-letters | GET {QUEUE}/dead-letters/records | POST {QUEUE}/dead-letters/retry
@@ -224,6 +230,7 @@ POST /compatibility/subjects/@new-value/versions/1 {{"schema": "\\"int\\""}} | D
 OTHER_ROUTES = rows("""
 GET / | GET /console/v/x | GET /health/live | GET /health/ready | GET /health/settled | POST /v1/login | GET /v1/ca
 GET /v1/stream | GET /openapi.json | GET /v1/session | POST /v1/session | POST /v1/worker-certificates {}
+GET /v1/trash | GET /v1/trash?match=b.
 GET /v1/topics | GET /v1/groups | GET /v1/group-lags | GET /v1/transactions | POST /v1/transactions/b.txn/abort
 GET /v1/hanging-transactions | POST /v1/hanging-transactions/b.orders/0/1/abort | GET /v1/history | GET /v1/cluster
 POST /v1/nodes/1/drain | POST /v1/nodes/1/undrain | GET /v1/mirrors | GET /v1/mirrors/main/topics | GET /v1/clients
@@ -347,6 +354,28 @@ async def test_requests_of_the_sdk(teams: Shared) -> None:
                     assert_hidden(msgspec.to_builtins(response, enc_hook=bytes, builtin_types=(bytes,)), request)
                     served.add(request_type)
     assert served == set(get_args(Request))
+
+
+async def test_the_id_of_a_deleted_topic_gives_no_access(teams: Shared) -> None:
+    async with connect(teams.running.servers, token=teams.tokens["b"]) as client:
+        [theirs] = [each.topic_id for each in await client.admin.list_trash(of("b", "@%-bin"))]
+    async with connect(teams.running.servers, token=teams.tokens["a"]) as client:
+        [own] = await client.admin.list_trash("a.bin")
+        assert await client.admin.list_trash(theirs) == await client.admin.list_trash("b.bin") == []
+        for request in (
+            trash.UndeleteRequest(theirs, False, "a.taken", False, theirs),
+            trash.UndeleteRequest(theirs, True, "a.taken", True, theirs),
+            trash.UndeleteRequest(own.topic_id, False, "b.given", False, theirs),
+            trash.PurgeTrashRequest("a.bin", theirs),
+            trash.PurgeTrashRequest("b.bin", theirs),
+            trash.DescribeCopiesRequest((theirs,), 0),
+            trash.ReadCopyRequest(theirs, 0, "", 0, 1),
+        ):
+            response, _ = await client.cluster.ask_any(request)
+            assert isinstance(response, ErrorResponse), request
+            assert re.search("may not|is not an id", response.message), response
+            assert_hidden(response, request)
+        assert "a.taken" not in {each.name for each in await client.admin.list_topics(current=True)}
 
 
 def test_requests_of_kafka(teams: Shared) -> None:

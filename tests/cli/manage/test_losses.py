@@ -1,43 +1,132 @@
-"""Commands that delete records say which, also those in the remote store."""
+"""Commands that delete records first name the cluster, the records and their readers, and then the way back."""
+
+import re
+import time
 
 import pytest
 
-from ottla.cli.main import run
-from ottla.cli.manage.losses import setting_losses
-from ottla.client import sync
+from ottla.client import OttlaError, sync
 from ottla.client.testing import cluster
+from tests.cli.terminal import ottla
 from tests.helpers.polling import wait_until
 
 pytestmark = pytest.mark.slow
 
-BEFORE = {"cleanup.policy": "delete", "retention.ms": "1000", "retention.bytes": "-1"}
+
+@pytest.fixture(scope="module")
+def running():
+    with cluster(offsets_topic_num_partitions=1) as found, sync.connect(found) as client:
+        fill(client, "t")
+        client.admin.set_offsets("slow", {("t", 0): 1})
+        client.admin.set_offsets("done", "latest", topics="t")
+        with client.queue("t", group="jobs") as queue:
+            next(iter(queue)).retry()
+        yield found
+
+
+@pytest.fixture
+def client(running, monkeypatch):
+    monkeypatch.setenv("OTTLA_SERVERS", running.servers[0])
+    with sync.connect(running) as connected:
+        yield connected
+
+
+def fill(client, name, config=None):
+    """Each of two partitions gets three records of two days ago, and two new ones."""
+    client.admin.create_topic(name, 2, config=config)
+    times = [int((time.time() - days * 86_400) * 1000) for days in (2, 2, 2, 0, 0)]
+    with client.producer() as producer:
+        for number in range(2):
+            producer.send_columns(name, [b"tea"] * 5, partition=number, timestamps_ms=times)
 
 
 @pytest.mark.parametrize(
-    ("changes", "warnings"),
+    ("line", "records", "way_back"),
     [
-        ({"retention.ms": "999"}, 1),
-        ({"retention.ms": None}, 1),
-        ({"retention.bytes": "5"}, 1),
-        ({"retention.ms": "1000"}, 0),
-        ({"retention.ms": "-1"}, 0),
-        ({"retention.ms": "1", "cleanup.policy": " "}, 0),
-        ({"cleanup.policy": "delete,compact"}, 1),
+        ("topic rm t", 10, "ottla topic undelete t\n"),
+        ("topic rm t --for-good", 10, "for good"),
+        ("topic trim t --to 2", 4, "ottla topic undelete t --as t-old"),
+        ("topic trim t --to 2 --for-good", 4, "for good"),
+        ("topic set t retention.ms=1d", 6, "ottla topic set t retention.ms=\n"),
+        ("topic set t retention.ms=1d file.delete.delay.ms=0", 6, "for good"),
+        ("topic set t retention.bytes=1", 10, "--as t-old"),
+        ("topic set t retention.groups=done", 10, "--as t-old"),
+        ("topic set t cleanup.policy=compact", 10, "for good"),
+        ("config set log.retention.ms=1d", 6, "ottla config unset log.retention.ms"),
+        ("config set log.retention.ms=1d --node 1", 6, "--as t-old"),
+        ("config set log.retention.ms=1d trash.retention.ms=0", 6, "for good"),
     ],
 )
-def test_only_settings_that_delete_more_are_warned_of(changes, warnings):
-    assert len(setting_losses(BEFORE, changes)) == warnings
+def test_the_question_names_what_is_lost(client, running, line, records, way_back):
+    before = client.admin.topic_config("t")
+    asked = ottla(line, "n", code=1).partition("[y/N]")[0]
+    assert f"Cluster: {running.servers[0]} (id {client.admin.describe_cluster().cluster_id})" in asked
+    assert f" {records} records of t would go" in asked
+    assert f"Not yet read by: queue jobs ({records}), group slow ({records - 1})." in asked
+    assert way_back in asked
+    assert ("for good" in asked) != ("topic undelete" in asked)
+    assert client.admin.topic_config("t") == before
 
 
-def test_commands_name_what_they_delete(tmp_path, capsys, monkeypatch):
-    def command(line):
-        return run([*line.split(), "--servers", nodes.servers[0]]), capsys.readouterr().err
+def test_only_a_terminal_is_asked_and_only_about_a_loss(client):
+    fill(client, "s", {"retention.ms": -1})
+    assert "ottla topic set s retention.ms=-1" in ottla("topic set s retention.ms=30d")
+    ottla("topic set s retention.ms=20d -y", "")
+    assert "Up to 6 records" in ottla("topic set s retention.ms=1d --dry-run", "")
+    assert "No record of s" in ottla("topic set s retention.ms=", "y")
+    ottla("topic set s retention.ms=5d", "y")
+    for harmless in ("retention.ms=", "retention.ms=8d", "segment.ms=1d", "retention.ms=1 'cleanup.policy= '"):
+        assert "Warning" not in ottla(f"topic set s {harmless}", "")
+    ottla("topic set s retention.ms=soon", "", code=1)
 
-    asked = []
-    monkeypatch.setattr("typer.confirm", lambda question, err: asked.append(question))
+
+def test_a_protected_topic_is_refused_before_the_question(client):
+    fill(client, "p", {"protected": True})
+    for line in ("topic rm p", "topic trim p --to 1", "topic set p retention.ms=1", "config set log.retention.ms=1"):
+        assert "is protected" in ottla(line, "", code=1)
+    ottla("topic set p protected=false")
+    ottla("topic rm p --for-good -y")
+
+
+@pytest.mark.parametrize("failing", ["group_if_any", "list_offsets_of", "list_trash"])
+def test_what_cannot_be_found_out_is_unknown(client, monkeypatch, failing):
+    async def fail(*_, **__):
+        raise OttlaError("no response")
+
+    monkeypatch.setattr(f"ottla.client.administration.losses.{failing}", fail)
+    asked = ottla("topic rm t", "n", code=1)
+    assert "unknown" in asked
+    assert not re.search("No group|No record|for good", asked)
+
+
+@pytest.mark.parametrize(
+    ("name", "delay_ms", "kept"),
+    [("plain", None, "24 hours"), ("brief", 600_000, "10 minutes"), ("zero", 0, None), ("a-repartition", None, None)],
+)
+def test_the_printed_way_back_is_true(client, name, delay_ms, kept):
+    fill(client, name, {"retention.ms": -1} | ({} if delay_ms is None else {"file.delete.delay.ms": delay_ms}))
+    said = ottla(f"topic trim {name} --to 2 -y")
+    assert (kept or "for good") in said
+    assert bool(client.admin.list_trash(name)) == bool(kept)
+    if kept:
+        assert "4 records" in ottla(re.search("To undo: ottla (.*)", said)[1])
+        assert "leave the trash now" in ottla("config set trash.retention.ms=0", "n", code=1)
+        assert "4 records" in ottla(f"topic set {name} file.delete.delay.ms=1", "n", code=1)
+        assert "Cluster: " in ottla(f"topic purge {name}", "n", code=1)
+        assert "6 records" in ottla(re.search("To undo: ottla (.*)", ottla(f"topic rm {name} -y"))[1])
+
+
+def test_apply_names_the_loss_on_a_terminal(client, tmp_path):
+    for text, records in (("[topics]", 10), ('[topics.t]\nretention.ms = "1d"', 6)):
+        (tmp_path / "setup.toml").write_text(text)
+        assert f"queue jobs ({records})" in ottla(f"apply {tmp_path}/setup.toml --prune t", "", code=1)
+
+
+def test_without_the_trash_only_uploaded_records_return(tmp_path, monkeypatch):
     with cluster(remote_storage_url=str(tmp_path)) as nodes, sync.connect(nodes.servers) as client:
+        monkeypatch.setenv("OTTLA_SERVERS", nodes.servers[0])
         client.admin.create_topic("t", 1, config={"internal.segment.bytes": 100_000})
-        client.admin.create_topic("local", 1, config={"remote.storage.enable": "false"})
+        client.admin.create_topic("local", 1, config={"remote.storage.enable": "false", "file.delete.delay.ms": 9999})
         with client.producer() as producer:
             for _ in range(2):
                 producer.send("t", bytes(60_000))
@@ -45,13 +134,11 @@ def test_commands_name_what_they_delete(tmp_path, capsys, monkeypatch):
         wait_until(
             lambda: getattr(client.admin.describe_topic("t").partitions[0].remote, "size_bytes", 0), interval_s=0.05
         )
-        assert "set retention.ms=604800000 again" in command("topic set t retention.ms=1d")[1]
-        assert "Warning" not in command("topic set t retention.ms=2d")[1]
-        assert "the lower log.retention.ms deletes" in command("config set log.retention.ms=1d")[1]
-        off = "topic set t remote.storage.enable=false remote.log.delete.on.disable=true --dry-run"
-        assert "leave the topic. The uploaded records (58.7 KiB)" in command(off)[1]
-        assert (command("topic rm t")[0], len(asked)) == (1, 1)
-        assert "2 records" in asked[0]
-        assert "The uploaded records (58.7 KiB)" in asked[0]
-        assert command("topic rm t -y")[1].endswith("ottla remote undelete t\n")
-        assert command("topic rm local -y") == (0, "Removed local.\n")
+        off = "topic set t remote.storage.enable=false remote.log.delete.on.disable=true"
+        assert "leave the topic. The uploaded records (58.7 KiB)" in ottla(off, "n", code=1)
+        assert "remote undelete" not in ottla("topic rm t", "n", code=1)
+        ottla("config set trash.retention.ms=0")
+        assert "The trash is off" in ottla("topic ls --deleted")
+        assert "The uploaded records (58.7 KiB)" in ottla("topic rm t", "n", code=1)
+        assert ottla("topic rm t -y").endswith("ottla remote undelete t\n")
+        assert ottla("topic rm local -y").endswith("deleted for good from the disks.\n")
