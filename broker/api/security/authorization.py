@@ -39,7 +39,7 @@ from ...errors import ApiError
 from ...security.access import ANONYMOUS, Caller
 from ..request_table import REQUESTS, is_change
 from .hidden_topics import without_hidden_topics
-from .permissions import PerName
+from .permissions import PerName, in_trash
 from .schema_access import SchemaAccess
 
 AuthorizedResponse = tuple[Response, Sequence[Content]]
@@ -192,6 +192,9 @@ class RequestAuthorizer:
                     if name is None:
                         raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, UNKNOWN_ID)
                     if not may(need.operation, need.resource, name, or_cluster=need.or_cluster):
+                        if need.names is in_trash and not self.caller.may("describe", "topic", name):
+                            reason = "this user may not read the topic with this id"  # its name is hidden
+                            raise ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, reason)
                         raise self._refusal(need.operation, need.resource, name)
 
     def _require_named(self, request: CheckPermissionRequest) -> None:
