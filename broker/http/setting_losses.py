@@ -4,6 +4,7 @@ It is a client of the cluster, but is not in the SDK because it uses the control
 The changes must have been validated.
 """
 
+import shlex
 from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
@@ -43,7 +44,8 @@ class Loss(NamedTuple):
 
 
 class _Lowered(NamedTuple):
-    topic: TopicMetadata
+    name: str
+    configs: Mapping[str, str]
     before: Retention
     after: Retention
 
@@ -97,7 +99,7 @@ async def of_topic(client: Client, name: str, changes: Changes, *, with_counts: 
 
 async def _of_topic(client: Client, name: str, changes: Changes, with_counts: bool) -> Loss:
     cluster, loss = client.cluster, Loss([], [])
-    topic, entries = await cluster.current_topic(name), await client.admin.topic_config(name)
+    entries = await client.admin.topic_config(name)
     before = {each.name: each.value for each in entries if each.source == "topic"}
     after, every = _changed(before, changes), [_inherited(entries)]
     if RETENTION_CONFIGS & (before.keys() - after.keys()):  # the topic's entries do not show these defaults
@@ -105,19 +107,25 @@ async def _of_topic(client: Client, name: str, changes: Changes, with_counts: bo
             every = await node_defaults(client, name)
     default_ms = await losses.default_trash_ms(cluster)
     kept_ms = losses.trash_ms(default_ms, after)
-    candidates = (_Lowered(topic, Retention.of(before, each), Retention.of(after, each)) for each in every)
+    candidates = (_Lowered(name, after, Retention.of(before, each), Retention.of(after, each)) for each in every)
     if lowered := [each for each in candidates if each.after.deletes_more(each.before)][:1]:
-        old = [f"{key}={before.get(key, '')}" if before.get(key) != "" else f"'{key}= '" for key in changes]
         undo = [losses.way_back(kept_ms, name, is_trimmed=True)]
-        loss.warnings.extend(_warnings(lowered, f"ottla topic set {name} {' '.join(old)}", undo))
+        loss.warnings.extend(_warnings(lowered, _setting_again(name, before, changes), undo))
         loss.counts.extend(await _counts(client, lowered) if with_counts else ())
     ends_tiering = (changes.get(REMOTE_ENABLE) or "").strip().lower() == "false"
-    if ends_tiering and (uploaded := await losses.uploaded_records(cluster, topic, f" --as {name}-old")):
+    topic = await cluster.current_topic(name) if ends_tiering else None
+    if topic is not None and (uploaded := await losses.uploaded_records(cluster, topic, f" --as {name}-old")):
         loss.warnings.append(f"Records that are only in the remote store leave the topic. {uploaded}")
         if with_counts:
             loss.counts.extend(await losses.describe_loss(cluster, await losses.only_remote(cluster, topic)))
-    loss.warnings.extend(await _of_trash(client, topic.topic_id or name, losses.trash_ms(default_ms, before), kept_ms))
+    loss.warnings.extend(await _of_trash(client, name, losses.trash_ms(default_ms, before), kept_ms))
     return loss
+
+
+def _setting_again(topic: str, before: Mapping[str, str], changes: Changes) -> str:
+    """For the command, ``KEY=`` unsets a config, and a space is the empty value."""
+    pairs = (f"{key}={before[key] or ' '}" if key in before else f"{key}=" for key in changes)
+    return shlex.join(["ottla", "topic", "set", topic, *pairs])
 
 
 async def of_brokers(client: Client, broker: BrokerId | None, changes: Changes, *, with_counts: bool = True) -> Loss:
@@ -141,7 +149,10 @@ async def _of_brokers(client: Client, broker: BrokerId | None, changes: Changes,
         new_ms = new_ms and int(after.get(_DEFAULT_DELAY, new_ms))
     loss = Loss([], await _of_trash(client, "", old_ms, new_ms))
     topics = [each for each in await client.admin.list_topics(current=True) if each.name not in INTERNAL_TOPICS]
-    candidates = (_Lowered(it, Retention.of(it.configs, before), Retention.of(it.configs, after)) for it in topics)
+    candidates = (
+        _Lowered(it.name, it.configs, Retention.of(it.configs, before), Retention.of(it.configs, after))
+        for it in topics
+    )
     if lowered := [each for each in candidates if each.after.deletes_more(each.before)]:
         loss.warnings.extend(_warnings(lowered, _reverting(broker, before, changes), _ways_back(lowered, new_ms)))
         loss.counts.extend(await _counts(client, lowered) if with_counts else ())
@@ -162,7 +173,7 @@ def _reverting(broker: BrokerId | None, before: Mapping[str, str], changes: Chan
 def _ways_back(lowered: Sequence[_Lowered], default_ms: int | None) -> list[str]:
     names: dict[int | None, list[str]] = {}
     for each in lowered:
-        names.setdefault(losses.trash_ms(default_ms, each.topic.configs), []).append(each.topic.name)
+        names.setdefault(losses.trash_ms(default_ms, each.configs), []).append(each.name)
     return [
         f"{some_of(some)}: {losses.way_back(kept_ms, 'TOPIC' if some[1:] else some[0], is_trimmed=True)}"
         for kept_ms, some in names.items()
@@ -179,9 +190,12 @@ def _warnings(lowered: Sequence[_Lowered], revert: str, ways_back: list[str]) ->
 
 
 async def _counts(client: Client, lowered: Sequence[_Lowered]) -> list[str]:
+    visible = {each.name: each for each in await client.admin.list_topics(current=True)}
+    if any(each.name not in visible for each in lowered):
+        return ["How many records would go, and who has not read them, is unknown: that needs the permission describe."]
     by_limits: dict[Limits, list[TopicMetadata]] = {}
     for each in lowered:
-        by_limits.setdefault(each.limits, []).append(each.topic)
+        by_limits.setdefault(each.limits, []).append(visible[each.name])
     ranges: dict[TopicPartitionKey, range | None] = {}
     for limits, topics in by_limits.items():
         ranges.update(await losses.ranges_beyond(client.cluster, topics, limits))
