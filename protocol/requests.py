@@ -53,6 +53,13 @@ from .nodes import (
 from .offsets import DeleteRecordsRequest, DeleteRecordsResponse, ListOffsetsRequest, ListOffsetsResponse
 from .produce import InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse
 from .replicas import ReplicaRequest, ReplicaResponse
+from .saved_offsets import (
+    AdoptPositionsRequest,
+    DescribeUndoRequest,
+    PositionsAdopted,
+    UndoDescribed,
+    UndoOffsetsRequest,
+)
 from .schemas import SchemasRequest, SchemasResponse
 from .scrub import ScrubRequest, ScrubResponse
 from .security.requests import SecurityRequest, SecurityResponse
@@ -116,6 +123,9 @@ Request = (
     | CheckPermissionRequest
     | ScrubRequest
     | TrashRequest
+    | DescribeUndoRequest
+    | UndoOffsetsRequest
+    | AdoptPositionsRequest
     | ConnectAccessRequest
     | ConnectRecordsRequest
     | AuditConnectorRequest
@@ -154,6 +164,8 @@ Response = (
     | PermissionGranted
     | ScrubResponse
     | TrashResponse
+    | UndoDescribed
+    | PositionsAdopted
     | ConnectResponse
     | ErrorResponse
 )

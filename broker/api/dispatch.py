@@ -40,6 +40,7 @@ from .mirrors import MirrorApi
 from .partitions import PartitionsApi
 from .produce import DelayedProduce, ProduceContext
 from .request_table import REQUESTS
+from .saved_offsets import SavedOffsetsApi
 from .schema_validator import SchemaValidator
 from .security.audit_rules import Finish, commit_rule
 from .security.handlers import SecurityApi
@@ -80,6 +81,7 @@ class Api(Handlers):
         backups: BackupApi,
         mirrors: MirrorApi,
         trash: TrashApi,
+        saved_offsets: SavedOffsetsApi,
         security: SecurityApi,
         security_log: SecurityLog,
         describe: Callable[[], Awaitable[DescribeNodeResponse]],
@@ -102,6 +104,7 @@ class Api(Handlers):
         self.backups = backups
         self.mirrors = mirrors
         self.trash = trash
+        self.saved_offsets = saved_offsets
         self.security = security
         self.meter = QuotaManager()
         self.now_s = manager.clock.monotonic
@@ -183,11 +186,11 @@ class Api(Handlers):
         """Start an offset commit on the fast path. If this returns None, the caller must use ``begin``."""
         if not request.member_id and (finish := commit_rule(Call(self, request, sender, []))) is not None:
             on_response = partial(_audit_and_respond, finish, on_response)
-            pending = self.groups.begin_commit(request, partial(self._committed, on_response, self.now_s()))
+            pending = self.groups.begin_commit(request, partial(self._committed, on_response, self.now_s()), sender)
             if pending is not None:
                 pending.on_forget = partial(finish, None)
             return pending
-        return self.groups.begin_commit(request, partial(self._committed, on_response, self.now_s()))
+        return self.groups.begin_commit(request, partial(self._committed, on_response, self.now_s()), sender)
 
     def _committed(
         self, on_response: Callable[[OffsetCommitResponse], None], started_s: float, response: OffsetCommitResponse

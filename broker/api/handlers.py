@@ -48,6 +48,7 @@ from .metadata import MetadataApi
 from .mirrors import MirrorApi
 from .new_partitions import NewPartitionWaiter
 from .partitions import PartitionsApi, delete_records, replicas_response
+from .saved_offsets import SavedOffsetsApi
 from .security.handlers import SecurityApi
 from .share import ShareApi
 from .topics import TopicsApi
@@ -82,6 +83,7 @@ class Handlers:
     backups: BackupApi
     mirrors: MirrorApi
     trash: TrashApi
+    saved_offsets: SavedOffsetsApi
     security: SecurityApi
     clients: ConnectedClients
     describe: Callable[[], Awaitable[DescribeNodeResponse]]

@@ -53,6 +53,7 @@ from ottla.protocol.nodes import DescribeNodeRequest, HistoryRequest, KafkaMetri
 from ottla.protocol.offsets import DeleteRecordsRequest, ListOffsetsRequest
 from ottla.protocol.produce import InitProducerIdRequest, ProduceRequest
 from ottla.protocol.requests import Request, Response
+from ottla.protocol.saved_offsets import AdoptPositionsRequest, DescribeUndoRequest, UndoOffsetsRequest
 from ottla.protocol.security import requests
 from ottla.protocol.share_groups import (
     AlterShareOffsetsRequest,
@@ -227,6 +228,15 @@ _ROWS: Mapping[type, Row] = {
         to_groups, (PerName("delete", "group", names.in_field("group_ids")),), rules.delete_groups
     ),
     OffsetDeleteRequest: Row(to_groups, (_DELETE_GROUP, _READ_TOPICS), rules.delete_offsets),
+    DescribeUndoRequest: Row(
+        lambda it: it.api.saved_offsets.describe_undo(it.request),
+        (_READ_GROUP, CheckedByHandler("describe", "topic")),
+        READ,
+    ),
+    UndoOffsetsRequest: Row(
+        lambda it: it.api.saved_offsets.undo(it.request), (_READ_GROUP, _READ_TOPICS), rules.undo_offsets
+    ),
+    AdoptPositionsRequest: Row(lambda it: it.api.saved_offsets.adopt(it.request), (_CLUSTER_ACTION,), ROUTINE),
     DescribeShareOffsetsRequest: Row(
         to_groups, (_DESCRIBE_GROUP, _DESCRIBE_TOPICS, Filtered("describe", "topic", "partitions", "topic")), READ
     ),

@@ -44,6 +44,7 @@ from ..api.metadata import MetadataApi
 from ..api.mirrors import MirrorApi
 from ..api.partitions import PartitionsApi
 from ..api.queue_defaults import QueueDefaults
+from ..api.saved_offsets import SavedOffsetsApi
 from ..api.security.audited_changes import automatic_change, changes_of
 from ..api.security.handlers import SecurityApi
 from ..api.topics import ReplicaLimit, TopicsApi
@@ -548,6 +549,7 @@ class Components(QuorumComponents):
             directories=LogDirectoriesApi(self.manager, self.directory_moves, self._security_log.audit),
             levels=levels,
             trash=self._make_trash_api(controller),
+            saved_offsets=SavedOffsetsApi(self.manager, self.groups, self.queues.states, self.transactions.confirm),
             backups=BackupApi(
                 manager=self.manager,
                 hold=self.backup_hold,

@@ -33,6 +33,7 @@ from .recovered_image import first_epoch
 from .remote_decisions import remote_configs_error
 from .replica_index import ReplicaIndex
 from .results import Done, PartitionCreation, TopicCreation
+from .trash_decisions import undeleted_epoch
 
 # --- limits -----------------------------------------------------------------------------------------------------------
 # The limits of topics, and the configs that CreateTopic/1 accepts.
@@ -165,7 +166,8 @@ def create_topic(context: DecisionContext, body: CreateTopic) -> Decision:
         replicas = _placed(replicas, body)
     pinned = isinstance(body, CreateTopic4) and body.assignments is not None
     kept = INDEX_RETENTION if is_indexed(configs) else {}
-    topic = Topic(body.name, body.topic_id, _new_partitions(image, replicas, pinned=pinned), {**kept, **configs})
+    partitions = _new_partitions(image, replicas, undeleted_epoch(image, body.name, configs), pinned=pinned)
+    topic = Topic(body.name, body.topic_id, partitions, {**kept, **configs})
     return Decision([TopicCreated(topic)], _creation(topic, created=True))
 
 

@@ -73,6 +73,17 @@ def with_trashed_topic(image: MetadataImage, topic_id: TopicId, deletion: Decisi
     return Decision([*deletion.events, TrashChanged(topic_id, entry)], deletion.result)
 
 
+def undeleted_epoch(image: MetadataImage, name: str, configs: Mapping[str, str]) -> int:
+    """Return the first leader epoch of a new topic: 0, or for an undeleted one above those that its name has had.
+
+    A running librdkafka ignores metadata with a lower epoch, even if the topic's id has changed.
+    """
+    deleted = (
+        (each.topic for each in image.trash.values() if each.topic.name == name) if UndeleteMark.of(configs) else ()
+    )
+    return max((state.leader_epoch + 1 for topic in deleted for state in topic.partitions), default=0)
+
+
 def with_lowered_retention(image: MetadataImage, change: Decision, now_ms: int) -> Decision:
     """Refuse configs that delete records of a protected topic, or add a removal for each topic that keeps less."""
     if image.open_level < TRASH_LEVEL or not change.events or not isinstance(change.events[0], ConfigsChanged):

@@ -57,6 +57,7 @@ produce @orders -k : < %.txt | produce @spare --file %.txt --transaction @txn | 
 consume @orders | consume @orders -g @readers -n 1 | consume @orders -g @% -n 1 | consume @spare -g @old -n 1
 sql 'from "@orders"' | txn show @txn
 group show @readers | group seek @readers --to start -y | group forget @old @spare -y | group rm @old -y
+group seek @readers --undo -y
 queue set -g @workers --ordered --attempts 1 | queue put @jobs -k : < %.txt | queue work @jobs -g @workers -n 1 -- true
 queue show @jobs -g @workers | queue pause @jobs -g @workers | queue resume @jobs -g @workers
 queue set -g @others --dead-letters dlq.@% | queue dead @jobs -g @workers | queue dead @jobs -g @workers --retry -y
@@ -188,6 +189,14 @@ def test_commands(teams: Shared) -> None:
         assert_hidden(output, words)
     for words in OTHER_COMMANDS:
         assert_hidden(teams.command("a", words), words)
+
+
+def test_an_undo_neither_names_nor_changes_a_hidden_topic(teams: Shared) -> None:
+    assert teams.command("admin", of("b", "group seek a.mixed -t a.orders -t @% --to end -y"))[0] == 0
+    code, output = teams.command("a", "group seek a.mixed --undo -y")
+    assert_hidden(output, "undo")
+    assert (code, "may not" in output) == (1, True), output
+    assert teams.command("admin", "group rm a.mixed -y")[0] == 0
 
 
 def test_a_team_applies_files_with_its_own_grant(teams: Shared) -> None:

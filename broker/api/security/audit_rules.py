@@ -195,6 +195,12 @@ async def delete_offsets(call: Call) -> Finish | None:
     return _of_offsets(call, "delete-offsets", old, {}) if old else None
 
 
+async def undo_offsets(call: Call) -> Finish | None:
+    """Audit the undo of a reset as a seek."""
+    old = _committed(call, call.request.partitions)
+    return _of_offsets(call, "seek", old, {**old, **call.api.saved_offsets.targets(call.request)}) if old else None
+
+
 async def seek_queue(call: Call) -> Finish | None:
     """Audit new start offsets of a share group."""
     if call.api.groups.committed(call.request.group_id) is None:

@@ -101,6 +101,10 @@ class OffsetMetadataManager:
     def of(self, group_id: str) -> dict[TopicPartitionKey, CommittedOffset]:
         return self._groups.get(group_id, {})
 
+    def stored(self, group_id: str, where: TopicPartitionKey) -> CommittedOffset | None:
+        """Return a group's active or inactive offset, which may belong to a deleted topic."""
+        return self._groups.get(group_id, {}).get(where) or self.inactive.get(group_id, {}).get(where)
+
     def resumable(self, group_id: str) -> dict[TopicPartitionKey, CommittedOffset]:
         """Return a group's active and dormant offsets."""
         if (inactive := self.inactive.get(group_id)) is None:
