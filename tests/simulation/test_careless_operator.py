@@ -147,7 +147,9 @@ class Operator:
         self.may_lack = False
 
     async def commit(self):
-        offsets = {("t", partition): offset for partition, offset in self.rng.sample(sorted(self.records), 2)}
+        offsets = {
+            ("t", partition): offset for partition, offset in self.rng.sample(sorted(self.records), len(self.records))
+        }
         await retried(lambda: self.admin.set_offsets("g", offsets))
         return await self.committed()
 
