@@ -343,8 +343,6 @@ class Undelete:
             present = await self._described(number)
         if present.end < plan.end:
             raise ApiError(ErrorCode.NOT_ENOUGH_REPLICAS, f"the replicas of {self._request.name}-{number} are behind")
-        if present.start < plan.start:
-            await self._append(number, present.log_end)
         self._copied[number] = plan.end - plan.start
 
     async def _write(self, number: int, end: int) -> None:

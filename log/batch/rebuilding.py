@@ -10,7 +10,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from typing import NamedTuple, overload
 
 from ..errors import CorruptBatch, InvalidBatch
-from ..model import Buffer, LeaderEpoch
+from ..model import Buffer, LeaderEpoch, Offset
 from .batch_format import (
     CODEC_MASK,
     CONTROL_BIT,
@@ -307,11 +307,19 @@ def restored(batch: RecordBatch, *, is_committed: bool) -> Buffer:
 
 
 def clipped(batch: RecordBatch, start: int, end: int) -> bytes:
-    """Return a batch with only its records from ``start`` to ``end``. It keeps its base offset."""
+    """Return a batch with only its offsets from ``start`` to ``end``."""
     data, spans = spans_of(batch)
-    shorter = RecordBatch.parse(batch.buffer)
-    shorter.last_offset_delta = min(end, batch.next_offset) - 1 - batch.base_offset
-    return rebuilt(shorter, data, (span for span in spans if start <= batch.base_offset + span.offset_delta < end))
+    shift, shorter, records = max(0, start - batch.base_offset), RecordBatch.parse(batch.buffer), []
+    shorter.base_offset = Offset(batch.base_offset + shift)
+    shorter.last_offset_delta = min(end, batch.next_offset) - 1 - shorter.base_offset
+    for span in spans:
+        if start <= batch.base_offset + span.offset_delta < end:
+            _, body = decode_varint(data, span.start)
+            _, delta = decode_varint(data, body + 1)
+            _, rest = decode_varint(data, delta)
+            record = data[body:delta] + encode_varint(span.offset_delta - shift) + data[rest : span.end]
+            records.append(encode_varint(len(record)) + record)
+    return rebuilt(shorter, data := b"".join(records), each_span(data, 0, len(records)))
 
 
 OFFSETS_MAX = 2**31

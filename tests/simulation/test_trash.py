@@ -241,9 +241,9 @@ def test_an_open_transaction_among_trimmed_records_is_awaited():
     run(story)
 
 
-def test_a_follower_resumes_after_a_full_disk_in_a_log_that_begins_inside_a_batch():
+def test_a_log_that_began_inside_a_batch_returns_despite_a_full_disk():
     async def story(cluster, client):
-        await fill(client)
+        written = {key: it for key, it in (await fill(client)).items() if key[1] >= 2}
         await client.admin.delete_records("t", {0: 2, 1: 2})
         await client.admin.delete_topic("t")
         for member in cluster.running():
@@ -254,6 +254,7 @@ def test_a_follower_resumes_after_a_full_disk_in_a_log_that_begins_inside_a_batc
             member.storage.capacity = None
             await undelete
             await cluster.until(cluster.in_sync, "in sync")
+            assert await read(client) == written
             await client.admin.delete_topic("t")
 
     run(story)
