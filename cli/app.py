@@ -162,7 +162,7 @@ def _add_security(app: typer.Typer) -> None:
     app.command(
         "use",
         help="Choose or show the current cluster. Your commands and programs act on it, unless they name another.",
-        epilog=examples("ottla use a:7080", "ottla use", "ottla use --none"),
+        epilog=examples("ottla use a:7080", "ottla use --none"),
     )(use_command)
     app.command(
         "audit",

@@ -30,7 +30,6 @@ def group_app() -> typer.Typer:
         epilog=examples(
             "ottla group seek billing --to @-1h --dry-run",
             "ottla group seek billing --to orders:0:5 --to orders:1:7",
-            "ottla group seek billing --undo",
         ),
     )(_seek)
     app.command(

@@ -38,6 +38,7 @@ BOUNDED = {
     "the size of a cache or buffer": "RecentBatches.* EntryFile._unwritten SharePartitionKey URL MultiDict*",
     "the next snapshot of the metadata": "WriteAheadLog.*",
     "the number of partitions": "DirectoryCheckpoints.*",
+    "the limit of removed groups that can be undone": "SavedOffset*",
     "a timer's duration": "Timers.* TimerHandle Context",
     "the eviction of fetch sessions": "FetchSession* SessionPartition *._fetch_sessions",
     "the deletion of directories": "Stray *._strays *._due_s PosixPath",
