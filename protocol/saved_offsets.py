@@ -6,7 +6,7 @@ from ottla.log.model import Offset, TopicId
 
 from .committed_offsets import OffsetPartition
 from .error_codes import ErrorCode
-from .message import FetchOffset, GroupId, Int32, Many, Message, OfTopic
+from .message import FetchOffset, GroupId, Int32, Many, Message, Name, OfTopic
 
 
 class DescribeUndoRequest(Message, tag="describe_undo"):
@@ -27,7 +27,8 @@ class RestoredOffset(Message):
 class OffsetsUndo(Message):
     """The undo of the reset or removal at ``time_ms``. It cannot restore the offsets of ``deleted_topics``.
 
-    ``point`` and ``version`` identify the saved offsets.
+    ``point`` and ``version`` identify the saved offsets. ``hidden_topics`` counts the topics that it leaves out
+    because the user may not see them.
     """
 
     time_ms: int
@@ -35,6 +36,7 @@ class OffsetsUndo(Message):
     deleted_topics: tuple[str, ...]
     point: int
     version: int
+    hidden_topics: int = 0
 
 
 class UndoDescribed(Message, tag="undo_described"):
@@ -56,11 +58,17 @@ class UndoOffsetsRequest(Message, tag="undo_offsets"):
 
 
 class AdoptPositionsRequest(Message, tag="adopt_positions"):
-    """Give a topic that is being undeleted the positions that the groups of one shard had in the deleted one."""
+    """Give a topic that is being undeleted the positions that the groups of one shard had in the deleted one.
+
+    Under another name, that concerns only the groups that ``principal`` may read, if there is one.
+    """
 
     shard: Int32
     topic_id: TopicId
     ends: Annotated[tuple[FetchOffset, ...], OfTopic]
+    principal: Name = ""
+    host: Name = ""
+    roles: Annotated[tuple[Name, ...], Many] = ()
 
 
 class PositionsAdopted(Message, tag="positions_adopted"):

@@ -10,6 +10,8 @@ from .message import FetchOffset, Int32, Many, Message, Name
 
 DELETION_DISABLED = "the deletion of topics is disabled"
 """The start of a POLICY_VIOLATION. Only Kafka's clients get its own error code, which released SDKs cannot decode."""
+FULL_PERCENT = 90
+"""A node evicts its trash from a disk that is fuller."""
 _PREFIX = "restoring:de1e7ed-"
 
 
@@ -37,6 +39,7 @@ class ListTrashRequest(Message, tag="list_trash"):
     """List the trash, or only what it has of the topics with the name or id ``topic``."""
 
     topic: Name = ""
+    with_full_nodes: bool = False
 
 
 class TrashItem(Message):
@@ -61,6 +64,7 @@ class TrashListed(Message, tag="trash_listed"):
 
     items: tuple[TrashItem, ...]
     retention_ms: int
+    full_nodes: tuple[BrokerId, ...] = ()  # whose disks have no room for the trash
 
 
 class UndeleteRequest(Message, tag="undelete"):
@@ -129,7 +133,8 @@ class CopiesDescribed(Message, tag="copies_described"):
     """Response to DescribeCopiesRequest."""
 
     copies: tuple[LogCopy, ...]
-    room_bytes: int  # how much the node can store before it deletes any of these copies
+    room_bytes: int  # how much the node can store before appends need the space of its trash
+    is_full: bool = False
 
 
 class ReadCopyRequest(Message, tag="read_copy"):

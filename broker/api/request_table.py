@@ -240,7 +240,7 @@ _ROWS: Mapping[type, Row] = {
     DescribeShareOffsetsRequest: Row(
         to_groups, (_DESCRIBE_GROUP, _DESCRIBE_TOPICS, Filtered("describe", "topic", "partitions", "topic")), READ
     ),
-    AlterShareOffsetsRequest: Row(to_groups, (_READ_GROUP, _READ_TOPICS), rules.seek_queue),
+    AlterShareOffsetsRequest: Row(handlers.seek_queue, (_READ_GROUP, _READ_TOPICS), rules.seek_queue),
     DeleteShareOffsetsRequest: Row(
         to_groups, (_DELETE_GROUP, PerName("read", "topic", names.in_field("topics"))), rules.delete_queue_offsets
     ),

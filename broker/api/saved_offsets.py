@@ -1,7 +1,7 @@
 """Handles the requests that restore saved positions: the undo of a reset, and the last step of an undelete."""
 
 from collections.abc import Awaitable, Callable, Iterator, Sequence
-from functools import partial
+from functools import cache, partial
 
 import structlog
 from msgspec.structs import replace
@@ -38,6 +38,7 @@ from ..errors import ApiError, level_too_low
 from ..peers.coordinator_messages import SharePartitionKey
 from ..replication.replica_manager import ReplicaManager
 from ..security.access import acting_identity
+from ..security.visibility import NODE, ClientIdentity
 from .groups import STEP
 
 log = structlog.get_logger(__name__)
@@ -76,37 +77,40 @@ class SavedOffsetsApi:
             await _write(shard)
         except ApiError as refused:
             return UndoDescribed(refused.error, message=str(refused))
-        visibility = self._coordinator.visibility_of(acting_identity())
-        if visibility.select(names := tuple(sorted({each.topic for each in found.changes}))) != names:
-            reason = "the undo would change offsets in a topic that you may not read."
-            return UndoDescribed(ErrorCode.TOPIC_AUTHORIZATION_FAILED, message=reason)
-        return UndoDescribed(ErrorCode.NONE, replace(found, deleted_topics=visibility.select(found.deleted_topics)))
+        return UndoDescribed(ErrorCode.NONE, found)
 
     async def _plan(self, table: GroupTable, group_id: str) -> OffsetsUndo:
         point = dict(table.saved.point(group_id, number := undo.newest_point(table, group_id)))
         first, names = next(iter(point.values())), self._manager.image.topic_names
         by_version: dict[int, list[RestoredOffset]] = {}
         deleted: set[str] = set()
+        hidden: set[str] = set()
+        visibility = self._coordinator.visibility_of(acting_identity())
+        is_visible = cache(lambda topic: bool(visibility.select((topic,))))
         # Offsets that a removed group did not have go first, so that an interrupted undo does not leave them.
         async for partitions in in_turns(table.offsets.resumable(group_id) if first.cause is Cause.REMOVAL else ()):
             for where in partitions:
-                now = undo.position(table, group_id, where)
+                now = undo.position(table, group_id, where) if is_visible(where[0]) else None
                 if now and now.topic_id and SavedOffsetKey(group_id, number, now.topic_id, where[1]) not in point:
                     by_version.setdefault(0, []).append(RestoredOffset(*where, now.offset, None))
         versions: set[int] = set()
         async for some in in_turns(point.items()):
             for key, saved in some:
-                if key.topic_id not in names:
-                    deleted.add(saved.topic)
+                if key.topic_id not in names or not is_visible(saved.topic):
+                    (hidden if key.topic_id in names else deleted).add(saved.topic)
                     continue
                 now = undo.position(table, group_id, (saved.topic, key.partition))
                 change = RestoredOffset(saved.topic, key.partition, _offset(now), _offset(saved.offset))
                 by_version.setdefault(saved.version, []).append(change)
                 versions.add(saved.version)
+        if hidden and not versions:
+            reason = "the undo would change offsets in a topic that you may not read."
+            raise ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, reason)
         if not versions:
             raise ApiError(ErrorCode.POLICY_VIOLATION, f"the topics of the last change of {group_id} were deleted.")
         changes = tuple(by_version[min(versions)])
-        return OffsetsUndo(first.saved_ms, changes, tuple(sorted(deleted)), number, min(versions))
+        gone = visibility.select(tuple(sorted(deleted)))
+        return OffsetsUndo(first.saved_ms, changes, gone, number, min(versions), len(hidden))
 
     def targets(self, request: UndoOffsetsRequest) -> dict[tuple[str, int], Offset | None]:
         """Return the offsets that a request would change, with their new values. Empty if it would be refused."""
@@ -166,13 +170,16 @@ class _Adoption:
         self._coordinator, self._states, self._old, self._new, self._ends = coordinator, states, old, new, request.ends
         self._shard = coordinator.context_at(request.shard)
         self._table = self._shard.state
+        user = ClientIdentity(request.principal, request.host, frozenset(request.roles))
+        self._user = NODE if new.name == old.name else user
         self._found: set[str] = set()
         self._problems: dict[str, str] = {}
 
     async def run(self) -> PositionsAdopted:
         table, queues = self._table, []
         groups = sorted({*table.ids(), *table.offsets.inactive, *table.saved.groups})
-        async for some in in_turns(groups, max(1, STEP // len(self._ends))):
+        async for piece in in_turns(groups, max(1, STEP // len(self._ends))):
+            some = [each for each in piece if self._coordinator.may_read_group(self._user, each)]
             queues += [each for each in some if self._queue(each)]
             async for numbers in in_turns(range(len(self._ends)), STEP):
                 await _write(self._shard, partial(self._offsets, some, numbers))

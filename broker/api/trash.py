@@ -30,8 +30,8 @@ from ottla.protocol.trash import (
     UndeleteRequest,
 )
 from ottla.raft.metadata.commands import NoteRemovals, PurgeTrash
-from ottla.raft.metadata.image import TrashEntry
-from ottla.raft.metadata.trash_decisions import kept_ms, trash_retention_ms
+from ottla.raft.metadata.image import Topic, TrashEntry
+from ottla.raft.metadata.trash_decisions import kept_ms, protection_error, trash_retention_ms
 
 from ..errors import ApiError
 from ..replication.replica import Replica
@@ -72,6 +72,15 @@ class TrashApi:
         for some in pieces(ranges, PIECE):
             await self._cluster.decide(NoteRemovals(is_trim=True, ranges=some))
 
+    async def note_skips(self, topics: Sequence[Topic], *, validate_only: bool) -> None:
+        """Add the jobs that a queue is about to skip, and thus to delete, to the trash. Raises ApiError."""
+        for topic in topics:
+            if reason := protection_error(topic, "a queue in its retention.groups cannot skip jobs"):
+                raise ApiError(ErrorCode.POLICY_VIOLATION, reason)
+        kept = [each.topic_id for each in topics if trash_retention_ms(self._manager.image, each.configs)]
+        for some in () if validate_only else pieces(kept, PIECE):
+            await self._cluster.decide(NoteRemovals(is_trim=False, ranges=(), lowered=some))
+
     async def list_items(self, request: ListTrashRequest) -> TrashListed:
         await self._controller.try_catch_up()
         image, items = self._manager.image, list[TrashItem]()
@@ -81,7 +90,9 @@ class TrashApi:
             async for some in in_turns(piece, 50):
                 items += (item for each in some for item in _items(survey, each))
         items.sort(key=lambda each: (-each.time_ms, each.name))
-        return TrashListed(tuple(items), trash_retention_ms(image, {}))
+        retention_ms = trash_retention_ms(image, {})
+        full = (await self._cluster.survey([])).full if request.with_full_nodes and retention_ms else ()
+        return TrashListed(tuple(items), retention_ms, tuple(full))
 
     async def describe_copies(self, request: DescribeCopiesRequest) -> CopiesDescribed:
         if not await self._controller.reaches(request.metadata_index):

@@ -105,7 +105,7 @@ async def _of_topic(client: Client, name: str, changes: Changes, with_counts: bo
     if RETENTION_CONFIGS & (before.keys() - after.keys()):  # the topic's entries do not show these defaults
         with suppress(OttlaError):
             every = await node_defaults(client, name)
-    default_ms = await losses.default_trash_ms(cluster)
+    default_ms = 0 if name in INTERNAL_TOPICS else await losses.default_trash_ms(cluster)
     kept_ms = losses.trash_ms(default_ms, after)
     candidates = (_Lowered(name, after, Retention.of(before, each), Retention.of(after, each)) for each in every)
     if lowered := [each for each in candidates if each.after.deletes_more(each.before)][:1]:

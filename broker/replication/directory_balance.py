@@ -132,7 +132,10 @@ class DirectoryBalancer:
         for each in directories:
             deleting = [stray for stray in strays if devices.get(stray.parent) == devices[each.path]]
             room_bytes = 0 if self._logs.on_probation(each) else each.usable_bytes()
-            spaces[each.path] = DirectorySpace(disk_usage(self._storage, [each.path], deleting), room_bytes)
+            trash_bytes = sum(it.trash_bytes for it in directories if devices[it.path] == devices[each.path])
+            spaces[each.path] = DirectorySpace(
+                disk_usage(self._storage, [each.path], deleting, trash_bytes), room_bytes
+            )
         return spaces
 
     def _movable(self) -> dict[Path, dict[Replica, int]]:

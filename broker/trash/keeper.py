@@ -15,20 +15,19 @@ from ottla.log.directory.directories import LogDirectories
 from ottla.log.directory.manager import LogManager
 from ottla.log.directory.trash import Kind, TrashedLog, Unreadable, read_batches
 from ottla.log.environment.storage import DiskSpace, Storage
-from ottla.log.model import TopicId, TopicIdPartition
+from ottla.log.model import BrokerId, TopicId, TopicIdPartition
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.segment import Segment
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import PIECE, pieces
-from ottla.protocol.trash import CopiesDescribed, CopyRead, LogCopy, ReadCopyRequest, UndeleteMark
+from ottla.protocol.trash import FULL_PERCENT, CopiesDescribed, CopyRead, LogCopy, ReadCopyRequest, UndeleteMark
 from ottla.raft.metadata.commands import Body, ExpireTrash, NoteRemovals
-from ottla.raft.metadata.config_tables import DISK_PERCENT, NEWEST_TABLES, RESTORE_BACKUP
-from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, TrashEntry
+from ottla.raft.metadata.config_tables import RESTORE_BACKUP
+from ottla.raft.metadata.image import MetadataImage, TrashEntry
 from ottla.raft.metadata.trash_decisions import unexpired
 
 from ..errors import ApiError
 from ..peers.controller_channel import ControllerUnavailable
-from ..replication.log_cleaner import OFFLOAD_SHARE
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 from .plan import LIVE, NO_END
@@ -48,12 +47,32 @@ def room_bytes(space: DiskSpace, reserve_bytes: int) -> int:
     return space.free_bytes - reserve_bytes - int(min(MARGIN * space.total_bytes, HEADROOM_BYTES))
 
 
-def excess_bytes(space: DiskSpace, limit: float, trash_bytes: int) -> float:
-    """Return how much of the trash must go to keep a disk well below the used share ``limit``.
+def excess_bytes(space: DiskSpace, trash_bytes: int, copied_bytes: int = 0) -> float:
+    """Return how much of the trash must go to keep the disk's usage below FULL_PERCENT.
 
-    A small trash stays on a disk that other files have filled beyond that share.
+    A small trash stays on a disk that other files have filled. ``copied_bytes`` are those that are being undeleted.
+    They do not count, or else one undelete would evict the other items.
     """
-    return min((1 - limit + MARGIN) * space.total_bytes - space.free_bytes, trash_bytes - SMALL * space.total_bytes)
+    above = (1 - FULL_PERCENT / 100) * space.total_bytes - space.free_bytes
+    return min(above, trash_bytes - SMALL * space.total_bytes) - copied_bytes
+
+
+def eviction_order(image: MetadataImage, node: BrokerId, logs: Iterable[TrashedLog]) -> list[TrashedLog]:
+    """Return a node's directories, beginning with those whose records exist elsewhere, and then with the oldest."""
+    in_use, copied = being_undeleted(image), {each.topic_id for each in image.origins.values() if each.is_planned}
+
+    def rank(each: TrashedLog) -> tuple[bool, bool, bool, int, TopicIdPartition, int]:
+        topic_id, number = each.key
+        is_last, time_ms = False, 0
+        if (entry := image.trash.get(topic_id)) is not None:
+            time_ms = max([entry.deleted_ms or 0, *(it.time_ms for it in entry.removals)])
+            for state in (image.topic_by_id(topic_id) or entry.topic).partitions[number : number + 1]:
+                # Disks fill together, so all nodes must agree on the copy that stays longest.
+                is_last = node == next((it for it in state.replicas if it in state.isr), node)
+        is_copied = topic_id in copied and each.extent.kind is not Kind.PART
+        return topic_id in in_use, not is_copied, is_last, time_ms, each.key, each.extent.log_start
+
+    return sorted(logs, key=rank)
 
 
 def being_undeleted(image: MetadataImage) -> set[TopicId]:
@@ -164,21 +183,13 @@ class TrashKeeper:
         if not directory.trash_bytes:
             return
         image, trash = self._manager.image, directory.trash
-        percent = image.broker_configs.get(ALL_BROKERS, {}).get(
-            DISK_PERCENT, NEWEST_TABLES.broker[DISK_PERCENT].default
-        )
         space = await self._manager.run_blocking(partial(self._storage.disk_space, directory.path))
-        excess = excess_bytes(space, min(int(percent) / 100, OFFLOAD_SHARE), directory.trash_bytes)
-        if max(excess, lack := -room_bytes(space, directory.reserve_bytes)) <= 0:
+        if max(excess_bytes(space, directory.trash_bytes), lack := -room_bytes(space, directory.reserve_bytes)) <= 0:
             return
-        in_use, freed = being_undeleted(image), 0
-
-        def age(each: TrashedLog) -> tuple[bool, int, TopicIdPartition, int]:
-            entry = image.trash.get(each.key.topic_id)
-            times = () if entry is None else (entry.deleted_ms or 0, *(it.time_ms for it in entry.removals))
-            return each.key.topic_id in in_use, max(times, default=0), each.key, each.extent.log_start
-
-        for each in sorted(trash.logs.copy().values(), key=age):
+        in_use, logs, freed = being_undeleted(image), trash.logs.copy(), 0
+        copied = (trash.contents.get(name) for name, each in logs.items() if each.key.topic_id in in_use)
+        excess = excess_bytes(space, directory.trash_bytes, sum(each.size_bytes for each in copied if each))
+        for each in eviction_order(image, self._manager.local, logs.values()):
             is_wanted = freed < lack or (freed < excess and each.key.topic_id not in in_use)
             if is_wanted and (content := trash.contents.get(each.path.name)) and content.size_bytes:
                 await self._manager.run_blocking(partial(trash.delete, each))
@@ -237,7 +248,7 @@ class TrashKeeper:
     async def describe(self, topic_ids: Sequence[TopicId]) -> CopiesDescribed:
         """Return this node's directories and replicas of these topics."""
         await self._manager.wait_until_applied()
-        wanted, copies, room = set(topic_ids), [], 0
+        wanted, copies, room, is_full = set(topic_ids), [], 0, False
         for replica in (each for topic_id in topic_ids for each in self._replicas(topic_id)):
             own, end = replica.log, int(replica.high_watermark)
             offsets = own.segments[0].base_offset, end, own.log_start_offset, end, end
@@ -246,11 +257,12 @@ class TrashKeeper:
             await self._measure(directory)
             with suppress(OSError):  # the next write reports a failed disk
                 space = await self._manager.run_blocking(partial(self._storage.disk_space, directory.path))
-                room += room_bytes(space, directory.reserve_bytes) + directory.trash_bytes
+                room += (own_room := max(0, room_bytes(space, directory.reserve_bytes)))
+                is_full |= not own_room or excess_bytes(space, space.total_bytes) > 0
             for name, (_, key, (kind, start, committed, end)) in directory.trash.logs.copy().items():
                 if key.topic_id in wanted and (it := directory.trash.contents.get(name)):
                     copies.append(LogCopy(*key, name, kind, it.first, it.end, start, committed, end, it.size_bytes))
-        return CopiesDescribed(tuple(copies), max(0, room - sum(each.size_bytes for each in copies)))
+        return CopiesDescribed(tuple(copies), room, is_full)
 
     async def read(self, request: ReadCopyRequest) -> CopyRead:
         """Read a directory that ``describe`` has returned. Raises ApiError if it has changed since."""

@@ -47,14 +47,16 @@ from ottla.protocol.trash import (
     UndeleteProgress,
     UndeleteRequest,
 )
-from ottla.raft.metadata.commands import AlterOrigins, Body, PurgeTrash, RestoreRemotePointers
+from ottla.raft.metadata.commands import AlterOrigins, Body, NoteRemovals, PurgeTrash, RestoreRemotePointers
 from ottla.raft.metadata.config_tables import NOT_RESTORED, PROTECTED, RESTORE_BACKUP, RETENTION_GROUPS, SCHEMA_CONFIGS
-from ottla.raft.metadata.image import MetadataImage, Topic, TrashEntry
+from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic, TrashEntry
 from ottla.raft.metadata.placement import count_machines
+from ottla.raft.metadata.retention import Retention
 
 from ..coordinator.group.decision import INTERNAL_TOPIC
 from ..errors import ApiError
 from ..replication.replica_manager import ReplicaManager
+from ..security.access import acting_identity
 from .plan import LogPlan, lacks, plan_deleted, plan_removed
 from .reader import CommittedReader, Cursor, RemoteParts
 
@@ -64,6 +66,9 @@ CONCURRENCY = 4
 PAUSE_S, STALL_S = 0.1, 60.0
 """A step is repeated after this pause, until the undelete has made no progress for this long."""
 PROBLEMS_MAX, START_WAIT_MS = 1_000, 5_000
+OUTDATED_SHARE = 0.1
+"""A topic that was deleted for more than this share of its retention may lose records that nobody could read."""
+EVICTED = "If a disk was full, the nodes have logged trash.evicted."
 KEEP_ALL = {"cleanup.policy": "delete", "retention.bytes": "-1", "retention.ms": "-1"}
 
 
@@ -75,6 +80,7 @@ class Survey:
     copies: dict[tuple[TopicId, int], list[tuple[BrokerId, LogCopy]]]
     absent: list[BrokerId]
     room_bytes: Sequence[int] = ()  # of each node that has responded
+    full: Sequence[BrokerId] = ()
 
     def topic(self, entry: TrashEntry) -> Topic:
         return self.image.topic_by_id(entry.topic.topic_id) or entry.topic
@@ -132,6 +138,7 @@ class TrashCluster:
             defaultdict(list),
             sorted(image.brokers.keys() - responses.keys()),
             [it.room_bytes for it in responses.values()],
+            sorted(node for node, it in responses.items() if it.is_full),
         )
         for node in sorted(responses, key=lambda each: (each != self.manager.local, each)):
             for each in responses[node].copies:
@@ -151,7 +158,7 @@ class Undelete:
         self._missing: dict[str, None] = {}
         self._warnings: dict[object, str] = {}
         self._topic_id = TopicId("")
-        self._groups = 0
+        self._groups, self._user = 0, acting_identity()
         self._progress_s = self._manager.clock.monotonic()
 
     def progress(self) -> UndeleteProgress:
@@ -176,16 +183,19 @@ class Undelete:
         if not request.is_trimmed:
             await self._retrying(self._adopt)
             await self._adopt_positions()
+        outdated = await self._retrying(self._keep_outdated)
         await self._retrying(self._finish)
         if not (request.is_trimmed or self._missing or self._warnings) and request.name == self._entry.topic.name:
             await self._retrying(partial(cluster.decide, PurgeTrash(request.topic_id, is_undeleted=True)))
-        missing, warnings = (tuple(each)[:PROBLEMS_MAX] for each in (self._missing, self._warnings.values()))
+        missing, warnings = (
+            tuple(each)[:PROBLEMS_MAX] for each in (self._missing, [*outdated, *self._warnings.values()])
+        )
         return replace(self.progress(), is_done=True, groups=self._groups, missing=missing, warnings=warnings)
 
     def _note_missing(self, problems: Sequence[str]) -> None:
         if problems and not self._request.skips_missing:
             absent = [f"n{node}" for node in self._survey.absent]
-            remedy = f"Start {some_of(absent)} and try again, or" if absent else "You can"
+            remedy = f"Start {some_of(absent)} and try again, or" if absent else f"{EVICTED} You can"
             text = f"the trash is incomplete: {some_of(problems)}. {remedy} undelete the rest with --skip-missing"
             raise ApiError(ErrorCode.POLICY_VIOLATION, text)
         self._missing |= dict.fromkeys(problems)
@@ -240,7 +250,7 @@ class Undelete:
             await self._configure(ConfigOp(RESTORE_BACKUP, "set", str(self._mark)))
 
     def _check_room(self, factor: int) -> None:
-        """Raise ApiError if the copy would displace its own source from the disks."""
+        """Raise ApiError if the copy would evict its own source, or another item."""
         size, rooms = 0.0, self._survey.room_bytes
         for number, plan in enumerate(self._plans):
             by_node = defaultdict[BrokerId, float](float)
@@ -254,9 +264,26 @@ class Undelete:
                     it.size_bytes * len(range(max(start, it.first), min(plan.end, it.end))) / max(1, it.end - it.first)
                 )
             size += max(by_node.values(), default=0)
-        if rooms and (share := size * min(1, factor / len(rooms))) > statistics.median_high(rooms):
-            problem = f"the copy needs about {show_bytes(int(share))} on each node beside the trash"
-            raise ApiError(ErrorCode.POLICY_VIOLATION, f"nothing was undeleted, because {problem}. Free some space")
+        if rooms and (share := int(size * min(1, factor / len(rooms)))) > (room := statistics.median_high(rooms)):
+            raise ApiError(
+                ErrorCode.POLICY_VIOLATION,
+                f"nothing was undeleted, because the copy needs about {show_bytes(share)} on each node, and only "
+                f"{show_bytes(room)} are free above the reserve. Purge other items of the trash, or enlarge the "
+                "disks. To keep the trash for longer meanwhile: ottla config set trash.retention.ms=7d",
+            )
+
+    async def _keep_outdated(self) -> list[str]:
+        """Let the trash take what retention deletes after a late undelete, and return a warning of that."""
+        entry, name = self._entry, self._request.name
+        age_ms = Retention.of(entry.topic.configs, self._manager.image.broker_configs.get(ALL_BROKERS, {})).age_ms
+        deleted_for_ms = self._manager.clock.now_ms() - (entry.deleted_ms or 0)
+        if self._request.is_trimmed or deleted_for_ms <= OUTDATED_SHARE * age_ms:
+            return []
+        await self._cluster.decide(NoteRemovals(is_trim=False, ranges=(), lowered=(self._topic_id,)))
+        return [
+            f"records of {name} may have passed their retention while it was deleted. Raise retention.ms now, or "
+            f"bring them back with `ottla topic undelete {name} --trimmed --as {name}-old` once they have left it"
+        ]
 
     async def _finish(self) -> None:
         flush = self._survey.topic(self._entry).configs.get("flush", "")
@@ -284,11 +311,12 @@ class Undelete:
         if (offsets := self._manager.image.topics.get(INTERNAL_TOPIC)) is None:
             return
         ends, results = tuple(each.end for each in self._plans), list[PositionsAdopted]()
+        principal, host, roles = self._user
 
         async def adopt(shard: int) -> None:
             if (leader := self._manager.leader_of(offsets.topic_id, shard)[0]) is None:
                 raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, f"{INTERNAL_TOPIC}-{shard} has no leader")
-            request = AdoptPositionsRequest(shard, self._topic_id, ends)
+            request = AdoptPositionsRequest(shard, self._topic_id, ends, principal, host, tuple(sorted(roles)))
             results.append(await self._cluster.ask(leader, request, PositionsAdopted))
 
         shards = range(len(offsets.partitions))

@@ -8,6 +8,7 @@ from ottla.client.grants import Need
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import counted, eprint
 from ottla.common.streams_topics import REPARTITION_SUFFIX
+from ottla.protocol.message import INTERNAL_TOPICS
 
 from ..options import confirm
 from ..output import Output, show_rows
@@ -85,7 +86,8 @@ def confirm_and_trim(servers: str, plan: TrimPlan, *, yes: bool, for_good: bool)
                 counts,
                 "The records are deleted for good, also in a remote store, and so are those of earlier trims.",
             )
-        default_ms = 0 if name.endswith(REPARTITION_SUFFIX) else await default_trash_ms(client.cluster)
+        is_routine = name.endswith(REPARTITION_SUFFIX) or name in INTERNAL_TOPICS
+        default_ms = 0 if is_routine else await default_trash_ms(client.cluster)
         return counts, way_back(trash_ms(default_ms, (await client.cluster.topic(name)).configs), name, is_trimmed=True)
 
     if not yes:

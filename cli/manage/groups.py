@@ -100,6 +100,8 @@ def undo_seek(servers: str, name: str, *, dry_run: bool, yes: bool, output: Outp
     what = f"the offsets that it had before {time_cell(plan.time_ms)} in {counted(len(plan.changes), 'partition')}"
     if plan.deleted_topics:
         eprint(f"Warning: the offsets in deleted topics are not restored: {some_of(plan.deleted_topics)}.")
+    if plan.hidden_topics:
+        eprint(f"Warning: the offsets in {counted(plan.hidden_topics, 'topic')} that you may not see are not restored.")
     if not dry_run:
         confirm(f"Return {name} to {what}?", yes)
         _of_group(servers, name, lambda client: apply_undo(client.cluster, name, plan))

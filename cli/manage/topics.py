@@ -66,9 +66,13 @@ def grow(servers: str, name: str, partitions: int) -> None:
 
 def remove(servers: str, name: str, *, yes: bool, for_good: bool = False) -> None:
     """Delete a topic with its records, after a confirmation prompt that says what is lost."""
-    from ottla.client.administration.losses import after_deletion, deletion_loss
+    from ottla.client.administration.losses import after_deletion, deletion_loss, left_in_trash
 
     async def preview(client: "Client") -> tuple[list[str], str]:
+        if for_good and (items := await left_in_trash(client.cluster, name)):
+            present = {each.topic_id for each in await client.admin.list_topics(current=True)}
+            if any(each.topic_id not in present for each in items):
+                eprint(f"The trash keeps records of an earlier topic {name}. To delete them: ottla topic purge {name}")
         if not yes:
             with validating():
                 await client.admin.delete_topic(name, validate_only=True)

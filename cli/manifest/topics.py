@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from ottla.broker.http.setting_losses import RETENTION_CONFIGS, node_defaults, of_topic
 from ottla.client.administration.configs import alter_configs
-from ottla.client.administration.losses import deletion_loss
+from ottla.client.administration.losses import deletion_loss, left_in_trash
 from ottla.client.administration.permissions import check_permission
 from ottla.client.administration.requests import change
 from ottla.client.client import Client
@@ -88,6 +88,13 @@ def _replication(topic: TopicMetadata) -> int:
 
 async def plan(plan: Plan, declared: Mapping[str, Topic], present: ClusterTopics) -> None:
     """Add the changes of topics. An unchanged topic costs no request."""
+    if new := declared.keys() - present.topics.keys():
+        deleted = {each.name for each in await left_in_trash(plan.client.cluster) if each.reason == "deleted"}
+        if names := sorted(new & deleted):
+            eprint(
+                f"Warning: the trash has records of {some_of(names)}, but this creates empty topics. "
+                f"To bring the records back: ottla topic undelete {names[0]}"
+            )
     for name, topic in declared.items():
         with topic.table.checking():
             if name not in present.topics:

@@ -35,7 +35,8 @@ def show_audit(servers: str, start: str, limit: int | None, *, follow: bool, as_
     try:
         consume(servers, options, None if as_json else _text)
     except TopicNotFound as error:
-        raise NotFound("this cluster has no audit log.", hint="It begins with: ottla secure") from error
+        hint = "The nodes' logs have the changes. It begins with: ottla secure"
+        raise NotFound("this cluster has no audit log.", hint=hint) from error
 
 
 def _text(record: "ConsumerRecord") -> bytes:

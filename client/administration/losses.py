@@ -15,7 +15,7 @@ from ottla.log.model import TopicIdPartition, TopicPartitionKey
 from ottla.protocol.message import SHARE, pieces
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.offsets import AT_TIME, EARLIEST, LATEST, OffsetResult
-from ottla.protocol.trash import UndeleteMark
+from ottla.protocol.trash import TrashItem, UndeleteMark
 
 from ..cluster.metadata import Cluster
 from ..consume.offsets import list_offsets_of
@@ -82,10 +82,19 @@ async def describe_loss(cluster: Cluster, ranges: Ranges, bound: str = "Up to") 
     known = {key: each for key, each in ranges.items() if each}
     names = some_of(sorted({topic for topic, _ in known or ranges}))
     total = f"{bound} {counted(sum(map(len, known.values())), 'record')} of {names} would go."
-    lines = [total, *await _readers(cluster, known)] if known else []
+    lines = [total, *await _readers(cluster, known), *await _full_disks(cluster)] if known else []
     if unknown := [f"{topic}-{number}" for (topic, number), each in ranges.items() if each is None]:
         lines.append(f"The records and readers of {some_of(unknown)} are unknown, since no leader responds.")
     return lines or [f"No record of {names} would go now."]
+
+
+async def _full_disks(cluster: Cluster) -> list[str]:
+    with suppress(OttlaError, TimeoutError):
+        async with asyncio.timeout(OFFSETS_TIMEOUT_S):
+            if full := (await list_trash(cluster, _NO_TOPIC, with_full_nodes=True)).full_nodes:
+                nodes = some_of([f"n{node}" for node in full])
+                return [f"Warning: a disk of {nodes} is nearly full, so the trash may delete the records at once."]
+    return []
 
 
 async def _readers(cluster: Cluster, ranges: Mapping[TopicPartitionKey, range]) -> list[str]:
@@ -151,6 +160,14 @@ def way_back(kept_ms: int | None, name: str, *, is_trimmed: bool) -> str:
         return f"The trash does not keep the records: they are deleted for good{which}."
     undo = f"ottla topic undelete {name}" + f" --as {name}-old" * is_trimmed
     return f"The trash keeps the records for {show_duration(kept_ms / 1000)}, if the disks have room. To undo: {undo}"
+
+
+async def left_in_trash(cluster: Cluster, name: str = "") -> list[TrashItem]:
+    """Return the items of the trash that have records, or none if that is unknown."""
+    with suppress(OttlaError, TimeoutError):
+        async with asyncio.timeout(TIMEOUT_S):
+            return [each for each in (await list_trash(cluster, name)).items if each.records]
+    return []
 
 
 async def after_deletion(cluster: Cluster, topic: TopicMetadata) -> str:

@@ -25,9 +25,9 @@ from .requests import ask_broker, refusal
 TIMEOUT_S, ATTEMPT_S = 120.0, 40.0
 
 
-async def list_trash(cluster: Cluster, topic: str = "") -> TrashListed:
+async def list_trash(cluster: Cluster, topic: str = "", *, with_full_nodes: bool = False) -> TrashListed:
     """Return the trash, or what it has of the topics with this name or id. Raises RequestFailed."""
-    response, _ = await cluster.ask_any(ListTrashRequest(topic), attempt_s=ATTEMPT_S)
+    response, _ = await cluster.ask_any(ListTrashRequest(topic, with_full_nodes), attempt_s=ATTEMPT_S)
     if isinstance(response, TrashListed):
         return response
     if isinstance(response, ErrorResponse) and is_unknown_request(response):

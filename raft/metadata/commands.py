@@ -506,10 +506,14 @@ class TruncateMirrored(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
 
 
 class NoteRemovals(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="NoteRemovals/1"):
-    """Add records to the trash before they leave their logs. A range is a topic id, a partition, and two offsets."""
+    """Add records to the trash before they leave their logs. A range is a topic id, a partition, and two offsets.
+
+    The topics in ``lowered`` are treated as if their retention had been lowered.
+    """
 
     is_trim: bool
     ranges: Annotated[tuple[tuple[_TopicId, int, int, int], ...], Many]
+    lowered: Annotated[tuple[_TopicId, ...], Many] = ()
 
 
 class PurgeTrash(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="PurgeTrash/1"):

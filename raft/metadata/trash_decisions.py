@@ -90,16 +90,20 @@ def with_lowered_retention(image: MetadataImage, change: Decision, now_ms: int) 
         return change
     events, detaches = list(change.events), any(isinstance(each, RemotePointerChanged) for each in change.events)
     for topic, before, after in _retentions(image, change.events[0]):
-        if topic.mirror_writer or topic.configs.get(RESTORE_BACKUP) or topic.name in INTERNAL_TOPICS:
+        if topic.mirror_writer or topic.configs.get(RESTORE_BACKUP):
             continue
         if (reason := protection_error(topic, "no setting may delete more of its records")) and (
             detaches or after.deletes_more(before)
         ):
             return refuse("POLICY_VIOLATION", reason)
-        if after.is_below(before) and trash_retention_ms(image, topic.configs):
-            entry = _with_removal(image, _entry(image, topic), Removal(now_ms, is_trim=False, ranges={}))
-            events.append(TrashChanged(topic.topic_id, entry))
+        if after.is_below(before) and trash_retention_ms(image, topic.configs) and topic.name not in INTERNAL_TOPICS:
+            events.append(_lowered(image, topic, now_ms))
     return Decision(events, change.result)
+
+
+def _lowered(image: MetadataImage, topic: Topic, now_ms: int) -> TrashChanged:
+    removal = Removal(now_ms, is_trim=False, ranges={})
+    return TrashChanged(topic.topic_id, _with_removal(image, _entry(image, topic), removal))
 
 
 def _retentions(image: MetadataImage, change: ConfigsChanged) -> Iterator[tuple[Topic, Retention, Retention]]:
@@ -138,7 +142,7 @@ def note_removals(image: MetadataImage, body: NoteRemovals, now_ms: int) -> Deci
         if image.partition(topic_id, number) is not None:
             first_part = image.remote.pointer(topic_id, number).kept_number
             by_topic.setdefault(topic_id, {})[number] = RemovedRange(start, end, first_part)
-    events: list[Event] = []
+    events: list[Event] = [_lowered(image, it, now_ms) for it in map(image.topic_by_id, body.lowered) if it]
     for topic_id, ranges in by_topic.items():
         entry = _entry(image, image.topics[image.topic_names[topic_id]])
         if body.is_trim:

@@ -1,10 +1,12 @@
 """An undelete returns exactly the committed records, or says what is missing."""
 
 import asyncio
+import random
 from contextlib import suppress
 
 import pytest
 
+from ottla.broker.trash import keeper
 from ottla.client.errors import OttlaError, TopicExists, TopicNotFound
 from ottla.common.cluster_clock import NOTHING_EXPIRES, ClusterClock
 from ottla.log.directory import trash
@@ -267,5 +269,69 @@ def test_routine_trims_and_an_explicit_delay_bypass_the_trash(name, config):
         async with client.producer() as producer:
             await producer.send(name, b"v")
         assert (await client.admin.delete_records(name, {0: 1}), await client.admin.list_trash()) == ({0: 1}, [])
+
+    run(story)
+
+
+def set_usage(cluster, excess_bytes):
+    """Make each disk so large that it is this far above the limit of the trash."""
+    for member in cluster.running():
+        home = member.node.components.logs.managers[0]
+        member.storage.capacity = 10**9
+        used = 10**9 - member.storage.free_bytes(home.path)
+        member.storage.capacity = int((used - excess_bytes(home)) / (keeper.FULL_PERCENT / 100))
+
+
+@pytest.mark.parametrize("is_above", [False, True])
+def test_neither_an_undelete_nor_equally_full_disks_evict_the_last_copy(is_above, monkeypatch):
+    async def story(cluster, client):
+        for name in "ab":
+            await client.admin.create_topic(name, 3, 3 if is_above else 1)
+            async with client.producer() as producer:
+                for number in range(3):
+                    await producer.send(name, random.Random(number).randbytes(300_000), partition=number)
+            await client.admin.delete_topic(name)
+        await asyncio.sleep(3)
+        set_usage(cluster, lambda home: home.trash_bytes * (0.6 if is_above else -0.3))
+        await asyncio.sleep(3)
+        assert len(directories(cluster)) == 6
+        for host in cluster.hosts:
+            cluster.delay(host, 0.2)  # so that the nodes check their disks during the copy
+        await client.admin.undelete_topic("a")
+        assert len(await read(client, "a")) == 3
+        if not is_above:
+            await client.admin.undelete_topic("b")
+
+    monkeypatch.setattr(keeper, "FULL_PERCENT", 0.01)  # which keeps the disk's reserve out of this
+    monkeypatch.setattr(keeper, "SMALL", 0)
+    run(story)
+
+
+def test_records_that_expired_while_their_topic_was_deleted_stay_in_the_trash():
+    async def story(cluster, client):
+        written = await fill(client, **{"retention.ms": 30_000})
+        await client.admin.delete_topic("t")
+        await asyncio.sleep(30)
+        assert "passed their retention" in (await client.admin.undelete_topic("t")).warnings[0]
+        await asyncio.sleep(40)
+        await client.admin.undelete_topic("t", "old")
+        assert (await read(client), await read(client, "old")) == ({}, written)
+
+    run(story)
+
+
+def test_jobs_that_a_queue_skips_count_as_trimmed():
+    async def story(cluster, client):
+        written = await fill(client, **{"retention.groups": "q", "protected": True})
+        async with client.queue("t", group="q") as queue:
+            await (await queue.take()).retry()
+        await client.admin.set_offsets("q", "earliest")
+        with pytest.raises(OttlaError, match="protected"):
+            await client.admin.set_offsets("q", "latest")
+        await client.admin.alter_topic_config("t", {"protected": False})
+        await client.admin.set_offsets("q", "latest")
+        await asyncio.sleep(35)
+        await client.admin.undelete_topic("t", "old")
+        assert (await read(client), await read(client, "old")) == ({}, written)
 
     run(story)

@@ -636,6 +636,14 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         self._authorizer = self._authorizer or Authorizer(self._security)
         return self._authorizer.visibility(identity)
 
+    def may_read_group(self, identity: ClientIdentity, group_id: str) -> bool:
+        self._check_security()
+        if not self._security.is_on or identity == NODE:
+            return True
+        self._authorizer = self._authorizer or Authorizer(self._security)
+        principal, host, roles = identity
+        return self._authorizer.decide(principal, host, "read", "group", group_id, roles).allowed
+
     def _check_security(self) -> None:
         """Inform the shards if users, ACLs or the security mode have changed."""
         if (security := self._manager.image.security) is not self._security:

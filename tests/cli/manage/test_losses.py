@@ -5,6 +5,7 @@ import time
 
 import pytest
 
+from ottla.broker.trash import keeper
 from ottla.client import OttlaError, sync
 from ottla.client.testing import cluster
 from tests.cli.terminal import ottla
@@ -114,6 +115,19 @@ def test_the_printed_way_back_is_true(client, name, delay_ms, kept):
         assert "4 records" in ottla(f"topic set {name} file.delete.delay.ms=1", "n", code=1)
         assert "Cluster: " in ottla(f"topic purge {name}", "n", code=1)
         assert "6 records" in ottla(re.search("To undo: ottla (.*)", ottla(f"topic rm {name} -y"))[1])
+
+
+def test_the_question_names_a_full_disk(client, monkeypatch):
+    monkeypatch.setattr(keeper, "FULL_PERCENT", 0)
+    assert "n1 is nearly full" in ottla("topic rm t", "n", code=1)
+
+
+def test_commands_name_an_earlier_topic_in_the_trash(client, tmp_path):
+    fill(client, "again")
+    client.admin.delete_topic("again")
+    (tmp_path / "setup.toml").write_text("[topics.again]")
+    assert "ottla topic undelete again" in ottla(f"apply {tmp_path}/setup.toml")
+    assert "ottla topic purge again" in ottla("topic rm again --for-good -y")
 
 
 def test_apply_names_the_loss_on_a_terminal(client, tmp_path):
