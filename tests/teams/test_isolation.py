@@ -195,8 +195,26 @@ def test_an_undo_neither_names_nor_changes_a_hidden_topic(teams: Shared) -> None
     assert teams.command("admin", of("b", "group seek a.mixed -t a.orders -t @% --to end -y"))[0] == 0
     code, output = teams.command("a", "group seek a.mixed --undo -y")
     assert_hidden(output, "undo")
-    assert (code, "may not" in output) == (1, True), output
+    assert (code, "1 topic that you may not see" in output) == (0, True), output
+    shown = teams.command("admin", "group show a.mixed")[1]
+    assert (MARKERS["b"] in shown, "a.orders" in shown) == (True, False)
     assert teams.command("admin", "group rm a.mixed -y")[0] == 0
+
+
+def test_an_undelete_under_another_name_leaves_the_groups_of_others(teams: Shared) -> None:
+    for user, words in (
+        ("a", "topic create a.public"),
+        ("a", "group seek a.own -t a.public --to end -y"),
+        ("admin", "group seek b.readers -t a.public --to end -y"),
+        ("a", "topic rm a.public -y"),
+    ):
+        assert teams.command(user, words)[0] == 0
+    assert "positions of 1 group" in teams.command("a", "topic undelete a.public --as a.copy")[1]
+
+
+def test_the_audit_log_can_be_protected(teams: Shared) -> None:
+    assert teams.command("admin", "topic set __audit protected=true")[0] == 0
+    assert "is protected" in teams.command("admin", "topic set __audit retention.ms=1d")[1]
 
 
 def test_a_team_applies_files_with_its_own_grant(teams: Shared) -> None:
