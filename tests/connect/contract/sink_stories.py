@@ -53,6 +53,21 @@ class SinkCell(Cell):
             request = LeaveGroupRequest(self.group, tuple(LeavingMember(each.member_id) for each in group.members))
             await send_to_coordinator(self.story.site.client.cluster, self.group, request, LeaveGroupResponse)
 
+    async def without_members(self, request, *arguments):
+        """Make a request for the empty group. The join of a worker that has ended may arrive after an eviction."""
+
+        async def is_done():
+            await self.evict()
+            try:
+                await request(self.group, *arguments)
+            except RequestFailed as error:
+                if error.code != "OTTLA-NON-EMPTY-GROUP":
+                    raise
+                return False
+            return True
+
+        await until(is_done, f"{self.group} has no members", interval_s=0.1)
+
     async def wake(self, worker):
         worker.resume()
         await self.end(worker)  # a worker finishes its write first
@@ -214,14 +229,14 @@ class SinkStory(Story):
         await self.stop()
         for cell in self.cells:
             if await cell.described():
-                await self.admin.delete_group(cell.group)
+                await cell.without_members(self.admin.delete_group)
 
     async def _seek(self, offset_in):
         await self.stop()
         partitions = enumerate(await self.site.partitions(topic := self.topics[0]))
         offsets = {(topic, number): offset_in(each) for number, each in partitions}
         for cell in self.cells:
-            await self.admin.set_offsets(cell.group, offsets)
+            await cell.without_members(self.admin.set_offsets, offsets)
             cell.judge.seek(self.log, offsets)
 
     async def rewind(self):
