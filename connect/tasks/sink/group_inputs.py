@@ -146,7 +146,7 @@ class SinkGroupInputs(SinkInputs):
         write_passed = partial(_write_dead_letters, client, sink, progress)
         self._cluster = GroupCluster(client, self.consumer, name, offsets, write_passed)
         self.positions = SinkPositions(sink, self._cluster, transforms, progress.completed_hint)
-        self._grown = GrownTopics(client, self.consumer, self.positions, self._reader.merge)
+        self._grown = GrownTopics(name, client, self.consumer, self.positions, self._reader.merge)
         self._verify_every_s = sink.batch_s + VERIFY_S
         self._verify_s = progress.now_s() + self._verify_every_s
         self._sink, self._progress = sink, progress

@@ -5,6 +5,7 @@ Such a key has older records in one partition, and newer ones in another. So one
 count. The metadata does not say whether a topic has grown before the sink began, so a sample of its keys must.
 """
 
+import logging
 import zlib
 from collections.abc import Collection, Mapping
 from contextlib import suppress
@@ -15,6 +16,8 @@ from .positions import InputTopic, SinkPositions
 from .task import TopicsChanged
 from .timestamp_merge import UNPLACED, TimestampMerge
 
+log = logging.getLogger("ottla.connect")
+
 HASHES = (lambda key: murmur2(key) & 0x7FFFFFFF, zlib.crc32)
 """The default partitioners: that of Ottla and Java, and that of librdkafka."""
 SAMPLE, SAMPLED_PARTITIONS = 1_000, 8
@@ -24,8 +27,14 @@ class GrownTopics:
     """Decides which topics a task merges."""
 
     def __init__(
-        self, client: Client, consumer: GroupConsumer[bytes, bytes], positions: SinkPositions, merge: TimestampMerge
+        self,
+        sink_name: str,
+        client: Client,
+        consumer: GroupConsumer[bytes, bytes],
+        positions: SinkPositions,
+        merge: TimestampMerge,
     ) -> None:
+        self._sink_name = sink_name
         self._client, self._consumer, self._positions, self._merge = client, consumer, positions, merge
         self._counts: dict[str, int] = {}  # of partitions, at each topic's last assignment
         self._unfinished: set[str] = set()  # until the end of their merge is committed
@@ -46,6 +55,14 @@ class GrownTopics:
         if name in self._unfinished or (
             positions.ordered[name] < count and await self._needs_merge(name, topic, offsets, is_grown=is_grown)
         ):
+            if positions.ordered[name] == 0 and any(offsets.values()):  # it is new or rewound, and omits records
+                log.warning(
+                    "%s: it writes only a part of %s, which may have a key in several partitions, as after partitions "
+                    "were added. A row may go back to an older value if its newest record was deleted or is not "
+                    "written again. To correct such rows, send their records again.",
+                    self._sink_name,
+                    name,
+                )
             positions.ordered[name] = 1
             self._unfinished.add(name)
             self._merge.begin(name, owned, count, self._client.cluster.clock.now_ms() if is_grown else None)
@@ -57,8 +74,8 @@ class GrownTopics:
         begins = {number: commit.offset or 0 for number, commit in topic.commits.items()} | dict(offsets)
         written = SAMPLE if is_grown else 0  # which show whether the next records will have keys
         ranges = {
-            number: range(max(begins.get(number, 0) - written, log.start_offset or 0), log.end_offset or 0)
-            for number, log in enumerate(logs[: count - 1])
+            number: range(max(begins.get(number, 0) - written, it.start_offset or 0), it.end_offset or 0)
+            for number, it in enumerate(logs[: count - 1])
         }
         sampled = dict([each for each in ranges.items() if each[1]][:SAMPLED_PARTITIONS])
         if not sampled or not (sample := await self._sample(name, sampled, count - 1)):
