@@ -136,6 +136,16 @@ class Judge:
             return {v for v, entry in log.items() if newest.get(entry.key, 0) < v}
         return log.keys() - {v for _, v in rows}
 
+    def _reverted(self, log, rows):
+        """Return the written and since deleted records whose row has the last remaining one, of another partition.
+
+        This is a known fault (docs/reference/not-yet.md): a renamed sink writes what is left of a grown topic again.
+        """
+        left = {entry.key: v for v, entry in sorted(log.items()) if not entry.is_trimmed}
+        had = {self._keys[v]: v for v in sorted(self._had) if v in log}
+        now = {key: v for key, v in rows if v == left.get(key) and key in had and log[v][:2] != log[had[key]][:2]}
+        return {v for v, entry in log.items() if entry.key in now and now[entry.key] < v <= had[entry.key]}
+
     # --- what has happened --------------------------------------------------------------------------------------------
 
     def note(self, log):
@@ -184,6 +194,8 @@ class Judge:
         lacking -= {v for v in self._sought & lacking if "it skips" in said or log[v][:2] not in begun}
         if "has lost its position" in said:
             lacking -= self._gone
+        if "may go back to an older value" in said and self._row.upserts and "rename" in self._recent:
+            lacking -= self._reverted(log, rows)
         if "first records were deleted" in said:  # that suffices in a topic of which the destination has nothing
             topics = () if self._cannot_detect("only warns of deleted records") else dict(begun)
             lacking = {v for v in lacking if not log[v].is_trimmed or log[v].topic in topics}

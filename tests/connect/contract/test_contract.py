@@ -65,6 +65,8 @@ def directed_cases():
         yield case(kinds.split(), story, directed(events, *names.split()), id=f"{side}-{kinds.replace(' ', '-')}")
     history = "send run rename run mirror promote send run fail_back rename send run"
     yield case(["by_id"], SinkStory, history, id="sinks-found-renamed_twice", nightly=True)
+    history = "send send run grow update run trim_written rename run update run"
+    yield case(["sqlite"], SinkStory, history, id="sinks-found-renamed_after_growth")
     for name, (kinds, history) in FOUND_IN_SOURCES.items():
         yield case(kinds.split(), SourceStory, history, id=f"sources-found-{name}", nightly=True)
     for side, (story, rows, events) in SIDES.items():
