@@ -108,18 +108,10 @@ def save(table: GroupTable, group_id: str, result: GroupResult, cause: Cause, se
         if last.advances >= CONSUMER_ADVANCES or any(it.new and it.new.leader_epoch is not None for it in changes):
             return
         cause = Cause.TENTATIVE
-    newest, own = max(table.saved.groups.get(group_id, ()), default=0), table.saved.point(group_id, last.point)
-    first = next(iter(own.values()), None)
-    is_open = first is not None and not first.version and (first.cause is Cause.REMOVAL) == (cause is Cause.REMOVAL)
-    is_recent = last.point == newest and now_ms - last.time_ms <= JOIN_MS
-    if is_open and is_recent and not any(each.saved_key(last.point) in own for each in changes):
-        reset = _LastReset(last.point, now_ms, last.advances if cause is Cause.TENTATIVE else 0)
-    elif any(map(attrgetter("is_effective"), changes)):
-        reset = _LastReset(max(newest + 1, now_ms), now_ms, last.advances + 1 if cause is Cause.TENTATIVE else 0)
-        if is_open and last.advances and reset.advances:
-            result.records += (GroupRecord(key, None) for key in own)
-    else:
+    reset, replaced = _next_reset(table, changes, last, cause, now_ms)
+    if reset is None:
         return
+    result.records += (GroupRecord(key, None) for key in replaced)
     result.accept = partial(sender.note, group_id, reset._replace(sample=changes[0]))
     if reset.advances < CONSUMER_ADVANCES:
         obsolete = (key for number in superseded(table, group_id) for key in table.saved.point(group_id, number))
@@ -128,6 +120,23 @@ def save(table: GroupTable, group_id: str, result: GroupResult, cause: Cause, se
             GroupRecord(each.saved_key(reset.point), SavedOffset(each.key.topic, each.old, now_ms, cause))
             for each in changes
         )
+
+
+def _next_reset(
+    table: GroupTable, changes: list[_Change], last: _LastReset, cause: Cause, now_ms: int
+) -> tuple[_LastReset | None, list[SavedOffsetKey]]:
+    """Return the reset that these changes continue or begin, and the tentative offsets that it replaces."""
+    group_id = changes[0].key.group_id
+    newest, own = max(table.saved.groups.get(group_id, ()), default=0), table.saved.point(group_id, last.point)
+    first = next(iter(own.values()), None)
+    is_open = first is not None and not first.version and (first.cause is Cause.REMOVAL) == (cause is Cause.REMOVAL)
+    is_recent = last.point == newest and now_ms - last.time_ms <= JOIN_MS
+    if is_open and is_recent and not any(each.saved_key(last.point) in own for each in changes):
+        return _LastReset(last.point, now_ms, last.advances if cause is Cause.TENTATIVE else 0), []
+    if not any(each.is_effective for each in changes):
+        return None, []
+    reset = _LastReset(max(newest + 1, now_ms), now_ms, last.advances + 1 if cause is Cause.TENTATIVE else 0)
+    return reset, list(own) if is_open and last.advances and reset.advances else []
 
 
 def superseded(table: GroupTable, group_id: str) -> list[int]:

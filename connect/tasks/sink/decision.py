@@ -191,6 +191,13 @@ def _replaced(log: Log, partition: int) -> range:
     return range(*log.origin.replaced[partition]) if log.origin and partition < len(log.origin.replaced) else range(0)
 
 
+def _failback_fork(replaced: range, copies: int | None, stored: Checkpoint, confirmed: int) -> int | None:
+    if copies not in (None, 0, 1, 2):  # a topic remembers only its last failback
+        return None
+    has_passed = copies is None and (stored.offset > replaced.stop or confirmed > replaced.start)
+    return replaced.start if replaced and not has_passed else ALL
+
+
 def fork_offset(own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint) -> int | None:
     """Return the offset below which the history of ``stored`` has the records of the log, or None if unknown."""
     origin, replaced = log.origin, _replaced(log, own.partition)
@@ -200,10 +207,7 @@ def fork_offset(own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint) -
     # A mirror moves commits back. So a later one of the sink shows that it has passed an earlier release's check.
     confirmed = 0 if commit.is_seek else commit.written or commit.offset or 0
     if stored.topic_id == own.topic_id:
-        if copies not in (None, 0, 1, 2):  # a topic remembers only its last failback
-            return None
-        has_passed = copies is None and (stored.offset > replaced.stop or confirmed > replaced.start)
-        return replaced.start if replaced and not has_passed else ALL
+        return _failback_fork(replaced, copies, stored, confirmed)
     if stored.topic_id == origin.topic_id and copies in (None, 1):
         return ALL if origin.is_planned and stored.partial_end == ALL else origin.fork(own.partition)
     # A topic remembers only its last origin, but each undelete has passed the sink's commit on.

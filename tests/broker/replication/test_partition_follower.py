@@ -68,3 +68,12 @@ def test_nothing_in_common_cuts_everything():
 def test_the_question_carries_both_epochs():
     asked = follower().next_fetch(Offset(9), LeaderEpoch(3), 1000)
     assert (asked.fetch_offset, asked.current_leader_epoch, asked.last_fetched_epoch) == (9, 5, 3)
+
+
+def test_after_a_reset_a_batch_that_begins_below_the_log_start_is_not_a_repetition():
+    state = follower()
+    state.note_position(0)
+    state.note_position(0)
+    below = result(error=ErrorCode.OFFSET_OUT_OF_RANGE, log_start_offset=2, leader_epoch=5)
+    assert state.handle_response(below, Offset(0), lambda _: None).reset_to == 2
+    assert not state.is_repeated(bytes(8), Offset(2))
