@@ -529,7 +529,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Earlier records of this producer are missing.",
         "The SDK recovers automatically. With other clients, create a new producer.",
     ),
-    "POLICY-VIOLATION": (
+    "POLICY-VIOLATION TOPIC-DELETION-DISABLED": (
         "A rule or a setting forbids it. For example, a compacted topic cannot be trimmed.",
         "Read the message.",
     ),
