@@ -4,6 +4,7 @@
 |--------------------------------------------------------|-------------------------------------------------------|
 | is missing                                             | it is created; if it was promoted, only by a resync   |
 | is mirrored, and its origin is the source's topic      | it is copied                                          |
+| is mirrored, and its origin was undeleted completely   | the copy continues from the undeleted topic           |
 | is mirrored, and the source's topic is another one     | it stays as it is                                     |
 | was promoted after the source's topic                  | it stays; later records of the source are reported    |
 | is the origin of the source's topic, promoted later    | failback: once unused, it is rewound and then copied  |
@@ -71,6 +72,14 @@ class _Pair(NamedTuple):
         """Whether the local topic is a copy of the source topic."""
         own = self.own
         return own is not None and own.cluster_id == self.source_id and own.topic_id == self.topic.topic_id
+
+    @property
+    def is_undeleted(self) -> bool:
+        """Whether the source's topic has all records of the deleted one from which the local topic was copied."""
+        own, their = self.own, self.their
+        if own is None or their is None or not their.is_planned:
+            return False
+        return own.cluster_id == their.cluster_id == self.source_id and own.topic_id == their.topic_id
 
     @property
     def new_origin(self) -> TopicOrigin:
@@ -208,7 +217,7 @@ class TopicFollower:
         if name in state.rewinds:
             found.copied[name] = pair.new_origin
         elif local is not None and mirror_of(local):
-            self._decide_mirrored(pair, local, found)
+            await self._decide_mirrored(pair, local, found)
         elif local is not None and pair.is_failback(self._destination.cluster_id, id_of(local)):
             await self._decide_failback(pair, local, found)
         elif local is not None and (own := pair.own) is not None and pair.is_copy:
@@ -252,12 +261,18 @@ class TopicFollower:
             assert pair.their is not None
             found.rewind(pair, self._failback(local, pair.their))
 
-    def _decide_mirrored(self, pair: _Pair, local: TopicMetadata, found: _Decisions) -> None:
+    async def _decide_mirrored(self, pair: _Pair, local: TopicMetadata, found: _Decisions) -> None:
         name = local.name
+        statuses = known.partitions if (known := self._stored.state.topics.get(name)) else ()
         if mirror_of(local) != self._settings.name:
             self._name(name, f"is not copied, because the mirror {mirror_of(local)} has a topic of that name", EXCLUDE)
         elif writer_of(local) != self._settings.name:
             pass  # a command has fenced this process
+        elif pair.their is not None and pair.is_undeleted and not any(each.is_stopped for each in statuses):
+            self._copier.remove(lambda copy: copy.key[0] == name)
+            await self._stored.update(partial(_without_epochs, name))
+            complete_ms = min([pair.their.time_ms, *(each.complete_ms for each in statuses if each.complete_ms)])
+            found.rewind(pair, self._failback(local, replace(pair.their, time_ms=complete_ms)))
         elif pair.own is not None and not pair.is_copy:
             remedy = f"To copy the new one, delete the old one here: ottla topic rm TOPIC. {EXCLUDE}"
             self._name(name, "was deleted and created again in the source, and is not copied", remedy)
@@ -432,6 +447,14 @@ def _divergence_of(copy: PartitionCopy) -> Divergence:
     if copy.diverged_at is None:  # it has no records of its own
         return Divergence(_EVERYTHING, _EVERYTHING, is_reset=True)
     return Divergence(copy.diverged_at, copy.diverged_at)
+
+
+def _without_epochs(name: str, state: MirrorState) -> MirrorState:
+    """Return the state without the source's leader epochs in a topic, which an undelete does not keep."""
+    if (topic := state.topics.get(name)) is None:
+        return state
+    partitions = tuple(replace(each, epochs=()) for each in topic.partitions)
+    return replace(state, topics={**state.topics, name: replace(topic, partitions=partitions)})
 
 
 def _without_cuts(partitions: Mapping[str, Collection[int]], state: MirrorState) -> MirrorState:

@@ -280,6 +280,36 @@ def test_topics_that_cannot_be_copied_are_named_and_prevent_a_promotion() -> Non
     two_sites(story)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize("is_behind", [False, True])
+def test_the_copy_of_an_undeleted_topic_continues(is_behind) -> None:
+    async def story(s: Sites) -> None:
+        await s.a.admin.create_topic("t", 2)
+        mirror = s.mirror()
+        for number in range(2):
+            await transact(s.a, "w", "t", b"committed")
+            await transact(s.a, "w", "t", b"aborted", aborts=True)
+            await s.b.next_cut()
+            if is_behind:
+                mirror.kill()
+                await s.a.send("t", b"not copied yet")
+            await s.a.admin.delete_topic("t")
+            await asyncio.sleep(20 * number)
+            await s.a.admin.undelete_topic("t")
+            await s.a.send("t", b"later")
+            await s.a.admin.set_offsets("g", "latest", topics="t")
+            mirror = s.mirror() if is_behind else mirror
+
+            async def is_equal() -> bool:
+                return await s.b.records("t") == await s.a.records("t")
+
+            await s.b.until(is_equal, "copied")
+        await s.b.promote()
+        assert (await s.b.topics(), await s.b.offsets("g")) == (["t"], await s.a.offsets("g"))
+
+    two_sites(story)
+
+
 def test_a_pattern_that_matches_no_topic_is_named() -> None:
     async def story(s: Sites) -> None:
         await s.a.admin.create_topic("t1", 1)
