@@ -211,7 +211,8 @@ def fork_offset(own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint) -
     if stored.topic_id == origin.topic_id and copies in (None, 1):
         return ALL if origin.is_planned and stored.partial_end == ALL else origin.fork(own.partition)
     # A topic remembers only its last origin, but each undelete has passed the sink's commit on.
-    is_inherited = copies is None or (copies > 1 and origin.is_planned)
+    is_ancestor = commit.checkpoint is not None and commit.checkpoint.topic_id == stored.topic_id
+    is_inherited = copies is None or (copies > 1 and origin.is_planned and is_ancestor)
     return origin.fork(own.partition) if is_inherited and max(stored.offset, stored.partial_end) <= confirmed else None
 
 

@@ -2,6 +2,7 @@
 
 import pytest
 
+from ottla.client import OttlaError
 from ottla.connect.configuration import check_connector
 from tests.client.time_limit import limited
 from tests.connect.tasks.harness import Appending, client, drain, name, of, running, send, servers
@@ -38,3 +39,24 @@ async def test_a_sink_continues_after_two_undeletes(client, name, tmp_path, kind
             await undelete_twice()
         await until(lambda: b"c" in written())
     assert written() == [b"a", b"b", b"c"]
+
+
+@pytest.mark.parametrize("earlier_undeletes", [0, 1])
+@limited
+async def test_a_sink_that_has_read_another_topic_meanwhile_stops(client, name, tmp_path, earlier_undeletes):
+    configured = check_connector(name, {"use": "files-sink", "topics": [name], "directory": str(tmp_path)})
+    await send(client, name, b"a", b"b")
+    for _ in range(earlier_undeletes):
+        await client.admin.delete_topic(name)
+        await client.admin.undelete_topic(name)
+    await drain(client, configured)
+    await client.admin.delete_topic(name)
+    (original,) = await client.admin.list_trash(name)
+    await client.admin.create_topic(name, 1)
+    await send(client, name, b"other")
+    await drain(client, configured)
+    await client.admin.delete_topic(name)
+    await client.admin.undelete_topic(original.topic_id)
+    with pytest.raises(OttlaError, match="connect resolve"):
+        await drain(client, configured)
+    assert (tmp_path / f"{name}-0.jsonl").read_bytes().split() == [b"a", b"b", b"other"]
