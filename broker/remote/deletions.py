@@ -38,13 +38,14 @@ from ottla.log.remote.deletion_notes import (
     write_note,
 )
 from ottla.log.remote.lifecycle import PARTS_AT_ONCE
-from ottla.log.remote.ownership import empty_folder, taken_folders, topic_folder_of
+from ottla.log.remote.ownership import empty_folder, take_over, taken_folders, topic_folder_of
 from ottla.log.remote.part import PartName, folder_of, partition_folder, topic_folder
 from ottla.log.remote.reader import RemoteAccess, RemoteLog, indexed_name
 from ottla.log.remote.store import StoreError, list_all
 from ottla.log.remote_note import DeletionNote, Reason
 from ottla.log.remote_pointer import RemotePointer
 from ottla.protocol.backups import PendingDeletion
+from ottla.protocol.trash import UndeleteMark
 from ottla.raft.metadata.commands import Body, NoteRemoteDeletion
 from ottla.raft.metadata.image import Topic
 from ottla.raft.metadata.results import CommandResult
@@ -264,12 +265,16 @@ class DelayedDeletions:
         Returns the reason if the note is held for the operator to decide, and otherwise "".
         """
         note, verdict = stored.note, await self._judge(stored)
+        user = self._manager.image.topics.get(verdict.user)  # it may have been deleted meanwhile
+        if user is not None and UndeleteMark.of(user.configs) and self._is_own(note):
+            # It is about to take the parts over. An objection would delay their purge by days.
+            self._next_due_ms = min(self._next_due_ms, self._expiry_ms() + HELD_S * 1000)
+            return ""
         if verdict.user and self._now_ms() - max(stored.used_ms, default=0) > DAY_MS // 2:
             await object_to(self._store, stored, self._now_ms())
         if not self._is_own(note):
             return ""
         if verdict.user:
-            user = self._manager.image.topics.get(verdict.user)  # it may have been deleted meanwhile
             is_same = user is not None and self._folder(user.topic_id) == note.folder
             return "a copy of this cluster has given up parts that the topic uses" if is_same else ""
         # A cluster and a copy of it may delete the same topic at different times. The later note decides.
@@ -277,6 +282,8 @@ class DelayedDeletions:
         due_ms = max(map(self._due_ms, same if note.reason == "deleted" else [note]))
         if self._expiry_ms() < due_ms:
             self._next_due_ms = min(self._next_due_ms, due_ms)
+        elif self._grace_ms is None and self._is_in_trash(note):
+            self._next_due_ms = min(self._next_due_ms, self._expiry_ms() + DAY_MS // 24)
         elif note.reason == "taken over":
             await self._end_take_over(stored, verdict)
         elif verdict.doubt and verdict.objects:
@@ -288,10 +295,26 @@ class DelayedDeletions:
     def _is_own(self, note: DeletionNote) -> bool:
         return note.folder.startswith(f"{self._manager.image.cluster_id}/")
 
+    def _is_in_trash(self, note: DeletionNote) -> bool:
+        entry = self._manager.image.trash.get(TopicId(note.folder.split("/")[1]))
+        return note.reason == "deleted" and entry is not None and bool(entry.deleted_ms or entry.removals)
+
+    async def _reader_in_trash(self, folder: str, *, besides: str) -> str | None:
+        """Return the folder of a deleted topic whose undelete needs the parts in ``folder``."""
+        for topic_id, entry in self._manager.image.trash.items():
+            if entry.deleted_ms is not None and entry.pointers and (own := self._folder(topic_id)) != besides:
+                origins = (topic_folder_of(it.folder) for each in entry.pointers.values() for it in each.origins)
+                if (folder == own or folder in origins) and await self.is_deleted(own):
+                    return own
+        return None
+
     async def _carry_out(self, stored: StoredNote, verdict: _Verdict) -> None:
         note = stored.note
         for folder in verdict.folders:
-            await empty_folder(self._store, folder)
+            if folder != note.folder and (reader := await self._reader_in_trash(folder, besides=note.folder)):
+                await take_over(self._store, folder, source=note.folder, target=reader)
+            else:
+                await empty_folder(self._store, folder)
         if note.reason != "deleted":
             await self._store.delete(sorted(verdict.objects))
         elif stored.is_diverged:
@@ -320,7 +343,8 @@ class DelayedDeletions:
         """Find the objects that a deletion note covers now, and any reason to keep them."""
         note, folders, doubt = stored.note, list[str](), ""
         if note.reason == "deleted":
-            folders = await self._owned(note, [*await taken_folders(self._store, note.folder), note.folder])
+            taken = (each for each in await taken_folders(self._store, note.folder) if each != note.folder)
+            folders = await self._owned(note, [*taken, note.folder])
             objects = await self._parts_in(folders)
             if _has_later_parts(note, objects):
                 doubt = "the store has later parts than this cluster knows"

@@ -197,6 +197,8 @@ class Undelete:
             absent = [f"n{node}" for node in self._survey.absent]
             remedy = f"Start {some_of(absent)} and try again, or" if absent else f"{EVICTED} You can"
             text = f"the trash is incomplete: {some_of(problems)}. {remedy} undelete the rest with --skip-missing"
+            if self._topic_id:
+                text += f". The topic is unusable until then. To give up: ottla topic rm {self._request.name}"
             raise ApiError(ErrorCode.POLICY_VIOLATION, text)
         self._missing |= dict.fromkeys(problems)
 

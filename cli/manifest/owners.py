@@ -50,7 +50,7 @@ def _owner(topic: TopicMetadata, topics: Mapping[str, TopicMetadata], groups: Co
     if mirror_in(configs) or is_saved(name):
         return "a mirror"
     if configs.get(RESTORE_BACKUP, "").startswith("restoring:"):
-        return "a running restore"
+        return "a running restore or undelete"
     is_registry = name.endswith(REGISTRY_SUFFIX) and configs.get("max.message.bytes") == str(REGISTRY_MESSAGE_BYTES)
     has_group = name.endswith(_OF_STREAMS) and any(name.rpartition("-")[0].startswith(f"{it}-") for it in groups)
     if is_registry or has_group or application_of(name, topics):

@@ -6,6 +6,7 @@ from contextlib import suppress
 
 import pytest
 
+from ottla.broker.remote import deletions
 from ottla.broker.trash import keeper
 from ottla.client.errors import OttlaError, TopicExists, TopicNotFound
 from ottla.common.cluster_clock import NOTHING_EXPIRES, ClusterClock
@@ -214,6 +215,31 @@ def test_a_tiered_topic_returns_with_its_remote_and_local_records(mistake):
         await admin.purge_trash("t")
         await t.cluster.until(lambda: not any(map(PartName.parse, t.store.objects)), "purged", 20)
 
+    run_tiered(story, settings={"remote_delete_grace_ms": None})
+
+
+@pytest.mark.parametrize("event", ["the grace period ends", "a copy is deleted for good"])
+@pytest.mark.parametrize("is_purged", [False, True])
+def test_remote_parts_stay_as_long_as_their_topic_is_in_the_trash(event, is_purged, monkeypatch):
+    async def story(t):
+        await t.write(30)
+        await t.until_offloaded()
+        admin = t.client.admin
+        await admin.alter_topic_config("t", {"file.delete.delay.ms": None})
+        await admin.delete_topic("t")
+        if "copy" in event:
+            await admin.undelete_topic("t", "copy")
+            await admin.delete_topic("copy", for_good=True)
+        await asyncio.sleep(15)
+        if is_purged:
+            await admin.purge_trash("t")
+        else:
+            await admin.undelete_topic("t")
+            assert await t.read() == t.written
+            await admin.delete_topic("t", for_good=True)
+        assert not any(map(PartName.parse, t.store.objects))
+
+    monkeypatch.setattr(deletions, "GRACE_MS", 5_000 if "grace" in event else deletions.GRACE_MS)
     run_tiered(story, settings={"remote_delete_grace_ms": None})
 
 
