@@ -251,6 +251,15 @@ def _kept(stored: Checkpoint) -> int:
     return stored.offset if stored.output_end is None else stored.output_end
 
 
+def _written_offset(origin: TopicOrigin, commit: Commit, stored: Checkpoint, had: int | None) -> int:
+    """Estimate how much of a log the destination has. The offsets of a topic that only had its name say nothing."""
+    related = origin.topic_id, commit.checkpoint and commit.checkpoint.topic_id
+    is_original = stored.history == history_of(0) and stored.topic_id not in related
+    if is_original and (origin.generation == 1 or had is not None):
+        return commit.offset or 0
+    return max(_kept(stored), had or 0)
+
+
 def _by_history(traits: Traits, own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint) -> Decision | None:
     """Return the decision if the checkpoint's offset is not valid for this sink in this log."""
     reached, fork = max(stored.offset, stored.partial_end), fork_offset(own, log, commit, stored)
@@ -261,9 +270,8 @@ def _by_history(traits: Traits, own: Checkpoint, log: Log, commit: Commit, store
     if not stored.topic_id:
         return Decision(Rule.UNKNOWN_OWNER, log.start, reached)
     if fork is None and log.origin is not None:
-        return Decision(
-            Rule.UNKNOWN_HISTORY, min(max(_kept(stored), had or 0), log.origin.fork(own.partition)), reached
-        )
+        offset = _written_offset(log.origin, commit, stored, had)
+        return Decision(Rule.UNKNOWN_HISTORY, min(offset, log.origin.fork(own.partition)), reached)
     if fork is None:
         rule = Rule.RECREATED if traits.follows_recreated_topics else Rule.OTHER_TOPIC
         return Decision(rule, _by_group(traits, log, commit).offset, reached)

@@ -56,6 +56,21 @@ class Appending(Sink):
         self.values += [record.value for record in batch]
 
 
+class Exact(Appending):
+    """Stores its offsets with the values."""
+
+    def __init__(self):
+        super().__init__()
+        self.ends = {}
+
+    async def offsets(self, partitions):
+        return {place: self.ends[place] for place in partitions if place in self.ends}
+
+    async def write(self, batch):
+        await super().write(batch)
+        self.ends |= batch.ends
+
+
 def of(name, connector, topics=None):
     topics = topics or ([name] if isinstance(connector, Sink) else [])
     return Configured(name, type(connector), lambda: connector, topics, [])

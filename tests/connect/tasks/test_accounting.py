@@ -25,6 +25,7 @@ from ottla.connect.topic_selection import TopicSelection
 from tests.client.time_limit import limited
 from tests.connect.tasks.harness import (
     Appending,
+    Exact,
     client,
     dead,
     drain,
@@ -44,21 +45,6 @@ from tests.helpers.ports import free_ports
 pytestmark = pytest.mark.slow
 
 __all__ = ["client", "name", "servers"]  # fixtures
-
-
-class Exact(Appending):
-    """Stores its offsets with the values."""
-
-    def __init__(self):
-        super().__init__()
-        self.ends = {}
-
-    async def offsets(self, partitions):
-        return {place: self.ends[place] for place in partitions if place in self.ends}
-
-    async def write(self, batch):
-        await super().write(batch)
-        self.ends |= batch.ends
 
 
 # --- positions -------------------------------------------------------------------------------------------------------

@@ -4,9 +4,9 @@ import pytest
 
 from ottla.client import OttlaError
 from ottla.connect.configuration import check_connector
+from ottla.connect.tasks.sink.decision import Commit
 from tests.client.time_limit import limited
-from tests.connect.tasks.harness import Appending, client, drain, name, of, running, send, servers
-from tests.connect.tasks.test_accounting import Exact
+from tests.connect.tasks.harness import Appending, Exact, client, drain, name, of, running, send, servers
 
 pytestmark = pytest.mark.slow
 
@@ -50,13 +50,16 @@ async def test_a_sink_that_has_read_another_topic_meanwhile_stops(client, name, 
         await client.admin.delete_topic(name)
         await client.admin.undelete_topic(name)
     await drain(client, configured)
+    await send(client, name, b"c", b"d")
     await client.admin.delete_topic(name)
     (original,) = await client.admin.list_trash(name)
     await client.admin.create_topic(name, 1)
-    await send(client, name, b"other")
+    await send(client, name, b"x", b"y", b"z")
     await drain(client, configured)
     await client.admin.delete_topic(name)
     await client.admin.undelete_topic(original.topic_id)
     with pytest.raises(OttlaError, match="connect resolve"):
         await drain(client, configured)
-    assert (tmp_path / f"{name}-0.jsonl").read_bytes().split() == [b"a", b"b", b"other"]
+    assert (tmp_path / f"{name}-0.jsonl").read_bytes().split() == [b"a", b"b", b"x", b"y", b"z"]
+    (position,) = (await client.admin.describe_group(f"connect-{name}")).partitions[:1]
+    assert Commit.of(position.committed, position.metadata).stop.offset == 2
