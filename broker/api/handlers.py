@@ -30,13 +30,6 @@ from ottla.protocol.replicas import (
 from ottla.protocol.requests import Response
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.protocol.scrub import ScrubRequest, ScrubResponse
-from ottla.protocol.share_groups import (
-    AlterShareOffsetsResponse,
-    DescribeShareOffsetsRequest,
-    DescribeShareOffsetsResponse,
-)
-from ottla.raft.metadata.config_tables import RETENTION_GROUPS, groups_of
-from ottla.raft.metadata.image import Topic
 
 from ..metrics.clients import ConnectedClients
 from ..metrics.topic_traffic import STEP_S, MetricsHistory
@@ -177,36 +170,6 @@ async def trim(call: Call) -> Response:
     api, request = call.api, call.request
     await api.new_partitions.wait_for_logs(request.partitions)
     return await delete_records(api.manager, request, api.trash.note_trims, is_backing_up=api.backups.hold.keeps)
-
-
-async def seek_queue(call: Call) -> Response:
-    """Handle a reset of a share group. To skip jobs of a topic that deletes finished ones is to trim it."""
-    api, request = call.api, call.request
-    try:
-        if topics := await _losing_jobs(call):
-            checked = await api.groups.handle(replace(request, validate_only=True))
-            if isinstance(checked, AlterShareOffsetsResponse) and checked.error:
-                return checked
-            await api.trash.note_skips(topics, validate_only=request.validate_only)
-    except ApiError as refused:
-        return AlterShareOffsetsResponse(refused.error, message=str(refused))
-    return await api.groups.handle(request)
-
-
-async def _losing_jobs(call: Call) -> list[Topic]:
-    request, topics = call.request, call.api.manager.image.topics
-    names = topics.keys() & {each.topic for each in request.partitions}
-    names = {it for it in names if request.group_id in groups_of(topics[it].configs.get(RETENTION_GROUPS, ""))}
-    if not names:
-        return []
-    found = await call.api.groups.handle(DescribeShareOffsetsRequest(request.group_id))
-    assert isinstance(found, DescribeShareOffsetsResponse)
-    if found.error.retriable:
-        raise ApiError(found.error, found.message)
-    starts = {(each.topic, each.partition): each.start or 0 for each in found.partitions if each.topic in names}
-    known = (each for each in request.partitions if (each.topic, each.partition) in starts and each.start != "earliest")
-    skipping = {it.topic for it in known if it.start == "latest" or it.start > starts[it.topic, it.partition]}
-    return [topics[name] for name in sorted(skipping)]
 
 
 async def find_coordinator(call: Call) -> Response:

@@ -65,7 +65,7 @@ from ottla.protocol.share_groups import (
 from ottla.protocol.streams_groups import StreamsGroupDescribeRequest, StreamsGroupHeartbeatRequest
 
 from ..security.audit import Audited
-from . import handlers
+from . import handlers, skipped_jobs
 from .handlers import ApiResponse, Call, respond, to_backups, to_groups, to_jobs, to_mirrors, to_security
 from .list_offsets import list_offsets_when_open
 from .security import audit_rules as rules, permissions as names
@@ -225,7 +225,7 @@ _ROWS: Mapping[type, Row] = {
     ShareGroupDescribeRequest: Row(to_groups, (_DESCRIBE_GROUPS,), READ),
     StreamsGroupDescribeRequest: Row(to_groups, (_DESCRIBE_GROUPS,), READ),
     DeleteGroupsRequest: Row(
-        to_groups, (PerName("delete", "group", names.in_field("group_ids")),), rules.delete_groups
+        skipped_jobs.delete_groups, (PerName("delete", "group", names.in_field("group_ids")),), rules.delete_groups
     ),
     OffsetDeleteRequest: Row(to_groups, (_DELETE_GROUP, _READ_TOPICS), rules.delete_offsets),
     DescribeUndoRequest: Row(
@@ -240,9 +240,11 @@ _ROWS: Mapping[type, Row] = {
     DescribeShareOffsetsRequest: Row(
         to_groups, (_DESCRIBE_GROUP, _DESCRIBE_TOPICS, Filtered("describe", "topic", "partitions", "topic")), READ
     ),
-    AlterShareOffsetsRequest: Row(handlers.seek_queue, (_READ_GROUP, _READ_TOPICS), rules.seek_queue),
+    AlterShareOffsetsRequest: Row(skipped_jobs.seek_queue, (_READ_GROUP, _READ_TOPICS), rules.seek_queue),
     DeleteShareOffsetsRequest: Row(
-        to_groups, (_DELETE_GROUP, PerName("read", "topic", names.in_field("topics"))), rules.delete_queue_offsets
+        skipped_jobs.delete_queue_offsets,
+        (_DELETE_GROUP, PerName("read", "topic", names.in_field("topics"))),
+        rules.delete_queue_offsets,
     ),
     # queues
     jobs.OpenQueueRequest: Row(

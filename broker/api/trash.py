@@ -75,7 +75,7 @@ class TrashApi:
     async def note_skips(self, topics: Sequence[Topic], *, validate_only: bool) -> None:
         """Add the jobs that a queue is about to skip, and thus to delete, to the trash. Raises ApiError."""
         for topic in topics:
-            if reason := protection_error(topic, "a queue in its retention.groups cannot skip jobs"):
+            if reason := protection_error(topic, "a queue in its retention.groups cannot give up unfinished jobs"):
                 raise ApiError(ErrorCode.POLICY_VIOLATION, reason)
         kept = [each.topic_id for each in topics if trash_retention_ms(self._manager.image, each.configs)]
         for some in () if validate_only else pieces(kept, PIECE):

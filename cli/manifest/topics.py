@@ -93,7 +93,7 @@ async def plan(plan: Plan, declared: Mapping[str, Topic], present: ClusterTopics
         if names := sorted(new & deleted):
             eprint(
                 f"Warning: the trash has records of {some_of(names)}, but this creates empty topics. "
-                f"To bring the records back: ottla topic undelete {names[0]}"
+                f"To bring the records back, delete an empty one again, and run: ottla topic undelete {names[0]}"
             )
     for name, topic in declared.items():
         with topic.table.checking():

@@ -437,7 +437,7 @@ class GroupAdmin:
             raise _has_members(group, deleted.message)
         if deleted.error is ErrorCode.GROUP_ID_NOT_FOUND:
             raise no_group(group)
-        check_response(deleted.error, deleted.error.name)
+        check_response(deleted.error, deleted.message or deleted.error.name)
 
 
 async def apply_undo(cluster: Cluster, group: str, undo: OffsetsUndo, *, validate_only: bool = False) -> None:

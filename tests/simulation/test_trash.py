@@ -15,6 +15,7 @@ from ottla.log.remote.part import PartName
 
 from .signals import as_client, check, image_of
 from .tiered import run_tiered
+from .undoing import restart_all
 
 pytestmark = pytest.mark.slow
 
@@ -55,13 +56,6 @@ async def read(client, topic="t"):
 
 def directories(cluster):
     return [each for it in cluster.running() for each in it.node.components.logs.managers[0].trash.logs.values()]
-
-
-async def restart_all(cluster):
-    for host in cluster.hosts:
-        cluster.power_loss(host)
-    cluster.start_all()
-    await cluster.until(cluster.in_sync, "in sync")
 
 
 @pytest.mark.parametrize("config", [{}, {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.01"}])
@@ -346,17 +340,25 @@ def test_records_that_expired_while_their_topic_was_deleted_stay_in_the_trash():
     run(story)
 
 
-def test_jobs_that_a_queue_skips_count_as_trimmed():
+@pytest.mark.parametrize("mistake", ["seek", "forget", "rm"])
+def test_jobs_that_a_queue_skips_count_as_trimmed(mistake):
     async def story(cluster, client):
+        skip = {
+            "seek": lambda: client.admin.set_offsets("q", "latest"),
+            "forget": lambda: client.admin.delete_offsets("q", ["t"]),
+            "rm": lambda: client.admin.delete_group("q"),
+        }[mistake]
         written = await fill(client, **{"retention.groups": "q", "protected": True})
         async with client.queue("t", group="q") as queue:
             await (await queue.take()).retry()
         await client.admin.set_offsets("q", "earliest")
         with pytest.raises(OttlaError, match="protected"):
-            await client.admin.set_offsets("q", "latest")
+            await skip()
         await client.admin.alter_topic_config("t", {"protected": False})
-        await client.admin.set_offsets("q", "latest")
-        await asyncio.sleep(35)
+        await skip()
+        await client.admin.set_queue("q", start="latest")
+        async with client.queue("t", group="q"):
+            await asyncio.sleep(35)
         await client.admin.undelete_topic("t", "old")
         assert (await read(client), await read(client, "old")) == ({}, written)
 

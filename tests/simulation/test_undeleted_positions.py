@@ -14,34 +14,10 @@ from ottla.streams import App
 from ottla.streams.runtime.worker import ApplicationWorker
 from tests.streams.releases.sites import on_a_site
 
-from .signals import as_client, check
-from .test_trash import restart_all
+from .signals import as_client
+from .undoing import commits, restart_all, run, send, shards
 
 pytestmark = pytest.mark.slow
-
-
-def run(story, brokers=1):
-    async def whole(cluster):
-        cluster.start_all()
-        await cluster.until_ready()
-        await as_client(cluster, lambda client: story(cluster, client))
-
-    check(whole, brokers=brokers, settings={"offsets_retention_check_interval_ms": 2_000})
-
-
-async def send(client, values, topic="t"):
-    async with client.producer(value=int) as producer:
-        for each in values:
-            await producer.send(topic, each, partition=0)
-
-
-async def commits(client, group="g"):
-    found = (await client.admin.describe_group(group)).partitions
-    return {(it.topic, it.partition): (it.committed, it.metadata) for it in found}
-
-
-def shards(cluster):
-    return [each.state for it in cluster.running() for each in it.node.components.groups.shards()]
 
 
 @pytest.fixture

@@ -12,8 +12,7 @@ from ottla.client.administration.group_admin import apply_undo
 from ottla.client.errors import OttlaError
 from ottla.client.spi.cluster import set_commits
 
-from .test_trash import restart_all
-from .test_undeleted_positions import commits, run, send, shards
+from .undoing import commits, restart_all, run, send, shards
 
 pytestmark = pytest.mark.slow
 
