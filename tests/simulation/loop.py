@@ -20,6 +20,8 @@ from typing import Any, TypeVar
 
 import aiohttp
 
+from ottla.client.cluster.distance import MeasuringConnector
+
 from .hardware import Disk, Pool, Processor
 from .network import Network, host_of
 from .trace import Trace
@@ -323,6 +325,7 @@ def _disable_finalizers(loop: SimulatedLoop) -> None:
     closed = {
         aiohttp.ClientSession: ("_connector", None),
         aiohttp.TCPConnector: ("_closed", True),
+        MeasuringConnector: ("_closed", True),
         aiohttp.ClientResponse: ("_closed", True),
         aiohttp.connector.Connection: ("_protocol", None),
     }
