@@ -11,7 +11,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
-from typing import TypeVar
+from typing import TYPE_CHECKING, TypeVar
 
 from msgspec.structs import replace
 
@@ -20,8 +20,6 @@ from ottla.common.tasks import bounded_gather
 from ottla.log.batch.rebuilding import empty_batches
 from ottla.log.batch.records import RecordBatch
 from ottla.log.model import BrokerId, TopicId, TopicIdPartition
-from ottla.log.remote.part import partition_folder
-from ottla.log.remote.store import RemoteStore, StoreError
 from ottla.log.remote_pointer import PartsOrigin, RemotePointer
 from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, ConfigsAltered, CreateTopicRequest, TopicChanged
 from ottla.protocol.backups import (
@@ -58,7 +56,12 @@ from ..errors import ApiError
 from ..replication.replica_manager import ReplicaManager
 from ..security.access import acting_identity
 from .plan import LogPlan, lacks, plan_deleted, plan_removed
-from .reader import CommittedReader, Cursor, RemoteParts
+from .reader import CommittedReader, Cursor
+
+if TYPE_CHECKING:
+    from ottla.log.remote.store import RemoteStore
+
+    from .remote_parts import RemoteParts
 
 T = TypeVar("T")
 
@@ -110,7 +113,7 @@ class TrashCluster:
     manager: ReplicaManager
     send: Callable[[BrokerId, Request], Awaitable[Response | str]]
     decide: Callable[[Body], Awaitable[object]]
-    store: Callable[[], RemoteStore | None]
+    store: Callable[[], "RemoteStore | None"]
 
     async def ask(self, node: BrokerId | None, request: Request, kind: type[T]) -> T:
         """Return the response of a node. Raises ApiError."""
@@ -209,10 +212,8 @@ class Undelete:
                 raise ApiError(ErrorCode.POLICY_VIOLATION, f"{self._request.name} was deleted during its undelete")
             try:
                 result = await step()
-            except (ApiError, StoreError) as error:
-                if isinstance(error, ApiError) and not (
-                    error.error.retriable or error.error is ErrorCode.OFFSET_OUT_OF_RANGE
-                ):
+            except ApiError as error:
+                if not (error.error.retriable or error.error is ErrorCode.OFFSET_OUT_OF_RANGE):
                     raise
                 if now_s() > self._progress_s + STALL_S:
                     text = f"the undelete makes no progress: {error}. Run it again to resume"
@@ -330,14 +331,15 @@ class Undelete:
 
     # --- its logs -----------------------------------------------------------------------------------------------------
 
-    def _remote(self, number: int) -> RemoteParts | None:
+    def _remote(self, number: int) -> "RemoteParts | None":
         pointer, removed = self._survey.pointer(self._entry, number), self._entry.removed(number)
         if (store := self._cluster.store()) is None:
             return None
-        folder = partition_folder(self._manager.image.cluster_id or "", self._request.topic_id, number)
-        return RemoteParts(
-            store, folder, pointer, removed.first_part if removed and self._request.is_trimmed else pointer.kept_number
-        )
+        from .remote_parts import RemoteParts
+
+        first = removed.first_part if removed and self._request.is_trimmed else pointer.kept_number
+        key = TopicIdPartition(self._request.topic_id, number)
+        return RemoteParts(store, self._manager.image.cluster_id or "", key, pointer, first)
 
     async def _restore_pointer(self, number: int) -> None:
         """Let the new partition share the remote parts of the deleted one. If some are lost, the others are copied."""
