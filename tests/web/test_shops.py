@@ -45,7 +45,7 @@ EXPECTED_LINES = re.compile(
     r"""
     INFO:\ .* | \[[^]]+\]\ \[\d+\]\ \[INFO\]\ .*  # uvicorn and gunicorn
     | .*\ Worker\ \(pid:\d+\)\ was\ sent\ SIG(KILL|TERM)!.*  # gunicorn repeats SIGTERM until a worker has ended
-    | [-\d]+\ [\d:,]+\ outbox\ runs\.  # the relay
+    | [-\d]+\ [\d:,]+\ INFO\ outbox\ runs\.  # the relay
     | SIGTERM:\ waiting\ for\ the\ running\ jobs\ .*  # the task worker
     | A\ consumer\ of\ the\ group\ shipping\ waits\ for\ \d+\ partitions?\ .*  # of a killed web worker
     | .*\ The\ (client|producer)\ keeps\ trying\. | .*The\ cluster\ answers\ again,\ .*  # the node has stalled
