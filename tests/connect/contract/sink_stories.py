@@ -329,6 +329,9 @@ class SinkStory(Story):
         await self.each(until_logged)
         with self._in_one_step():
             outages.close()
+        for cell in self.cells:
+            for worker in cell.workers:
+                worker.past_outage = causes[cell.system]
 
     async def empty(self):
         await self._restore({})

@@ -67,6 +67,8 @@ def directed_cases():
     yield case(["by_id"], SinkStory, history, id="sinks-found-renamed_twice", nightly=True)
     history = "send send run grow update run trim_written rename run update run"
     yield case(["sqlite"], SinkStory, history, id="sinks-found-renamed_after_growth")
+    history = "add_topic send run outage send_one run"
+    yield case(["upsert"], SinkStory, history, id="sinks-found-outage_of_two_topics", nightly=True)
     for name, (kinds, history) in FOUND_IN_SOURCES.items():
         yield case(kinds.split(), SourceStory, history, id=f"sources-found-{name}", nightly=True)
     for side, (story, rows, events) in SIDES.items():

@@ -3,6 +3,7 @@
 import itertools
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -56,6 +57,7 @@ class Worker:
         self._server, self.pid, self._report, self._lines = server, pid, report, 0
         self.is_idle, self.held, self.stop, self.crash = False, "", "", ""
         self.warnings, self.modules = [], []
+        self.past_outage = None  # the pattern of its cause. A topic that it has held must be written again unasked.
 
     def refresh(self):
         for line in self._report.read_text().split("\n")[self._lines : -1]:
@@ -71,7 +73,8 @@ class Worker:
     def cause(self):
         """Why it has stopped, or holds a topic. The state has only the beginning of a long cause."""
         holds = (each for each in reversed(self.warnings) if "holds the topic" in each)
-        return self.stop or (self.held and next(holds, self.held))
+        held = self.held and next(holds, self.held)
+        return self.stop or ("" if self.past_outage and re.search(self.past_outage, held) else held)
 
     def _state(self):
         return Path(f"/proc/{self.pid}/stat").read_text().rpartition(") ")[2][0]
