@@ -36,7 +36,7 @@ from ottla.raft.metadata.trash_decisions import kept_ms, protection_error, trash
 from ..errors import ApiError
 from ..replication.replica import Replica
 from ..security.audit import Audit
-from ..trash.keeper import TrashKeeper
+from ..trash.keeper import TrashManager
 from ..trash.undelete import Survey, TrashCluster, Undelete, problems_of
 from .controller_client import ControllerClient
 
@@ -55,7 +55,7 @@ class _Job(NamedTuple):
 class TrashApi:
     """Handles the requests of the trash. An undelete continues on this node when its client is gone."""
 
-    def __init__(self, cluster: TrashCluster, controller: ControllerClient, keeper: TrashKeeper, audit: Audit) -> None:
+    def __init__(self, cluster: TrashCluster, controller: ControllerClient, keeper: TrashManager, audit: Audit) -> None:
         self._audit = audit
         self._cluster, self._manager, self._controller, self.keeper = cluster, cluster.manager, controller, keeper
         self._jobs: dict[tuple[str, str, bool], _Job] = {}

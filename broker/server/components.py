@@ -100,7 +100,7 @@ from ..replication.truncation_guard import TruncationGuard
 from ..resources.environment import Environment
 from ..security.audit import SecurityLog, acting
 from ..settings import Settings
-from ..trash.keeper import TrashKeeper
+from ..trash.keeper import TrashManager
 from ..trash.undelete import TrashCluster
 from .coordinators import SchemaComponents, ShareComponents, TransactionComponents, make_coordinator
 from .quorum import QuorumComponents, grown_topics
@@ -211,7 +211,7 @@ class Components(QuorumComponents):
         metrics.add_gauges(self.manager.absent)
         self.backup_hold = BackupHold(environment.clock)
         metrics.add_gauges(self.backup_hold)
-        self.trash = self._make_trash_keeper()
+        self.trash = self._make_trash_manager()
         metrics.add_gauges(self.trash)
         self.log_cleaner = self._make_log_cleaner()
         metrics.add_gauges(self.log_cleaner)
@@ -419,8 +419,8 @@ class Components(QuorumComponents):
             interval_s=self._settings.log_scrub_interval_ms / 1000,
         )
 
-    def _make_trash_keeper(self) -> TrashKeeper:
-        return TrashKeeper(
+    def _make_trash_manager(self) -> TrashManager:
+        return TrashManager(
             self.manager,
             self.logs,
             self._environment.storage,

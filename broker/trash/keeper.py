@@ -91,7 +91,7 @@ def is_covered(entry: TrashEntry | None, trashed: TrashedLog) -> bool:
     return removed is not None and trashed.extent.high_watermark > removed.start
 
 
-class TrashKeeper:
+class TrashManager:
     """The trash of one node. ``erase`` deletes the unused files of a log without delay."""
 
     def __init__(

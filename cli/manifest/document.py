@@ -49,7 +49,7 @@ class Manifest:
             raise UsageProblem(f"{path}: {error}", hint=hint) from error
         self.root.allow_only(SECTIONS)
 
-    def place(self, keys: Keys) -> str:
+    def location(self, keys: Keys) -> str:
         """Return the file, the line and the name of a value. A value without a line gets that of its table."""
         names = (_dotted(keys[:length]) for length in range(len(keys), 0, -1))
         line = next((f":{self._lines[name]}" for name in names if name in self._lines), "")
@@ -106,7 +106,7 @@ class Table(NamedTuple):
     def refuse(self, error: OttlaError | str, *keys: str | int) -> None:
         """Add a problem of this table, or of one of its keys."""
         error = UsageProblem(error) if isinstance(error, str) else error
-        error.args = (f"{self.manifest.place((*self.keys, *keys))}: {error.args[0]}",)
+        error.args = (f"{self.manifest.location((*self.keys, *keys))}: {error.args[0]}",)
         self.manifest.problems.append(error)
 
     @contextmanager
