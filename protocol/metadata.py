@@ -8,6 +8,7 @@ from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, PartitionEpoch, 
 
 from .error_codes import ErrorCode
 from .message import FetchOffset, Many, Message, Name
+from .sites import NO_SITE, Site
 
 
 class MetadataRequest(Message, tag="metadata"):
@@ -93,3 +94,4 @@ class MetadataResponse(Message, tag="metadata"):
     brokers: tuple[BrokerEndpoint, ...]
     topics: tuple[TopicMetadata, ...]
     time_ms: tuple[int, int] | None = None  # the earliest and the latest that the cluster time may be, if it is known
+    site: Site = NO_SITE

@@ -254,6 +254,7 @@ class Cluster:
     ) -> None:
         self.tls = tls
         self.rack = ""  # of consumers that name none
+        self.follows = True  # whether it moves to the successor of a primary
         self.clock: Clock = clock or SystemClock()
         self.time = ClusterTime(self.clock, self.refresh_brokers)
         self.rng: RandomSource = rng or SystemRandomSource()
