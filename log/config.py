@@ -65,6 +65,9 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
 
     restore_backup: str = ""  # the backup that is, or was, restored into the topic
     mirror_writer: str = ""  # the only writer of a mirrored topic
+    site_refusal: str = ""  # why the cluster's role forbids writes
+    confirms_retries: bool = False  # despite that, since the successor gets all its batches
+    is_in_drill: bool = False  # its records from before the drill must stay as they are
 
     key_index: bool = False
     key_partitions: int = 0  # with a key index, the number of the topic's partitions, which decides where a key belongs

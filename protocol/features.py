@@ -120,3 +120,5 @@ LAST_TIME_LEVEL = 6
 """A node without another machine to compare its clock with stores its time for its next start."""
 TRASH_LEVEL = 6
 """The metadata has the trash, and topics can be protected."""
+SITE_LEVEL = 6
+"""The metadata has the cluster's role and term."""

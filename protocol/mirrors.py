@@ -15,6 +15,7 @@ from ottla.log.model import Offset, TopicId
 from .committed_offsets import OffsetCommitRequest
 from .error_codes import ErrorCode
 from .message import FetchOffset, GroupId, Int32, Many, Message, OfTopic
+from .sites import EPOCH_STEP, SiteDescribed, SiteRequest
 
 MIRROR_WRITER = "mirror.writer"
 STATE_PREFIX = "_mirror."
@@ -74,6 +75,13 @@ class TopicOrigin(msgspec.Struct, frozen=True, array_like=True):
     def end(self, partition: int) -> int:
         """Return the end offset that a partition of the copy had when it was promoted."""
         return self.ends[partition] if partition < len(self.ends) else self.fork(partition)
+
+    def has_epoch(self, partition: int, epoch: int) -> bool:
+        """Whether a reader may have this leader epoch from the origin of a promoted topic, in its last term.
+
+        Such a position is valid up to ``end``, whichever epochs the copy has counted meanwhile.
+        """
+        return partition < len(self.epochs) and epoch // EPOCH_STEP >= self.epochs[partition] // EPOCH_STEP
 
 
 class OriginChange(Message):
@@ -251,5 +259,6 @@ MirrorRequest = (
     | MirrorOffsetsRequest
     | ReadQueuesRequest
     | MirrorQueueRequest
+    | SiteRequest
 )
-MirrorResponse = OriginsAltered | OriginsDescribed | MirrorAppended | MirroredTruncated | QueuesRead
+MirrorResponse = OriginsAltered | OriginsDescribed | MirrorAppended | MirroredTruncated | QueuesRead | SiteDescribed

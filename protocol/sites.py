@@ -53,6 +53,16 @@ class Site(msgspec.Struct, frozen=True, array_like=True):
     standbys: Annotated[tuple[Standby, ...], msgspec.Meta(max_length=STANDBYS_MAX)] = ()
 
     @property
+    def stage(self) -> tuple[Role, int, SwitchPhase, bool]:
+        """The fields on which partitions and coordinators act."""
+        return self.role, self.term, self.switch, self.is_paired
+
+    @property
+    def admits_work(self) -> bool:
+        """Whether transactions may begin, and jobs be delivered."""
+        return not (self.switch or self.has_successor)
+
+    @property
     def has_successor(self) -> bool:
         """Whether the cluster was a primary, and its programs belong at ``peer_servers`` now."""
         return self.role == "deposed" or (self.role == "standby" and self.is_paired)

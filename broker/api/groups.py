@@ -168,6 +168,7 @@ BARRIER_S = 5.0
 """How long an OffsetFetch waits for the confirmation that this broker is still the coordinator."""
 
 
+_HEARTBEATS = ConsumerGroupHeartbeatRequest | StreamsGroupHeartbeatRequest | ShareGroupHeartbeatRequest
 _OF_MEMBERS = ConsumerGroupHeartbeatRequest | StreamsGroupHeartbeatRequest | JoinGroupRequest | SyncGroupRequest
 """The requests whose work grows with their group."""
 
@@ -291,6 +292,7 @@ class GroupsApi:
         """
         assert request.transaction is None
         try:
+            self._require_unfenced(request)
             shard = self._coordinator.shard_of(request.group_id, may_be_empty=True)
         except ApiError:
             return None
@@ -352,6 +354,7 @@ class GroupsApi:
     async def _of_one(self, request: DirectRequest) -> GroupResponse:
         upgrade, identity = None, acting_identity()
         try:
+            self._require_unfenced(request)
             if isinstance(request, OffsetFetchRequest):
                 await self._confirm_offsets(request)
             elif isinstance(request, _OF_MEMBERS):
@@ -389,6 +392,15 @@ class GroupsApi:
         ):
             return await handle(msgspec.structs.replace(request, member_id=response.member_id))
         return response
+
+    def _require_unfenced(self, request: DirectRequest | ShareGroupHeartbeatRequest) -> None:
+        """Raise ApiError if the cluster is fenced, and the request joins a group, stays in it, or commits."""
+        site = self._manager.image.site
+        if not site.is_fenced or isinstance(request, MirrorOffsetsRequest):
+            return
+        stays = isinstance(request, _HEARTBEATS) and request.member_epoch >= JOIN_EPOCH
+        if stays or isinstance(request, OffsetCommitRequest | JoinGroupRequest | SyncGroupRequest | HeartbeatRequest):
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, site.refusal)
 
     async def _confirm_offsets(self, request: OffsetFetchRequest) -> None:
         """Make sure that this broker has all commits that the request must see. Raises ApiError."""
@@ -561,6 +573,10 @@ class GroupsApi:
         return msgspec.structs.replace(response, lacks_dead_letters=not has_dead_letters)
 
     async def _share_heartbeat(self, request: ShareGroupHeartbeatRequest) -> GroupResponse:
+        try:
+            self._require_unfenced(request)
+        except ApiError as refused:
+            return ShareGroupHeartbeatResponse(refused.error, message=str(refused))
         if self._queue_defaults is not None and (topics := request.subscribed_topic_names):
             queue = OpenQueueRequest(request.group_id, topics)
             try:

@@ -45,6 +45,7 @@ from .groups import GroupsApi
 from .keys import KeysApi
 from .log_directories import LogDirectoriesApi
 from .metadata import MetadataApi
+from .mirror_append import trims_of
 from .mirrors import MirrorApi
 from .new_partitions import NewPartitionWaiter
 from .partitions import PartitionsApi, delete_records, replicas_response
@@ -135,6 +136,7 @@ async def to_mirrors(call: Call) -> Response:
     """Handle a request of a mirror."""
     if isinstance(call.request, MirrorAppendRequest):
         await call.api.new_partitions.wait_for_logs(call.request.partitions)
+        await call.api.trash.note_trims(trims_of(call.api.manager, call.request))
     return await call.api.mirrors.handle(call.request, call.batches)
 
 

@@ -191,6 +191,7 @@ class MetadataApi:
             brokers=tuple(_endpoint(broker) for _, broker in sorted(image.brokers.items())),
             topics=tuple(topics),
             time_ms=self._time_bounds(),
+            site=image.site,
         )
 
 

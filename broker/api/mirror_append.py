@@ -11,7 +11,7 @@ from contextlib import suppress
 from ottla.common.scheduling import in_turns
 from ottla.log.batch.rebuilding import PIECE_BATCHES, PIECE_BYTES, copied_pieces
 from ottla.log.errors import LogError
-from ottla.log.model import Buffer, Offset
+from ottla.log.model import Buffer, Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.mirrors import MirrorAppended, MirrorAppendRequest, MirroredAppend, MirroredLog
 
@@ -44,6 +44,18 @@ async def mirror_append(
     finally:
         for append in appends:
             append.stop_waiting()
+
+
+def trims_of(manager: ReplicaManager, request: MirrorAppendRequest) -> list[tuple[Replica, Offset]]:
+    """Return the replicas whose log start offsets the request may raise, except those with the states of mirrors."""
+    found = ((manager.find(TopicIdPartition(it.topic_id, it.partition)), it) for it in request.partitions if it.start)
+    return [
+        (replica, Offset(min(each.start, replica.high_watermark)))
+        for replica, each in found
+        if replica is not None
+        and replica not in manager.mirror_states
+        and replica.log.config.mirror_writer == request.writer
+    ]
 
 
 class _Step:

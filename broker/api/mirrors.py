@@ -7,7 +7,7 @@ from ottla.common.scheduling import in_turns
 from ottla.log.model import LeaderEpoch
 from ottla.protocol.backups import QueueRestored
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import MIRROR_LEVEL
+from ottla.protocol.features import MIRROR_LEVEL, SITE_LEVEL
 from ottla.protocol.groups import GroupResponse
 from ottla.protocol.mirrors import (
     AlterOriginsRequest,
@@ -26,7 +26,8 @@ from ottla.protocol.mirrors import (
     TruncateMirroredRequest,
 )
 from ottla.protocol.share_groups import AlterShareOffsetsRequest, ShareStart
-from ottla.raft.metadata.commands import AlterOrigins, TruncateMirrored
+from ottla.protocol.sites import AlterSiteRequest, DescribeSiteRequest, RaiseEpochsRequest, SiteDescribed, SiteRequest
+from ottla.raft.metadata.commands import AlterOrigins, AlterSite, RaiseEpochs, TruncateMirrored
 from ottla.raft.metadata.feature_levels import level_error
 from ottla.raft.metadata.image import Topic
 from ottla.raft.metadata.results import OriginsChanged
@@ -62,7 +63,9 @@ class MirrorApi:
     async def handle(
         self, request: MirrorRequest, batches: list[memoryview]
     ) -> MirrorResponse | GroupResponse | QueueRestored:
-        await self._require_level()
+        if isinstance(request, SiteRequest):
+            return await self._of_site(request)
+        await self._require_level(MIRROR_LEVEL)
         match request:
             case MirrorAppendRequest():
                 return await mirror_append(self._manager, request, batches)
@@ -85,10 +88,23 @@ class MirrorApi:
             case ReadQueuesRequest():
                 return await self._read_queues()
 
-    async def _require_level(self) -> None:
-        if self._controller.level < MIRROR_LEVEL:
+    async def _of_site(self, request: SiteRequest) -> SiteDescribed:
+        await self._require_level(SITE_LEVEL)
+        match request:
+            case AlterSiteRequest():
+                await self._controller.decide(AlterSite(request.site), "")
+            case RaiseEpochsRequest():
+                await self._controller.decide(RaiseEpochs(request.writer, request.topic_ids, request.epoch), "")
+            case DescribeSiteRequest():
+                await self._controller.catch_up()
+        image = self._manager.image
+        await self._manager.wait_for_roles()
+        return SiteDescribed(image.index, image.site)
+
+    async def _require_level(self, level: int) -> None:
+        if self._controller.level < level:
             await self._controller.try_catch_up()
-        if (reason := level_error(MIRROR_LEVEL, self._controller.level)) is not None:
+        if (reason := level_error(level, self._controller.level)) is not None:
             raise ApiError(ErrorCode.UNSUPPORTED_VERSION, reason)
 
     async def _learn_of_writer(self, topics: Iterable[Topic | None], writer: str) -> None:

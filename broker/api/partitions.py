@@ -183,6 +183,8 @@ def _epoch_end(manager: ReplicaManager, query: EpochQuery) -> EpochEnd:
     if origin is not None and origin.cluster_id == manager.image.cluster_id:
         # An undeleted topic has its records in a new epoch. A consumer with an old one must not see a truncation.
         offset = Offset(max(offset, min(origin.fork(query.partition), replica.log.log_end_offset)))
+    elif origin is not None and origin.has_epoch(query.partition, query.leader_epoch):
+        offset = Offset(max(offset, min(origin.end(query.partition), replica.log.log_end_offset)))
     return EpochEnd(query.topic_id, query.partition, ErrorCode.NONE, end.leader_epoch, offset)
 
 

@@ -18,6 +18,7 @@ from ottla.protocol import (
     replicas,
     schemas,
     scrub,
+    sites,
     transactions,
     trash,
 )
@@ -389,6 +390,9 @@ _ROWS: Mapping[type, Row] = {
     mirrors.DescribeOriginsRequest: Row(
         to_mirrors, (PerName("describe", "topic", names.topics_by_id("topic_ids")),), READ
     ),
+    sites.DescribeSiteRequest: Row(to_mirrors, (_CLUSTER_ACTION,), READ),
+    sites.AlterSiteRequest: Row(to_mirrors, (_CLUSTER_ACTION,), BY_COMMANDS),
+    sites.RaiseEpochsRequest: Row(to_mirrors, (_CLUSTER_ACTION,), ROUTINE),
     # users
     requests.ListUsersRequest: Row(to_security, (_DESCRIBE_CLUSTER,), READ),
     requests.AlterUsersRequest: Row(to_security, (_ALTER_CLUSTER,), BY_COMMANDS),

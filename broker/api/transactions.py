@@ -81,9 +81,22 @@ class TransactionsApi:
         except ApiError as refused:
             return TransactionResponse(refused.error, message=str(refused))
         is_keeping = isinstance(request, EndTransactionRequest) and request.keeps_partitions
-        if is_keeping and level_to_use(self._manager.image) < KEPT_PARTITIONS_LEVEL:
+        image = self._manager.image
+        if is_keeping and (level_to_use(image) < KEPT_PARTITIONS_LEVEL or not image.site.admits_work):
             request = replace(request, keeps_partitions=False)
-        return await self._coordinator.handle(request)
+        return self._refusal_by_role(request) or await self._coordinator.handle(request)
+
+    def _refusal_by_role(self, request: TransactionRequest) -> TransactionResponse | None:
+        """Refuse to begin a transaction in a switch, and to commit one that a failover has lost."""
+        site = self._manager.image.site
+        if site.admits_work:
+            return None
+        is_open = self.open_epoch(request.transactional_id) is not None
+        begins = isinstance(request, AddToTransactionRequest) and not is_open
+        is_lost = site.has_successor and site.failover_term == site.term
+        if begins or (is_lost and isinstance(request, EndTransactionRequest) and request.commits):
+            return TransactionResponse(ErrorCode.COORDINATOR_NOT_AVAILABLE, message=site.refusal)
+        return None
 
     async def list(self) -> ListTransactionsResponse:
         """Return the transactional ids that this broker coordinates, except for expired ones."""
@@ -119,7 +132,9 @@ class TransactionsApi:
             return WriteMarkersResponse(tuple(errors))
         if isinstance(request, FindTransactionsRequest):
             return await find_transactions(self._coordinator, request)
-        return AddPartitionsResponse(await self._coordinator.handle(request.request))
+        return AddPartitionsResponse(
+            self._refusal_by_role(request.request) or await self._coordinator.handle(request.request)
+        )
 
     def _append(self, replica: Replica, requested: PartitionMarker) -> Offset:
         """Append a marker, and return the log end offset. For `__consumer_offsets` the group coordinator does it."""

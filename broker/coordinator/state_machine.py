@@ -1,7 +1,7 @@
 """Building blocks of the coordinators' state machines: the result of a decision, batches, and timers. No I/O."""
 
 import heapq
-from collections.abc import Callable, Hashable
+from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass, field
 from math import inf
 from typing import Any, Generic, TypeVar
@@ -90,6 +90,9 @@ class Timers(Generic[K]):
 
     def __contains__(self, key: K) -> bool:
         return key in self._due
+
+    def __iter__(self) -> Iterator[K]:
+        return iter(self._due)
 
     def set(self, key: K, due_s: float) -> None:
         self._due[key] = due_s

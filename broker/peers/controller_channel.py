@@ -41,6 +41,7 @@ from ottla.raft.metadata.commands import (
     AlterPartition,
     AlterPartitionReassignments,
     AlterPartitions,
+    AlterSite,
     AssignNodeId,
     Body,
     Command,
@@ -53,6 +54,7 @@ from ottla.raft.metadata.commands import (
     NoteRemoteDeletion,
     NoteRemovals,
     PurgeTrash,
+    RaiseEpochs,
     RegisterBroker,
     RegisterBroker2,
     RegisterBroker3,
@@ -532,6 +534,8 @@ _OF_BROKERS = (
     | NoteRemoteDeletion
     | AlterOrigins
     | TruncateMirrored
+    | AlterSite
+    | RaiseEpochs
     | NoteRemovals
     | PurgeTrash
     | ExpireTrash

@@ -66,7 +66,9 @@ def log_config(image: MetadataImage, topic: Topic, broker: BrokerId) -> LogConfi
     # Only what these groups have finished is deleted, and of the share state only what is not needed any more.
     if topic.configs.get(RETENTION_GROUPS) or topic.name == "__share_group_state":
         fields |= {field: None for name, field in _BY_AGE_AND_SIZE.items() if name not in topic.configs}
-    if topic.mirror_writer:  # its log start offset follows the source's
+    fields["site_refusal"], fields["confirms_retries"], fields["is_in_drill"] = by_role = role_configs(image, topic)
+    # A copy's log start offset follows the source's. A deposed primary may have the only copy of its last records.
+    if topic.mirror_writer or any(by_role):
         fields |= dict.fromkeys(_BY_AGE_AND_SIZE.values())
     for field in _LOCAL_LIMITS:  # -2 and -1 keep on the disk what the whole retention keeps
         fields[field.replace(".", "_")] = (
@@ -85,6 +87,14 @@ def log_config(image: MetadataImage, topic: Topic, broker: BrokerId) -> LogConfi
         segment_bytes=min(config.segment_bytes, TIERED_SEGMENT_BYTES),
         segment_ms=min(config.segment_ms, TIERED_SEGMENT_MS),
     )
+
+
+def role_configs(image: MetadataImage, topic: Topic) -> tuple[str, bool, bool]:
+    """Return the ``site_refusal``, ``confirms_retries`` and ``is_in_drill`` of a topic's logs."""
+    site = image.site
+    is_fenced = site.is_fenced and topic.name not in INTERNAL_TOPICS
+    is_lossless = is_fenced and (bool(site.switch) or site.failover_term < site.term)
+    return site.refusal if is_fenced else "", is_lossless, site.role == "drill" and topic.topic_id in image.origins
 
 
 def _topic_setting(image: MetadataImage, topic: Topic, broker: BrokerId, name: str) -> EffectiveConfig:

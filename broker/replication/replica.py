@@ -268,7 +268,7 @@ class Replica:
         ``PartitionLog.append_as_leader``.
         """
         leader = self.require_leader() if self.leader is None else self.leader
-        if self.log.refuses_producers:
+        if self.log.refuses_producers and not self._is_retry_from_before_switch(batch):
             raise ApiError(ErrorCode.NOT_ENOUGH_REPLICAS, f"{self.name} takes no records {self._until_writable()}")
         if need_all and not leader.enough_replicas():
             raise self._too_few_replicas(leader)
@@ -293,7 +293,17 @@ class Replica:
         if UndeleteMark.of({"restore.backup": self.log.config.restore_backup}) is not None:
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, f"{self.name.topic} is being undeleted")
 
+    def _is_retry_from_before_switch(self, batch: Buffer | RecordBatch) -> bool:
+        """Whether a fenced log has the batch already. If it were refused, the successor would get it a second time."""
+        try:
+            parsed = batch if isinstance(batch, RecordBatch) else RecordBatch.parse(batch)
+            return self.log.config.confirms_retries and self.log.has_batch(parsed)
+        except LogError:
+            return False
+
     def _until_writable(self) -> str:
+        if self.log.config.site_refusal:
+            return f"because {self.log.config.site_refusal}"
         if mirror := self.log.config.mirror_writer.partition("/")[0]:
             return f"while the mirror {mirror} writes its topic: see ottla mirror promote"
         return "until a backup is restored into its topic, or its undelete ends: see restore.backup"
@@ -451,8 +461,10 @@ class Replica:
         rises only when the quorum has committed the new offset. Raises ApiError.
         """
         leader = self.require_leader()
-        if self.log.config.mirror_writer:
+        if self.log.config.mirror_writer or self.log.config.site_refusal:
             raise ApiError(ErrorCode.POLICY_VIOLATION, f"{self.name} cannot be trimmed {self._until_writable()}")
+        if self.log.config.is_in_drill:
+            raise ApiError(ErrorCode.POLICY_VIOLATION, f"{self.name} cannot be trimmed during a drill")
         if self.log.config.compacts and not self.log.config.deletes:
             raise ApiError(ErrorCode.POLICY_VIOLATION, f"{self.name} cannot be trimmed: cleanup.policy has no delete")
         wanted = leader.high_watermark if offset is None else offset

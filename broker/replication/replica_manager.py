@@ -69,7 +69,7 @@ from ..metrics.topic_traffic import TopicStats
 from ..resources.background_tasks import BackgroundTasks, OnBug
 from .absent_replicas import AbsentReplicas
 from .group_sync import GroupSync
-from .log_configs import log_config
+from .log_configs import log_config, role_configs
 from .log_tasks import DeletionWriter, LogOpener, LogRemover
 from .mirror_truncations import MirrorTruncations
 from .replica import Replica
@@ -279,7 +279,7 @@ class ReplicaManager:
 
         The records from there on must neither replace older ones in a compaction, nor be uploaded.
         """
-        if not partition_log.config.mirror_writer:
+        if not (partition_log.config.mirror_writer or partition_log.config.is_in_drill):
             return None
         origin = self.image.origins.get(partition_log.topic_id)
         return Offset(0 if origin is None else origin.fork(partition_log.topic_partition.partition))
@@ -442,6 +442,7 @@ class ReplicaManager:
             is_first
             or level_to_use(before) != level_to_use(image)
             or before.broker_configs is not image.broker_configs
+            or before.site.stage != image.site.stage
             or before.remote.store_id != image.remote.store_id
         ):
             names, held = image.topic_names, (*self.replicas, *self.offline)
@@ -516,7 +517,7 @@ class ReplicaManager:
         internal = topic.name if topic.name in INTERNAL_TOPICS else ""  # these have rules of their own
         may_tier = bool(self.image.remote.store_id) and not internal
         key_partitions = len(topic.partitions) if is_indexed(topic.configs) else 0
-        kind = internal, early_roll_bytes(self.image, topic)
+        kind = internal, early_roll_bytes(self.image, topic), role_configs(self.image, topic)
         settings = frozenset(topic.configs.items()), kind, may_tier, level_to_use(self.image), key_partitions
         config = self._configs.get(settings)
         if config is None:
@@ -811,6 +812,11 @@ class ReplicaManager:
             await asyncio.wait([self._applying])
         if key in self._opening:
             await asyncio.wait([self._opening[key]])
+
+    async def wait_for_roles(self) -> None:
+        """Wait until the open logs have the roles and configs of the newest image."""
+        if self._applying is not None:
+            await asyncio.wait([self._applying])
 
     async def wait_until_applied(self) -> None:
         """Wait until the newest image is applied, and no log is being opened or set aside."""

@@ -734,7 +734,7 @@ class Components(QuorumComponents):
         self._roles_changed()
         if image.brokers is not before.brokers or image.open_level != before.open_level:
             self.health.brokers_changed()
-        if image.group_configs is not before.group_configs:
+        if image.group_configs is not before.group_configs or image.site.stage != before.site.stage:
             self.queues.queues.configs_changed()
         if image.topics is not before.topics and changes is None:
             self._forget_deleted_topics(before, image)

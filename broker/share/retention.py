@@ -40,7 +40,7 @@ class ConsumedRetention:
                     replica = self._manager.require(topic.topic_id, number)
                 except ApiError:
                     continue
-                if replica.leader is not None and not replica.log.refuses_producers:
+                if replica.leader is not None and not (replica.log.refuses_producers or replica.log.config.is_in_drill):
                     self._trim(replica, groups)
 
     def _trim(self, replica: Replica, groups: tuple[str, ...]) -> None:

@@ -93,6 +93,7 @@ class SharePartitionContext(NamedTuple):
     permits: Callable[[str, float], Permits]
     catch_up: Callable[[], Awaitable[None]]
     stores_reasons: Callable[[], bool]
+    admits_work: Callable[[], bool]  # by the cluster's role
 
 
 class SharePartition:
@@ -285,6 +286,8 @@ class SharePartition:
         """Scan the log if needed, and return whether a job may be delivered now. See ``ShareLogReader.scan``."""
         in_flight, limits, self.is_throttled = self.in_flight, self.limits(), False
         if in_flight is None or self.is_draining or self._awaits_load or self.replica.name.topic in limits.paused:
+            return False
+        if not self._context.admits_work():
             return False
         if limits.ordered is (in_flight.order is None):
             in_flight.scan_again()

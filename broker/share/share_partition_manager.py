@@ -378,6 +378,7 @@ class SharePartitionManager:
             self._permits_of,
             catch_up,
             lambda: level_to_use(manager.image) >= STORED_REASONS_LEVEL,
+            lambda: manager.image.site.admits_work,
         )
         self.schedule = RateSchedule()
         self._reserve = reserve
@@ -495,6 +496,8 @@ class SharePartitionManager:
                 if share_partition.in_flight is None:
                     async with asyncio.timeout(LOAD_S):
                         await share_partition.loaded()
+                if refusal := share_partition.replica.log.config.site_refusal:
+                    raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, refusal)
                 results.append(acknowledge(share_partition, each, self.clock))
                 touched[share_partition] = None
             except ApiError as refused:

@@ -13,6 +13,7 @@ from ottla.log.remote_pointer import RemotePart, RemotePointer
 from ottla.protocol.features import CONFIG_COMMANDS_LEVEL
 from ottla.protocol.message import Many
 from ottla.protocol.mirrors import OriginChange, Truncation, Writer
+from ottla.protocol.sites import Site
 
 from .image import Degradation, Listener, MoveReason
 from .security.commands import SecurityCommand
@@ -505,6 +506,20 @@ class TruncateMirrored(msgspec.Struct, frozen=True, forbid_unknown_fields=True, 
     truncations: Annotated[tuple[Truncation, ...], Many]
 
 
+class AlterSite(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AlterSite/1"):
+    """Replace the cluster's Site. It has no effect unless ``site`` has the next version."""
+
+    site: Site
+
+
+class RaiseEpochs(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="RaiseEpochs/1"):
+    """Raise the leader epochs of topics that the mirror ``writer`` writes to at least ``epoch``."""
+
+    writer: Writer
+    topic_ids: Annotated[tuple[_TopicId, ...], Many]
+    epoch: _Count
+
+
 class NoteRemovals(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="NoteRemovals/1"):
     """Add records to the trash before they leave their logs. A range is a topic id, a partition, and two offsets.
 
@@ -578,6 +593,8 @@ Body = (
     | NoteRemoteDeletion
     | AlterOrigins
     | TruncateMirrored
+    | AlterSite
+    | RaiseEpochs
     | NoteRemovals
     | PurgeTrash
     | ExpireTrash

@@ -8,6 +8,7 @@ import msgspec
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, TopicId
 from ottla.log.remote_pointer import RemotePointer
 from ottla.protocol.mirrors import TopicOrigin
+from ottla.protocol.sites import Site
 
 from .election import ElectedFrom
 from .image import Broker, LogTruncation, Partition, Topic, TrashEntry
@@ -161,6 +162,12 @@ class TruncationsChanged(msgspec.Struct, frozen=True, tag="TruncationsChanged/1"
     truncations: tuple[LogTruncation, ...]
 
 
+class SiteChanged(msgspec.Struct, frozen=True, tag="SiteChanged/1"):
+    """Replaces the cluster's role and term."""
+
+    site: Site
+
+
 class TrashChanged(msgspec.Struct, frozen=True, tag="TrashChanged/1"):
     """Replaces a topic's entry in the trash. None removes it."""
 
@@ -191,6 +198,7 @@ Event = (
     | OriginChanged
     | TruncationsChanged
     | TrashChanged
+    | SiteChanged
     | SecurityEvent
     | QuotasChanged
 )

@@ -25,6 +25,7 @@ from .commands import (
     AlterOrigins,
     AlterPartitionReassignments2,
     AlterPartitions,
+    AlterSite,
     Body,
     CreatePartitions3,
     CreatePartitions4,
@@ -38,6 +39,7 @@ from .commands import (
     NoteRemovals,
     OpenLevel,
     PurgeTrash,
+    RaiseEpochs,
     RegisterBroker4,
     ReplicasReturn,
     ReportRemoteStore,
@@ -84,7 +86,7 @@ _COMMANDS: Mapping[type, int] = (
     )
     | dict.fromkeys((RestoreRemotePointers2,), 4)
     | dict.fromkeys((AlterOrigins, AlterPartitions, CreatePartitions4, RotatePassword, TruncateMirrored), 5)
-    | dict.fromkeys((ExpireTrash, NoteRemovals, PurgeTrash, SetDegraded), 6)
+    | dict.fromkeys((AlterSite, ExpireTrash, NoteRemovals, PurgeTrash, RaiseEpochs, SetDegraded), 6)
 )
 
 _CONFIG_COMMANDS: Mapping[type, Mapping[int, Callable[..., Body]]] = {

@@ -22,6 +22,7 @@ from ottla.protocol.security.requests import (
     ResourceType as ResourceType,
     TokenDigest as TokenDigest,
 )
+from ottla.protocol.sites import NO_SITE, Site
 from ottla.protocol.trash import UndeleteMark
 
 from .array_pieces import LongArray, pieces
@@ -608,7 +609,8 @@ class MetadataImage(msgspec.Struct, frozen=True):
     origins: Mapping[TopicId, TopicOrigin] = MappingProxyType({})  # from feature level 5 on, as the next
     # By topic and partition, with rising epochs and offsets. They stay, since a replica may be away for any time.
     truncations: Mapping[TopicId, Mapping[int, tuple[LogTruncation, ...]]] = MappingProxyType({})
-    trash: Mapping[TopicId, TrashEntry] = MappingProxyType({})  # from feature level 6 on
+    trash: Mapping[TopicId, TrashEntry] = MappingProxyType({})  # from feature level 6 on, as the next
+    site: Site = NO_SITE
 
     def holds_retention(self, topic_id: TopicId, partition: int) -> bool:
         """Whether retention must delete nothing yet; see ``TrashEntry.awaits_start``."""
@@ -712,7 +714,7 @@ def _canonical(image: MetadataImage) -> LongArray:
         sorted(image.successors.items()),
         image.remote.stored(),
         image.remote.stored_details(),
-        *stored_by_topic_id(image),
+        *stored_tail(image),
     ]
     while later and not later[-1]:
         later.pop()
@@ -730,16 +732,16 @@ def _canonical(image: MetadataImage) -> LongArray:
     return LongArray.of(fields)
 
 
-def stored_by_topic_id(image: MetadataImage) -> tuple[LongArray, ...]:
-    """Return the origins, the truncations and any trash, for snapshots and digests, or () if all are empty."""
+def stored_tail(image: MetadataImage) -> tuple[LongArray | Site, ...]:
+    """Return the origins, truncations, trash and site for snapshots and digests, without empty ones at the end."""
     origins, truncations, trash = image.origins, image.truncations, image.trash
-    if not (origins or truncations or trash):
-        return ()
+    count = 4 if image.site.version else 3 if trash else 2 if origins or truncations else 0
     return (
         LongArray(len(origins), ((each, origins[each]) for each in _sorted_later(origins))),
         LongArray(len(truncations), ((each, sorted(truncations[each].items())) for each in _sorted_later(truncations))),
-        *([LongArray(len(trash), (trash[each] for each in _sorted_later(trash)))] if trash else ()),
-    )
+        LongArray(len(trash), (trash[each] for each in _sorted_later(trash))),
+        image.site,
+    )[:count]
 
 
 def _sorted_later(keys: Iterable[TopicId]) -> Iterator[TopicId]:

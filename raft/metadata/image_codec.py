@@ -18,7 +18,8 @@ directories, format 6 before the open level, format 7 before the groups' configs
 listeners or disk epochs of brokers. Format 11 is format 10 with brokers that share machines, or may not vote. Format 12
 also has successors of brokers, pinned partitions, automatic moves or the original order of moving replicas. Format 13
 ends with the state of remote storage, format 14 with the details of deleted topics, and format 15 with the origins of
-topics and the truncations of mirrored logs. Format 16 also has degraded brokers, and format 17 ends with the trash.
+topics and the truncations of mirrored logs. Format 16 also has degraded brokers. Format 17 ends with the trash,
+and format 18 with the site.
 An image is written in the lowest format that can store it, so that voters of the release before can read it.
 """
 
@@ -29,6 +30,7 @@ import msgspec
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, TopicId
 from ottla.protocol.features import AUTO_BALANCE_LEVEL
 from ottla.protocol.mirrors import TopicOrigin
+from ottla.protocol.sites import NO_SITE, Site
 
 from .array_pieces import LongArray, pieces
 from .feature_levels import NEWEST
@@ -49,11 +51,11 @@ from .image import (
     restored,
     restored_quotas,
     stored,
-    stored_by_topic_id,
     stored_quotas,
+    stored_tail,
 )
 
-_FORMAT = 17
+_FORMAT = 18
 
 
 class UnreadableImage(ValueError):
@@ -90,6 +92,7 @@ class _Image(msgspec.Struct, frozen=True, array_like=True, forbid_unknown_fields
     origins: list[tuple[TopicId, TopicOrigin]] = []
     truncations: StoredTruncations = []
     trash: list[TrashEntry] = []
+    site: Site = NO_SITE
 
 
 _DECODER = msgspec.msgpack.Decoder(_Image)
@@ -135,7 +138,7 @@ def image_pieces(image: MetadataImage) -> Iterator[bytes]:
         tail.append(image.remote.stored())
     if written > 13:
         tail.append(image.remote.stored_details())
-    yield from pieces(LongArray.of((*head, topics, *tail, *stored_by_topic_id(image))))
+    yield from pieces(LongArray.of((*head, topics, *tail, *stored_tail(image))))
 
 
 def _sorted(configs: Mapping[str, dict[str, str]]) -> list[tuple[str, dict[str, str]]]:
@@ -144,6 +147,8 @@ def _sorted(configs: Mapping[str, dict[str, str]]) -> list[tuple[str, dict[str, 
 
 def _format_for(image: MetadataImage) -> int:
     # Complexity: a flat table with one case for each format.
+    if image.site.version:
+        return 18
     if image.trash:
         return 17
     if any(broker.degradation is not None for broker in image.brokers.values()):
@@ -230,6 +235,7 @@ def decode_image(data: bytes) -> MetadataImage:
         origins=dict(found.origins),
         truncations={topic_id: dict(each) for topic_id, each in found.truncations},
         trash={each.topic.topic_id: each for each in found.trash},
+        site=found.site,
     )
 
 

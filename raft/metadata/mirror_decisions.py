@@ -1,4 +1,4 @@
-"""The controller's decisions on mirrored topics: who may write them, where they were copied from, and truncations.
+"""The controller's decisions for mirrors: the writers, origins and truncations of topics, and the cluster's role.
 
 AlterOrigins and TruncateMirrored name the expected writer, so a mirror that a promotion has fenced changes nothing.
 """
@@ -9,12 +9,20 @@ from msgspec.structs import replace
 
 from ottla.log.model import LeaderEpoch, Offset, PartitionEpoch, TopicId
 from ottla.protocol.message import INTERNAL_TOPICS
-from ottla.protocol.mirrors import MIRROR_WRITER, OriginChange, TopicOrigin, Truncation, writer_error
+from ottla.protocol.mirrors import MIRROR_WRITER, STATE_PREFIX, OriginChange, TopicOrigin, Truncation, writer_error
 
-from .commands import AlterOrigins, TruncateMirrored
-from .config_tables import tables_at
+from .commands import AlterOrigins, AlterSite, CreateTopic, RaiseEpochs, TruncateMirrored
+from .config_tables import RESTORE_BACKUP, tables_at
 from .decision import Decision, DecisionContext, refuse
-from .events import ConfigsChanged, Event, OriginChanged, PartitionChanged, RemotePointerChanged, TruncationsChanged
+from .events import (
+    ConfigsChanged,
+    Event,
+    OriginChanged,
+    PartitionChanged,
+    RemotePointerChanged,
+    SiteChanged,
+    TruncationsChanged,
+)
 from .feature_levels import level_of
 from .image import LogTruncation, MetadataImage, Topic
 from .results import Done, OriginsChanged
@@ -36,6 +44,8 @@ def alter_origins(context: DecisionContext, body: AlterOrigins) -> Decision:
             return refuse("INVALID_CONFIG", f"topic config {MIRROR_WRITER} {should}, not {change.writer!a}")
         if topic is not None and change.writer and topic.name in INTERNAL_TOPICS:
             return refuse("INVALID_TOPIC_EXCEPTION", f"the internal topic {topic.name} cannot be mirrored")
+        if image.site.is_successor and change.writer and change.writer.partition("/")[0] == image.site.mirror:
+            return refuse("POLICY_VIOLATION", f"this cluster is the primary of term {image.site.term}")
         changed = None if topic is None else list(_changes(image, topic, change))
         if topic is None or (changed and topic.mirror_writer != change.expected_writer):
             refused.append(position)
@@ -118,3 +128,42 @@ def _lowered(origin: TopicOrigin, ends: dict[int, int]) -> TopicOrigin:
         return tuple(min(offset, ends.get(number, offset)) for number, offset in enumerate(offsets))
 
     return replace(origin, forks=lowered(origin.forks), ends=lowered(origin.ends))
+
+
+def raise_epochs(image: MetadataImage, body: RaiseEpochs) -> Decision:
+    """Decide RaiseEpochs. The partitions keep their leaders."""
+    events: list[Event] = []
+    for topic in filter(None, map(image.topic_by_id, dict.fromkeys(body.topic_ids))):
+        if (reason := writer_error(topic.name, topic.mirror_writer, body.writer)) is not None:
+            return refuse("POLICY_VIOLATION", reason)
+        for number, state in enumerate(topic.partitions):
+            if state.leader_epoch < body.epoch:
+                raised = replace(state, leader_epoch=body.epoch, partition_epoch=state.partition_epoch + 1)
+                events.append(PartitionChanged(topic.topic_id, number, raised, None))
+    return Decision(events, Done())
+
+
+# --- the cluster's role -----------------------------------------------------------------------------------------------
+
+
+def alter_site(image: MetadataImage, body: AlterSite) -> Decision:
+    """Decide AlterSite, as a compare-and-set. The caller reads the outcome from the metadata."""
+    return Decision([SiteChanged(body.site)] if body.site.version == image.site.version + 1 else [], Done())
+
+
+def refuse_new_topic(image: MetadataImage, body: CreateTopic) -> Decision | None:
+    """Return the refusal of a topic that a program wants to create in a fenced cluster, or None."""
+    if not image.site.is_fenced or body.name in image.topics or body.name in INTERNAL_TOPICS:
+        return None
+    if body.configs.get(MIRROR_WRITER) or body.configs.get(RESTORE_BACKUP):
+        return None
+    return refuse("POLICY_VIOLATION" if image.site.has_successor else "LEADER_NOT_AVAILABLE", image.site.refusal)
+
+
+def without_standby_role(image: MetadataImage, topic_id: TopicId, deletion: Decision) -> Decision:
+    """End the role of a standby whose mirror's state is deleted. A former primary stays fenced."""
+    site = image.site
+    if site.role == "primary" or image.topic_names.get(topic_id) != STATE_PREFIX + site.mirror:
+        return deletion
+    ended = replace(site, role="deposed") if site.is_paired else replace(site, role="primary", is_provisional=True)
+    return Decision([*deletion.events, SiteChanged(replace(ended, version=site.version + 1))], deletion.result)

@@ -29,6 +29,7 @@ from .events import (
     RemotePointerChanged,
     RemoteStoreChanged,
     ResultRecorded,
+    SiteChanged,
     SuccessorJoined,
     TopicCreated,
     TopicDeleted,
@@ -96,6 +97,7 @@ class _Delta:
         self._quotas = image.quotas
         self._successors = image.successors
         self._remote = image.remote
+        self._site = image.site
         self._pointers: dict[TopicId, dict[int, RemotePointer]] = {}  # of the topics whose pointers have changed
         self._origins: dict[TopicId, TopicOrigin | None] = {}  # this and the next have only the changes; None: removed
         self._truncations: dict[TopicId, dict[int, tuple[LogTruncation, ...]] | None] = {}
@@ -126,6 +128,8 @@ class _Delta:
                     self._origins[topic_id] = None
                 if topic_id in self._base.truncations:
                     self._truncations[topic_id] = None
+            case SiteChanged(site=site):
+                self._site = site
             case TrashChanged(topic_id=topic_id, entry=entry):
                 self._trash[topic_id] = entry
             case OriginChanged(topic_id=topic_id, origin=origin):
@@ -189,6 +193,7 @@ class _Delta:
             origins=updated(base.origins, self._origins),
             truncations=updated(base.truncations, self._truncations),
             trash=updated(base.trash, self._trash),
+            site=self._site,
         )
 
     def _replay_remote(self, event: RemoteStoreChanged | RemotePointerChanged | RemoteDeletionNoted) -> None:

@@ -31,6 +31,7 @@ from .commands import (
     AlterPartition,
     AlterPartitionReassignments,
     AlterPartitions,
+    AlterSite,
     AssignNodeId,
     Command,
     CreatePartitions,
@@ -45,6 +46,7 @@ from .commands import (
     NoteRemovals,
     OpenLevel,
     PurgeTrash,
+    RaiseEpochs,
     RegisterBroker,
     RegisterBroker2,
     RegisterBroker3,
@@ -69,7 +71,14 @@ from .events import ChangeRecorded, Event, ProducerIdsAllocated, ResultRecorded
 from .feature_levels import level_of
 from .group_configs import alter_group_configs
 from .image import RESULT_WINDOW, MetadataImage, empty_image
-from .mirror_decisions import alter_origins, truncate_mirrored
+from .mirror_decisions import (
+    alter_origins,
+    alter_site,
+    raise_epochs,
+    refuse_new_topic,
+    truncate_mirrored,
+    without_standby_role,
+)
 from .partition_decisions import alter_partition, alter_partitions
 from .reassignment import alter_reassignments, elect_leaders, move_replicas, set_drained
 from .remote_decisions import note_deletion, report_store, restore_pointers, update_pointers
@@ -223,13 +232,14 @@ def _decide_body(context: DecisionContext, command: Command) -> Decision:
         case ReplicasReturn():
             return replicas_return(context, body)
         case CreateTopic():
-            return create_topic(context, body)
+            return refuse_new_topic(context.image, body) or create_topic(context, body)
         case AlterConfigs() | AlterConfigs2():
             return with_lowered_retention(context.image, alter_configs(context, body), command.proposed_at_ms)
         case AlterGroupConfigs():
             return alter_group_configs(context, body)
         case DeleteTopic():
-            return with_trashed_topic(context.image, body.topic_id, delete_topic(context, body), command.proposed_at_ms)
+            deletion = without_standby_role(context.image, body.topic_id, delete_topic(context, body))
+            return with_trashed_topic(context.image, body.topic_id, deletion, command.proposed_at_ms)
         case NoteRemovals():
             return note_removals(context.image, body, command.proposed_at_ms)
         case PurgeTrash():
@@ -272,6 +282,10 @@ def _decide_body(context: DecisionContext, command: Command) -> Decision:
             return alter_origins(context, body)
         case TruncateMirrored():
             return truncate_mirrored(context, body)
+        case AlterSite():
+            return alter_site(context.image, body)
+        case RaiseEpochs():
+            return raise_epochs(context.image, body)
 
 
 def _allocate(context: DecisionContext, body: AllocateProducerIds) -> Decision:

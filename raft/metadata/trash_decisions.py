@@ -7,6 +7,7 @@ from msgspec.structs import replace
 from ottla.log.model import TopicId
 from ottla.protocol.features import TRASH_LEVEL
 from ottla.protocol.message import INTERNAL_TOPICS
+from ottla.protocol.mirrors import MIRROR_WRITER
 from ottla.protocol.trash import DELETION_DISABLED, UndeleteMark
 
 from .commands import ExpireTrash, NoteRemovals, PurgeTrash
@@ -19,6 +20,8 @@ from .retention import Retention
 
 REMOVALS_MAX = 24
 """The removals of one kind within this fraction of the trash's retention are merged, which bounds the metadata."""
+MIRRORED_MS = 86_400_000
+"""A mirror repeats the mistakes of its source, so its topics have a trash whatever the settings are."""
 PURGED_MS = 60_000
 """A purge stays in the metadata for this long, so that nodes delete the files without their usual delays."""
 
@@ -27,9 +30,13 @@ def trash_retention_ms(image: MetadataImage, configs: Mapping[str, str]) -> int:
     """Return how long the trash keeps the records of a topic with these configs. 0 means that it has no trash."""
     defaults = image.broker_configs.get(ALL_BROKERS, {})
     retention_ms = int(defaults.get(TRASH_RETENTION, tables_at(TRASH_LEVEL).broker[TRASH_RETENTION].default))
-    if image.open_level < TRASH_LEVEL or not retention_ms:
+    if image.open_level < TRASH_LEVEL:
         return 0
-    return int(configs.get("file.delete.delay.ms", defaults.get("log.segment.delete.delay.ms", retention_ms)))
+    if retention_ms:
+        retention_ms = int(
+            configs.get("file.delete.delay.ms", defaults.get("log.segment.delete.delay.ms", retention_ms))
+        )
+    return max(retention_ms, MIRRORED_MS) if configs.get(MIRROR_WRITER) else retention_ms
 
 
 def kept_ms(image: MetadataImage, entry: TrashEntry) -> int:

@@ -5,6 +5,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from ottla.log.model import TopicId
 from ottla.protocol.mirrors import MIRROR_WRITER
 from ottla.protocol.security.requests import token_id_of
+from ottla.protocol.sites import Site
 from ottla.raft.metadata.commands import (
     AlterConfigs,
     AlterConfigs2,
@@ -12,6 +13,7 @@ from ottla.raft.metadata.commands import (
     AlterOrigins,
     AlterPartitionReassignments,
     AlterPartitionReassignments2,
+    AlterSite,
     AutomaticMove,
     Body,
     CreatePartitions,
@@ -20,6 +22,7 @@ from ottla.raft.metadata.commands import (
     ElectLeaders,
     NoteRemovals,
     PurgeTrash,
+    RaiseEpochs,
     RestoreRemotePointers,
     RetireNode,
     SetDrained,
@@ -76,12 +79,21 @@ def changes_of(
             yield AuditedChange("delete", f"node:{node}")
         case AlterOrigins() | TruncateMirrored():
             yield from _of_mirrors(body, result, before)
-        case NoteRemovals() | PurgeTrash() | RestoreRemotePointers():
-            pass  # steps of a trim, purge, undelete or restore, which has its own line
+        case AlterSite(site=site):
+            old, new = (_role_of(each) for each in (before.site, site))
+            if old != new and (result is None or _role_of(after.site) == new):
+                yield AuditedChange("alter", "cluster", f"role={site.role} term={site.term}", old, new)
+        case NoteRemovals() | PurgeTrash() | RestoreRemotePointers() | RaiseEpochs():
+            pass  # steps of a trim, purge, undelete, restore or promotion, which has its own line
         case AlterQuotas():
             yield from _of_quotas(body, result, before)
         case _:
             yield from _of_security(body, result, before)
+
+
+def _role_of(site: Site) -> dict[str, object]:
+    standbys = [each.cluster_id for each in site.standbys]
+    return {"role": site.role, "term": site.term, "switch": site.switch, "peer": site.peer_id, "standbys": standbys}
 
 
 def _of_topic(

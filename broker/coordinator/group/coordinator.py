@@ -44,6 +44,7 @@ from ..share.interface import Persister, SharePartitionKey
 from ..state_machine import CoordinatorBatch, EncodedRecord, TransactionalProducer
 from . import migration, undo
 from .assigned_partitions import NO_PARTITIONS
+from .classic import SESSION
 from .classic_state import CONSUMERS, ClassicGroup
 from .consumer_state import ConsumerGroupState
 from .decision import INTERNAL_TOPIC, GroupLimits, GroupResult, OneGroupRequest, coordinator_error, refusal
@@ -230,6 +231,12 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
             if records := self.state.sweep_inactive(group_id, some, evicts=evicts):
                 self.apply_result(GroupResult(records))
             yield len(some)
+
+    def end_sessions(self) -> None:
+        """Let the sessions of all members time out now, so that a mirror can write their groups' offsets."""
+        for key in [key for key in self.state.timers if key[0] == SESSION]:
+            self.state.timers.set(key, self._clock.monotonic())
+        self._arm()
 
     def _sweep_saved(self) -> Iterator[int]:
         """Delete the saved offsets that have expired, and the undo points of surplus groups that no longer exist."""
@@ -591,6 +598,8 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         for shard in self._shards.values():
             for group_id in list(shard.state.pending_share_groups) if shard.loaded else ():
                 self.initializer.begin(shard, group_id)
+            if shard.loaded and self._manager.image.site.has_successor:
+                shard.end_sessions()
 
     async def stop(self) -> None:
         await self.initializer.stop()

@@ -155,6 +155,10 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
 
         def decide_audited(waiter: ResponseHandle) -> CoordinatorResult[RegistryRecord, SchemasResponse]:
             result = _outcome(decide, shard.state, isinstance(request, ValidateSchemasRequest), waiter)
+            site = self._manager.image.site
+            if site.is_fenced and result.records and request.method == "POST" and shard.state.mode("") != "IMPORT":
+                refusal = RegistryError(42205 if site.has_successor else TIMED_OUT, site.refusal)
+                return CoordinatorResult(replies=[(waiter, refused(refusal))])
             changes.extend(changes_of(result.records, shard.state))
             return result
 
