@@ -105,6 +105,7 @@ class DelayedDeletions:
         self._expiry_ms = partial(expiry_ms, manager.clock)
         self._next_read_ms = 0
         self._next_due_ms = math.inf  # of the earliest known note
+        self._in_trash: list[DeletionNote] = []  # due notes that wait until their topics leave the trash
         self._late_ms = 0  # until then, a note whose write has failed may still appear
         self._noting = asyncio.Lock()
 
@@ -236,11 +237,13 @@ class DelayedDeletions:
             await asyncio.sleep(CHECK_S)
 
     def _is_review_due(self) -> bool:
+        if not all(map(self._is_in_trash, self._in_trash)):
+            return True
         # A wait of over a day means that the clock was set back.
         return not 0 < self._next_read_ms - self._now_ms() <= DAY_MS or self._expiry_ms() >= self._next_due_ms
 
     async def _review_all(self) -> None:
-        now_ms, self._next_due_ms = self._now_ms(), math.inf
+        now_ms, self._next_due_ms, self._in_trash = self._now_ms(), math.inf, []
         self._next_read_ms = self._late_ms if 0 < self._late_ms - now_ms <= LATE_MS else now_ms + DAY_MS
         notes, held, failure = await read_notes(self._store, removes_orphans=True), dict[str, str](), None
         if notes:
@@ -283,7 +286,7 @@ class DelayedDeletions:
         if self._expiry_ms() < due_ms:
             self._next_due_ms = min(self._next_due_ms, due_ms)
         elif self._grace_ms is None and self._is_in_trash(note):
-            self._next_due_ms = min(self._next_due_ms, self._expiry_ms() + DAY_MS // 24)
+            self._in_trash.append(note)
         elif note.reason == "taken over":
             await self._end_take_over(stored, verdict)
         elif verdict.doubt and verdict.objects:
