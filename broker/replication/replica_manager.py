@@ -676,6 +676,7 @@ class ReplicaManager:
             raise errors[0]
 
     async def _open_log(self, key: TopicIdPartition, name: TopicPartition, topic: Topic) -> None:
+        awaits_role = self.active and key not in self.offline and topic.partitions[key.partition].leader is not None
         try:
             config = self._config_of(topic)
             opened = await self._opener.open(lambda: self.logs.get_or_create(name, topic.topic_id, config))
@@ -696,7 +697,9 @@ class ReplicaManager:
         current = self.image.topic_by_id(topic.topic_id)
         state = self.image.partition(topic.topic_id, name.partition)
         if current is None or state is None or self.local not in state.replicas:
-            await self._set_aside(name, topic.topic_id)  # deleted or moved away while its log was opened
+            # It was deleted or moved away meanwhile. Without its offsets, a new log could count as unsynced.
+            is_whole = awaits_role and all(each.topic_partition != name for each in self.logs.quarantined)
+            await self._set_aside(name, topic.topic_id, self._trashed([key], replica if is_whole else None))
             return
         self.replicas[key] = replica
         if name.partition == 0 and name.topic.startswith(STATE_PREFIX):
@@ -762,7 +765,8 @@ class ReplicaManager:
 
     def _remove(self, key: TopicIdPartition, replica: Replica) -> None:
         """Remove a replica that is no longer assigned to this broker, and rename its directory for later deletion."""
-        trashed = self._trashed([key], replica)
+        has_role = replica.leader is not None or replica.follower is not None
+        trashed = self._trashed([key], replica if has_role else None)
         self._unfollow(replica)
         replica.leave()
         del self.replicas[key]
@@ -777,7 +781,7 @@ class ReplicaManager:
             if entry is None or (exists and entry.removed(key.partition) is None):
                 continue
             found[key] = Extent(kind := Kind.PART if exists else Kind.WHOLE)
-            if replica is not None and (replica.leader is not None or replica.follower is not None):
+            if replica is not None:
                 end = replica.log.log_end_offset
                 if not exists and replica.leader is not None and replica.leader.latest_is_known:
                     kind, end = Kind.LEADER, replica.high_watermark

@@ -12,7 +12,7 @@ from confluent_kafka.admin import AdminClient
 from ottla.broker.trash.undelete import Undelete
 from ottla.client import sync
 from ottla.client.testing import cluster
-from tests.helpers.polling import wait_until
+from tests.helpers.polling import wait_until, while_running
 
 pytestmark = pytest.mark.slow
 
@@ -102,7 +102,7 @@ def test_a_consumer_and_a_producer_wait_for_the_undelete(admin, config, name, pr
         admin.delete_topic(name)
         undelete = pool.submit(admin.undelete_topic, name)
         try:
-            wait_until(lambda: "created" in steps)
+            wait_until(while_running(undelete, lambda: "created" in steps))
             if not is_running:
                 consumer.subscribe([name])
             (producer := Producer(config)).produce(name, b"10", partition=0)

@@ -7,6 +7,7 @@ from contextlib import suppress
 import pytest
 
 from ottla.broker.remote import deletions
+from ottla.broker.replication.log_tasks import LogOpener
 from ottla.broker.trash import keeper
 from ottla.client.errors import OttlaError, TopicExists, TopicNotFound
 from ottla.common.cluster_clock import NOTHING_EXPIRES, ClusterClock
@@ -235,6 +236,42 @@ def test_remote_parts_stay_as_long_as_their_topic_is_in_the_trash(event, is_purg
 
     monkeypatch.setattr(deletions, "GRACE_MS", 5_000 if "grace" in event else deletions.GRACE_MS)
     run_tiered(story, settings={"remote_delete_grace_ms": None})
+
+
+def test_remote_parts_go_as_soon_as_their_topic_leaves_the_trash_after_the_grace_period(monkeypatch):
+    async def story(t):
+        await t.write(30)
+        await t.until_offloaded()
+        await t.client.admin.alter_topic_config("t", {"file.delete.delay.ms": None})
+        await t.client.admin.delete_topic("t")
+        await asyncio.sleep(15)
+        monkeypatch.setattr(keeper, "DELETED_PARTITIONS_MAX", 0)
+        await t.cluster.until(lambda: not any(map(PartName.parse, t.store.objects)), "the parts are deleted", 30)
+
+    monkeypatch.setattr(deletions, "GRACE_MS", 5_000)
+    run_tiered(story, settings={"remote_delete_grace_ms": None})
+
+
+def test_a_topic_returns_that_was_deleted_while_a_new_log_was_being_opened(monkeypatch):
+    open_log, is_deleted = LogOpener.open, asyncio.Event()
+
+    async def slowly(self, work):
+        if (opened := await open_log(self, work)).topic_partition == ("t", 1):
+            await is_deleted.wait()
+        return opened
+
+    async def story(cluster, client):
+        await client.admin.create_topic("t", 2)
+        async with client.producer() as producer:
+            await producer.send("t", b"kept", partition=0)
+        await client.admin.delete_topic("t")
+        await asyncio.sleep(1)
+        is_deleted.set()
+        await client.admin.undelete_topic("t")
+        assert list(await read(client)) == [(0, 0)]
+
+    monkeypatch.setattr(LogOpener, "open", slowly)
+    run(story)
 
 
 def test_an_item_keeps_its_time_while_the_clocks_are_unconfirmed(monkeypatch):
