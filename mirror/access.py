@@ -30,7 +30,9 @@ from ottla.raft.metadata.image import MetadataImage, Security, User
 
 from .configs import accepted
 from .destination import Destination
+from .implicit_access import open_by_default, without_permissions
 from .kafka_client import NotSupported
+from .schemas import CONFLUENT_TOPIC
 from .settings import MirrorSettings
 from .source import GROUP, ResourceConfigs, SourceCluster
 from .stored import OwnedState, Replaced
@@ -48,6 +50,7 @@ class AccessFollower:
         self._settings = settings
         self._source = source
         self._client = destination.client
+        self._nodes = destination.nodes
         self._new_id = destination.nodes.new_id
         self._stored = stored
         self._found: list[Notice] = []  # in the running round
@@ -85,7 +88,20 @@ class AccessFollower:
                 )
                 self._found.append(Notice(f"The {part} are not copied: {error}", remedy, blocks=True))
         await self._follow_group_configs(here, there, groups)
+        if there is None:
+            await self._name_implicit_permissions(here, groups)
         self.notices = self._found
+
+    async def _name_implicit_permissions(self, here: MetadataImage, groups: Collection[str]) -> None:
+        self._found += await open_by_default(self._source)
+        if here.security.mode != "open":
+            _, here = await self._nodes.read_metadata()  # with the topics and ACLs of this round
+            mirrored = {name for name, topic in here.topics.items() if topic.mirror_writer == self._settings.name}
+            topics = (mirrored | self._promoted) & self._source.topics.keys() - {CONFLUENT_TOPIC}
+            user = "" if self._settings.login is None else self._settings.login.user
+            if (cut := self._stored.state.cut) is not None:  # other groups read no mirrored topic
+                groups = {*cut.groups, *cut.queues}
+            self._found += without_permissions(here.security, user, topics, groups)
 
     def _name_withheld(self, change: str, names: Iterable[str], command: str) -> None:
         if shown := sorted(names):

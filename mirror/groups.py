@@ -121,12 +121,18 @@ async def _committed(cluster: Cluster, group: str, *, only_dormant: bool = False
     ]
 
 
-async def local_progress(destination: Destination) -> list[tuple[ListedGroup, list[GroupPosition]]]:
-    """Return each group of the mirror's destination with its committed offsets or queue state. Raises OttlaError."""
+async def local_progress(
+    destination: Destination, only: Collection[str] | None = None
+) -> list[tuple[ListedGroup, list[GroupPosition]]]:
+    """Return each group of the mirror's destination with its committed offsets or queue state. Raises OttlaError.
+
+    With ``only``, other consumer groups are left out, which saves a request for each.
+    """
     listed, queues = await _listed(destination.client), await queue_states(destination.nodes)
     others = [each for each in listed if each.group_type != SHARE]
     dormant = set(await _dormant(destination.nodes)).difference(each.group_id for each in listed)
     others += [ListedGroup(group, "", DORMANT_STATE, CLASSIC) for group in sorted(dormant)]
+    others = [each for each in others if only is None or each.group_id in only]
     calls = (partial(_committed, destination.client.cluster, each.group_id) for each in others)
     committed = zip(others, await bounded_gather(CONCURRENCY, calls), strict=True)
     return [*committed, *((each, queues.get(each.group_id, [])) for each in listed if each.group_type == SHARE)]

@@ -271,6 +271,12 @@ class BrokerConnections:
                 return response
         raise SourceUnavailable(f"no broker of the other cluster responded ({'; '.join(problems)}).")
 
+    def supports(self, api: str, version: int) -> bool:
+        """Return whether the broker that has just responded to ``ask_any`` knows this version of a request."""
+        assert self._responsive is not None
+        schema: Any = load_entity_schema(api, version, EntityType.request)
+        return version in self._connection(self._responsive, "").versions.get(schema.__api_key__, ())
+
     def try_another(self) -> None:
         """Let ``ask_any`` begin with another broker, since the last one may have outdated metadata."""
         if others := [address for address in self.brokers.values() if address != self._responsive]:

@@ -27,7 +27,10 @@ from .copier import Copier, PartitionCopy
 from .cuts import CutTaker, SourceView, cut_of, deleted_progress
 from .destination import STATE_CONFIGS, Destination, LogAppend, id_of, origins_of, writer_of
 from .groups import GroupWriter, Unwritten
+from .implicit_access import GRANT_WARNING
 from .ottla_source import OttlaSource, ottla_source
+from .readers import RemainingReaders, active_groups
+from .readiness import Readiness
 from .schemas import SchemaFollower
 from .settings import MirrorSettings
 from .source import Key, SourceCluster
@@ -103,6 +106,8 @@ class MirrorProcess:
         self._cuts = CutTaker(settings, self._copier, ottla)
         self._schemas = SchemaFollower(settings, source, ottla, destination.client, stored)
         self._access = AccessFollower(settings, source, destination, stored)
+        self._readers = RemainingReaders(settings, source, destination)
+        self._readiness = Readiness(destination.client)
         self._groups = GroupWriter(destination, settings.name)
         self._topic_ids: dict[str, str] = {}  # here. The offsets of a topic are deleted with it
         self._unwritten: set[str] = set()  # the groups that must still move back
@@ -203,6 +208,7 @@ class MirrorProcess:
         began_s = self._clock.monotonic()
         if request_id or state.resync_wanted or self._is_due("settings", SETTINGS_S):
             await self._follow_settings()
+        await self._readers.follow(self._topics.promoted, is_from_ottla=self._ottla is not None)
         if self._stored.state.ended_ms:
             await self._topics.follow(with_configs=False)
             await self._stored.update(lambda state: replace(state, problem="", notices=self._all_notices(state)))
@@ -230,6 +236,8 @@ class MirrorProcess:
                 await self._access.inherit(await self._ottla.mirrors_of(self._destination.cluster_id))
             await self._access.follow(here, there, self._followed_groups(listed))
             self._notices["source"] = await self._limits_of_source()
+            if self._ottla is not None and there is not None:
+                await self._readiness.follow(self._ottla.client, here, there)
         self._last_s["settings"] = began_s
 
     def _followed_groups(self, groups: set[str]) -> set[str]:
@@ -244,7 +252,7 @@ class MirrorProcess:
         notices = []
         if not sees_topics:
             problem = "The mirror's user may describe only some topics of the source. Others are not copied."
-            notices.append(Notice(problem, "To copy all, allow Read and DescribeConfigs on the topic *."))
+            notices.append(Notice(problem, f"Allow Read and DescribeConfigs on the others. {GRANT_WARNING}"))
         if not sees_groups:
             problem = "The source lists only the groups that the mirror's user may describe. Others stay behind."
             notices.append(Notice(problem, "Allow Describe on the cluster in the source."))
@@ -345,9 +353,9 @@ class MirrorProcess:
         copied.update({name: origin for name, origin in changes.items() if targets[name] not in refused})
 
     def _all_notices(self, state: MirrorState) -> tuple[Notice, ...]:
-        notices = [*self._topics.notices]
+        notices = [*self._topics.notices, *self._readers.notices]
         if not state.ended_ms:
-            notices += (*self._schemas.notices, *self._access.notices)
+            notices += (*self._schemas.notices, *self._access.notices, *self._readiness.notices)
             notices += (notice for some in self._notices.values() for notice in some)
         for notice in notices:
             if notice not in self._logged:
@@ -365,11 +373,7 @@ class MirrorProcess:
         last = await self._cut()
         written = {copy.key[0] for copy, end in last.ends.items() if first.ends.get(copy) != end}
         written.update(name for name, at_s in grown_s.items() if at_s > began_s)
-        active = {
-            name: tuple(sorted({each.topic for each in last.progress.get(name, ())}))
-            for name, group in last.groups.items()
-            if group.has_members or _offsets(first, name) != _offsets(last, name)
-        }
+        active = await active_groups(self._source, first, last)
         check = Check(request_id, tuple(sorted(written)), active)
         await self._stored.update(lambda state: replace(state, check=check, notices=self._all_notices(state)))
         log.info("Checked the source for a promotion: %s in use.", counted(len(active), "group"))
@@ -381,10 +385,6 @@ def _is_overtaken(cut: Cut, state: MirrorState) -> bool:
 
 def _is_check_due(state: MirrorState) -> bool:
     return bool(state.check_wanted) and (state.check is None or state.check.request_id != state.check_wanted)
-
-
-def _offsets(view: SourceView, group: str) -> set[tuple[str, int, int]]:
-    return {(each.topic, each.partition, each.offset) for each in view.progress.get(group, ())}
 
 
 def _notices_of(unwritten: Unwritten) -> list[Notice]:

@@ -6,7 +6,7 @@ needs neither the source nor the process, and goes back to the last cut. Then bo
 1. Record the promotion in the mirror's stored state. No further cut can be stored until step 6.
 2. Fence the process, and any other attempt at this promotion, by giving the topics a new writer id.
 3. If it is forced: save the records beyond the cut in other topics, record that they are saved, and truncate.
-4. Commit the groups' offsets. If no mirrored topic is left, let the schema registry assign ids again.
+4. Commit the groups' offsets. If no mirror imports schemas any more, let the schema registry assign ids again.
 5. Remove the writer and store the fork offsets, in one command for many topics. Producers succeed from then on.
 6. Record in the stored state that the topics are promoted, and that no promotion is in progress.
 
@@ -33,8 +33,8 @@ from ottla.protocol.topic_patterns import matching, matching_with_positions
 from .cuts import OPEN_TRANSACTION
 from .destination import Destination, StateStore, id_of, mirror_of, origins_of, writer_of
 from .groups import GroupWriter, Unwritten
-from .registries import set_mode
 from .removal import Removal, stamp_of
+from .schema_ids import dependent_mirrors, release_registry
 from .topics import PROMOTED_LATER
 
 log = logging.getLogger("ottla.mirror")
@@ -62,6 +62,7 @@ class Promoted(NamedTuple):
     saved: list[str]
     uncut: list[str]
     groups: Unwritten
+    importing: list[str]  # the other mirrors that keep the schema registry in mode IMPORT
 
 
 def mirrored_topics(destination: Destination, state: MirrorState) -> list[str]:
@@ -142,7 +143,8 @@ async def check(destination: Destination, store: StateStore, pattern: str | None
     await destination.refresh()  # the check may have found new topics
     topics = chosen_topics(destination, state, pattern)
     is_last = len(topics) == len(mirrored_topics(destination, state))
-    if found := _obstacles(state, topics, pattern, is_last=is_last):
+    dependent = await dependent_mirrors(destination, state) if is_last else []
+    if found := _obstacles(state, topics, pattern, is_last=is_last) + dependent:
         raise NotReady("\n  ".join(("nothing was promoted.", *found)))
     return topics
 
@@ -174,7 +176,8 @@ def _obstacles(state: MirrorState, topics: Collection[str], pattern: str | None,
     assert state.cut is not None
     found, chosen = [], set(topics)
     if written := [name for name in state.check.written if name in chosen]:
-        found.append(f"The source still gets records in {some_of(written)}. Stop the producers there.")
+        remedy = "Stop the producers there. Leave out a topic that stays, such as a canary, with the setting exclude."
+        found.append(f"The source still gets records in {some_of(written)}. {remedy}")
     if active := sorted(
         g for g, read in state.check.active.items() if chosen.intersection(read) or (is_last and not read)
     ):
@@ -246,13 +249,14 @@ async def finish(destination: Destination, store: StateStore) -> Promoted | None
     ends: dict[tuple[str, int], int] = {key: logs[target].end for key, target in targets.items()}
     groups = await destination.retrying(partial(GroupWriter(destination, writer).settle, state.cut, ends))
     is_last = not set(mirrored_topics(destination, state)).difference(promotion.topics)
-    if is_last and state.has_schemas:
-        await set_mode(destination.client.cluster, "READWRITE")
+    importing = await release_registry(destination, state.name) if is_last and state.has_schemas else []
     await _open(destination, state, writer, cuts, ends)
     await removal.delete_kept(promotion.topics)
     saved = removal.saved_topics(promotion.topics)
     await store.update(partial(_after, promotion, saved, destination.client.cluster.time.now_ms() if is_last else 0))
-    return Promoted(promotion.topics, state, saved, _uncut(cuts, ends) if promotion.is_forced else [], groups)
+    return Promoted(
+        promotion.topics, state, saved, _uncut(cuts, ends) if promotion.is_forced else [], groups, importing
+    )
 
 
 def _uncut(cuts: Mapping[str, Mapping[int, PartitionCut]], ends: Mapping[tuple[str, int], int]) -> list[str]:

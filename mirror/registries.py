@@ -4,7 +4,7 @@ import asyncio
 from base64 import b64encode
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, Literal, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
 import aiohttp
@@ -128,17 +128,21 @@ SubjectVersion = tuple[str, int]
 class Differences(NamedTuple):
     """The differences from another registry: ``missing`` versions in import order, ``outdated`` ones to soft-delete.
 
-    ``own`` has this cluster's versions that the other registry lacks, or has with another id.
+    ``own`` has this cluster's versions that the other registry lacks, or has with another id. ``reworded`` has the
+    other registry's versions that have the same id here but another text, each with that text.
     """
 
     missing: list[dict[str, Any]]
     outdated: list[SubjectVersion]
     own: list[SubjectVersion]
+    reworded: list[tuple[dict[str, Any], str]]
+    highest_id: int  # here
 
 
 async def differences(cluster: Cluster, theirs: RegistryContent) -> Differences:
     """Compare this cluster's registry with another one. Raises OttlaError."""
-    ours = await _ours(cluster)
+    documents = await _ours(cluster)
+    ours = {key: (each["id"], each.get("deleted", False)) for key, each in documents.items()}
     versions = list(_in_order({(each["subject"], each["version"]): each for each in theirs.versions}))
     missing = [
         version
@@ -155,15 +159,62 @@ async def differences(cluster: Cluster, theirs: RegistryContent) -> Differences:
         if subject_version in theirs.deleted and not ours.get(subject_version, (0, False))[1]
     ]
     ids = {subject_version: version["id"] for subject_version, version in versions}
-    return Differences(missing, outdated, sorted(key for key, (number, _) in ours.items() if ids.get(key) != number))
+    own = sorted(key for key, (number, _) in ours.items() if ids.get(key) != number)
+    highest_id = max((number for number, _ in ours.values()), default=0)
+    return Differences(missing, outdated, own, _reworded(theirs.versions, documents), highest_id)
 
 
-async def import_versions(cluster: Cluster, lacking: Differences) -> None:
-    """Add and delete versions in a registry that is in mode IMPORT. Raises OttlaError."""
+def _reworded(
+    theirs: Iterable[dict[str, Any]], ours: Mapping[SubjectVersion, dict[str, Any]]
+) -> list[tuple[dict[str, Any], str]]:
+    pairs = ((each, ours.get(key_of(each), each)) for each in theirs)
+    return [(each, own["schema"]) for each, own in pairs if each["id"] == own["id"] and each["schema"] != own["schema"]]
+
+
+def key_of(version: Mapping[str, Any]) -> SubjectVersion:
+    """Return the subject and the number of a schema version."""
+    return version["subject"], version["version"]
+
+
+async def is_same_schema(cluster: Cluster, version: dict[str, Any], text: str) -> bool:
+    """Return whether another registry's version is the schema that its subject has here as ``text``."""
+    body = {name: version[name] for name in ("schema", "schemaType", "references") if name in version}
+    try:
+        found = await ask_registry(
+            cluster, "POST", "subjects", version["subject"], query={"deleted": "true"}, body=body
+        )
+    except SchemaRefused as refused:
+        if refused.retriable:
+            raise
+        return False
+    return bool(found["id"] == version["id"] or found["schema"] == text)
+
+
+async def import_versions(
+    cluster: Cluster, lacking: Differences, refused: dict[SubjectVersion, str] | None = None
+) -> None:
+    """Add and delete versions in a registry that is in mode IMPORT. Raises OttlaError.
+
+    With ``refused``, a version that the registry refuses is added to it with the reason, and the import continues. The
+    versions in it are left as they are, and so are those that reference them.
+    """
+    skipped = {} if refused is None else refused
+
+    async def change(key: SubjectVersion, method: Literal["POST", "DELETE"], *path: str, body: Any = None) -> None:
+        try:
+            if key not in skipped:
+                await ask_registry(cluster, method, "subjects", key[0], "versions", *path, body=body)
+        except SchemaRefused as error:
+            if refused is None or error.retriable:
+                raise
+            refused[key] = error.args[0]
+
     for version in lacking.missing:
-        await ask_registry(cluster, "POST", "subjects", version["subject"], "versions", body=version)
-    for subject, number in lacking.outdated:
-        await ask_registry(cluster, "DELETE", "subjects", subject, "versions", str(number))
+        for subject, number in skipped.keys() & references(version):
+            skipped[key_of(version)] = f"it references version {number} of {subject}"
+        await change(key_of(version), "POST", body=version)
+    for key in lacking.outdated:
+        await change(key, "DELETE", str(key[1]))
 
 
 def references(version: dict[str, Any]) -> list[SubjectVersion]:
@@ -172,13 +223,13 @@ def references(version: dict[str, Any]) -> list[SubjectVersion]:
     return [(in_context(context, each["subject"]), each["version"]) for each in version.get("references") or ()]
 
 
-async def _ours(cluster: Cluster) -> dict[SubjectVersion, tuple[int, bool]]:
-    """Return (schema id, is soft-deleted) by (subject, version) for this cluster's registry."""
-    found: dict[SubjectVersion, tuple[int, bool]] = {}
+async def _ours(cluster: Cluster) -> dict[SubjectVersion, dict[str, Any]]:
+    """Return the documents of all versions in this cluster's registry, including soft-deleted ones."""
+    found: dict[SubjectVersion, dict[str, Any]] = {}
     while True:
         query = {"deleted": "true", "offset": str(len(found)), "limit": str(PAGE)}
         page: list[dict[str, Any]] = await ask_registry(cluster, "GET", "schemas", query=query)
-        found |= {(each["subject"], each["version"]): (each["id"], each.get("deleted", False)) for each in page}
+        found |= {key_of(each): each for each in page}
         if not page:  # the registry may return fewer than requested
             return found
 

@@ -1,8 +1,14 @@
-"""Follows the source's schema registry. The local registry stays in mode IMPORT, so that it assigns no ids."""
+"""Follows the source's schema registry. The local registry stays in mode IMPORT, so that it assigns no ids.
+
+A version that cannot be imported affects only its subject, the versions that reference it, and the promotion of the
+topics after which these subjects are named.
+"""
+
+from collections.abc import Collection, Mapping
 
 from msgspec.structs import replace
 
-from ottla.client.administration.schemas import SchemaRefused
+from ottla.client.administration.schemas import SchemaRefused, ask_registry
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError
 from ottla.common.messages import some_of
@@ -11,12 +17,14 @@ from ottla.protocol.mirror_state import Notice
 
 from . import registries
 from .ottla_source import OttlaSource
+from .registries import Differences, RegistryContent, SubjectVersion, key_of
+from .schema_ids import PLACEHOLDER, last_reserved_id, remove_placeholder, reserve_ids
 from .settings import MirrorSettings
 from .source import SourceCluster
 from .stored import OwnedState, Replaced
 
 CONFLUENT_TOPIC = "_schemas"
-VERSIONS_SHOWN = 30
+VERSIONS_SHOWN, SUBJECTS_SHOWN = 30, 10
 REMOVE = "Their records may then fail to decode. Run: ottla schema rm SUBJECT [-v VERSION] --for-good"
 SKIP = 'Or leave the schemas out: skip = ["schemas"]'
 
@@ -39,12 +47,14 @@ class SchemaFollower:
         self._cluster = client.cluster
         self._stored = stored
         self._imported_end: int | None = None  # of the registry's topic in the source
+        self._reserved_id = 0
+        self._equal_texts: set[tuple[str, str]] = set()  # pairs that differ only in how the registries print them
 
     async def follow(self, *, is_due: bool) -> None:
         """Import the source registry's new schemas. After an OttlaError, the caller must repeat the call.
 
         An import runs when the end offset of the registry's topic has moved. With ``is_due``, it also runs if that
-        topic is not visible, or if the last import had problems.
+        topic is not visible, if the last import had problems, or if the registry here has left the mode IMPORT.
         """
         topic = next((name for name in (SCHEMA_TOPIC, CONFLUENT_TOPIC) if name in self._source.topics), None)
         if "schemas" in self._settings.skip:
@@ -57,24 +67,25 @@ class SchemaFollower:
             return
         end = None if topic is None else (await self._source.offsets([(topic, 0)], "end")).get((topic, 0))
         is_changed = end is not None and end != self._imported_end
-        if not is_changed and not (is_due and (end is None or self.notices)):
+        if not is_changed and not (is_due and (end is None or self.notices or await self._is_open())):
             return
         await self._try_import()
         self._imported_end = end
 
+    async def _is_open(self) -> bool:
+        return bool((await ask_registry(self._cluster, "GET", "mode"))["mode"] != "IMPORT")
+
     async def _try_import(self) -> None:
         try:
-            own = await self._import()
-            problem = f"This cluster has schema versions that the source lacks, or has deleted permanently: {own}."
-            self.notices = [Notice(problem, f"They stay unless you delete them. {REMOVE}")] if own else []
+            self.notices = await self._import()
         except OttlaError as error:
             if isinstance(error, Replaced) or (error.retriable and not self._settings.registry):
                 raise
             remedy = f"Records with these ids cannot be decoded here. {error.hint or 'Correct that.'} {SKIP}"
             self.notices = [Notice(f"The schemas are not copied: {error.args[0]}", remedy, blocks=True)]
 
-    async def _import(self) -> str:
-        """Import what this cluster lacks. Returns a list of the versions that only this cluster has, or ""."""
+    async def _import(self) -> list[Notice]:
+        """Import what this cluster lacks. Returns notices of what remains different."""
         if self._settings.registry or self._ottla is None:
             theirs = await registries.read(self._settings.registry)
         else:
@@ -85,18 +96,82 @@ class SchemaFollower:
         if state.ended_ms or state.promotion is not None:
             raise OttlaError("a promotion is running.", retriable=True)
         await registries.set_mode(self._cluster, "IMPORT")
-        subjects = {version["subject"] for version in theirs.versions}
-        # Single versions come first, since they can conflict. Deleting a whole subject also removes its settings.
-        versions = [f"{subject} -v {version}" for subject, version in lacking.own if subject in subjects]
-        own = some_of([*versions, *sorted({subject for subject, _ in lacking.own} - subjects)], VERSIONS_SHOWN)
-        try:
-            await registries.import_versions(self._cluster, lacking)
-        except SchemaRefused as refused:
-            if own:
-                cause = "as after a drill or a permanent deletion in the source"
-                refused.hint = f"Delete the versions that only this cluster has, {cause}: {own}. {REMOVE}."
-            raise
-        for subject, settings in theirs.settings.items():
-            await registries.set_config(self._cluster, subject, settings)
+        await self._reserve_ids(theirs, lacking)
+        refused = await self._conflicts(theirs, lacking)
+        own = _listed({key for key in (*lacking.own, *refused) if key[0] != PLACEHOLDER}, theirs)
+        await registries.import_versions(self._cluster, lacking, refused)
+        reasons = {subject: reason for (subject, _), reason in sorted(refused.items(), reverse=True)}
+        if reasons := reasons | await self._copy_settings(theirs, reasons):
+            return self._name_subjects(reasons, own)
+        problem = f"This cluster has schema versions that the source lacks, or has deleted permanently: {own}."
+        return [Notice(problem, f"They stay unless you delete them. {REMOVE}")] if own else []
+
+    async def _reserve_ids(self, theirs: RegistryContent, lacking: Differences) -> None:
+        """Leave a range of ids to the source, unless this cluster is a standby that takes over all of it."""
+        settings = self._settings
+        if self._ottla is not None and settings.topics == ".*" and not settings.exclude and not settings.registry:
+            return
+        last = last_reserved_id(max((each["id"] for each in theirs.versions), default=0))
+        if last > max(self._reserved_id, lacking.highest_id):
+            await reserve_ids(self._cluster, last)
+            self._reserved_id = last
+        elif any(subject == PLACEHOLDER for subject, _ in lacking.own):
+            await remove_placeholder(self._cluster)
+
+    async def _conflicts(self, theirs: RegistryContent, lacking: Differences) -> dict[SubjectVersion, str]:
+        """Return the versions that both registries have, but with different ids or schemas, each with the reason."""
+        found = set(lacking.own).intersection(map(key_of, theirs.versions))
+        for version, text in lacking.reworded:
+            texts = version["schema"], text
+            if texts in self._equal_texts or await registries.is_same_schema(self._cluster, version, text):
+                self._equal_texts.add(texts)
+            else:
+                found.add(key_of(version))
+        return {key: f"its version {key[1]} has another schema or id here" for key in found}
+
+    async def _copy_settings(self, theirs: RegistryContent, held: Collection[str]) -> dict[str, str]:
+        """Copy the settings of all subjects that are not ``held``. Returns the reason for each that is refused."""
+        subjects, refused = {version["subject"] for version in theirs.versions}.difference(held), {}
+        for scope in (scope for scope in theirs.settings if scope not in held):
+            try:
+                await registries.set_config(self._cluster, scope, theirs.settings[scope])
+            except SchemaRefused as error:
+                if error.retriable or scope not in subjects:
+                    raise
+                refused[scope] = error.args[0]
         await registries.remove_configs(self._cluster, sorted(subjects - theirs.settings.keys()))
-        return own
+        return refused
+
+    def _name_subjects(self, reasons: Mapping[str, str], own: str) -> list[Notice]:
+        cause = "as after a drill or a permanent deletion in the source"
+        cure = f"Delete the versions that only this cluster has, {cause}: {own}. {REMOVE}." if own else "Correct that."
+        remedy = f"Records with these ids cannot be decoded here. {cure} {SKIP}"
+        known = self._source.topics
+        elsewhere = known.keys() - (self._settings.selected(known) - self._stored.state.promoted)
+        subjects, notices = sorted(reasons), []
+        for some in filter(None, [*([each] for each in subjects[:SUBJECTS_SHOWN]), subjects[SUBJECTS_SHOWN:]]):
+            topics = {_topic_of(subject, known) for subject in some}
+            what = f"subject {some[0]} is" if len(some) == 1 else f"subjects {some_of(some)} are"
+            problem = f"The {what} not copied completely: {reasons[some[0]].rstrip('.')}."
+            notices.append(Notice(problem, remedy, not topics <= elsewhere, tuple(sorted(topics))))
+        return notices
+
+
+def _topic_of(subject: str, topics: Collection[str]) -> str:
+    """Return the topic of a subject TOPIC-key, TOPIC-value or TOPIC-RECORD.
+
+    Any other subject stands for itself, so it prevents a promotion whose pattern matches it, or that has none.
+    """
+    name = subject.rpartition(":")[2]  # without its context
+    while name := name.rpartition("-")[0]:
+        if name in topics:
+            return name
+    return subject
+
+
+def _listed(own: Collection[SubjectVersion], theirs: RegistryContent) -> str:
+    """List the versions that only this cluster has, as arguments of `ottla schema rm`."""
+    subjects = {version["subject"] for version in theirs.versions}
+    # Single versions come first, since they can conflict. Deleting a whole subject also removes its settings.
+    versions = [f"{subject} -v {version}" for subject, version in sorted(own) if subject in subjects]
+    return some_of([*versions, *sorted({subject for subject, _ in own} - subjects)], VERSIONS_SHOWN)

@@ -86,6 +86,11 @@ class MirrorSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         )
         return included - excluded
 
+    def named(self, names: Iterable[str]) -> set[str]:
+        """Return the ``names`` that a pattern of ``topics`` other than the default matches."""
+        candidates = list(names)
+        return {name for pattern in _several(self.topics) if pattern != ".*" for name in matching(pattern, candidates)}
+
     def unmatched(self, names: list[str]) -> list[str]:
         """Return the patterns of ``topics`` and ``exclude`` that match none of these topics."""
         patterns = (*_several(self.topics), *_several(self.exclude))

@@ -6,19 +6,22 @@ The versions of these requests are those of Apache Kafka 3.1, the first release 
 import asyncio
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Mapping
+from contextlib import suppress
 from functools import partial
 from typing import Any, Literal, NamedTuple
 from uuid import UUID
 
 from ottla.broker.kafka.codec.acls import OPERATIONS, PATTERN_TYPES, PERMISSIONS, RESOURCE_TYPES
 from ottla.client.errors import OttlaError
+from ottla.common.messages import some_of
 from ottla.common.randomness import RandomSource
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.message import PIECE, SHARE, pieces
+from ottla.protocol.message import CLASSIC, PIECE, SHARE, pieces
 from ottla.protocol.mirror_state import GroupPosition
 from ottla.protocol.primitives import topic_id_of
 from ottla.protocol.security.requests import AclEntry
+from ottla.protocol.subscriptions import decode_assignment_by_topic
 
 from .kafka_client import BrokerConnections, NotSupported, SourceUnavailable, refusal
 from .settings import MirrorSettings
@@ -36,6 +39,16 @@ _TIMESTAMPS = {"start": -2, "end": -1}
 _READING_PROTOCOLS = ("", "consumer", "share", "streams")
 """Groups of other protocol types, such as those of Kafka Connect's workers, have no offsets."""
 CONFIGS_AT_ONCE, GROUPS_AT_ONCE = 100, 200
+_NEEDED_VERSIONS = {
+    "fetch": 13,
+    "list_offsets": 6,
+    "list_groups": 4,
+    "find_coordinator": 4,
+    "offset_fetch": 8,
+    "describe_configs": 4,
+    "describe_cluster": 0,
+}
+_OTHER_WAY = "copy from it with the connector kafka-source, which gives records new offsets."
 
 
 class SourceTopic(NamedTuple):
@@ -67,6 +80,7 @@ class ResourceConfigs(NamedTuple):
 
     values: dict[str, str]
     own: frozenset[str]
+    hidden: frozenset[str] = frozenset()  # those that are listed without a value
 
 
 class SourceCluster:
@@ -89,9 +103,25 @@ class SourceCluster:
             found = await self._metadata(None)
             if self.cluster_id and found.cluster_id != self.cluster_id:
                 raise OttlaError(f"another cluster, {found.cluster_id}, responds in place of {self.cluster_id}.")
+            self._check_supported(found.topics)
             self.cluster_id = found.cluster_id
             self.kafka.brokers = {each.node_id: Address(each.host, each.port) for each in found.brokers}
             self.topics = {each.name: _topic(each) for each in found.topics if each.partitions}
+
+    def _check_supported(self, topics: Iterable[Any]) -> None:
+        """Raise NotSupported for a source that responds like Kafka 3.1, but lacks some of its features."""
+        if lacking := [
+            f"{api.title().replace('_', '')} {version}"
+            for api, version in _NEEDED_VERSIONS.items()
+            if not self.kafka.supports(api, version)
+        ]:
+            problem = (
+                f"a mirror needs the requests and topic ids of Kafka 3.1, but the source lacks {some_of(lacking)}."
+            )
+            raise NotSupported(problem, hint=f"Upgrade it, or {_OTHER_WAY}")
+        if names := sorted(each.name for each in topics if each.partitions and each.topic_id is None):
+            hint = f"Raise its inter.broker.protocol.version to 3.1 or later, or {_OTHER_WAY}"
+            raise NotSupported(f"a mirror needs topic ids, but the source has none for {some_of(names)}.", hint=hint)
 
     async def _metadata(self, names: Iterable[str] | None, *, with_operations: bool = False) -> Any:
         topics = None if names is None else [{"topic_id": None, "name": name} for name in names]
@@ -210,6 +240,32 @@ class SourceCluster:
         await asyncio.gather(*(ask(*each) for each in requests))
         return found
 
+    async def assigned_topics(self, groups: Iterable[SourceGroup]) -> dict[str, set[str]]:
+        """Return the topics that the members of classic and consumer groups read, as far as the source shows them."""
+        types = {g.group_id: g.group_type for g in groups if g.has_members and g.group_type in (CLASSIC, "consumer")}
+        requests: defaultdict[tuple[int, str], list[str]] = defaultdict(list)
+        for group, coordinator in (await self.coordinators(types)).items():
+            if not isinstance(coordinator, OttlaError):
+                requests[coordinator, types[group]].append(group)
+        found: dict[str, set[str]] = {}
+        for (broker, group_type), names in requests.items():
+            for some in pieces(names, GROUPS_AT_ONCE):
+                with suppress(NotSupported):
+                    found |= await self._assignments(broker, group_type, some)
+        return found
+
+    async def _assignments(self, broker: int, group_type: str, names: Collection[str]) -> dict[str, set[str]]:
+        ask = partial(self.kafka.ask, broker, include_authorized_operations=False)
+        if group_type == CLASSIC:
+            return {
+                group.group_id: {topic for each in group.members for topic in _assigned(each.member_assignment)}
+                for group in (await ask("describe_groups", 5, groups=names)).groups
+            }
+        return {
+            group.group_id: {topic.topic_name for each in group.members for topic in each.assignment.topic_partitions}
+            for group in (await ask("consumer_group_describe", 0, group_ids=names)).groups
+        }
+
     async def _share_offsets(self, broker: int, groups: list[Any]) -> Any:
         try:
             response = await self.kafka.ask(broker, "describe_share_group_offsets", 1, groups=groups)
@@ -234,10 +290,11 @@ class SourceCluster:
             for each in response.results:
                 name, known = each.resource_name, [config for config in each.configs if config.value is not None]
                 own = frozenset(config.name for config in known if config.config_source in _OWN_CONFIG_SOURCES)
+                hidden = frozenset(c.name for c in each.configs if c.value is None)
                 found[name] = (
                     refusal(each.error_code, f"the configs of {name}")
                     if each.error_code
-                    else ResourceConfigs({config.name: config.value for config in known}, own)
+                    else ResourceConfigs({config.name: config.value for config in known}, own, hidden)
                 )
         return found
 
@@ -293,6 +350,14 @@ def _topic(described: Any) -> SourceTopic:
         min(len(each.replica_nodes) for each in partitions),  # a partition that moves has more
         described.is_internal,
     )
+
+
+def _assigned(assignment: bytes) -> list[str]:
+    """Return the topics of a classic member's assignment. It has none during a rebalance, or in another format."""
+    try:
+        return [topic for topic, _ in decode_assignment_by_topic(assignment)]
+    except ValueError:
+        return []
 
 
 def _offset_query(topic: SourceTopic, number: int, which: str) -> dict[str, int]:

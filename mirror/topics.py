@@ -45,6 +45,7 @@ from .removal import Removal, is_saved, stamp_of
 from .settings import MirrorSettings
 from .source import TOPIC, ResourceConfigs, SourceCluster, SourceTopic
 from .stored import OwnedState
+from .system_topics import select_topics
 
 log = logging.getLogger("ottla.mirror")
 
@@ -120,6 +121,7 @@ class TopicFollower:
         self.defaults: dict[str, str] = {}  # what topics inherit here
         self.has_store = False
         self.copied: dict[str, TopicOrigin] = {}  # the topics whose partitions the copier has
+        self.promoted: dict[str, TopicOrigin] = {}  # those whose origins the source still has
         self._settings = settings
         self._copier = copier
         self._source: SourceCluster = copier.source
@@ -147,7 +149,8 @@ class TopicFollower:
             return False
         self._seen, self._problems, before = None, defaultdict(list), set(self._copier.copies.values())
         names = [name for name, topic in self._source.topics.items() if not (topic.is_internal or is_saved(name))]
-        selected = {name: self._source.topics[name] for name in sorted(self._settings.selected(names))}
+        chosen, left_out = select_topics(self._settings, self._stored.state, names)
+        selected = {name: self._source.topics[name] for name in sorted(chosen)}
         await self._read_configs([name for name in selected if with_configs or name not in self._configs])
         wanted = await self._decide({name: topic for name, topic in selected.items() if name in self._configs})
         await bounded_gather(CONCURRENCY, (partial(self._match, selected[name]) for name in wanted))
@@ -160,6 +163,7 @@ class TopicFollower:
             Notice(f"{each_of(sorted(topics))} {problem}.", remedy, blocks, tuple(sorted(topics)))
             for (problem, remedy, blocks), topics in self._problems.items()
         ]
+        self.notices += left_out
         if unmatched := self._settings.unmatched(names):
             problem = f"No topic of the source matches {some_of([repr(each) for each in unmatched])}."
             remedy = 'A pattern is a regular expression for the whole name. Give several as a list: ["a.*", "b.*"]'
@@ -199,6 +203,7 @@ class TopicFollower:
         if found.loops and not found.copied and not self._stored.state.promoted:
             problem = f"the source mirrors {some_of(found.loops)} from this cluster, so this would be a loop."
             raise MirrorLoop(problem, hint="To go back, first promote the topics there: ottla mirror promote")
+        self.promoted = found.promoted
         await self._name_late_records(found.promoted)
         for name in await self._rewind(found.rewinds, found.copied):
             del found.copied[name]
@@ -265,7 +270,8 @@ class TopicFollower:
         name = local.name
         statuses = known.partitions if (known := self._stored.state.topics.get(name)) else ()
         if mirror_of(local) != self._settings.name:
-            self._name(name, f"is not copied, because the mirror {mirror_of(local)} has a topic of that name", EXCLUDE)
+            problem = f"is not copied, because the mirror {mirror_of(local)} has a topic of that name"
+            self._name(name, problem, EXCLUDE, blocks=name not in self._stored.state.promoted)
         elif writer_of(local) != self._settings.name:
             pass  # a command has fenced this process
         elif pair.their is not None and pair.is_undeleted and not any(each.is_stopped for each in statuses):

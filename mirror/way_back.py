@@ -2,6 +2,7 @@
 
 Kafka assigns offsets itself. So the records after the fork offset, where the promotion ended the copy, get the next
 offsets there, without the gaps that transactions and compaction have left here. The groups' offsets are translated.
+A group that is further in Kafka, because it has stayed there, keeps its offsets, and may keep running.
 
 The topics here become read-only first, which also stops their compaction. So every attempt finds the same records,
 and skips as many as Kafka has appended since the first attempt. All attempts share one idempotent producer id, whose
@@ -9,10 +10,10 @@ sequence numbers count these records. So a delayed batch of an earlier attempt c
 """
 
 from bisect import bisect_left
-from collections.abc import AsyncIterator, Collection, Iterable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping
 from datetime import timedelta
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from msgspec.structs import replace
 
@@ -31,10 +32,14 @@ from ottla.protocol.topic_patterns import matching
 
 from .destination import Destination, StateStore, id_of, origins_of, partitions_of, writer_of
 from .groups import local_progress
+from .implicit_access import GRANT_WARNING
 from .kafka_client import SourceUnavailable, refusal
 from .promotion import NotReady
 from .removal import AbortedBatches, is_saved, read_batches
-from .source import TOPIC, Key, ResourceConfigs, SourceCluster
+from .source import TOPIC, Key, ResourceConfigs, SourceCluster, SourceGroup
+from .system_topics import CONNECT_TOPICS
+
+T = TypeVar("T")
 
 BATCH_BYTES = 256 << 10
 RECORD_OVERHEAD, BATCH_OVERHEAD = 32, 128
@@ -63,6 +68,7 @@ class Returned(NamedTuple):
     records: int
     groups: int
     deleted: list[str]
+    further: list[str]  # the groups that keep higher offsets in Kafka
 
 
 class WayBack:
@@ -92,9 +98,10 @@ class WayBack:
             theirs, origin = self._kafka.topics.get(name), origins[id_of(here[name])]
             if theirs is None:
                 plan.staying.append(name)
-            else:
-                is_copy = origin is not None and origin.topic_id == theirs.topic_id
-                plan.topics[name] = origin if origin and is_copy else TopicOrigin(state.source_id, theirs.topic_id)
+            elif origin is not None and origin.topic_id == theirs.topic_id:
+                plan.topics[name] = origin
+            elif name not in CONNECT_TOPICS or name in state.returns:  # each cluster's Connect has its own
+                plan.topics[name] = TopicOrigin(state.source_id, theirs.topic_id)
         plan.ends.update(await self._check({n: origin for n, origin in plan.topics.items() if n not in state.returns}))
         for (name, number), end in sorted(plan.ends.items()):
             if end > (fork := plan.topics[name].fork(number)):
@@ -118,7 +125,7 @@ class WayBack:
         if fewer := [name for name in topics if len(self._kafka.topics[name].leaders) != len(here[name].partitions)]:
             raise NotReady(f"{each_of(fewer)} has another number of partitions in Kafka.", hint="Add the missing ones.")
         if denied := await self._kafka.unwritable(topics):
-            hint = f"{GRANTS}. Remove ACLs that deny this, such as those that have locked the clients out."
+            hint = f"{GRANTS}. Remove ACLs that deny this, such as those that lock the clients out. {GRANT_WARNING}"
             raise NotReady(f"Kafka does not let the mirror's user write to {some_of(denied)}.", hint=hint)
         keys = [(name, number) for name in topics for number in range(len(here[name].partitions))]
         ends = await self._kafka.offsets(keys, "end")
@@ -139,17 +146,26 @@ class WayBack:
         if names := sorted({self._destination.nodes.topics[each.topic_id].name for each in targets}):
             raise NotReady(f"{each_of(names)} has an open transaction here.", hint="Stop its producers, and try again.")
 
-    async def _progress(self, topics: Collection[str]) -> dict[tuple[str, str], list[GroupPosition]]:
-        """Return the groups' offsets in these topics, by (group, type). Raises NotReady if such a group has members."""
+    async def _progress(self, topics: Mapping[str, TopicOrigin]) -> dict[tuple[str, str], list[GroupPosition]]:
+        """Return the groups' offsets in these topics, by (group, type).
+
+        Raises NotReady if such a group has members here, or has members in Kafka and needs other offsets there.
+        """
         found, active = {}, []
         for group, progress in await local_progress(self._destination):
             if kept := [each for each in progress if each.topic in topics]:
                 found[group.group_id, group.group_type] = kept
                 active += [group.group_id] * bool(group.members)
-        names = {group for group, _ in found}
-        active += [each.group_id for each in await self._kafka.groups() if each.has_members and each.group_id in names]
+        running = {each.group_id for each in await self._kafka.groups() if each.has_members}
+        for (group, group_type), kept in found.items():
+            if group in running:
+                theirs = await self._destination.retrying(partial(_positions, self._kafka, group, group_type))
+                if any(e.offset > topics[e.topic].fork(e.partition) or _advances(e, theirs) for e in kept):
+                    active.append(group)
         if active:
-            raise NotReady(f"these groups have members here or in Kafka: {some_of(sorted(active))}.", hint="Stop them.")
+            raise NotReady(
+                f"these groups have members here or in Kafka: {some_of(sorted({*active}))}.", hint="Stop them."
+            )
         return found
 
     async def execute(self, plan: Plan) -> Returned:
@@ -172,9 +188,11 @@ class WayBack:
             for key, each in senders.items()
         )
         await bounded_gather(CONCURRENCY, sends)
+        further = []
         for (group, group_type), some in progress.items():
             translated = [replace(e, offset=senders[e.key].translated[e.offset]) for e in some]
-            await _with_kafka(destination, self._kafka, partial(_commit, self._kafka, group, group_type, translated))
+            if await _with_kafka(destination, self._kafka, partial(_move, self._kafka, group, group_type, translated)):
+                further.append(group)
         done = {name: replace(self._store.state.returns[name], is_done=True) for name in topics}
         await self._store.update(lambda state: replace(state, returns=state.returns | done))
         deleted = [
@@ -182,7 +200,7 @@ class WayBack:
             for (name, number), target in sorted(targets.items())
             if (start := described[target].start) > (fork := topics[name].fork(number))
         ]
-        return Returned(sum(each.count for each in senders.values()), len(progress), deleted)
+        return Returned(sum(each.count for each in senders.values()), len(progress), deleted, sorted(further))
 
     async def _batch_limits(self, topics: list[str]) -> dict[str, int]:
         """Return the maximum record bytes per batch for each topic whose configs can be read from Kafka."""
@@ -217,19 +235,19 @@ class WayBack:
         return given
 
 
-async def _with_kafka(destination: Destination, kafka: SourceCluster, attempt: Any) -> None:
+async def _with_kafka(destination: Destination, kafka: SourceCluster, attempt: Callable[[], Awaitable[T]]) -> T:
     """Call ``attempt``. After a retriable error, refresh the metadata of the Kafka cluster and retry."""
 
-    async def refreshing() -> None:
+    async def refreshing() -> T:
         try:
-            await attempt()
+            return await attempt()
         except OttlaError as error:
             if error.retriable:
                 kafka.kafka.try_another()
                 await kafka.refresh()
             raise
 
-    await destination.retrying(refreshing)
+    return await destination.retrying(refreshing)
 
 
 class _Sender:
@@ -324,6 +342,26 @@ class _Sender:
     def _foreign_records(self) -> OttlaError:
         problem = f"in Kafka, {self._key[0]}-{self._key[1]} has other records than those that were sent."
         return NotReady(problem, hint="Another producer has written there. The groups were not moved.")
+
+
+async def _positions(kafka: SourceCluster, group: str, group_type: str) -> dict[Key, GroupPosition]:
+    wanted = SourceGroup(group, group_type, has_members=False)
+    if isinstance(found := (await kafka.progress([wanted], await kafka.coordinators([group])))[group], OttlaError):
+        found.hint = FINISH
+        raise found
+    return {each.key: each for each in found}
+
+
+def _advances(position: GroupPosition, theirs: Mapping[Key, GroupPosition]) -> bool:
+    return position.key not in theirs or position.offset > theirs[position.key].offset
+
+
+async def _move(kafka: SourceCluster, group: str, group_type: str, progress: list[GroupPosition]) -> bool:
+    """Commit those of a group's offsets that are higher than Kafka's. Returns whether one of Kafka's is higher."""
+    theirs = await _positions(kafka, group, group_type)
+    if higher := [each for each in progress if _advances(each, theirs)]:
+        await _commit(kafka, group, group_type, higher)
+    return any(each.offset < theirs.get(each.key, each).offset for each in progress)
 
 
 async def _commit(kafka: SourceCluster, group: str, group_type: str, progress: list[GroupPosition]) -> None:

@@ -91,6 +91,9 @@ def _report(result: promotion.Promoted | None, now_ms: int) -> None:
         eprint(notices_text(state.notices))
     if state.has_schemas and state.topics.keys() - set(result.topics):
         eprint("The schema registry takes no new schema until the last topic is promoted. Add them in the source.")
+    if result.importing:
+        others = some_of(result.importing)
+        eprint(f"Add new schemas in the source until these mirrors are promoted too: {others}.")
     if result.groups.with_members:
         eprint(
             f"These groups have members here, and keep their offsets: {some_of(sorted(result.groups.with_members))}."
@@ -157,6 +160,8 @@ async def go_back(
                 "Schemas, ACLs, users and configs that were changed here since the promotion were not sent.\n"
                 "Offsets may be lower in Kafka, so first delete the state directories of Kafka Streams applications."
             )
+            if sent.further:
+                eprint(f"These groups were further in Kafka, and keep those offsets: {some_of(sent.further)}.")
             if sent.deleted:
                 eprint(f"The offsets {some_of(sent.deleted)} were already deleted here, so Kafka lacks their records.")
             if plan.foreign:

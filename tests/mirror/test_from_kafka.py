@@ -7,14 +7,19 @@ import os
 import subprocess
 import sys
 from collections.abc import AsyncIterator
-from contextlib import closing
+from contextlib import ExitStack, closing
 from pathlib import Path
 
 import pytest
 
+from ottla.cli.mirror import changes
 from ottla.client import connect
+from ottla.client.mirrors import describe_mirrors
 from ottla.client.testing import cluster
 from ottla.common.randomness import SystemRandomSource
+from ottla.common.tasks import cancel_and_wait
+from ottla.mirror import process, readers
+from ottla.mirror.implicit_access import ALLOW_EVERYONE
 from ottla.mirror.kafka_client import SourceLoginFailed
 from ottla.mirror.settings import LoginSettings, MirrorSettings
 from ottla.mirror.source import SourceCluster
@@ -50,7 +55,7 @@ TOPICS = {"orders": {"retention.ms": "-1"}, "state": {"cleanup.policy": "compact
 
 
 @pytest.fixture
-async def kafka(tmp_path: Path) -> AsyncIterator[tuple[str, str]]:
+async def kafka(tmp_path: Path, request: pytest.FixtureRequest) -> AsyncIterator[tuple[str, str]]:
     """The addresses of a broker: one for its administrator, and one that needs a login."""
     if (jars := os.environ.get("TESTS_KAFKA_JARS")) is None:
         pytest.skip("Apache Kafka is not installed")
@@ -60,7 +65,7 @@ async def kafka(tmp_path: Path) -> AsyncIterator[tuple[str, str]]:
     more = SECURED.format(
         plain=brokers.node(1).port, sasl=sasl, quorum=quorum, security="org.apache.kafka.common.security"
     )
-    path.write_text(path.read_text() + more)
+    path.write_text(f"{path.read_text()}{more}{ALLOW_EVERYONE}={getattr(request, 'param', 'false')}\n")
     await brokers.start()
     yield brokers.kafka_servers, f"127.0.0.1:{sasl}"
     await brokers.__aexit__()
@@ -238,6 +243,7 @@ async def test_a_move_keeps_all_offsets_and_the_way_back_repeats_no_record(
             assert promoted.returncode == 0, promoted.stderr
             assert "Promoted 2 topics with 2 groups" in promoted.stderr
             assert "these users are missing here: billing." in promoted.stderr
+            assert ALLOW_EVERYONE not in promoted.stderr
         finally:
             running.kill()
             await running.wait()
@@ -275,3 +281,54 @@ async def test_a_move_keeps_all_offsets_and_the_way_back_repeats_no_record(
         unread = read(old, "orders", "billing")
         assert without_offsets(unread) == without_offsets(read(new, "orders", "billing"))
         assert (await source_progress(old))["workers"] == {(0, unread[0][1]), (1, 6)}
+
+
+@pytest.mark.nightly
+@pytest.mark.parametrize("kafka", ["true"], indirect=True)
+async def test_one_team_leaves_a_kafka_without_acls_and_returns(kafka, tmp_path: Path, monkeypatch) -> None:
+    from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
+
+    monkeypatch.setattr(readers, "INTERVAL_S", 0)
+    monkeypatch.setattr(process, "SETTINGS_S", 0)
+    old, secured = kafka
+    await asyncio.to_thread(prepare, old)
+    await commit(old, "nightly", "classic", 6, 6)
+    await commit(old, "workers", "share", 6, 6)
+    for name in ("__amazon_msk_canary", "connect-offsets"):
+        create_topic(old, name)
+    (tmp_path / "password").write_text("plain-password")
+    login = LoginSettings("PLAIN", "mirror", str(tmp_path / "password"))
+    with cluster() as registry, cluster(kafka=True, offsets_topic_num_partitions=1) as servers, ExitStack() as opened:
+        urls = [f"http://{next(iter(each))}" for each in (registry, servers)]
+        theirs, ours = (opened.enter_context(SchemaRegistryClient({"url": url})) for url in urls)
+        async with connect(servers) as client:
+            members = []
+
+            async def shown() -> str:
+                for each in members:
+                    each.poll(0)
+                return str(await describe_mirrors(client))
+
+            running = asyncio.create_task(process.run(client, MirrorSettings(secured, login=login, registry=urls[0])))
+            try:
+                await until(shown, accept=lambda text: f"{ALLOW_EVERYONE}=true" in text, interval_s=0.5)
+                assert [each.topic for each in (await describe_mirrors(client))[0].topics] == ["orders", "state"]
+                await changes.promote(client, None, "orders", is_forced=False, yes=True)
+
+                number = theirs.register_schema("orders-value", Schema('"long"'))
+                await until(lambda: ours.get_subjects() == ["orders-value"], interval_s=0.5)
+                assert ours.register_schema("orders-value", Schema('"long"')) == number
+
+                await commit(old, "nightly", "classic", 9, 6)
+                await commit(old, "workers", "share", 9, 6)
+                for protocol in ("classic", "consumer"):  # they have no offsets
+                    settings = {"bootstrap.servers": old, "group.id": protocol, "group.protocol": protocol}
+                    members.append(opened.enter_context(closing(confluent.Consumer(settings))))
+                    members[-1].subscribe(["orders"])
+                await until(shown, accept=lambda text: "classic, consumer, nightly, workers." in text, interval_s=0.5)
+                await commit(servers.kafka_servers[0], "nightly", "classic", 6, 12)
+                await changes.go_back(client, None, None, old, "orders", appends=False, yes=True)
+            finally:
+                await cancel_and_wait(running)
+    progress = await source_progress(old)
+    assert (progress["nightly"], progress["workers"]) == ({(0, 9), (1, 12)}, {(0, 9), (1, 6)})
