@@ -74,7 +74,7 @@ def with_client(
         from ottla.client.administration.permissions import require_all
         from ottla.client.client import connect
 
-        user, password = (login or (None, None)) if secret_file is None else _owner(secret_file)
+        user, password = (login or (None, None)) if secret_file is None else owner_login(secret_file)
         async with connect(servers, user=user, password=password) as client:
             if target is not None and target.servers == servers and client.cluster.latest is not None:
                 target.cluster_id = client.cluster.latest.cluster_id
@@ -143,7 +143,7 @@ def read_secret(secret_file: Path) -> bytes:
         raise OttlaError(f"{secret_file} cannot be read: {error.strerror}.", code="OTTLA-SECRET-UNREADABLE") from error
 
 
-def _owner(secret_file: Path) -> tuple[str, str]:
+def owner_login(secret_file: Path) -> tuple[str, str]:
     """Return the user name and password for logging in with the cluster's secret. Raises OttlaError."""
     from ottla.protocol.security.scram import SECRET_OWNER, password_of_secret
 

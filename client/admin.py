@@ -30,6 +30,7 @@ from ottla.protocol.remote_storage import RemoteExtent
 from ottla.protocol.replicas import LogDirectory, ReplicaDirectoryResult
 from ottla.protocol.requests import ErrorResponse, Request
 from ottla.protocol.scrub import PartitionScrub
+from ottla.protocol.sites import NO_SITE, Site
 from ottla.protocol.transactions import HangingTransaction
 from ottla.protocol.trash import TrashItem, UndeleteProgress
 
@@ -141,6 +142,7 @@ class ClusterDescription:
     quorum_leader: BrokerId | None
     quorum_term: int
     nodes: tuple[NodeDescription, ...]
+    site: Site = NO_SITE
 
     @property
     def balance(self) -> BalanceDescription | None:
@@ -599,6 +601,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
             quorum_leader=metadata.quorum_leader,
             quorum_term=metadata.quorum_term,
             nodes=tuple(nodes),
+            site=metadata.site,
         )
 
     async def _describe_node(

@@ -9,9 +9,9 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ottla.common.messages import counted, each_of, some_of
+from ottla.common.messages import counted, each_of, show_duration, some_of
 from ottla.protocol.mirror_state import LoggedState, MirrorState, Notice, TopicStatus, decode_state, encode_state
-from ottla.protocol.mirrors import STATE_PREFIX, is_state_topic, mirror_in
+from ottla.protocol.mirrors import MIRRORED_MS, STATE_PREFIX, is_state_topic, mirror_in
 
 from .client import Client
 from .errors import OttlaError
@@ -56,6 +56,11 @@ def _decoding(name: str) -> Iterator[None]:
 SILENT_S = 30.0
 """A mirror counts as stopped if its process has not stored the state for this long."""
 LAG_S_MAX = 60.0
+UNDEPOSED = Notice(
+    "The old primary is not deposed yet, so it takes writes if it runs.",
+    "Keep ottla mirror run running: it deposes that cluster as soon as it reaches it.",
+    blocks=True,
+)
 
 
 class TopicReport(NamedTuple):
@@ -106,7 +111,7 @@ def report_of(state: MirrorState, now_ms: int) -> MirrorReport:
         0 if cut is None else len(cut.groups) + len(cut.queues),
         topics,
         sorted(state.promoted),
-        [*_of_mirror(state, word), *_of_partitions(state), *state.notices],
+        [*_of_mirror(state, word), *_of_roles(state, now_ms), *_of_partitions(state), *state.notices],
     )
 
 
@@ -123,13 +128,39 @@ def _of_topic(name: str, topic: TopicStatus, problems: Mapping[str, str]) -> Top
     )
 
 
+def if_source_is_lost(state: MirrorState) -> str:
+    """Return the hint that names the command for a disaster."""
+    is_standby = state.is_from_ottla and not state.is_partial
+    return f"If the source is lost: ottla mirror {'failover' if is_standby else 'promote --force'}"
+
+
+def _of_roles(state: MirrorState, now_ms: int) -> Iterator[Notice]:
+    if state.drill is not None:
+        age = show_duration((now_ms - state.drill.began_ms) / 1000)
+        yield Notice(
+            f"A drill has run for {age}, and nothing is copied.", "To end it: ottla mirror drill --end", blocks=True
+        )
+    if state.switch is not None and state.switch.is_begun:
+        remedy = "If its command has ended, repeat it, or run at either cluster: ottla mirror switch --cancel"
+        yield Notice("A switch has begun, so the primary may refuse writes.", remedy, blocks=True)
+    if state.is_source_writable:
+        yield UNDEPOSED
+    if names := sorted(name for name, time_ms in state.recreated.items() if now_ms - time_ms < MIRRORED_MS):
+        problem = (
+            f"{each_of(names)} was deleted and created again in the source. The old copy is in the trash for a day."
+        )
+        yield Notice(problem, "To keep its records: ottla topic undelete TOPIC --as NAME")
+
+
 def _of_mirror(state: MirrorState, word: str) -> Iterator[Notice]:
     if state.promotion is not None:
         option = "" if state.promotion.pattern is None else f" --topic {shlex.quote(state.promotion.pattern)}"
-        remedy = f"If its command has ended, finish it: ottla mirror promote{option}"
+        with_term = "failover" if state.promotion.is_forced else "switch"
+        command = "drill" if state.drill else with_term if state.promotion.term else f"promote{option}"
+        remedy = f"If its command has ended, finish it: ottla mirror {command}"
         yield Notice(f"The promotion of {some_of(state.promotion.topics)} has begun.", remedy, blocks=True)
     elif word == "stopped":
-        remedy = "Start it: ottla mirror run. If the source is lost: ottla mirror promote --force"
+        remedy = f"Start it: ottla mirror run. {if_source_is_lost(state)}"
         yield Notice("The mirror's process does not run, or cannot reach the source.", remedy, blocks=True)
     elif word == "running" and state.problem:
         yield Notice(f"There is no new cut: {state.problem.rstrip('.')}.")
@@ -139,7 +170,7 @@ def _of_mirror(state: MirrorState, word: str) -> Iterator[Notice]:
     if returned := sorted(state.returns.keys() - set(unfinished)):
         yield Notice(f"{each_of(returned)} was returned to Kafka, and is read-only here.")
     if state.saved:
-        remedy = "Read them with ottla consume, and delete these topics when they are not needed any more."
+        remedy = "Read them with ottla consume, or send them to their topic again: ottla mirror resend TOPIC"
         yield Notice(f"Records that were removed from this cluster are in {', '.join(state.saved)}.", remedy)
 
 

@@ -3,12 +3,13 @@
 import asyncio
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import NamedTuple, TypeVar
 
 from ottla.backup.nodes import Nodes, within_limits
 from ottla.backup.restored_settings import send_change
 from ottla.client.client import Client
-from ottla.client.errors import OttlaError, error_for
+from ottla.client.errors import OttlaError, TopicExists, error_for
 from ottla.client.mirrors import read_state
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
@@ -36,6 +37,8 @@ from ottla.protocol.mirrors import (
     mirror_in,
 )
 from ottla.protocol.requests import ErrorResponse
+from ottla.protocol.sites import RaiseEpochsRequest, SiteDescribed
+from ottla.raft.metadata.config_tables import PROTECTED
 
 T = TypeVar("T")
 
@@ -97,6 +100,7 @@ class Destination:
     """A client for the cluster that a mirror writes to. Unless stated otherwise, methods raise OttlaError."""
 
     def __init__(self, client: Client) -> None:
+        client.cluster.follows = False
         self.client = client
         self.nodes = Nodes(client)
         self.clock = client.cluster.clock
@@ -130,6 +134,23 @@ class Destination:
                     raise
             is_first = False
             await asyncio.sleep(PAUSE_S)
+
+    async def create_state(self, name: str) -> None:
+        """Create the topic for the state of a mirror, unless it exists."""
+        if (topic := STATE_PREFIX + name) not in self.topics:
+            with suppress(TopicExists):
+                await self.client.admin.create_topic(topic, 1, config={**STATE_CONFIGS, MIRROR_WRITER: name})
+            await self.refresh()
+        if writer_of(self.topics[topic]) != name:
+            raise OttlaError(
+                f"the topic {topic} is not the state of a mirror.", hint="Choose another name: --name NAME"
+            )
+
+    async def delete_topic(self, name: str) -> None:
+        """Delete a topic, even if it has copied its source's protection."""
+        if name in self.topics and self.topics[name].configs.get(PROTECTED) == "true":
+            await self.client.admin.alter_topic_config(name, {PROTECTED: "false"})
+        await self.client.admin.delete_topic(name)
 
     # --- logs --------------------------------------------------------------------------------------------------------
 
@@ -222,6 +243,12 @@ class Destination:
 
         return await self.retrying(attempt)
 
+    async def raise_epochs(self, writer: str, names: Iterable[str], epoch: int) -> None:
+        """Raise the leader epochs of mirrored topics to at least ``epoch``."""
+        for some in within_limits([self.topics[name] for name in names], (lambda each: len(each.partitions), PIECE)):
+            request = RaiseEpochsRequest(writer, tuple(map(id_of, some)), epoch)
+            self.client.cluster.saw_index((await send_change(self.client, request, SiteDescribed)).metadata_index)
+
     # --- origins -----------------------------------------------------------------------------------------------------
 
     async def alter_origins(self, changes: Iterable[OriginChange]) -> set[TopicId]:
@@ -298,7 +325,9 @@ class StateStore:
                 return refused
             end, self._end = self._end, None
             builder = BatchBuilder(Compression.ZSTD)
-            builder.append(None, encode_state(state), timestamp_ms=-1 if state.ended_ms else state.whole_ms)
+            builder.append(
+                None, encode_state(state), timestamp_ms=-1 if state.ended_ms and not state.drill else state.whole_ms
+            )
             append = LogAppend(self._target, end, max(0, end - STATES_KEPT), [builder.build(base_offset=Offset(end))])
             self._end = await self._destination.write(self._name, append)
             self.state = state

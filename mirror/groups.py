@@ -12,6 +12,7 @@ from typing import NamedTuple
 
 from ottla.backup.contents import QUEUES
 from ottla.backup.nodes import Nodes
+from ottla.client.administration.group_admin import group_if_any
 from ottla.client.administration.group_requests import check_response, send_to_coordinator
 from ottla.client.client import Client
 from ottla.client.cluster.metadata import Cluster
@@ -233,6 +234,19 @@ class GroupWriter:
         wanted |= {} if cut is None else self._wanted(cut, ends)
         return await self._write(wanted, ends, compared=list(wanted), rewound=() if cut is None else set(cut.rewound))
 
+    async def skip(self, ends: Mapping[Key, int], skipped: Mapping[Key, int]) -> None:
+        """Move the groups that are at the ``ends`` of logs past the ``skipped`` offsets, which would count as lag."""
+        wanted = {
+            (group.group_id, group.group_type == SHARE): [
+                GroupPosition(*each.key, skipped[each.key])
+                for each in progress
+                # Metadata, such as a sink's checkpoint, belongs to its offset.
+                if each.key in skipped and each.offset == ends[each.key] and not each.metadata
+            ]
+            for group, progress in await local_progress(self._destination)
+        }
+        await self._write(wanted, skipped, compared=())
+
     @staticmethod
     def _wanted(cut: Cut, ends: Mapping[Key, int]) -> dict[tuple[str, bool], list[GroupPosition]]:
         return {
@@ -298,3 +312,14 @@ class GroupWriter:
             )
             request = MirrorQueueRequest(self._writer, group, entries)
             await send_to_coordinator(self._cluster, group, request, QueueRestored)
+
+
+async def live_readers(destination: Destination) -> dict[str, set[str]]:
+    """Return the groups that have members in this cluster, by the topics that they read. Raises OttlaError."""
+    names = [each.group_id for each in await _listed(destination.client) if each.members]
+    calls = (partial(group_if_any, destination.client.admin, name) for name in names)
+    readers: dict[str, set[str]] = {}
+    for name, group in zip(names, await bounded_gather(CONCURRENCY, calls), strict=True):
+        for each in () if group is None else group.partitions:
+            readers.setdefault(each.topic, set()).add(name)
+    return readers

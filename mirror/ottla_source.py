@@ -29,7 +29,7 @@ from .source import BROKER, ResourceConfigs, SourceCluster
 
 log = logging.getLogger("ottla.mirror")
 
-_BELOW_LEVEL = frozenset({"OTTLA-UNSUPPORTED-VERSION", "OTTLA-INVALID-REQUEST"})
+BELOW_LEVEL = frozenset({"OTTLA-UNSUPPORTED-VERSION", "OTTLA-INVALID-REQUEST"})
 
 
 class NotHeld(OttlaError):
@@ -55,7 +55,7 @@ class OttlaSource:
             await origins_of(self.client, map(TopicId, [*self.nodes.topics][:1]))
             self.knows_mirrors = True
         except OttlaError as error:
-            if error.code not in _BELOW_LEVEL:
+            if error.code not in BELOW_LEVEL:
                 raise
             self.knows_mirrors = False
 
@@ -123,6 +123,7 @@ async def ottla_source(source: SourceCluster, settings: MirrorSettings, like: Cl
         )
         login = Login(credentials, scheme_of(tls))
     found = OttlaSource(Client(Cluster(addresses, clock=like.clock, rng=like.rng, login=login, tls=tls)))
+    found.client.cluster.follows = False
     try:
         await _check(found, source.cluster_id)
     except BaseException:

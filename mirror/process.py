@@ -7,34 +7,40 @@ settings, and executes the requests that `ottla mirror` commands leave in the st
 import asyncio
 import logging
 import math
-from collections.abc import Mapping
-from contextlib import AsyncExitStack, suppress
+from collections.abc import Coroutine, Mapping
+from contextlib import AsyncExitStack, closing, suppress
 from functools import partial
+from typing import Any
 
 from msgspec.structs import replace
 
 from ottla.client.administration.permissions import check_permission
 from ottla.client.client import Client
-from ottla.client.errors import OttlaError, TopicExists
+from ottla.client.errors import OttlaError
 from ottla.common.messages import counted, some_of
 from ottla.common.tasks import cancel_and_wait
+from ottla.protocol.features import TRASH_LEVEL
 from ottla.protocol.mirror_state import Check, Cut, MirrorState, Notice
-from ottla.protocol.mirrors import MIRROR_WRITER, STATE_PREFIX, OriginChange
+from ottla.protocol.mirrors import STATE_PREFIX, OriginChange, Truncation
 from ottla.raft.metadata.config_tables import NEWEST_TABLES
 
+from . import promotion
 from .access import AccessFollower
 from .copier import Copier, PartitionCopy
 from .cuts import CutTaker, SourceView, cut_of, deleted_progress
-from .destination import STATE_CONFIGS, Destination, LogAppend, id_of, origins_of, writer_of
+from .destination import Destination, LogAppend, StateStore, id_of, origins_of, writer_of
 from .groups import GroupWriter, Unwritten
 from .implicit_access import GRANT_WARNING
 from .ottla_source import OttlaSource, ottla_source
+from .pair import Pair, reversed_settings
 from .readers import RemainingReaders, active_groups
 from .readiness import Readiness
+from .roles import RoleFollower
 from .schemas import SchemaFollower
 from .settings import MirrorSettings
 from .source import Key, SourceCluster
-from .stored import OwnedState, Replaced
+from .stored import Outdated, OwnedState, Replaced
+from .switch import Switcher
 from .topics import MirrorLoop, TopicFollower
 
 log = logging.getLogger("ottla.mirror")
@@ -61,9 +67,45 @@ async def run(client: Client, settings: MirrorSettings) -> None:
         await destination.refresh()
         await origins_of(client, map(id_of, [*destination.topics.values()][:1]))  # it is refused below level 5
         ottla = await _connect(source, settings, destination)
-        if ottla is not None:
-            opened.push_async_callback(ottla.client.close)
-        await MirrorProcess(settings, source, ottla, destination).run()
+        if ottla is None:
+            await _run_one(settings, source, None, destination)
+            return
+        opened.push_async_callback(ottla.client.close)
+        pair = Pair(settings, client, ottla.client, partial(_run_reversed, client, ottla.client))
+        await _race(
+            _run_one(settings, source, ottla, destination), pair.watch(client), pair.watch(ottla.client), pair.reverse()
+        )
+
+
+async def _race(*works: Coroutine[Any, Any, None]) -> None:
+    """Run endless coroutines until one fails, and raise its error."""
+    tasks = [asyncio.create_task(each, name="mirror") for each in works]
+    try:
+        await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+        next(task for task in tasks if task.done()).result()
+    finally:
+        await cancel_and_wait(*tasks)
+
+
+async def _run_one(
+    settings: MirrorSettings,
+    source: SourceCluster,
+    ottla: OttlaSource | None,
+    destination: Destination,
+    *,
+    is_reversed: bool = False,
+) -> None:
+    while True:
+        with suppress(Outdated):
+            await MirrorProcess(settings, source, ottla, destination, is_reversed=is_reversed).run()
+
+
+async def _run_reversed(source_client: Client, client: Client, settings: MirrorSettings) -> None:
+    client.cluster.use_cluster_time()
+    with closing(SourceCluster(settings, client.cluster.rng)) as source:
+        await source.refresh()
+        await (destination := Destination(client)).refresh()
+        await _run_one(settings, source, OttlaSource(source_client), destination, is_reversed=True)
 
 
 async def _connect(source: SourceCluster, settings: MirrorSettings, destination: Destination) -> OttlaSource | None:
@@ -92,8 +134,15 @@ class MirrorProcess:
     """A running mirror: it copies records in one task, and takes cuts and follows the settings in another."""
 
     def __init__(
-        self, settings: MirrorSettings, source: SourceCluster, ottla: OttlaSource | None, destination: Destination
+        self,
+        settings: MirrorSettings,
+        source: SourceCluster,
+        ottla: OttlaSource | None,
+        destination: Destination,
+        *,
+        is_reversed: bool = False,
     ) -> None:
+        self._is_reversed = is_reversed
         self._settings = settings
         self._source = source
         self._ottla = ottla
@@ -109,6 +158,12 @@ class MirrorProcess:
         self._readers = RemainingReaders(settings, source, destination)
         self._readiness = Readiness(destination.client)
         self._groups = GroupWriter(destination, settings.name)
+        self._roles: RoleFollower | None = None
+        self._switcher: Switcher | None = None
+        if ottla is not None:
+            self._roles = RoleFollower(destination, ottla.client, stored)
+            check = partial(reversed_settings, settings, destination.client)
+            self._switcher = Switcher(destination, ottla.client, stored, self._roles, self._copy_all, check)
         self._topic_ids: dict[str, str] = {}  # here. The offsets of a topic are deleted with it
         self._unwritten: set[str] = set()  # the groups that must still move back
         self._notices: dict[str, list[Notice]] = {}  # those that this class finds, by their cause
@@ -119,24 +174,11 @@ class MirrorProcess:
     async def run(self) -> None:
         """Become the mirror's owner, which ends any earlier process, and then copy and take cuts until cancelled."""
         await self._take_over()
-        copying = asyncio.create_task(self._copier.run(), name="mirror-copier")
-        cutting = asyncio.create_task(self._cycle(), name="mirror-cuts")
-        try:
-            for task in (await asyncio.wait([copying, cutting], return_when=asyncio.FIRST_COMPLETED))[0]:
-                task.result()
-        finally:
-            await cancel_and_wait(copying, cutting)
+        await _race(self._copier.run(), self._cycle())
 
     async def _take_over(self) -> None:
         name, destination, source_id = self._settings.name, self._destination, self._source.cluster_id
-        if (topic := STATE_PREFIX + name) not in destination.topics:
-            with suppress(TopicExists):
-                await destination.client.admin.create_topic(topic, 1, config={**STATE_CONFIGS, MIRROR_WRITER: name})
-            await destination.refresh()
-        if writer_of(destination.topics[topic]) != name:
-            raise OttlaError(
-                f"the topic {topic} is not the state of a mirror.", hint="Choose another name: --name NAME"
-            )
+        await destination.create_state(name)
 
         def begin(state: MirrorState) -> MirrorState:
             is_unused = not (state.topics or state.promoted or state.rewinds)
@@ -144,7 +186,15 @@ class MirrorProcess:
                 problem = f"the mirror {name} copies the cluster {state.source_id} at {state.source}, not {source_id}."
                 raise OttlaError(problem, hint="Give a mirror of another cluster its own name: --name NAME")
             addresses = ",".join(map(str, self._settings.servers))
-            return replace(state, source_id=source_id, source=addresses, is_from_ottla=self._ottla is not None)
+            return replace(
+                state,
+                source_id=source_id,
+                source=addresses,
+                is_from_ottla=self._ottla is not None,
+                knows_roles=True,
+                is_partial=self._settings.is_partial,
+                is_reversed=self._is_reversed,
+            )
 
         state = await self._stored.take_over(begin)
         self._unwritten = set(() if state.cut is None else state.cut.rewound)
@@ -156,11 +206,11 @@ class MirrorProcess:
     async def _cycle(self) -> None:
         failures = 0
         while True:
-            next_s = self._clock.monotonic() + CUT_S
+            next_s, stages = self._clock.monotonic() + CUT_S, self._roles and self._roles.stages
             try:
                 await self._round()
                 failures = 0
-                await self._watch(next_s)
+                await self._watch(next_s, stages)
             except (Replaced, MirrorLoop):
                 raise
             except OttlaError as error:
@@ -175,11 +225,16 @@ class MirrorProcess:
             self._copier.remove(lambda copy: copy.key[0] in state.promoted)
         return state
 
-    async def _watch(self, until_s: float) -> None:
-        """Wait until the next cut is due at ``until_s``, or until a resync or a pre-promotion check is requested."""
+    async def _watch(self, until_s: float, stages: object) -> None:
+        """Wait until the next cut is due at ``until_s``, a command has left a request, or a role has changed."""
         while (left_s := until_s - self._clock.monotonic()) > 0:
             state = await self._refresh()
-            if state.promotion is None and (state.resync_wanted or _is_check_due(state)):
+            is_asked = state.resync_wanted or state.switch or _is_check_due(state)
+            if (
+                state.promotion is None
+                and state.drill is None
+                and (is_asked or stages != (self._roles and self._roles.stages))
+            ):
                 return
             await asyncio.sleep(min(WATCH_S, left_s))
 
@@ -200,10 +255,15 @@ class MirrorProcess:
 
     async def _round(self) -> None:
         state = await self._refresh()
-        if state.promotion is not None:
+        if state.promotion is not None and state.promotion.term and state.switch and not state.promotion.is_forced:
+            await promotion.finish(self._destination, StateStore(self._destination, state.name))
+        elif state.promotion is not None:
             await self._stored.update()
             await asyncio.sleep(RETRY_S)
             raise OttlaError("a promotion has begun. If it was interrupted, repeat its command.", retriable=True)
+        if not await self._follow_roles():
+            return
+        state = self._stored.state
         request_id = state.check_wanted if _is_check_due(state) else ""
         began_s = self._clock.monotonic()
         if request_id or state.resync_wanted or self._is_due("settings", SETTINGS_S):
@@ -213,9 +273,43 @@ class MirrorProcess:
             await self._topics.follow(with_configs=False)
             await self._stored.update(lambda state: replace(state, problem="", notices=self._all_notices(state)))
             return
+        await self._register()
         view = await self._cut()
+        await self._register()
         if request_id:
             await self._check(request_id, view, began_s)
+
+    async def _follow_roles(self) -> bool:
+        """Act on the roles of both clusters, and return whether an ordinary round follows."""
+        if self._roles is None or self._switcher is None:
+            return True
+        if not await self._roles.may_copy():
+            return False
+        self._topics.is_fenced = self._roles.is_fenced
+        if self._stored.state.lacks_holes:
+            await self._reopen_holes()
+        return not await self._switcher.step()
+
+    async def _register(self) -> None:
+        if self._roles is not None and not self._topics.is_in_use:
+            await self._roles.register()
+
+    async def _reopen_holes(self) -> None:
+        """After a drill, truncate logs to the first transaction that was open at its cut. The source has all of it."""
+        await self._destination.refresh()
+        cut, here, name = self._stored.state.cut, self._destination.topics, self._settings.name
+        truncations = [
+            Truncation(id_of(here[topic]), number, each.fork)
+            for topic, partitions in ({} if cut is None else cut.topics).items()
+            for number, each in enumerate(partitions)
+            if each is not None and each.holes and topic in here and writer_of(here[topic]) == name
+        ]
+        await self._destination.truncate(name, truncations)
+        await self._stored.update(partial(replace, lacks_holes=False))
+
+    async def _copy_all(self) -> None:
+        await self._follow_settings()
+        await self._cut()
 
     async def _follow_settings(self) -> None:
         """Copy the source's topic configs, schemas, ACLs, quotas, users and group configs."""
@@ -223,7 +317,7 @@ class MirrorProcess:
         _, here = await self._destination.nodes.read_metadata()
         entries = {each.name: each.value for each in await self._destination.client.admin.broker_config(None)}
         topics.defaults = {name: entries[each] for each, name in NEWEST_TABLES.defaults.items() if each in entries}
-        topics.has_store = bool(here.remote.store_id)
+        topics.has_store, topics.has_trash = bool(here.remote.store_id), here.open_level >= TRASH_LEVEL
         if self._ottla is not None:
             await self._ottla.nodes.refresh()
             await self._ottla.check_level()
@@ -236,6 +330,10 @@ class MirrorProcess:
                 await self._access.inherit(await self._ottla.mirrors_of(self._destination.cluster_id))
             await self._access.follow(here, there, self._followed_groups(listed))
             self._notices["source"] = await self._limits_of_source()
+            if self._roles is not None:
+                cut = self._stored.state.cut
+                groups = listed.union(() if cut is None else cut.groups)  # dormant ones are not listed
+                self._notices["own"] = await self._roles.own_state(self._source.topics, groups)
             if self._ottla is not None and there is not None:
                 await self._readiness.follow(self._ottla.client, here, there)
         self._last_s["settings"] = began_s
@@ -279,6 +377,7 @@ class MirrorProcess:
         cut = cut_of(view, reached, self._stored.state.cut, self._unwritten)
         is_whole = len(reached) == len(view.starts) and (view.is_exact or self._ottla is None)
         is_whole &= not any(notice.blocks for notice in self._all_notices(self._stored.state))
+        epoch = max((max(topic.leader_epochs) for topic in self._source.topics.values()), default=0)
 
         def store(state: MirrorState) -> MirrorState:
             if _is_overtaken(cut, state):
@@ -286,7 +385,8 @@ class MirrorProcess:
             # A topic that is not copied any more keeps all its records at a promotion.
             others = {name: (None,) * len(each.partitions) for name, each in state.topics.items()}
             stored, whole_ms = replace(cut, topics=others | cut.topics), cut.time_ms if is_whole else state.whole_ms
-            return replace(state, cut=stored, whole_ms=whole_ms, problem="", notices=self._all_notices(state))
+            state = replace(state, cut=stored, whole_ms=whole_ms, source_epoch=max(epoch, state.source_epoch))
+            return replace(state, problem="", notices=self._all_notices(state))
 
         # First, since only the stored cut shows what the source had.
         await self._groups.delete(deleted_progress(view, self._stored.state.cut))
@@ -300,8 +400,10 @@ class MirrorProcess:
     async def _wait_for_copy(self, problem: str) -> None:
         """The periodic callback while a cut waits for the copier: report ``problem``, and keep settings in sync."""
         await self._report(problem)
-        if self._stored.state.promotion is not None:
+        if self._stored.state.promotion is not None or self._stored.state.ended_ms:
             raise OttlaError("a promotion has begun.", retriable=True)
+        if (switch := self._stored.state.switch) is not None and switch.is_cancelled:
+            raise promotion.NotReady("the switch was cancelled.")
         if self._stored.state.resync_wanted or self._is_due("settings", SETTINGS_S):
             await self._follow_settings()
 
@@ -380,7 +482,7 @@ class MirrorProcess:
 
 
 def _is_overtaken(cut: Cut, state: MirrorState) -> bool:
-    return state.promotion is not None or not state.promoted.isdisjoint(cut.topics)
+    return state.promotion is not None or bool(state.ended_ms) or not state.promoted.isdisjoint(cut.topics)
 
 
 def _is_check_due(state: MirrorState) -> bool:

@@ -1,4 +1,4 @@
-"""`ottla mirror promote`: makes mirrored topics ordinary ones.
+"""Makes mirrored topics ordinary ones, for `ottla mirror promote`, a switch, a failover and a drill.
 
 A planned promotion first has the mirror's process check that the source is quiet and completely copied. A forced one
 needs neither the source nor the process, and goes back to the last cut. Then both take these steps:
@@ -7,34 +7,41 @@ needs neither the source nor the process, and goes back to the last cut. Then bo
 2. Fence the process, and any other attempt at this promotion, by giving the topics a new writer id.
 3. If it is forced: save the records beyond the cut in other topics, record that they are saved, and truncate.
 4. Commit the groups' offsets. If no mirror imports schemas any more, let the schema registry assign ids again.
-5. Remove the writer and store the fork offsets, in one command for many topics. Producers succeed from then on.
-6. Record in the stored state that the topics are promoted, and that no promotion is in progress.
+5. Raise the leader epochs above the source's, so that Kafka clients validate their positions. Remove the writer and
+   store the fork offsets, in one command for many topics. Producers succeed from then on.
+6. Store the cluster's new role. Record in the stored state that the topics are promoted.
 
 Each step can be repeated, so the same command finishes one that was interrupted.
 """
 
 import asyncio
 import logging
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from functools import partial
 from typing import NamedTuple
 
 from msgspec.structs import replace
 
 from ottla.client.errors import OttlaError
+from ottla.client.mirrors import if_source_is_lost
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import each_of, some_of
+from ottla.common.tasks import bounded_gather
 from ottla.log.model import TopicIdPartition
+from ottla.protocol.keys import is_indexed
 from ottla.protocol.metadata import TopicMetadata
-from ottla.protocol.mirror_state import NO_EPOCH, MirrorState, PartitionCut, Promotion
+from ottla.protocol.mirror_state import NO_EPOCH, Drill, MirrorState, PartitionCut, Promotion
 from ottla.protocol.mirrors import STATE_PREFIX, MirroredLog, OriginChange, TopicOrigin
+from ottla.protocol.sites import EPOCH_STEP, Site
 from ottla.protocol.topic_patterns import matching, matching_with_positions
 
 from .cuts import OPEN_TRANSACTION
 from .destination import Destination, StateStore, id_of, mirror_of, origins_of, writer_of
-from .groups import GroupWriter, Unwritten
-from .removal import Removal, stamp_of
+from .groups import GroupWriter, Unwritten, live_readers
+from .removal import CONCURRENCY, Removal, stamp_of
+from .roles import as_successor, read_site, state_of_mirror, store_site
 from .schema_ids import dependent_mirrors, release_registry
+from .settings import DEFAULT_NAME
 from .topics import PROMOTED_LATER
 
 log = logging.getLogger("ottla.mirror")
@@ -45,7 +52,8 @@ PROCESS_TIMEOUT_S = 15.0
 WAIT_S = 120.0
 TRANSACTION_S = 960.0
 """How long a promotion waits for open transactions. Kafka allows 15 minutes by default, which Flink may use."""
-FORCE = "If the source is lost: ottla mirror promote --force"
+SKIPPED_OFFSETS = 1_000_000_000
+"""A failover skips so many offsets of an indexed topic, so that no lost record's offset satisfies a condition."""
 
 
 class NotReady(OttlaError):
@@ -83,6 +91,34 @@ def chosen_topics(destination: Destination, state: MirrorState, pattern: str | N
     return tuple(names) if pattern is None else matching_with_positions(pattern, names)
 
 
+def fenced_topics(destination: Destination, state: MirrorState) -> list[str]:
+    """Return the promoted topics that a command has made read-only again."""
+    return sorted(name for name in state.promoted & destination.topics.keys() if writer_of(destination.topics[name]))
+
+
+def refuse_readers(groups: Iterable[str], outcome: str) -> None:
+    """Raise NotReady if there are any of these groups, which read topics that a command would truncate."""
+    if names := sorted(groups):
+        hint = "If this is the right cluster, stop them first. Members that were killed leave within a minute."
+        raise NotReady(f"{outcome}, because groups read this cluster's topics: {some_of(names)}.", hint=hint)
+
+
+async def require_no_readers(destination: Destination, topics: Iterable[str]) -> None:
+    """Raise NotReady if a group with members reads one of these topics."""
+    readers = await live_readers(destination)
+    refuse_readers({group for name in topics for group in readers.get(name, ())}, "nothing changed")
+
+
+async def ensure_state(destination: Destination, site: Site) -> None:
+    """Give a deposed cluster that has not begun to copy its successor the state that a promotion needs."""
+    await destination.refresh()
+    if not (state := await state_of_mirror(destination.client, site.peer_id, DEFAULT_NAME)).source_id:
+        await destination.create_state(state.name)
+        await StateStore(destination, state.name).update(partial(replace, source_id=site.peer_id, is_from_ottla=True))
+    if site.mirror != state.name:
+        await store_site(destination.client, replace(site, mirror=state.name))
+
+
 def check_promoted(state: MirrorState, pattern: str | None) -> None:
     """Raise NotReady if a matching topic was promoted here and then again in the source, or is returning to Kafka.
 
@@ -99,8 +135,12 @@ def check_promoted(state: MirrorState, pattern: str | None) -> None:
 # --- requests to the mirror's process ---------------------------------------------------------------------------------
 
 
-async def _await_process(
-    destination: Destination, store: StateStore, is_done: Callable[[MirrorState], bool], what: str
+async def await_process(
+    destination: Destination,
+    store: StateStore,
+    is_done: Callable[[MirrorState], bool],
+    what: str,
+    on_poll: Callable[[], Awaitable[None]] | None = None,
 ) -> MirrorState:
     """Poll the mirror's state until ``is_done``. Raises NotReady if the mirror is down, stuck or too slow."""
     clock, state = destination.clock, store.state
@@ -111,11 +151,13 @@ async def _await_process(
         seen_ms, state, now_s = state.seen_ms, await store.refresh(), clock.monotonic()
         if state.seen_ms != seen_ms:
             heard_s = now_s
-        if state.promotion is not None:
+        if on_poll is not None:
+            await on_poll()
+        if state.promotion is not None and state.switch is None:
             raise NotReady("a promotion has begun meanwhile.", hint="See: ottla mirror show")
         if now_s - heard_s > PROCESS_TIMEOUT_S and not state.rewinds:
             problem = f"{what}: the process of the mirror does not run, or waits for the source."
-            raise NotReady(problem, hint=f"Start it with ottla mirror run, and try again. {FORCE}")
+            raise NotReady(problem, hint=f"Start it with ottla mirror run, and try again. {if_source_is_lost(state)}")
         if OPEN_TRANSACTION in state.problem:
             if awaited != (awaited := state.problem):
                 log.warning("Waiting, because %s.", state.problem)
@@ -123,9 +165,11 @@ async def _await_process(
             if now_s - awaited_s > TRANSACTION_S:
                 raise NotReady(f"{what}: {state.problem}.", hint="Abort it in the source, and try again.")
             began_s = now_s
-        elif now_s - began_s > (PROCESS_TIMEOUT_S if state.problem else WAIT_S):
+        elif now_s - began_s > (
+            PROCESS_TIMEOUT_S if state.problem and not (state.switch and state.switch.is_begun) else WAIT_S
+        ):
             problem = state.problem.rstrip(".") or "the mirror's process has not finished yet"
-            raise NotReady(f"{what}: {problem}.", hint=f"See: ottla mirror show. {FORCE}")
+            raise NotReady(f"{what}: {problem}.", hint=f"See: ottla mirror show. {if_source_is_lost(state)}")
     return state
 
 
@@ -139,7 +183,7 @@ async def check(destination: Destination, store: StateStore, pattern: str | None
             raise NotReady("another promotion has begun meanwhile.", hint="See: ottla mirror show")
         return state.check is not None and state.check.request_id == request_id
 
-    state = await _await_process(destination, store, is_checked, "nothing was promoted")
+    state = await await_process(destination, store, is_checked, "nothing was promoted")
     await destination.refresh()  # the check may have found new topics
     topics = chosen_topics(destination, state, pattern)
     is_last = len(topics) == len(mirrored_topics(destination, state))
@@ -154,19 +198,24 @@ async def resync(destination: Destination, store: StateStore, topics: tuple[str,
 
     Returns the names of the new topics in which the records removed by the rewind are saved.
     """
-    before = await store.update(lambda state: replace(state, resync_wanted=(*state.resync_wanted, *topics)))
+    before = await store.update(lambda state: replace(state, resync_wanted=(*state.resync_wanted, *topics), refusal=""))
 
     def is_done(state: MirrorState) -> bool:
         return not {*state.resync_wanted, *state.rewinds}.intersection(topics)
 
     try:
-        state = await _await_process(destination, store, is_done, "the topics are not copied again yet")
+        state = await await_process(destination, store, is_done, "the topics are not copied again yet")
     except BaseException:  # or a later process would execute it unexpectedly
         await store.update(lambda s: replace(s, resync_wanted=tuple(n for n in s.resync_wanted if n not in topics)))
         raise
+    if state.refusal:
+        raise NotReady(f"nothing changed, because {state.refusal}.", hint="See: ottla status")
     if left := [name for name in topics if name in state.promoted]:
         problem = f"{each_of(left)} is still promoted: the source lacks the topic from which it was copied."
-        raise NotReady(problem, hint="The others are copied again. Delete these here, and repeat this command.")
+        raise NotReady(
+            problem,
+            hint="The others are copied again. If these are not needed, delete them here, and repeat this command.",
+        )
     return [name for name in state.saved if name not in before.saved]
 
 
@@ -183,7 +232,12 @@ def _obstacles(state: MirrorState, topics: Collection[str], pattern: str | None,
     ):
         remedy = "Stop their consumers there. Static members and Kafka Streams stay until their session timeout, 45 s."
         found.append(f"These groups are still in use in the source: {some_of(active)}. {remedy}")
-    found += _uncopied(state, topics)
+    return found + incomplete(state, topics, pattern)
+
+
+def incomplete(state: MirrorState, topics: Collection[str], pattern: str | None) -> list[str]:
+    """Return what the last cut lacks of the source's topics that match ``pattern``, and of its groups and settings."""
+    found = _uncopied(state, topics)
     for notice in state.notices:
         concerned = not notice.topics or pattern is None or matching(pattern, notice.topics)
         if notice.blocks and concerned:
@@ -210,31 +264,48 @@ def _uncopied(state: MirrorState, topics: Collection[str]) -> list[str]:
 
 
 async def begin(
-    destination: Destination, store: StateStore, topics: tuple[str, ...], pattern: str | None, *, is_forced: bool
+    destination: Destination,
+    store: StateStore,
+    topics: tuple[str, ...],
+    pattern: str | None,
+    *,
+    is_forced: bool,
+    term: int = 0,
+    drill: Drill | None = None,
+    skips_checks: bool = False,
 ) -> None:
     """Record the start of a promotion. Does nothing if one is in progress, or a topic is already promoted.
 
-    Raises NotReady if one of the topics is being rewound.
+    With a ``term``, the cluster succeeds its source. Raises NotReady if another command has come first, or, without
+    ``skips_checks``, if one of the topics is being rewound.
     """
-    promotion = Promotion(topics, is_forced, stamp_of(destination.client.cluster.time.now_ms()), pattern=pattern)
+    promotion = Promotion(
+        topics, is_forced, stamp_of(destination.client.cluster.time.now_ms()), pattern=pattern, term=term
+    )
+    restarts = store.state.restarts
 
     def change(state: MirrorState) -> MirrorState:
         if state.promotion is not None or not state.promoted.isdisjoint(topics):
             return state
-        if unfinished := sorted(state.rewinds.keys() & set(topics)):
+        if state.restarts != restarts or state.drill is not None or (drill and (state.switch or state.cut is None)):
+            raise NotReady("a switch or a drill has come first, so nothing changed.", hint="See: ottla mirror show")
+        if not skips_checks and (unfinished := sorted(state.rewinds.keys() & set(topics))):
             problem = f"{each_of(unfinished)} still has records that the source lacks, so nothing was promoted."
             raise NotReady(problem, hint="Let ottla mirror run remove them, or choose other topics with --topic.")
-        return replace(state, promotion=promotion, check_wanted="")
+        own = drill and replace(drill, cut=state.cut, statuses=state.topics, has_schemas=state.has_schemas)
+        return replace(state, promotion=promotion, check_wanted="", drill=own)
 
     await store.update(change)
 
 
 async def finish(destination: Destination, store: StateStore) -> Promoted | None:
     """Carry out the promotion that the mirror's state records. Returns None if there is none. Raises OttlaError."""
-    state = await store.refresh()
+    await destination.refresh()  # first, so that an attempt that was paused does not fence the topics of a later term
+    site, state = await read_site(destination.client), await store.refresh()
     if (promotion := state.promotion) is None:
         return None
-    await destination.refresh()
+    if site is not None and state.drill is not None and site.role != "drill":
+        await store_site(destination.client, replace(site, role="drill"))
     writer = f"{state.name}/{destination.nodes.new_id()}"
     names = [n for n in promotion.topics if n in destination.topics and mirror_of(destination.topics[n]) == state.name]
     await destination.fence(names, writer)
@@ -250,13 +321,49 @@ async def finish(destination: Destination, store: StateStore) -> Promoted | None
     groups = await destination.retrying(partial(GroupWriter(destination, writer).settle, state.cut, ends))
     is_last = not set(mirrored_topics(destination, state)).difference(promotion.topics)
     importing = await release_registry(destination, state.name) if is_last and state.has_schemas else []
+    if site is not None:
+        await _separate_histories(destination, state, writer, cuts, ends)
     await _open(destination, state, writer, cuts, ends)
+    if site is not None and is_last:
+        await destination.retrying(partial(_store_role, destination, store, promotion))
     await removal.delete_kept(promotion.topics)
     saved = removal.saved_topics(promotion.topics)
     await store.update(partial(_after, promotion, saved, destination.client.cluster.time.now_ms() if is_last else 0))
     return Promoted(
         promotion.topics, state, saved, _uncut(cuts, ends) if promotion.is_forced else [], groups, importing
     )
+
+
+async def _separate_histories(
+    destination: Destination,
+    state: MirrorState,
+    writer: str,
+    cuts: Mapping[str, Mapping[int, PartitionCut]],
+    ends: Mapping[tuple[str, int], int],
+) -> None:
+    """Ensure that no leader epoch of the source is used again, nor after a failover an offset of an indexed topic."""
+    assert state.promotion is not None
+    topics, removal = [destination.topics[name] for name in cuts], Removal(destination, writer, state.promotion.stamp)
+    highest = max([state.source_epoch, *(each.leader_epoch for topic in topics for each in topic.partitions)])
+    await destination.raise_epochs(writer, cuts, (highest // EPOCH_STEP + 1) * EPOCH_STEP)
+    indexed = (topic.name for topic in topics if is_indexed(topic.configs) and state.promotion.term)
+    if targets := {key: each for key, each in destination.partitions(indexed).items() if key[1] in cuts[key[0]]}:
+        skipped = {key: ends[key] + SKIPPED_OFFSETS for key in targets}
+        skips = (partial(removal.skip_offsets, target, skipped[key]) for key, target in targets.items())
+        await bounded_gather(CONCURRENCY, (partial(destination.retrying, skip) for skip in skips))
+        await destination.retrying(partial(GroupWriter(destination, writer).skip, ends, skipped))
+
+
+async def _store_role(destination: Destination, store: StateStore, promotion: Promotion) -> None:
+    site, state = await read_site(destination.client), await store.refresh()
+    if site is None or state.promotion is None or state.promotion.stamp != promotion.stamp:
+        return
+    if promotion.term > site.term:
+        is_forced = promotion.is_forced or state.switch is None  # only a switch has fenced the source
+        cut_ms = destination.client.cluster.time.now_ms() if state.cut is None else state.cut.time_ms
+        await store_site(destination.client, as_successor(site, promotion.term, cut_ms, is_forced=is_forced))
+    elif site.role == "standby" and site.mirror == state.name:
+        await store_site(destination.client, replace(site, role="primary", is_provisional=True))
 
 
 def _uncut(cuts: Mapping[str, Mapping[int, PartitionCut]], ends: Mapping[tuple[str, int], int]) -> list[str]:
@@ -357,4 +464,7 @@ def _after(promotion: Promotion, saved: list[str], ended_ms: int, state: MirrorS
         has_schemas=state.has_schemas and not ended_ms,
         notices=() if ended_ms else state.notices,
         problem="",
+        rewinds={name: each for name, each in state.rewinds.items() if name not in names},
+        switch=None if promotion.term else state.switch,
+        is_source_writable=bool(promotion.term) and (promotion.is_forced or state.switch is None),
     )

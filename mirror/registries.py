@@ -141,7 +141,7 @@ class Differences(NamedTuple):
 
 async def differences(cluster: Cluster, theirs: RegistryContent) -> Differences:
     """Compare this cluster's registry with another one. Raises OttlaError."""
-    documents = await _ours(cluster)
+    documents = await own_versions(cluster)
     ours = {key: (each["id"], each.get("deleted", False)) for key, each in documents.items()}
     versions = list(_in_order({(each["subject"], each["version"]): each for each in theirs.versions}))
     missing = [
@@ -223,7 +223,7 @@ def references(version: dict[str, Any]) -> list[SubjectVersion]:
     return [(in_context(context, each["subject"]), each["version"]) for each in version.get("references") or ()]
 
 
-async def _ours(cluster: Cluster) -> dict[SubjectVersion, dict[str, Any]]:
+async def own_versions(cluster: Cluster) -> dict[SubjectVersion, dict[str, Any]]:
     """Return the documents of all versions in this cluster's registry, including soft-deleted ones."""
     found: dict[SubjectVersion, dict[str, Any]] = {}
     while True:

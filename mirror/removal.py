@@ -132,6 +132,12 @@ class Removal:
         chunks.fill_to(cut.end)
         await self._flush(self._writer, target, end, chunks)
 
+    async def skip_offsets(self, target: TopicIdPartition, offset: int) -> None:
+        """Extend a log to ``offset`` with empty batches."""
+        end = (await self._destination.logs(self._writer, [target]))[target].end
+        (chunks := Chunks(end)).fill_to(offset)
+        await self._flush(self._writer, target, end, chunks)
+
     async def delete_kept(self, names: Iterable[str]) -> None:
         """Delete the temporary ``kept.*`` topics for ``names``, after ``cut_back`` has appended their records again."""
         for name in names:
@@ -178,6 +184,13 @@ class Removal:
                 ),
             )
         return common
+
+    async def save_tails(self, topic: TopicMetadata, truncations: Iterable[Truncation]) -> None:
+        """Save the records of producers that these truncations of a topic will remove."""
+        ends = {TopicIdPartition(each.topic_id, each.partition): each.offset for each in truncations}
+        for target, log in (await self._destination.nodes.describe_logs(list(ends))).items():
+            await self._save_own(topic, log, Divergence(ends[target], ends[target]), ends[target])
+        await self._open_saved(topic)
 
     async def replaced_offsets(self, name: str, common: Mapping[int, int]) -> tuple[tuple[int, int], ...]:
         """Return each partition's truncated offset range. It is read from ``removed.*``, so a retry gets the same."""

@@ -74,6 +74,11 @@ class MirrorSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
         return parse_servers(self.source)
 
     @property
+    def is_partial(self) -> bool:
+        """Whether only chosen topics are copied, so that the destination is no standby."""
+        return ".*" not in _several(self.topics)
+
+    @property
     def bytes_per_s(self) -> int | None:
         return amount(self.rate, SIZE) or int(self.rate) if isinstance(self.rate, str) else self.rate
 

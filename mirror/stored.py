@@ -18,6 +18,10 @@ class Replaced(OttlaError):
     code = "OTTLA-MIRROR-REPLACED"
 
 
+class Outdated(Replaced):
+    """The logs were changed by a drill or in an earlier term, so the process must read them again."""
+
+
 class OwnedState:
     """The state of a mirror that this process runs. Each change also stores the status of ``copies``."""
 
@@ -26,6 +30,7 @@ class OwnedState:
         self.copies: Mapping[Key, PartitionCopy] = {}
         self._destination = destination
         self._store = StateStore(destination, name)
+        self._restarts = 0
 
     @property
     def state(self) -> MirrorState:
@@ -34,9 +39,11 @@ class OwnedState:
     async def take_over(self, change: Callable[[MirrorState], MirrorState]) -> MirrorState:
         """Store this process as the mirror's owner, and apply ``change`` in the same write. Raises OttlaError."""
         now_ms = self._destination.clock.now_ms()
-        return await self._store.update(
+        taken = await self._store.update(
             lambda state: change(replace(state, owner=self.owner, seen_ms=now_ms, whole_ms=state.whole_ms or now_ms))
         )
+        self._restarts = taken.restarts
+        return taken
 
     async def refresh(self) -> MirrorState:
         """Reload the state, which `ottla mirror` commands may have changed. Raises Replaced or another OttlaError."""
@@ -49,6 +56,8 @@ class OwnedState:
     def _checked(self, state: MirrorState) -> MirrorState:
         if state.owner != self.owner:
             raise Replaced(f"another process has taken over the mirror {state.name}, so this one ends.")
+        if state.restarts != self._restarts:
+            raise Outdated(f"the mirror {state.name} begins again.")
         return state
 
     def _with_status(self, state: MirrorState) -> MirrorState:

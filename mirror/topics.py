@@ -5,12 +5,14 @@
 | is missing                                             | it is created; if it was promoted, only by a resync   |
 | is mirrored, and its origin is the source's topic      | it is copied                                          |
 | is mirrored, and its origin was undeleted completely   | the copy continues from the undeleted topic           |
-| is mirrored, and the source's topic is another one     | it stays as it is                                     |
+| is mirrored, and the source's topic is another one     | it goes to the trash, and the new one is copied       |
 | was promoted after the source's topic                  | it stays; later records of the source are reported    |
 | is the origin of the source's topic, promoted later    | failback: once unused, it is rewound and then copied  |
 | is the origin of the source's topic, still mirrored    | a loop, which is refused                              |
 | is empty                                               | it becomes mirrored                                   |
 | has other records                                      | it stays, and promotions are refused                  |
+
+A former primary is fenced, so there each topic that the source has too is rewound and copied without a command.
 """
 
 import logging
@@ -31,7 +33,8 @@ from ottla.log.model import TopicIdPartition
 from ottla.protocol.keys import KEY_INDEX, is_indexed
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.mirror_state import NO_EPOCH, Divergence, MirrorState, Notice, PartitionStatus, Rewind, TopicStatus
-from ottla.protocol.mirrors import MIRROR_WRITER, OriginChange, TopicOrigin
+from ottla.protocol.mirrors import MIRROR_WRITER, MIRRORED_MS, OriginChange, TopicOrigin
+from ottla.protocol.trash import UndeleteMark
 from ottla.raft.metadata.config_rules import elements
 from ottla.raft.metadata.config_tables import NEWEST_TABLES
 from ottla.raft.metadata.topic_decisions import DEFAULT_REPLICATION_FACTOR
@@ -39,12 +42,12 @@ from ottla.raft.metadata.topic_decisions import DEFAULT_REPLICATION_FACTOR
 from . import configs as topic_rules
 from .copier import Copier, PartitionCopy
 from .destination import Destination, id_of, mirror_of, origins_of, partitions_of, writer_of
-from .groups import GroupWriter, local_progress
+from .groups import GroupWriter, live_readers
 from .ottla_source import OttlaSource
 from .removal import Removal, is_saved, stamp_of
 from .settings import MirrorSettings
 from .source import TOPIC, ResourceConfigs, SourceCluster, SourceTopic
-from .stored import OwnedState
+from .stored import OwnedState, Replaced
 from .system_topics import select_topics
 
 log = logging.getLogger("ottla.mirror")
@@ -107,6 +110,7 @@ class _Decisions:
     rewinds: dict[str, dict[int, Divergence]] = field(default_factory=dict)  # before they are copied
     promoted: dict[str, TopicOrigin] = field(default_factory=dict)
     loops: list[str] = field(default_factory=list)
+    recreated: list[str] = field(default_factory=list)
     readers: dict[str, set[str]] | None = None  # the groups with members here, by topic; None: not needed so far
 
     def rewind(self, pair: _Pair, partitions: dict[int, Divergence]) -> None:
@@ -119,7 +123,9 @@ class TopicFollower:
     def __init__(self, settings: MirrorSettings, copier: Copier, ottla: OttlaSource | None, stored: OwnedState) -> None:
         self.notices: list[Notice] = []
         self.defaults: dict[str, str] = {}  # what topics inherit here
-        self.has_store = False
+        self.has_store = self.has_trash = False
+        self.is_fenced = False  # the source has succeeded this cluster
+        self.is_in_use = False  # a topic waits for its failback, so this cluster is no standby yet
         self.copied: dict[str, TopicOrigin] = {}  # the topics whose partitions the copier has
         self.promoted: dict[str, TopicOrigin] = {}  # those whose origins the source still has
         self._settings = settings
@@ -139,7 +145,7 @@ class TopicFollower:
         state = self._stored.state
         theirs = {name: (topic.uuid, len(topic.leaders)) for name, topic in self._source.topics.items()}
         ours = {name: (topic.topic_id, writer_of(topic)) for name, topic in self._destination.topics.items()}
-        return theirs, ours, state.resync_wanted, state.promotion, state.promoted
+        return theirs, ours, state.resync_wanted, state.promotion, state.promoted, self.is_fenced
 
     async def follow(self, *, with_configs: bool) -> bool:
         """Create, grow and rewind topics to follow the source. Returns whether the copier got new partitions."""
@@ -158,7 +164,7 @@ class TopicFollower:
         await self._copy(selected, [name for name in wanted if name in self._destination.topics], wanted)
         for name in sorted(self._stored.state.topics.keys() - selected.keys()):
             problem = "is not in the source any more, or not selected, or not visible to the mirror's user"
-            self._name(name, problem, "Its records stay here. To delete them: ottla topic rm TOPIC", blocks=False)
+            self._name(name, problem, "Its records stay here, and may be the only copy.", blocks=False)
         self.notices = [
             Notice(f"{each_of(sorted(topics))} {problem}.", remedy, blocks, tuple(sorted(topics)))
             for (problem, remedy, blocks), topics in self._problems.items()
@@ -187,7 +193,7 @@ class TopicFollower:
 
     async def _decide(self, selected: Mapping[str, SourceTopic]) -> dict[str, TopicOrigin]:
         """Return the topics to copy with their origins, after rewinding those that need it."""
-        here = self._destination.topics
+        here, self.is_in_use = self._destination.topics, False
         found = _Decisions({name: self.copied[name] for name, topic in selected.items() if self._is_unchanged(topic)})
         others = [topic for name, topic in selected.items() if name not in found.copied]
         ours = await origins_of(self._destination.client, (id_of(here[t.name]) for t in others if t.name in here))
@@ -203,6 +209,7 @@ class TopicFollower:
         if found.loops and not found.copied and not self._stored.state.promoted:
             problem = f"the source mirrors {some_of(found.loops)} from this cluster, so this would be a loop."
             raise MirrorLoop(problem, hint="To go back, first promote the topics there: ottla mirror promote")
+        await self._replace(found, selected, {name: origin for name, (origin, _) in theirs.items()})
         self.promoted = found.promoted
         await self._name_late_records(found.promoted)
         for name in await self._rewind(found.rewinds, found.copied):
@@ -226,7 +233,7 @@ class TopicFollower:
         elif local is not None and pair.is_failback(self._destination.cluster_id, id_of(local)):
             await self._decide_failback(pair, local, found)
         elif local is not None and (own := pair.own) is not None and pair.is_copy:
-            if name in state.resync_wanted:
+            if name in state.resync_wanted or self.is_fenced:
                 found.rewind(pair, {n: Divergence(own.fork(n), own.end(n)) for n in range(len(local.partitions))})
             else:
                 found.promoted[name] = own
@@ -237,10 +244,10 @@ class TopicFollower:
             self._name(name, "is in the source, but was not copied before the promotion", "", blocks=False)
         elif local is None:
             found.copied[name] = pair.new_origin
-        elif await self._is_empty(local):
+        elif self.is_fenced or await self._is_empty(local):
             found.rewind(pair, dict.fromkeys(range(len(local.partitions)), Divergence(0, 0)))
         else:
-            remedy = f"Delete it here if they are not needed: ottla topic rm TOPIC. {EXCLUDE}"
+            remedy = f"These may be their only copy. Back them up before you delete the topic here. {EXCLUDE}"
             self._name(name, "is not copied, because a topic of that name has other records here", remedy)
 
     async def _decide_failback(self, pair: _Pair, local: TopicMetadata, found: _Decisions) -> None:
@@ -251,14 +258,14 @@ class TopicFollower:
         """
         name, state = local.name, self._stored.state
         if found.readers is None:
-            found.readers = {}
-            for group, progress in await local_progress(self._destination):
-                for each in progress if group.members else ():
-                    found.readers.setdefault(each.topic, set()).add(group.group_id)
+            found.readers = await live_readers(self._destination)
         if (name in state.promoted or state.ended_ms) and name not in state.resync_wanted:
             remedy = "Unless that is a drill, make it a copy of the source again: ottla mirror resync --promoted"
             self._name(name, PROMOTED_LATER, remedy, blocks=False)
+        elif name in found.readers and self.is_fenced:
+            raise OttlaError("the members of this cluster's groups have not been removed yet.", retriable=True)
         elif name in found.readers:
+            self.is_in_use = True
             groups = some_of(sorted(found.readers[name]))
             remedy = "If the source is the primary now, stop them. Members that were killed leave within a minute."
             self._name(name, f"is not copied, because groups still read it here: {groups}", remedy)
@@ -280,13 +287,44 @@ class TopicFollower:
             complete_ms = min([pair.their.time_ms, *(each.complete_ms for each in statuses if each.complete_ms)])
             found.rewind(pair, self._failback(local, replace(pair.their, time_ms=complete_ms)))
         elif pair.own is not None and not pair.is_copy:
-            remedy = f"To copy the new one, delete the old one here: ottla topic rm TOPIC. {EXCLUDE}"
-            self._name(name, "was deleted and created again in the source, and is not copied", remedy)
+            found.recreated.append(name)
         else:
             found.copied[name] = pair.own or pair.new_origin
             copies = self._copier.copies.values() if name in self._stored.state.resync_wanted else ()
             if stopped := [copy for copy in copies if copy.key[0] == name and copy.is_stopped]:
                 found.rewind(pair, {copy.key[1]: _divergence_of(copy) for copy in stopped})
+
+    async def _replace(
+        self, found: _Decisions, selected: Mapping[str, SourceTopic], origins: Mapping[str, TopicOrigin]
+    ) -> None:
+        """Move the copies of recreated topics to the trash, and decide to copy the new topics."""
+        destination, theirs = self._destination, {} if self._ottla is None else self._ottla.nodes.topics
+        for topic in (selected[name] for name in found.recreated):
+            name, now_ms = topic.name, destination.clock.now_ms()
+            if topic.topic_id in theirs and UndeleteMark.of(theirs[topic.topic_id].configs):
+                continue  # it may turn out to be the same topic
+            try:
+                if not self.has_trash:
+                    raise OttlaError(
+                        "the old copy needs the trash of feature level 6", hint="Run: ottla upgrade finalize"
+                    )
+                await self._read_configs([name])
+                await self._stored.update(partial(_without_topic, destination.topics[name]))
+                await destination.delete_topic(name)
+            except OttlaError as error:
+                if error.retriable or isinstance(error, Replaced):
+                    raise
+                self._name(
+                    name,
+                    f"was deleted and created again in the source, and is not copied: {error.args[0].rstrip('.')}",
+                    error.hint,
+                )
+                continue
+            await self._stored.update(partial(_with_recreated, name, now_ms))
+            log.warning("%s was deleted and created again in the source. The old copy is in the trash for a day.", name)
+            found.copied[name] = _Pair(topic, origins.get(topic.topic_id), None, self._source.cluster_id).new_origin
+        if found.recreated:
+            await destination.refresh()
 
     def _failback(self, local: TopicMetadata, their: TopicOrigin) -> dict[int, Divergence]:
         tombstones_ms = self._tombstones_ms(local.name)
@@ -320,7 +358,7 @@ class TopicFollower:
         stamp, asked = stamp_of(self._destination.clock.now_ms()), self._stored.state.resync_wanted
 
         def begin(state: MirrorState) -> MirrorState:
-            if state.promotion is not None:
+            if state.promotion is not None or state.drill is not None:
                 raise OttlaError("a promotion is running.", retriable=True)
             state = replace(state, resync_wanted=tuple(name for name in state.resync_wanted if name not in asked))
             if not (again := new.keys() | (state.promoted.intersection(asked) - self._destination.topics.keys())):
@@ -453,6 +491,17 @@ def _divergence_of(copy: PartitionCopy) -> Divergence:
     if copy.diverged_at is None:  # it has no records of its own
         return Divergence(_EVERYTHING, _EVERYTHING, is_reset=True)
     return Divergence(copy.diverged_at, copy.diverged_at)
+
+
+def _without_topic(topic: TopicMetadata, state: MirrorState) -> MirrorState:
+    if state.promotion is not None or topic.name in state.promoted:
+        raise OttlaError("a promotion is running.", retriable=True)
+    return _without_cuts({topic.name: range(len(topic.partitions))}, state)
+
+
+def _with_recreated(name: str, now_ms: int, state: MirrorState) -> MirrorState:
+    recent = {each: time_ms for each, time_ms in state.recreated.items() if now_ms - time_ms < MIRRORED_MS}
+    return replace(state, recreated={**recent, name: now_ms})
 
 
 def _without_epochs(name: str, state: MirrorState) -> MirrorState:

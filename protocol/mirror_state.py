@@ -12,6 +12,7 @@ import msgspec
 from ottla.log.model import TopicId
 
 from .security.requests import AclEntry
+from .sites import Site
 
 NO_EPOCH = -1
 
@@ -132,6 +133,32 @@ class Promotion(msgspec.Struct, frozen=True):
     stamp: str
     is_saved: bool = False
     pattern: str | None = None  # of the command, so that its repetition promotes nothing else
+    term: int = 0  # that the cluster begins as the primary; 0: it stays in its term
+
+
+class Switch(msgspec.Struct, frozen=True):
+    """A requested switch. Once it ``is_begun``, the source may be fenced or deposed."""
+
+    requested_ms: int = 0
+    is_begun: bool = False
+    is_cancelled: bool = False
+
+
+class Drill(msgspec.Struct, frozen=True):
+    """What a standby had when its drill began. The last three fields are those of the mirror's state."""
+
+    began_ms: int
+    topics: dict[str, tuple[str, int, dict[str, str]]]  # each with its id, number of partitions and configs
+    groups: dict[str, list[GroupPosition]]
+    group_configs: dict[str, dict[str, str]]
+    schemas: frozenset[tuple[str, int]]
+    users: frozenset[str]
+    tokens: frozenset[bytes]
+    acls: frozenset[AclEntry]
+    quotas: frozenset[tuple[tuple[str, str], ...]]
+    cut: Cut | None = None
+    statuses: dict[str, TopicStatus] = {}
+    has_schemas: bool = False
 
 
 class Divergence(msgspec.Struct, array_like=True, frozen=True):
@@ -196,6 +223,20 @@ class MirrorState(msgspec.Struct, frozen=True):
     promoted: frozenset[str] = frozenset()
     ended_ms: int = 0  # when the last topic was promoted
     returns: dict[str, KafkaReturn] = {}
+    # Roles. A process of 0.4.0 drops these fields.
+    knows_roles: bool = False
+    is_partial: bool = False  # it has the setting `topics`, so the cluster is no standby
+    is_reversed: bool = False  # its process was started for the other direction
+    source_site: Site | None = None  # as last seen; None for Kafka, and below feature level 6
+    source_epoch: int = 0  # the source's highest leader epoch at the last cut
+    is_source_writable: bool = False  # although this cluster has succeeded it
+    switch: Switch | None = None
+    aborted: tuple[str, ...] = ()  # the transactions that the last switch has aborted
+    refusal: str = ""  # why the process has not executed the last request
+    drill: Drill | None = None
+    lacks_holes: bool = False  # a drill has removed the holes of the cut, so their records must be copied again
+    restarts: int = 0  # rises when the process must drop what it knows of the logs
+    recreated: dict[str, int] = {}  # when the old copies of these topics went to the trash
 
 
 class LoggedState(NamedTuple):

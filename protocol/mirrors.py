@@ -20,6 +20,8 @@ from .sites import EPOCH_STEP, SiteDescribed, SiteRequest
 MIRROR_WRITER = "mirror.writer"
 STATE_PREFIX = "_mirror."
 """The topic with a mirror's state is named by this prefix and the mirror's name."""
+MIRRORED_MS = 86_400_000
+"""A mirror repeats the mistakes of its source, so the trash keeps its topics for so long, whatever the settings are."""
 
 Writer = Annotated[str, msgspec.Meta(max_length=255)]
 _Id = Annotated[str, msgspec.Meta(max_length=255)]

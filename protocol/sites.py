@@ -51,6 +51,7 @@ class Site(msgspec.Struct, frozen=True, array_like=True):
     is_paired: bool = False  # it has been through a switch or a failover
     switch: SwitchPhase = ""
     standbys: Annotated[tuple[Standby, ...], msgspec.Meta(max_length=STANDBYS_MAX)] = ()
+    switch_to: _Text = ""  # the id of the standby whose switch it is
 
     @property
     def stage(self) -> tuple[Role, int, SwitchPhase, bool]:
@@ -84,6 +85,17 @@ class Site(msgspec.Struct, frozen=True, array_like=True):
             return "this cluster is switching to its standby: see ottla status"
         role = "was deposed" if self.role == "deposed" else "is a standby"
         return f"this cluster {role}. The primary of term {self.term} is {self.peer}"
+
+    @property
+    def summary(self) -> str:
+        """The role as it is shown to operators."""
+        text = f"{self.role}, term {self.term}"
+        if self.role != "primary":
+            is_deposed = self.role == "standby" and self.is_paired and self.failover_term == self.term
+            return f"{text}{' (deposed by a failover)' * is_deposed}; the primary is {self.peer}"
+        if self.switch:
+            return f"{text}; {self.switch} for a switch to {self.switch_to}"
+        return f"{text}; provisional, since {self.peer_id} is not deposed" if self.is_provisional else text
 
     @property
     def peer(self) -> str:

@@ -99,6 +99,9 @@ def describe_all(
     summaries = [summarize(topic) for topic in topics]
     return {
         "cluster_id": cluster.cluster_id,
+        "role": cluster.site.role,
+        "term": cluster.site.term,
+        "role_text": cluster.site.summary if cluster.site.version else None,
         "quorum_leader": cluster.quorum_leader,
         "quorum_term": cluster.quorum_term,
         "voters": sorted(voters_of(cluster)),
@@ -301,6 +304,8 @@ def _show(document: dict[str, Any], output: Output) -> None:
         return
     leader = document["quorum_leader"]
     print(f"cluster     {document['cluster_id']}")
+    if document["role_text"]:
+        print(f"role        {document['role_text']}")
     voters, spare = document["voters"], max(0, document["spare_voters"])
     fail = {0: "none may fail", 1: "one may fail"}.get(spare, f"{spare} may fail")
     named = f"{'no leader' if leader is None else f'leader n{leader}'}, term {document['quorum_term']}"

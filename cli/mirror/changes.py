@@ -1,50 +1,40 @@
 """`ottla mirror promote`, `resync` and `return`: the confirmation prompts, and the reports of the results."""
 
+import asyncio
+from collections.abc import Iterable
 from contextlib import closing
 from pathlib import Path
 
-from ottla.client.administration.permissions import check_permission
 from ottla.client.client import Client
-from ottla.client.mirrors import mirror_names
-from ottla.common.command_errors import NotFound, UsageProblem, incomplete
-from ottla.common.messages import counted, each_of, eprint, show_duration, some_of
+from ottla.common.command_errors import UsageProblem, incomplete
+from ottla.common.messages import counted, eprint, show_duration, some_of
 from ottla.mirror import promotion
-from ottla.mirror.destination import Destination, StateStore
+from ottla.mirror.destination import Destination, origins_of
+from ottla.mirror.roles import read_site
 from ottla.mirror.settings import read_settings
 from ottla.mirror.source import SourceCluster
 from ottla.mirror.way_back import WayBack
 from ottla.protocol.mirror_state import MirrorState
+from ottla.protocol.sites import NO_SITE, Site
 from ottla.protocol.topic_patterns import matching
 
 from ..options import confirm
-from .show import START, notices_text
-
-
-async def _opened(client: Client, name: str | None) -> tuple[Destination, StateStore]:
-    """Return this cluster as a Destination, and the mirror's state. ``name`` may be None if only one mirror exists."""
-    await check_permission(client.cluster, "cluster-action", "cluster", "*")
-    names = await mirror_names(client, current=True)
-    if not names or (name is not None and name not in names):
-        raise NotFound(f"there is no mirror {name}." if names else "this cluster has no mirror.", hint=START)
-    if name is None and len(names) > 1:
-        raise UsageProblem(f"this cluster has the mirrors {some_of(names)}.", hint="Choose one: --name NAME")
-    destination = Destination(client)
-    await destination.refresh()
-    store = StateStore(destination, name or names[0])
-    await store.refresh()
-    return destination, store
-
+from . import sites
+from .promotions import opened, report_promotion
+from .show import notices_text
 
 # --- promote ----------------------------------------------------------------------------------------------------------
 
 
 async def promote(client: Client, name: str | None, pattern: str | None, *, is_forced: bool, yes: bool) -> None:
     """Stop mirroring topics and make them writable. An interrupted promotion is finished first. Raises OttlaError."""
-    destination, store = await _opened(client, name)
+    destination, store = await opened(client, name)
+    site = await _site_of(client, store.state)
+    _check_role(site, store.state, pattern)
     if (begun := store.state.promotion) is not None:
         kind = "forced" if begun.is_forced else "planned"
         confirm(f"The {kind} promotion of {some_of(begun.topics)} has begun. Finish it?", yes)
-        _report(await promotion.finish(destination, store), destination.clock.now_ms())
+        report_promotion(await promotion.finish(destination, store), destination.clock.now_ms())
         if pattern is None and not promotion.mirrored_topics(destination, store.state):
             return
     if not (topics := promotion.chosen_topics(destination, store.state, pattern)) and store.state.promoted:
@@ -57,8 +47,30 @@ async def promote(client: Client, name: str | None, pattern: str | None, *, is_f
     if not is_forced:
         eprint("Checking that the source is quiet, and that everything is copied.")
         topics = await promotion.check(destination, store, pattern)
-    await promotion.begin(destination, store, topics, pattern, is_forced=is_forced)
-    _report(await promotion.finish(destination, store), destination.clock.now_ms())
+    term = site.term + 1 if site.has_successor and not is_forced else 0
+    await promotion.begin(destination, store, topics, pattern, is_forced=is_forced, term=term)
+    report_promotion(await promotion.finish(destination, store), destination.clock.now_ms())
+    if site.role == "standby" and store.state.ended_ms and not term:
+        eprint(
+            "The source is not deposed, and running programs do not follow. For both, run: ottla mirror failover\n"
+            "Next time, use ottla mirror switch for a planned change, and ottla mirror drill for a drill."
+        )
+
+
+async def _site_of(client: Client, state: MirrorState) -> Site:
+    """Return the cluster's Site if this mirror decides its role, and otherwise the default."""
+    site = await read_site(client) or NO_SITE
+    return site if site.peer_id == state.source_id else NO_SITE
+
+
+def _check_role(site: Site, state: MirrorState, pattern: str | None) -> None:
+    if state.drill is not None:
+        hint = "If the primary is lost: ottla mirror failover. To end the drill: ottla mirror drill --end"
+        raise promotion.NotReady("nothing changed, because a drill runs.", hint=hint)
+    if site.role == "deposed":
+        raise sites.wrong_role(site)
+    if site.has_successor and pattern is not None:
+        raise promotion.NotReady("a former primary is promoted only as a whole.", hint="Use: ottla mirror switch")
 
 
 def _question(state: MirrorState, topics: tuple[str, ...], now_ms: int, *, is_forced: bool) -> str:
@@ -72,46 +84,25 @@ def _question(state: MirrorState, topics: tuple[str, ...], now_ms: int, *, is_fo
     return f"{notices_text(notes)}\n{question}" if notes else question
 
 
-def _report(result: promotion.Promoted | None, now_ms: int) -> None:
-    if result is None:
-        eprint("Another command has finished the promotion.")
-        return
-    state, cut = result.state, result.state.cut
-    progress = {} if cut is None else cut.groups | cut.queues
-    groups = sum(any(each.topic in result.topics for each in positions) for positions in progress.values())
-    eprint(f"Promoted {counted(len(result.topics), 'topic')} with {counted(groups, 'group')}. They take records now.")
-    assert state.promotion is not None
-    if state.promotion.is_forced and cut is not None:
-        eprint(f"They are as the source had them {show_duration((now_ms - cut.time_ms) / 1000)} ago, at the last cut.")
-        if not cut.is_exact:
-            eprint("A transaction that was being committed at that moment may be here only in part.")
-    if result.saved:
-        eprint(f"The records after the cut were moved to {', '.join(result.saved)}.")
-    if state.notices:
-        eprint(notices_text(state.notices))
-    if state.has_schemas and state.topics.keys() - set(result.topics):
-        eprint("The schema registry takes no new schema until the last topic is promoted. Add them in the source.")
-    if result.importing:
-        others = some_of(result.importing)
-        eprint(f"Add new schemas in the source until these mirrors are promoted too: {others}.")
-    if result.groups.with_members:
-        eprint(
-            f"These groups have members here, and keep their offsets: {some_of(sorted(result.groups.with_members))}."
-        )
-    problems = [f"the group {group} was not written ({why})" for group, why in sorted(result.groups.refused.items())]
-    if result.uncut:
-        problems.append(f"{each_of(result.uncut)} is not at the cut, and has only what was copied")
-    if problems:
-        raise incomplete(f"the topics are promoted, but {'; '.join(problems)}.", hint="")
-
-
 # --- resync -----------------------------------------------------------------------------------------------------------
 
 
 async def resync(client: Client, name: str | None, pattern: str | None, *, with_promoted: bool, yes: bool) -> None:
     """Have the mirror make its stopped topics, and optionally promoted ones, equal to the source. Raises OttlaError."""
-    destination, store = await _opened(client, name)
-    state = store.state
+    destination, store = await opened(client, name)
+    site, state = await _site_of(client, store.state), store.state
+    if with_promoted and state.drill is not None and pattern is None:
+        await sites.end_drill(client, name, yes=yes)
+        return
+    if with_promoted and site.is_successor:  # a promotion of the other cluster may be about to depose it
+        await asyncio.sleep(sites.DEPOSE_S)
+        site = await _site_of(client, state)
+    if with_promoted and (site.is_successor or state.drill is not None):
+        hint = "To exchange the roles, run at the standby: ottla mirror switch"
+        raise promotion.NotReady(f"nothing changed, because of this cluster's role: {site.summary}.", hint=hint)
+    if with_promoted and site.role == "deposed":
+        eprint("This cluster is deposed. It becomes the standby by itself while ottla mirror run runs.")
+        return
     stopped = [name for name, topic in state.topics.items() if any(each.is_stopped for each in topic.partitions)]
     promoted = state.promoted - state.returns.keys() if with_promoted else frozenset()
     if not (topics := matching(pattern or ".*", {*stopped, *promoted})):
@@ -120,12 +111,26 @@ async def resync(client: Client, name: str | None, pattern: str | None, *, with_
         return
     effect = " Promoted topics become read-only." if promoted.intersection(topics) else ""
     question = f"Records that {state.source} lacks are moved to topics named removed.*.{effect}"
-    confirm(f"{question} Make {some_of(topics)} equal to the source?", yes)
+    await promotion.require_no_readers(destination, topics)
+    facts = [] if yes or not effect else [await _written_since(destination, promoted.intersection(topics))]
+    confirm(f"{question} Make {some_of(topics)} equal to the source?", yes, facts)
+    if not yes:
+        await promotion.require_no_readers(destination, topics)
     saved = await promotion.resync(destination, store, topics)
     eprint(
         f"The mirror copies {some_of(topics)} again."
         + (f" Removed records are in {', '.join(saved)}." if saved else "")
     )
+    if effect and state.is_from_ottla:
+        eprint("Topics and groups that only this cluster has stay. A drill that leaves nothing: ottla mirror drill")
+
+
+async def _written_since(destination: Destination, names: Iterable[str]) -> str:
+    targets = list(destination.partitions(name for name in names if name in destination.topics).values())
+    origins = await origins_of(destination.client, {each.topic_id for each in targets})
+    logs = (await destination.nodes.describe_logs(targets)).values()
+    count = sum(it.end - origin.end(it.partition) for it in logs if (origin := origins[it.topic_id]) is not None)
+    return f"This cluster has got {counted(count, 'record')} since the promotion."
 
 
 # --- return -----------------------------------------------------------------------------------------------------------
@@ -142,7 +147,7 @@ async def go_back(
     yes: bool,
 ) -> None:
     """Copy the records written since the promotion, and group offsets, back to Apache Kafka. Raises OttlaError."""
-    destination, store = await _opened(client, name or (None if file is None else read_settings(file, to).name))
+    destination, store = await opened(client, name or (None if file is None else read_settings(file, to).name))
     settings = read_settings(file, to or (store.state.source if file is None else None))
     if store.state.is_from_ottla:
         hint = "Let that cluster mirror this one: run ottla mirror run there, with --from naming this cluster."

@@ -45,8 +45,28 @@ def mirror_app() -> typer.Typer:
         epilog=examples("ottla mirror show", "ottla mirror show -o json"),
     )(_show)
     app.command(
+        "switch",
+        help="Make this standby the primary, and the primary its standby. Nothing is lost, and SDK programs follow.",
+        epilog=examples("ottla mirror switch --servers standby1:7080", "ottla mirror switch --cancel"),
+    )(_switch)
+    app.command(
+        "failover",
+        help="The primary is lost: make this standby the primary at its last cut, and depose the old one.",
+        epilog=examples("ottla mirror failover --servers standby1:7080"),
+    )(_failover)
+    app.command(
+        "drill",
+        help="Make this standby writable for a test. The primary is not touched.",
+        epilog=examples("ottla mirror drill --servers standby1:7080", "ottla mirror drill --end"),
+    )(_drill)
+    app.command(
+        "resend",
+        help="Append the records of removed.* topics to their topics at the primary, unless they are there already.",
+        epilog=examples("ottla mirror resend removed.20270101-120000-000.orders"),
+    )(_resend)
+    app.command(
         "promote",
-        help="Let mirrored topics take records. It is refused while the source is in use, or something is not copied.",
+        help="Let mirrored topics take records, once the source is quiet. A standby has switch, failover and drill.",
         epilog=examples("ottla mirror promote", "ottla mirror promote --topic 'shop.*'"),
     )(_promote)
     app.command(
@@ -98,10 +118,77 @@ def _show(
     with_client(servers, lambda client: show(client, name, output), secret_file=secret_file)
 
 
+def _switch(
+    cancel: Annotated[bool, typer.Option("--cancel", help="Cancel an unfinished switch, at either cluster.")] = False,
+    name: Name = None,
+    yes: Yes = False,
+    secret_file: SecretFile = None,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from ..sdk import with_client
+    from .sites import cancel_switch, switch
+
+    with_client(
+        servers, lambda it: cancel_switch(it, name) if cancel else switch(it, name, yes=yes), secret_file=secret_file
+    )
+
+
+def _failover(
+    force: Annotated[
+        bool, typer.Option("--force", help="Also if this cluster is deposed, or has no complete copy.")
+    ] = False,
+    name: Name = None,
+    yes: Yes = False,
+    secret_file: SecretFile = None,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from ..sdk import with_client
+    from .sites import failover
+
+    with_client(servers, lambda client: failover(client, name, force=force, yes=yes), secret_file=secret_file)
+
+
+def _drill(
+    end: Annotated[bool, typer.Option("--end", help="Remove all that the drill has created, and copy again.")] = False,
+    name: Name = None,
+    yes: Yes = False,
+    secret_file: SecretFile = None,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from ..sdk import with_client
+    from .sites import drill, end_drill
+
+    with_client(servers, lambda client: (end_drill if end else drill)(client, name, yes=yes), secret_file=secret_file)
+
+
+def _resend(
+    topics: Annotated[list[str], typer.Argument(metavar="TOPIC...", help="Topics named removed.* in this cluster.")],
+    to: Annotated[
+        str | None, typer.Option("--to", metavar="HOST:PORT,...", help="The primary. Default: as ottla status shows")
+    ] = None,
+    force: Annotated[
+        bool, typer.Option("--force", help="Also if a compacted or indexed topic has newer records of the same keys.")
+    ] = False,
+    yes: Yes = False,
+    secret_file: SecretFile = None,
+    servers: Servers = DEFAULT_SERVERS,
+) -> None:
+    from functools import partial
+
+    from ottla.client.client import connect
+
+    from ..sdk import owner_login, with_client
+    from .sites import resend
+
+    user, password = (None, None) if secret_file is None else owner_login(secret_file)
+    other = partial(connect, user=user, password=password)
+    with_client(servers, lambda it: resend(it, topics, to, other, force=force, yes=yes), secret_file=secret_file)
+
+
 def _promote(
     topic: TopicPattern = None,
     force: Annotated[
-        bool, typer.Option("--force", help="The source is lost: go back to the last cut, and save the later records.")
+        bool, typer.Option("--force", help="Go back to the last cut without the source, which is not deposed.")
     ] = False,
     name: Name = None,
     yes: Yes = False,
@@ -120,7 +207,7 @@ def _promote(
 def _resync(
     topic: TopicPattern = None,
     promoted: Annotated[
-        bool, typer.Option("--promoted", help="Also make promoted topics copies of the source again, as after a drill.")
+        bool, typer.Option("--promoted", help="Also make promoted topics copies of the source again.")
     ] = False,
     name: Name = None,
     yes: Yes = False,

@@ -142,6 +142,10 @@ class Login:
         self.on_metadata: Callable[[MetadataResponse], None] = lambda metadata: None
 
     @property
+    def credentials(self) -> Credentials:
+        return self._credentials
+
+    @property
     def needs_handshake(self) -> bool:
         """Whether the next token takes a login with a password."""
         return not self._token and self._credentials.new_token is None

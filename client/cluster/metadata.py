@@ -253,6 +253,7 @@ class Cluster:
         tls: ssl.SSLContext | None = None,
     ) -> None:
         self.tls = tls
+        self.credentials = None if login is None else login.credentials
         self.rack = ""  # of consumers that name none
         self.follows = True  # whether it moves to the successor of a primary
         self.clock: Clock = clock or SystemClock()

@@ -163,7 +163,10 @@ def refuse_new_topic(image: MetadataImage, body: CreateTopic) -> Decision | None
 def without_standby_role(image: MetadataImage, topic_id: TopicId, deletion: Decision) -> Decision:
     """End the role of a standby whose mirror's state is deleted. A former primary stays fenced."""
     site = image.site
-    if site.role == "primary" or image.topic_names.get(topic_id) != STATE_PREFIX + site.mirror:
+    if not site.mirror or image.topic_names.get(topic_id) != STATE_PREFIX + site.mirror:
         return deletion
-    ended = replace(site, role="deposed") if site.is_paired else replace(site, role="primary", is_provisional=True)
+    if site.role == "primary":  # a peer that still copies it registers again
+        ended = replace(site, standbys=tuple(each for each in site.standbys if each.cluster_id != site.peer_id))
+    else:
+        ended = replace(site, role="deposed") if site.is_paired else replace(site, role="primary", is_provisional=True)
     return Decision([*deletion.events, SiteChanged(replace(ended, version=site.version + 1))], deletion.result)

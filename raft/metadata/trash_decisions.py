@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from ottla.log.model import TopicId
 from ottla.protocol.features import TRASH_LEVEL
 from ottla.protocol.message import INTERNAL_TOPICS
-from ottla.protocol.mirrors import MIRROR_WRITER
+from ottla.protocol.mirrors import MIRROR_WRITER, MIRRORED_MS
 from ottla.protocol.trash import DELETION_DISABLED, UndeleteMark
 
 from .commands import ExpireTrash, NoteRemovals, PurgeTrash
@@ -20,8 +20,6 @@ from .retention import Retention
 
 REMOVALS_MAX = 24
 """The removals of one kind within this fraction of the trash's retention are merged, which bounds the metadata."""
-MIRRORED_MS = 86_400_000
-"""A mirror repeats the mistakes of its source, so its topics have a trash whatever the settings are."""
 PURGED_MS = 60_000
 """A purge stays in the metadata for this long, so that nodes delete the files without their usual delays."""
 

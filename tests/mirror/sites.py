@@ -4,11 +4,12 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from types import SimpleNamespace
 
-from ottla.cli.mirror import changes
+from ottla.cli.mirror import changes, sites as commands
 from ottla.client import Client, OttlaError, connect
 from ottla.client.mirrors import MirrorReport, describe_mirrors, read_state
 from ottla.mirror import process
 from ottla.mirror.groups import _committed
+from ottla.mirror.roles import read_site
 from ottla.mirror.settings import MirrorSettings
 from tests.helpers.polling import until
 from tests.simulation.signals import check
@@ -28,6 +29,7 @@ class Site:
     def __init__(self, cluster: SimulatedCluster) -> None:
         self.cluster = cluster
         self.client: Client = connect(cluster.servers)
+        self.client.cluster.follows = False
 
     @property
     def kafka(self) -> str:
@@ -98,6 +100,37 @@ class Site:
 
     def promote(self, pattern: str | None = None, *, force: bool = False):
         return changes.promote(self.client, None, pattern, is_forced=force, yes=True)
+
+    def switch(self):
+        return commands.switch(self.client, None, yes=True)
+
+    def cancel_switch(self):
+        return commands.cancel_switch(self.client, None)
+
+    def failover(self, *, force: bool = False):
+        return commands.failover(self.client, None, force=force, yes=True)
+
+    def drill(self):
+        return commands.drill(self.client, None, yes=True)
+
+    def end_drill(self):
+        return commands.end_drill(self.client, None, yes=True)
+
+    def resend(self, *topics: str, force: bool = False):
+        return commands.resend(self.client, [*topics], None, connect, force=force, yes=True)
+
+    async def saved(self) -> list[str]:
+        return [name for name in await self.topics() if name.startswith("removed.")]
+
+    async def role(self) -> tuple[str, int]:
+        site = await read_site(self.client)
+        return site.role, site.term
+
+    async def until_role(self, role: str, term: int) -> None:
+        async def has_role() -> bool:
+            return await self.role() == (role, term)
+
+        await self.until(has_role, f"{role} in term {term}")
 
     async def refusal(self, pattern: str | None = None) -> str:
         try:
