@@ -158,6 +158,7 @@ class MirrorProcess:
         self._readers = RemainingReaders(settings, source, destination)
         self._readiness = Readiness(destination.client)
         self._groups = GroupWriter(destination, settings.name)
+        self._stages: object = None  # of the roles, when the last round began
         self._roles: RoleFollower | None = None
         self._switcher: Switcher | None = None
         if ottla is not None:
@@ -206,11 +207,11 @@ class MirrorProcess:
     async def _cycle(self) -> None:
         failures = 0
         while True:
-            next_s, stages = self._clock.monotonic() + CUT_S, self._roles and self._roles.stages
+            next_s, self._stages = self._clock.monotonic() + CUT_S, self._roles and self._roles.stages
             try:
                 await self._round()
                 failures = 0
-                await self._watch(next_s, stages)
+                await self._watch(next_s)
             except (Replaced, MirrorLoop):
                 raise
             except OttlaError as error:
@@ -225,7 +226,7 @@ class MirrorProcess:
             self._copier.remove(lambda copy: copy.key[0] in state.promoted)
         return state
 
-    async def _watch(self, until_s: float, stages: object) -> None:
+    async def _watch(self, until_s: float) -> None:
         """Wait until the next cut is due at ``until_s``, a command has left a request, or a role has changed."""
         while (left_s := until_s - self._clock.monotonic()) > 0:
             state = await self._refresh()
@@ -233,7 +234,7 @@ class MirrorProcess:
             if (
                 state.promotion is None
                 and state.drill is None
-                and (is_asked or stages != (self._roles and self._roles.stages))
+                and (is_asked or self._stages != (self._roles and self._roles.stages))
             ):
                 return
             await asyncio.sleep(min(WATCH_S, left_s))

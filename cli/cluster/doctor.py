@@ -263,6 +263,7 @@ async def _examine_reachable(client: "Client", cluster: "ClusterDescription") ->
         *_overdue(transactions.transactions, now_ms),
         *_hanging(hanging.transactions),
         *await _applications(client, topics),
+        *_role_problems(cluster),
         *await _mirrors(client, topics),
     ]
     responding = dict(responses_of(cluster))  # the others have a finding already
@@ -522,6 +523,14 @@ async def _of_workers(client: "Client", group: str) -> list[DoctorFinding]:
 
 MIRRORS_S = 5.0
 """The time for reading the state of a mirror, whose partition may have no leader."""
+
+
+def _role_problems(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
+    what = f"This cluster's role: {cluster.site.summary}."
+    if cluster.site.switch:
+        yield DoctorFinding(ERROR, what, "If the switch was interrupted: ottla mirror switch --cancel")
+    elif cluster.site.role == "deposed":
+        yield DoctorFinding(ERROR, what, "ottla mirror run makes it the standby. See its log, and: ottla mirror show")
 
 
 async def _mirrors(client: "Client", topics: "tuple[TopicMetadata, ...]") -> list[DoctorFinding]:

@@ -4,7 +4,8 @@ import pytest
 
 from ottla.client.testing import cluster
 from ottla.protocol.mirror_state import Notice
-from tests.mirror.states import behind, running, store
+from ottla.protocol.sites import Site
+from tests.mirror.states import behind, running, store, store_role
 
 playwright = pytest.importorskip("playwright.sync_api", reason="playwright is not installed")
 from playwright.sync_api import Browser, expect  # noqa: E402
@@ -28,8 +29,10 @@ def test_a_mirror_is_shown_with_its_topics_and_notices(browser: Browser, message
         topics = {f"shop.{number:04}": behind(number) for number in range(10_000)} | {"orders": behind(20_000, MARKUP)}
         notices = (Notice(f"The group {MARKUP} is not copied.", "Leave it out.", blocks=True), Notice("No quota."))
         store(servers, running(source=MARKUP, topics=topics, notices=notices))
+        store_role(servers, Site(role="standby", term=3, peer_id=MARKUP))
         page.goto(url(servers, "overview"))
         page.reload()
+        expect(page.locator("header .role")).to_have_text("standby, term 3")
         screen.click()
         rows = page.locator("tr.row")
         expect(rows).to_have_count(100)

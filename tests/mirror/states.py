@@ -8,9 +8,10 @@ from msgspec.structs import replace
 
 from ottla.client import connect
 from ottla.client.testing import LocalCluster
-from ottla.mirror.destination import STATE_CONFIGS, Destination, StateStore
+from ottla.mirror.destination import Destination, StateStore
+from ottla.mirror.roles import store_site
 from ottla.protocol.mirror_state import Cut, MirrorState, PartitionStatus, TopicStatus
-from ottla.protocol.mirrors import MIRROR_WRITER, STATE_PREFIX
+from ottla.protocol.sites import Site
 
 HOUR_MS = 3_600_000
 
@@ -28,14 +29,25 @@ def behind(offsets: int, problem: str = "") -> TopicStatus:
 
 
 def store(servers: LocalCluster, state: MirrorState) -> None:
-    """Create the mirror's topic with this state. It runs in another thread, since the caller may have an event loop."""
+    """Create the mirror's topic with this state."""
 
-    async def write() -> None:
+    async def write(client) -> None:
+        await (destination := Destination(client)).create_state(state.name)
+        await StateStore(destination, state.name).update(lambda _: state)
+
+    _run(servers, write)
+
+
+def store_role(servers: LocalCluster, site: Site) -> None:
+    """Give the cluster the role that follows ``site.version``."""
+    _run(servers, lambda client: store_site(client, site))
+
+
+def _run(servers: LocalCluster, work) -> None:
+    async def connected() -> None:
         async with connect(servers) as client:
-            config = {**STATE_CONFIGS, MIRROR_WRITER: state.name}
-            await client.admin.create_topic(STATE_PREFIX + state.name, 1, config=config)
-            await (destination := Destination(client)).refresh()
-            await StateStore(destination, state.name).update(lambda _: state)
+            client.cluster.follows = False
+            await work(client)
 
-    with ThreadPoolExecutor(1) as threads:
-        threads.submit(asyncio.run, write()).result()
+    with ThreadPoolExecutor(1) as threads:  # the caller may have an event loop
+        threads.submit(asyncio.run, connected()).result()

@@ -267,13 +267,11 @@ def test_topics_that_cannot_be_copied_are_named_and_prevent_a_promotion() -> Non
         await s.a.admin.create_topic("again", 1)
         await s.a.send("again", b"new", b"records")
         refusal = await s.b.refusal()
-        assert "again was deleted and created again" in refusal
         assert "taken is not copied, because a topic of that name has other records here" in refusal
         assert "gone" not in refusal
-        assert [each.topic for each in (await s.b.report()).topics if "created again" in each.problem] == ["again"]
-        assert [await s.b.values(name) for name in await s.b.topics()] == [[b"old"], [b"old"], [b"old"], [b"own"]]
-        for name in ("again", "taken"):
-            await s.b.admin.delete_topic(name)
+        assert "topic rm" not in await s.b.problems()
+        assert [await s.b.values(name) for name in ("empty", "gone", "taken")] == [[b"old"], [b"old"], [b"own"]]
+        await s.b.admin.delete_topic("taken")
         await s.b.promote()
         assert (await s.b.values("again"), await s.b.values("gone")) == ([b"new", b"records"], [b"old"])
 

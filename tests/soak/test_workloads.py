@@ -11,7 +11,7 @@ from msgspec.structs import replace
 from tests.chaos import story as chaos
 from tests.chaos.commands import default_kinds, replay_command
 from tests.chaos.workloads import WORKLOADS
-from tests.mirror import failovers
+from tests.mirror import failovers, promotions
 from tests.simulation import balancing, recovery, run as cluster, schemas, story
 from tests.simulation.age import AGES, DAYS, NODE_CLOCKS, aging, is_due
 from tests.simulation.damage.cells import all_runs, run_cells
@@ -90,7 +90,7 @@ def test_aged_simulators(workload, seed):
 
 def test_aged_mirror(seed):
     with aging(age_of("mirror", seed)):
-        assert failovers.run(seed)
+        assert (failovers if seed % 2 else promotions).run(seed)
 
 
 def test_cluster(seed):

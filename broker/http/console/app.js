@@ -104,13 +104,13 @@ function setTheme(theme) {
   localStorage.setItem('theme', theme);
 }
 
-const MIRRORS_POLL_MS = 30000;
+const MIRRORS_POLL_MS = 10000;
 
 // Most clusters have no mirror, so that screen is listed only if there is one.
 function Screens({ current }) {
-  const hasMirror = usePoll('v1/mirrors', MIRRORS_POLL_MS).data?.mirrors.length > 0;
-  const shown = Object.entries(SCREENS).filter(([key]) => key !== 'mirrors' || hasMirror);
-  return html`<nav aria-label="Screens">${shown.map(([key, title]) => html`<a key=${key} href=${link(key)} aria-current=${key === current ? 'page' : null}>${title}</a>`)}</nav>`;
+  const { mirrors = [], role } = usePoll('v1/mirrors', MIRRORS_POLL_MS).data ?? {};
+  const shown = Object.entries(SCREENS).filter(([key]) => key !== 'mirrors' || mirrors.length > 0);
+  return html`${role && html`<strong class=${`role ${role.role}`} title=${role.text}>${`${role.role}, term ${role.term}`}</strong>`}<nav aria-label="Screens">${shown.map(([key, title]) => html`<a key=${key} href=${link(key)} aria-current=${key === current ? 'page' : null}>${title}</a>`)}</nav>`;
 }
 
 function App() {

@@ -44,10 +44,19 @@ class MirrorRow(msgspec.Struct, kw_only=True):
     notices: list[MirrorNotice]
 
 
-class MirrorList(msgspec.Struct):
-    """The mirrors that copy into this cluster."""
+class ClusterRole(msgspec.Struct):
+    """``role`` is primary, standby, drill or deposed. ``text`` is what `ottla status` shows."""
+
+    role: str
+    term: int
+    text: str
+
+
+class MirrorList(msgspec.Struct, omit_defaults=True):
+    """The mirrors that copy into this cluster. ``role`` is left out unless it has a standby or is one."""
 
     mirrors: list[MirrorRow]
+    role: ClusterRole | None = None
 
 
 class MirroredTopic(msgspec.Struct):
@@ -72,7 +81,9 @@ async def list_mirrors(context: RestContext, query: Nothing) -> MirrorList:
     topics = context.around.image().topics
     found = sorted(name for name in topics if name.startswith(STATE_PREFIX) and _is_state(context, name))
     names = [name.removeprefix(STATE_PREFIX) for name in found if context.may_see("topic", name, "read")]
-    return MirrorList(await asyncio.gather(*(_row(context, name) for name in names)))
+    site = context.around.image().site
+    role = ClusterRole(site.role, site.term, site.summary) if site.version else None
+    return MirrorList(await asyncio.gather(*(_row(context, name) for name in names)), role)
 
 
 async def list_mirrored_topics(context: RestContext, query: PartQuery, *, mirror: str) -> MirroredTopics:
