@@ -9,7 +9,7 @@ from typing import Any
 from psycopg import errors, sql
 
 from ...secrets import Secret
-from ..postgres.connection import SourceConnection, connected
+from ..postgres.connection import DATABASE_IDENTITY, SourceConnection, connected
 from .batches import OutboxTable, Unavailable
 
 TIMEOUT_S = 60.0
@@ -39,6 +39,9 @@ class PostgresOutbox(OutboxTable):
     def _literal(self, text: str) -> str:
         return sql.quote(text)
 
+    def _identity(self) -> str:
+        return f"left(md5({DATABASE_IDENTITY} || '{self._table}'::regclass::oid), 12)"
+
     async def _execute(self, statement: str, *, is_claim: bool = False) -> list[Any]:
         if self._connection is None:
             self._connection = SourceConnection(await connected(self._url, client_encoding="UTF8"), TIMEOUT_S)
@@ -50,11 +53,11 @@ class PostgresOutbox(OutboxTable):
         except (errors.UndefinedTable, errors.InvalidSchemaName) as error:
             raise self._missing() from error
         except errors.LockNotAvailable as error:
-            raise Unavailable(f"a lock on {self._name}") from error
+            raise Unavailable(f"a lock on {self.name}") from error
         except errors.InsufficientPrivilege as error:
             user = self._connection.connection.info.user
             raise Unavailable(
-                f"the privileges SELECT, UPDATE and DELETE on {self._name} for {user} ({error.diag.message_primary})"
+                f"the privileges SELECT, UPDATE and DELETE on {self.name} for {user} ({error.diag.message_primary})"
             ) from error
         while cursor.nextset():
             pass

@@ -4,23 +4,22 @@ A row id cannot be the position: a transaction may commit a lower id later, and 
 
 1. It *claims* the first rows as a *batch*: it writes a random batch id and its own transactional id into them.
 2. It sends their records in one transaction of the cluster, which stores the batch id as the position.
-3. It deletes the rows of that batch.
+3. It deletes the rows of that batch, or keeps them for a standby (``standby``).
 
 If the cluster refuses the transaction, the relay *withdraws* the batch by storing that as its position, and then
 releases the rows, to claim them in smaller batches (``refusals``). Another relay can do the same for it (``takeover``).
 
 Invariants:
 
-* A table has at most one batch. A batch never gains rows, and its id never changes.
+* A table has at most one unfinished batch. A batch never gains rows, and its id never changes.
 * Only a task whose transactional id is in the rows sends them. The cluster fences all but the newest such task.
-* A batch is released only if its withdrawal is stored, after which no task sends it.
-* A batch is deleted only if its id is the stored position. So the position tells a task that finds a batch whether
+* A batch is released only if its withdrawal is stored, after which no task sends it, or if a failover has lost it.
+* A batch is finished only if its id is the stored position. So the position tells a task that finds a batch whether
   to continue at step 2 or 3, and a position from another table, or from before a restore, matches no unsent row.
 """
 
 import asyncio
 import logging
-import secrets
 import time
 from collections.abc import AsyncIterator
 from pathlib import Path
@@ -30,12 +29,15 @@ from ottla.client import Client, ConfigError, OttlaError, TransactionAborted
 from ottla.client.spi.outbox import TABLE, Row, decode_headers, quoted, topic_error
 from ottla.common.extras import install_command
 
+from ... import clock
 from ...connector import RelaySource
 from ...model import Bad, CaughtUp, Items, Position, Record, Waiting, up_to
 from ...secrets import REFERENCE, UrlOrPath
-from .batches import BatchClaim, OutboxTable, Unavailable
+from .batches import OutboxTable, RowSelection, Unavailable
+from .claims import BatchClaim, next_batch_id, ordered_id
 from .refusals import Refusals
 from .sqlite import SqliteOutbox
+from .standby import KeptBatches
 from .takeover import take_over
 from .topics import RelayTopics
 from .urls import database_of
@@ -91,6 +93,10 @@ class OutboxSource(RelaySource):
         self._topics = None if self._client is None or self.has_transforms else RelayTopics(self._client)
         self._foreign: tuple[BatchClaim, float] | None = None  # another relay's batch, and when it was first seen
         self._table = _table_at(self.url.reveal(), self.table)
+        self._highest = 0  # of the ids of kept batches
+        self._kept = None if self._client is None else KeptBatches(self._client, self, self._table)
+        if self._kept is not None:
+            await self._kept.open()
 
     async def close(self) -> None:
         if hasattr(self, "_table"):
@@ -108,20 +114,20 @@ class OutboxSource(RelaySource):
 
     async def _relay(self) -> AsyncIterator[Items]:
         """Claim a batch of outbox rows or resume one, yield its records, and delete the rows once they are stored."""
-        began_s, new = time.monotonic(), BatchClaim(1 + secrets.randbelow((1 << 63) - 1), self.transactional_id)
+        began_s = time.monotonic()
         selection = self._refusals.select(began_s)
-        claim = await self._table.claim(new, selection)
+        claim, is_new = await self._claim(selection)
         claim_s = time.monotonic() - began_s
         if claim is None:
             self._refusals.sent(selection, 0)
-        elif claim.relay != new.relay and claim.sent != self._position:  # equal after a move to this worker group
+        elif claim.relay != self.transactional_id and claim.sent != self._position:  # equal after a move to this group
             await self._wait_for(claim)
             return
         else:
             rows, is_full = await self._table.rows(claim.batch)
             async for item in self._finish(claim, rows):
                 yield item
-            if claim != new or self._position != claim.sent:
+            if not is_new or self._position != claim.sent:
                 return
             self._refusals.sent(selection, len(rows))
             if is_full or time.monotonic() - began_s > CURRENT_S:
@@ -129,6 +135,27 @@ class OutboxSource(RelaySource):
         if selection.topic is None and self._refusals.due(time.monotonic()) is None:
             yield Waiting(self._refusals.waiting_for) if self._refusals else CAUGHT_UP
             await asyncio.sleep(max(POLL_S, claim_s / SCAN_SHARE if self._refusals else 0))
+
+    async def _claim(self, selection: RowSelection) -> tuple[BatchClaim | None, bool]:
+        """Return the unfinished batch, or None if no row is selected, and whether this call has claimed it."""
+        while True:
+            head, has_rows = await self._table.poll(selection)
+            if head is not None and head.stamp is not None:
+                self._highest = max(self._highest, head.batch)
+            if self._kept is not None and not await self._kept.prepare(head):
+                continue
+            if head is not None and not head.is_kept:
+                return head, False
+            if not has_rows:
+                return None, False
+            batch = next_batch_id(max(self._highest, ordered_id(self._position)), clock.now_ms())
+            new = BatchClaim(batch, self.transactional_id, None if self._kept is None else self._kept.stamp(head))
+            if await self._table.claim(new, selection, head) == new:
+                return new, True
+            await asyncio.sleep(POLL_S)
+
+    async def _retire(self, sent: BatchClaim) -> None:
+        await (self._table.delete(sent) if self._kept is None else self._kept.finish(sent))
 
     async def _finish(self, claim: BatchClaim, rows: list[Row]) -> AsyncIterator[Items]:
         """Send a batch and delete it, or withdraw and release it. The position shows which step is next."""
@@ -143,9 +170,9 @@ class OutboxSource(RelaySource):
                 yield Position(claim.withdrawn)
                 await self._outcomes.get()
         if self._position == claim.sent:
-            await self._table.delete(claim.batch)
+            await self._retire(claim)
         elif self._position == claim.withdrawn:
-            await self._table.release(claim.batch)
+            await self._table.release(claim)
 
     async def _are_writable(self, rows: list[Row]) -> bool:
         """Hold the topics of these rows that cannot be written, and return whether there are none."""
@@ -173,7 +200,8 @@ class OutboxSource(RelaySource):
             self._foreign = claim, time.monotonic()
         if self._client is None or time.monotonic() - self._foreign[1] < TAKEOVER_S:
             raise Unavailable(f"the relay {claim.relay} to finish its batch in {self.table}")
-        await take_over(self._client, self._table, claim, self.worker_group)
+        if await take_over(self._client, self._table, claim, self.worker_group):
+            await self._retire(claim)
         self._foreign = None
         log.warning("%s has fenced the relay %s, which did not finish its batch.", self.connector_name, claim.relay)
 

@@ -23,6 +23,9 @@ class SqliteOutbox(OutboxTable):
     def _literal(self, text: str) -> str:
         return "'" + text.replace("'", "''") + "'"
 
+    def _identity(self) -> str:
+        return "ottla_inode()"
+
     async def _execute(self, statement: str, *, is_claim: bool = False) -> list[Any]:
         rows: list[Any] = await call(self._run, statement)  # SQLite serializes all writes, and syncs them
         return rows
@@ -46,6 +49,7 @@ class SqliteOutbox(OutboxTable):
             self._disconnect()
             self._connection, self._inode = open_database(str(self._path), writes=True), inode
             self._connection.execute(f"PRAGMA busy_timeout = {BUSY_MS}")
+            self._connection.create_function("ottla_inode", 0, lambda: str(inode))
         return self._connection
 
     def _disconnect(self) -> None:

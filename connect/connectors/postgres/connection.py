@@ -41,6 +41,9 @@ DEFAULTS = {
 }
 """Parameters of libpq that the URL may replace. A host that has vanished is noticed within a minute."""
 
+DATABASE_IDENTITY = "extract(epoch FROM pg_postmaster_start_time()) || current_database()"
+"""Differs in every copy of a database, whereas a physical one keeps the system identifier. A restart changes it too."""
+
 
 class Blocked(Exception):
     """The source must wait. The message names what it waits for, such as ``a lock on public.orders``."""

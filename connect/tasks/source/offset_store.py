@@ -65,6 +65,7 @@ from ..offsets_topic import (
     topic_to_write,
 )
 from ..record_lists import RecordLists, is_uniform
+from ..sites import TaskSite
 from .annotations import (
     STOP,
     Annotation,
@@ -337,9 +338,11 @@ class ClusterOffsetStore:
         self.outputs: Collection[str] = ("*",)  # patterns of the topics to which it may write
         self.annotations: Annotations = {}
         self.lookup: TopicLookup = ClusterTopics(client)
+        self._site: TaskSite | None = None  # at which the positions were read
 
     async def positions(self) -> Mapping[bytes, Any]:
         client, name, loaded = self._client, self._name, LoadedPositions()
+        self._site = await TaskSite.of(client)
         async with client.transaction(self.transactional_id) as transaction:  # aborts and fences an earlier task
             self.offsets = await prepare_offsets(client, name, self.group_offsets)
             if is_own := self.offsets != self.group_offsets:
@@ -388,6 +391,8 @@ class ClusterOffsetStore:
         async with self._client.transaction(self.transactional_id, timeout_s=TRANSACTION_S) as transaction:
             suppress_refusal_warnings(transaction)  # a relay causes aborts to find a bad row, and other tasks fail
             yield _Outputs(self._name, transaction, self)
+            if self._site is not None:  # a successor may lack the records before these
+                self._site.check()
 
 
 def positions_checksum(positions: Iterable[tuple[Any, Any]]) -> int:

@@ -16,7 +16,8 @@ from ottla.client import ConfigError, Fenced, Outbox, TopicNotFound
 from ottla.client.testing import cluster
 from ottla.connect.configuration import check_connector
 from ottla.connect.connectors.outbox import batches, source
-from ottla.connect.connectors.outbox.batches import BatchClaim, OutboxTable
+from ottla.connect.connectors.outbox.batches import OutboxTable
+from ottla.connect.connectors.outbox.claims import BatchClaim
 from ottla.connect.connectors.outbox.urls import database_of
 from ottla.connect.preview import preview
 from ottla.connect.run import _Run
