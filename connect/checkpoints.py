@@ -45,6 +45,9 @@ class Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True):
     # What a destination without transactions adds when it loads a checkpoint:
     partial_end: int = 0  # an interrupted write may have stored records up to here
     output_end: int | None = None  # where the remaining files end, if the last one is missing
+    # Of a cluster that has a standby or is one:
+    term: int = 0
+    drill_fork: int | None = None  # in a drill, the offset from which its records differ from the primary's
 
     @classmethod
     def parse(cls, text: str | bytes) -> "Checkpoint":

@@ -21,6 +21,7 @@ from .tasks.progress import TaskProgress, TaskSample
 from .tasks.sink.group_inputs import group_inputs
 from .tasks.sink.subscription import SinkSubscription
 from .tasks.sink.task import SinkTask
+from .tasks.sites import follow_primary
 from .tasks.source.offset_store import ClusterOffsetStore
 from .tasks.source.output_topics import routing_checksum
 from .tasks.source.task import SourceTask
@@ -89,7 +90,7 @@ class _Run:
     async def run(self) -> ConfigError | None:
         log.info("%s runs.", self.name)
         try:
-            await self._supervisor.run()
+            await follow_primary(self._client, self.name, self._supervisor.run)
         except ConfigError as error:
             log.error("%s has stopped: %s", self.name, error)
             return error

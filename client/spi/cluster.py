@@ -1,5 +1,6 @@
 """SDK internals for Streams and Connect: a group consumer's offsets and backlog, heartbeats, and permissions."""
 
+from ottla.protocol.addresses import Address
 from ottla.protocol.subscriptions import MemberSubscription
 
 from ..administration.group_admin import group_if_any, set_commits
@@ -30,6 +31,7 @@ from ..group_consumer import (
 from ..heartbeats import send_heartbeat
 
 __all__ = [
+    "Address",
     "Assignment",
     "CooperativeStickyAssignor",
     "MemberSubscription",

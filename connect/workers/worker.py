@@ -20,6 +20,7 @@ Invariants:
 * A worker that is frozen or cut off loses its slots after SESSION_S, and may still run their tasks. Then a source is
   fenced by its transactional id, and a sink's commits are refused by its consumer group.
 * Starting and stopping tasks never waits for a status to be written: reporting is a separate loop.
+* After a switch or failover, all tasks stop, and both topics are replayed again: the successor may lack records.
 """
 
 import asyncio
@@ -28,9 +29,11 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping
 from typing import Any, NamedTuple
 
 from ottla.client import Client, NotAuthorized, OttlaError, Producer
+from ottla.client.spi.cluster import Address
 from ottla.client.version import VERSION
 
 from .. import clock
+from ..tasks.sites import TaskSite, follow_primary
 from ..tasks.supervisor import ConnectorStatus
 from .configs import REMOVED, Configs, TargetState, moved
 from .groups import ConnectorTaskId, WorkerGroup, assign_slots, create_topics
@@ -95,9 +98,7 @@ class ConnectWorker:
     def __init__(self, client: Client, location: WorkerLocation) -> None:
         self._client = client
         self.location = location
-        self.configs, self.statuses = Configs(), Statuses()
-        self.config_reader = TopicReader(client, location.group.configs, self.configs.replay, self._wake)
-        self._status_reader = TopicReader(client, location.group.status, self.statuses.replay, self._wake)
+        self._forget_topics()
         self._slots: set[int] = set()
         self.tasks: dict[ConnectorTaskId, TaskProcess] = {}
         self._stopping: dict[ConnectorTaskId, asyncio.Task[None]] = {}
@@ -107,6 +108,11 @@ class ConnectWorker:
         self._needs_reconcile, self._needs_report = asyncio.Event(), asyncio.Event()
         self._removals = SourceRemover(location.servers, location.group, self._wake)
         self._producer: Producer[bytes, bytes] | None = None
+
+    def _forget_topics(self) -> None:
+        self.configs, self.statuses = Configs(), Statuses()
+        self.config_reader = TopicReader(self._client, self.location.group.configs, self.configs.replay, self._wake)
+        self._status_reader = TopicReader(self._client, self.location.group.status, self.statuses.replay, self._wake)
 
     @property
     def is_ready(self) -> bool:
@@ -119,6 +125,21 @@ class ConnectWorker:
 
     async def run(self) -> None:
         """Work until cancelled, and stop all tasks before returning."""
+        first_id, servers = (await TaskSite.of(self._client)).cluster_id, self.location.servers
+
+        async def work() -> None:
+            # A task has a new client, which the worker's own addresses may not lead to the successor.
+            has_moved = TaskSite(self._client).cluster_id != first_id
+            self.location = self.location._replace(servers=_servers_of(self._client) if has_moved else servers)
+            self._removals = SourceRemover(self.location.servers, self.location.group, self._wake)
+            try:
+                await self._work()
+            finally:
+                self._forget_topics()
+
+        await follow_primary(self._client, "This worker", work)
+
+    async def _work(self) -> None:
         await create_topics(self._client, self.location.group)
         async with self._client.producer(linger_ms=0) as self._producer:
             background = [self.config_reader.run(), self._status_reader.run(), self._manage(), self._report()]
@@ -300,6 +321,10 @@ class ConnectWorker:
                 await producer.send(self.location.group.status, None, key=(WORKER + self.location.worker_id).encode())
         except (OttlaError, TimeoutError) as error:
             log.debug("The end of this worker cannot be written: %s", error)
+
+
+def _servers_of(client: Client) -> str:
+    return ",".join(str(Address(each.host, each.port)) for each in client.cluster.brokers.values())
 
 
 async def _run_until_first_exit(work: Coroutine[Any, Any, None], background: list["asyncio.Task[None]"]) -> None:

@@ -13,11 +13,12 @@ from urllib.parse import unquote, urlsplit
 from paho.mqtt.client import Client, MQTTMessage, topic_matches_sub
 from paho.mqtt.enums import CallbackAPIVersion, MQTTProtocolVersion
 
-from ottla.client import ConfigError
+from ottla.client import Client as OttlaClient, ConfigError
 
 from ...connector import Source
 from ...model import Bad, CaughtUp, Position, Record
 from ...secrets import Secret
+from ...tasks.sites import TaskSite
 
 log = logging.getLogger("ottla.connect")
 
@@ -51,6 +52,10 @@ class MqttSource(Source):
     """The client id, for which the broker keeps messages. If it is not set, a new source adds its own name."""
 
     gap_recovery, origin_settings = "none", ()
+    _is_drill = False
+
+    def attach(self, client: OttlaClient) -> None:
+        self._is_drill = TaskSite(client).is_drill
 
     async def open(self) -> None:
         address = urlsplit(self.url.reveal())
@@ -181,6 +186,8 @@ class MqttSource(Source):
         # The user has not set ``client``, so only the class has it.
         if "client" not in vars(self):
             client = position["client"] if position else _own_client(self.connector_name)
+        if self._is_drill:  # the session, and the messages that wait in it, are the primary's
+            client, position = "", None
         await self._connect(client, position["filters"] if position and position["client"] == client else None)
         async for item in self._messages(client, position["number"] if position else 0):
             yield item

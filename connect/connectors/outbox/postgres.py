@@ -40,7 +40,7 @@ class PostgresOutbox(OutboxTable):
         return sql.quote(text)
 
     def _identity(self) -> str:
-        return f"left(md5({DATABASE_IDENTITY} || '{self._table}'::regclass::oid), 12)"
+        return f"to_hex(hashtext({DATABASE_IDENTITY} || '{self._table}'::regclass::oid))"
 
     async def _execute(self, statement: str, *, is_claim: bool = False) -> list[Any]:
         if self._connection is None:

@@ -142,7 +142,7 @@ class OutboxSource(RelaySource):
             head, has_rows = await self._table.poll(selection)
             if head is not None and head.stamp is not None:
                 self._highest = max(self._highest, head.batch)
-            if self._kept is not None and not await self._kept.prepare(head):
+            if self._kept is not None and not await self._kept.prepare(head, self._position):
                 continue
             if head is not None and not head.is_kept:
                 return head, False

@@ -42,6 +42,11 @@ log = logging.getLogger("ottla.connect")
 PRUNE_INTERVAL_S = 1.0
 
 
+def _adoption(head: BatchClaim) -> dict[str, Any]:
+    """Return the position by which `ottla connect resolve` permits taking a table from an unrelated cluster."""
+    return (head.sent if head.is_kept else head.withdrawn) | {"adopts": head.stamp and head.stamp.owner.lineage}
+
+
 class KeptBatches:
     """The kept batches of a table, for one run of a relay. Methods raise Unavailable and SiteChanged."""
 
@@ -57,7 +62,7 @@ class KeptBatches:
         self._copied_from = origin.cluster_id if origin else ""
         history = (origin.generation, origin.time_ms) if origin else (0, 0)
         lineage = site.lineage or at.cluster_id
-        self._owner = Owner(lineage, at.cluster_id, site.term, site.role == "drill", site.is_provisional, *history)
+        self._owner = Owner(lineage, at.cluster_id, site.term, at.is_drill, site.is_provisional, *history)
 
     async def _offsets_state(self) -> TopicState | None:
         topic = await topic_to_write(self._client, self._relay.connector_name, self._relay.worker_group[1])
@@ -79,13 +84,17 @@ class KeptBatches:
             sent = stamp._replace(is_sent=True, time_ms=self._at.now_ms())
             await self._table.replace_head(claim, claim._replace(stamp=sent))
 
-    async def prepare(self, head: BatchClaim | None) -> bool:
+    async def prepare(self, head: BatchClaim | None, position: Any) -> bool:
         """Take the table over or prune it, if that is due. Returns False if the head must be read again."""
         await self._check_cluster()
         if head is None or head.stamp is None:
             return True
+        if (position or {}).get("adopts") == head.stamp.owner.lineage != self._owner.lineage:
+            adopted = head.restamped(owner=self._owner, is_doubtful=False)
+            await self._table.replace_head(head, adopted if head.is_kept else await self._table.head(below=head.batch))
+            return False
         if not self._owns(head.relay, head.stamp.owner):
-            self._check_precedence(head.stamp)
+            self._check_precedence(head, head.stamp)
         elif not head.stamp.is_doubtful:
             if head.is_kept and head.stamp.database != self._table.database:
                 await self._table.replace_head(head, head.restamped(database=self._table.database))
@@ -108,8 +117,8 @@ class KeptBatches:
             owner = owner._replace(generation=self._owner.generation, cut_ms=self._owner.cut_ms)
         return owner == self._owner
 
-    def _check_precedence(self, stamp: Stamp) -> None:
-        """Raise Unavailable unless this cluster may take the table from the owner in ``stamp``."""
+    def _check_precedence(self, head: BatchClaim, stamp: Stamp) -> None:
+        """Raise Unavailable or PositionStop unless this cluster may take the table from the owner in ``stamp``."""
         own, other, table = self._owner, stamp.owner, self._table.name
         if other.is_drill:
             return
@@ -118,9 +127,10 @@ class KeptBatches:
                 raise Unavailable(f"a copy of the database: this cluster is in a drill, and {table} is the primary's")
         elif own.lineage != other.lineage:
             if other.cluster_id not in (own.cluster_id, self._copied_from):
-                raise Unavailable(
-                    f"the table {table}, which is relayed to the unrelated cluster {other.cluster_id}. To send its new "
-                    f"rows here, let that relay finish, stop it, and run: DELETE FROM {table} WHERE batch > 0"
+                raise PositionStop(
+                    f"{table} is relayed to the unrelated cluster {other.cluster_id}.",
+                    "The relay can take the table over, and send only the rows that were not relayed there.",
+                    [("", _adoption(head))],
                 )
         elif own.rank <= other.rank and not (own.term == other.term and self._has_replaced(stamp)):
             raise Unavailable(

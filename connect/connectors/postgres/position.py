@@ -106,6 +106,7 @@ class SlotIdentity(msgspec.Struct, frozen=True, omit_defaults=True):
     system: str = ""
     timeline: int = 0
     upgraded: bool = False  # the source began before positions had an origin, and keeps the defaults of that time
+    instance: str = ""  # a digest of DATABASE_IDENTITY, by which a drill recognizes the primary's database
 
 
 class Checkpoint(NamedTuple):

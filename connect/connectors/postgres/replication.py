@@ -13,6 +13,7 @@ from ...tasks.source.resolution import PositionStop
 from .connection import OPTIONS, SourceConnection, abort, connected
 from .messages import EPOCH_US, as_lsn, position_of
 from .position import NEW_COPY
+from .retained_wal import RetainedWal
 
 _KEEPALIVE, _STATUS = struct.Struct(">cqqb"), struct.Struct(">cqqqqb")
 DATA_AT = 25
@@ -46,7 +47,8 @@ class Replication:
         self._session = SourceConnection(connection, timeout_s)
         self._connection = connection.pgconn
         self._timeout_s = timeout_s
-        self._flushed: int | None = None  # the LSN up to which the server may recycle WAL; None before the start
+        self._retained: RetainedWal | None = None  # None before the start
+        self._stored = 0  # the LSN of the last committed position
         self._status_s = self._silent_s = 0.0
 
     @classmethod
@@ -56,7 +58,7 @@ class Replication:
         return cls(await connected(url, options, replication="database"), timeout_s)
 
     async def close(self) -> None:
-        self._flushed = None
+        self._retained = None
         await self._session.aclose()
 
     def abort(self) -> None:
@@ -83,7 +85,7 @@ class Replication:
         command = f'CREATE_REPLICATION_SLOT "{name}" LOGICAL pgoutput NOEXPORT_SNAPSHOT'
         await self._session.connection.execute(command.encode())
 
-    async def start(self, slot: str, publication: str, position: int) -> None:
+    async def start(self, slot: str, publication: str, position: int, retained: RetainedWal) -> None:
         """Start streaming the changes committed from an LSN on. Raises psycopg.Error, and TimeoutError."""
         connection, name = self._connection, publication.replace('"', '""').replace("'", "''")
         options = f"proto_version '1', publication_names '\"{name}\"'"
@@ -94,7 +96,8 @@ class Replication:
         result = connection.get_result()
         if result is not None and result.status != psycopg.pq.ExecStatus.COPY_BOTH:
             raise _error_of(result)
-        self._flushed = position
+        self._stored, self._retained = position, retained
+        retained.add(position)
 
     async def receive(self, count: int, wait_s: float) -> ReceivedMessages:
         """Return up to ``count`` messages, or none after ``wait_s``.
@@ -112,18 +115,20 @@ class Replication:
         return received
 
     def confirm(self, position: int) -> None:
-        """Confirm an LSN, so that the server may recycle the WAL before it. A server that shuts down waits for this."""
-        if self._flushed is not None and position > self._flushed:
-            self._flushed = position
+        """Confirm a stored LSN, so that the server may recycle the WAL before it once the standby has it too."""
+        if self._retained is not None and position > self._stored:
+            self._stored = position
+            self._retained.add(position)
             with suppress(psycopg.OperationalError):  # ``receive`` raises it, too
                 self.send_status(request_reply=False)
 
     def send_status(self, *, request_reply: bool) -> None:
         """Report the confirmed position. With ``request_reply``, the server replies with a keepalive."""
-        if self._flushed is not None:
+        if self._retained is not None:
+            flushed = self._retained.confirmable()
             self._status_s = time.monotonic()
             now_us = time.time_ns() // 1000 - EPOCH_US
-            self._connection.put_copy_data(_STATUS.pack(b"r", *[self._flushed] * 3, now_us, request_reply))
+            self._connection.put_copy_data(_STATUS.pack(b"r", self._stored, flushed, flushed, now_us, request_reply))
             self._connection.flush()
 
     async def _wait(self, wait_s: float) -> None:

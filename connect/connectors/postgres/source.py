@@ -18,13 +18,16 @@ from ...connector import Source
 from ...model import Item, Items, Position, Waiting, up_to
 from ...secrets import Secret
 from ...tasks.encoding import unit_key
+from ...tasks.sites import TaskSite
+from ...tasks.source.cluster_topics import ClusterTopics
+from ...tasks.source.decision import TopicState, is_same_cut
 from ...tasks.source.offset_store import OFFSETS, records_in_group
 from ...tasks.source.other_groups import positions_elsewhere
 from ...tasks.source.resolution import PositionStop
 from . import publication as server
 from .catalog import NamePattern, TypeCache, any_of, read_tables
 from .changes import ChangeDecoder, OutputSettings, TableWriter
-from .connection import OPTIONS, Blocked, SourceConnection, connected
+from .connection import DATABASE_IDENTITY, OPTIONS, Blocked, SourceConnection, connected
 from .envelope import Envelope
 from .messages import position_of
 from .position import (
@@ -40,6 +43,7 @@ from .position import (
     state_of,
 )
 from .replication import Replication
+from .retained_wal import RetainedWal, retained_bytes_max
 from .row_changes import RowChange
 from .selection import SourceTable, TableSelection
 from .snapshot import read_status
@@ -100,6 +104,7 @@ class PostgresSource(Source):
     gap_recovery, origin_settings = "snapshot", ()  # a position names its server and slot
 
     _client: Client | None = None
+    _at: TaskSite | None = None
     _session: SourceConnection | None = None
     _replication: Replication | None = None
     _system = ""  # the system identifier, which a server shares with its standbys
@@ -120,6 +125,7 @@ class PostgresSource(Source):
             self.topic.format(schema="", table="")
         except (LookupError, ValueError):
             raise ConfigError(f"topic is {self.topic!r:.100}.", hint="It may have {schema} and {table}.") from None
+        self._at = None if self._client is None else await TaskSite.of(self._client)
         session = self._session = await self._connect()
         if (level := await session.value("SHOW wal_level")) != "logical":
             raise ConfigError(
@@ -192,6 +198,7 @@ class PostgresSource(Source):
 
     async def read(self, unit: str, position: Any) -> AsyncIterator[Items]:
         """Yield snapshots and changes. Tables, rights, slot and publication are checked before anything is set up."""
+        instance = await self._checked_instance(position)
         position = await self._usable_position(unit, position)
         origin, stored_publication = await self._configured_origin(position)
         context = await self._context(origin)
@@ -210,9 +217,10 @@ class PostgresSource(Source):
         else:
             slot = await server.free_slot(context.session, origin.slot)
             await server.check_position(replication, identity, origin, slot, start.lsn)
+            start = await self._with_promoted_topics(context, start)
         await self._prepare_topics(context, catalog_snapshot, identity.system, start)
-        await self._report_copies(position or {})
-        codec = PositionCodec(replace(origin, system=identity.system, timeline=identity.timeline))
+        codec = PositionCodec(replace(origin, system=identity.system, timeline=identity.timeline, instance=instance))
+        await self._report_copies({} if start is None else codec.encode(start))
         if start is None:
             is_reset = self._has_run_before(slot, catalog_snapshot)
             async for waiting in self._create(context, catalog_snapshot, origin):
@@ -224,7 +232,7 @@ class PostgresSource(Source):
         if origin.publication != stored_publication:
             start = start._replace(changes=0)  # another publication sends other changes
         await self._ensure_failover(replication, origin, slot, position)
-        await replication.start(origin.slot, origin.publication, start.lsn)
+        await replication.start(origin.slot, origin.publication, start.lsn, await self._retained_wal(origin))
         rows = 0 if position is None else position.get("rows", 0)
         changes = ChangeDecoder(start, context.output, context.selection, context.types.known, rows)
         if adopts and not rows:
@@ -249,6 +257,7 @@ class PostgresSource(Source):
             is_own = server.is_left_behind(slot, identity.system, origin, position_of(position["lsn"]))
             cause = f"the slot {origin.slot} of its position is in another database than that of url."
             if is_own and is_abandoned:
+                self._check_may_drop(origin.slot)
                 await self._session.execute("SELECT pg_drop_replication_slot(%s)", origin.slot)
                 log.warning("%s has dropped its slot %s in the former database.", self.connector_name, origin.slot)
             elif is_own:
@@ -287,6 +296,54 @@ class PostgresSource(Source):
         had_failover = slot is not None and slot.has_failover
         if (self.failover or had_failover) and (position is None or not had_failover):
             await replication.enable_failover(origin.slot)
+
+    # --- standby clusters --------------------------------------------------------------------------------------------
+
+    @property
+    def _is_drill(self) -> bool:
+        return self._at is not None and self._at.is_drill
+
+    async def _checked_instance(self, position: Any) -> str:
+        """Return ``SlotIdentity.instance``. Raises ConfigError if a drill would read the primary's database."""
+        assert self._session is not None
+        instance: str = await self._session.value(f"SELECT to_hex(hashtext({DATABASE_IDENTITY}))")
+        if self._is_drill and position is not None and position.get("instance") == instance:
+            raise ConfigError(
+                "this cluster is in a drill, and url names the database that the primary reads.",
+                hint="Give the source a copy of the database.",
+            )
+        return "" if self._is_drill else instance
+
+    def _check_may_drop(self, slot: str) -> None:
+        if self._is_drill:
+            raise ConfigError(
+                f"this cluster is in a drill, and the slot {slot} may be the primary's.",
+                hint="Give the source a copy of the database, and another slot.",
+            )
+
+    async def _retained_wal(self, origin: SlotIdentity) -> RetainedWal:
+        assert self._session is not None
+        slot, bytes_max = await server.read_slot(self._session, origin.slot), await retained_bytes_max(self._session)
+        return RetainedWal(self.connector_name, self._at, 0 if slot is None else slot.confirmed, bytes_max)
+
+    async def _with_promoted_topics(self, context: SourceContext, start: Checkpoint) -> Checkpoint:
+        """Update the ids of the topics that were copied together with the position, so that they need no snapshot."""
+        if self._client is None or self.capture_topics is None:
+            return start
+        lookup, offsets_topic = ClusterTopics(self._client), self.capture_topics.offsets()
+        offsets = (await lookup.states([offsets_topic])).get(offsets_topic, TopicState())
+        if offsets.origin is None:
+            return start
+        tables, topic_of = dict(start.tables), context.output.topic_of
+        topics = {name: topic_of(it.schema, name[len(it.schema) + 1 :]) for name, it in tables.items() if it.topic_id}
+        states = await lookup.states(topics.values())
+        for name, topic in topics.items():
+            state, former_id = states.get(topic, TopicState()), tables[name].topic_id
+            if (origin := state.origin) is not None and is_same_cut(state, offsets):
+                is_whole = origin.is_planned or not any(origin.ends or origin.forks)  # the task tracks no empty topic
+                if former_id in self.inherited_topic_ids or (former_id == origin.topic_id and is_whole):
+                    tables[name] = replace(tables[name], topic_id=state.topic_id)
+        return start._replace(tables=tables)
 
     # --- names -------------------------------------------------------------------------------------------------------
 
@@ -457,6 +514,8 @@ class PostgresSource(Source):
         slot = await server.read_slot(session, origin.slot)
         if slot is not None and not slot.is_local:
             raise refusal(f"the slot {origin.slot} belongs to another database or program.", hint=OWN)
+        if slot is not None:
+            self._check_may_drop(origin.slot)
         slot = await server.free_slot(session, origin.slot)
         namesake = await server.read_publication(session, origin.slot, self._comment)
         for candidate in (publication, namesake):

@@ -16,7 +16,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ottla.client.spi.origins import TopicOrigin
+from ottla.client.spi.origins import NO_SITE, Site, TopicOrigin
 
 from ...checkpoints import LOST, Checkpoint, Strategy
 
@@ -28,6 +28,7 @@ class Rule(StrEnum):
     """The rows of the decision table."""
 
     MOVED = auto()
+    DRILL = auto()
     RECREATED = auto()
     OTHER_TOPIC = auto()
     UNKNOWN_HISTORY = auto()
@@ -42,7 +43,15 @@ class Rule(StrEnum):
     DELETED = auto()
 
 
-STOPS = {Rule.OTHER_TOPIC, Rule.UNKNOWN_HISTORY, Rule.FORKED, Rule.UNKNOWN_OWNER, Rule.BEYOND_END, Rule.DELETED}
+STOPS = {
+    Rule.DRILL,
+    Rule.OTHER_TOPIC,
+    Rule.UNKNOWN_HISTORY,
+    Rule.FORKED,
+    Rule.UNKNOWN_OWNER,
+    Rule.BEYOND_END,
+    Rule.DELETED,
+}
 
 
 class Decision(msgspec.Struct, frozen=True):
@@ -103,6 +112,12 @@ class Log(NamedTuple):
     end: int
     origin: TopicOrigin | None = None
     is_added: bool = False
+    site: Site = NO_SITE
+
+    def drill_fork(self, partition: int) -> int | None:
+        if self.site.role != "drill":
+            return None
+        return 0 if self.origin is None else self.origin.fork(partition)
 
 
 class Traits(NamedTuple):
@@ -200,6 +215,25 @@ def _failback_fork(replaced: range, copies: int | None, stored: Checkpoint, conf
 
 def fork_offset(own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint) -> int | None:
     """Return the offset below which the history of ``stored`` has the records of the log, or None if unknown."""
+    if _is_of_other_drill(own, stored):
+        return stored.drill_fork
+    fork, terms, committed = _fork_by_origin(own, log, commit, stored), own.term - stored.term, commit.checkpoint
+    if terms < 2 or committed is None or (committed.topic_id, committed.history) != (stored.topic_id, stored.history):
+        return fork
+    # The topic remembers only its last copy. But the commit has come through all, so this is the sink's topic.
+    if log.site.failover_term <= stored.term and _generation(own) - _generation(stored) == terms:
+        return ALL  # each copy was a switch
+    if stored.history == own.history or (fork is not None and fork < max(stored.offset, stored.partial_end)):
+        return fork
+    return commit.offset  # no cut has a commit without the records before it
+
+
+def _is_of_other_drill(own: Checkpoint, stored: Checkpoint) -> bool:
+    same = (stored.topic_id, stored.history, stored.drill_fork) == (own.topic_id, own.history, own.drill_fork)
+    return stored.drill_fork is not None and not same
+
+
+def _fork_by_origin(own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint) -> int | None:
     origin, replaced = log.origin, _replaced(log, own.partition)
     if origin is None or (stored.topic_id, stored.history) == (own.topic_id, own.history):
         return ALL if stored.topic_id == own.topic_id else None
@@ -276,10 +310,17 @@ def _by_history(traits: Traits, own: Checkpoint, log: Log, commit: Commit, store
         rule = Rule.RECREATED if traits.follows_recreated_topics else Rule.OTHER_TOPIC
         return Decision(rule, _by_group(traits, log, commit).offset, reached)
     if reached > fork:
-        return Decision(Rule.FORKED, min(_kept(stored), fork), reached)
+        return _beyond_fork(own, commit, stored, fork, reached)
     if own.transforms and not stored.owner and commit.offset is None and commit.adopt != own.topic_id:
         return Decision(Rule.UNKNOWN_OWNER, log.start, reached)
     return None
+
+
+def _beyond_fork(own: Checkpoint, commit: Commit, stored: Checkpoint, fork: int, reached: int) -> Decision:
+    if not _is_of_other_drill(own, stored):
+        return Decision(Rule.FORKED, min(_kept(stored), fork), reached)
+    written = commit.written or 0 if own.drill_fork is None else 0  # the drill may have rewound the primary's sink
+    return Decision(Rule.DRILL, max(min(_kept(stored), fork), written), reached)
 
 
 def _by_group(traits: Traits, log: Log, commit: Commit) -> Decision:

@@ -15,6 +15,7 @@ from ...checkpoints import Checkpoint
 from ...model import Bad, Record
 from ..encoding import unit_key
 from ..offsets_topic import move_positions, read_sink_entries
+from ..sites import TaskSite
 from ..source.offset_store import prepare_offsets
 from .decision import Commit, Log, history_of
 from .positions import InputTopic
@@ -39,6 +40,7 @@ class GroupCluster:
         self._write_dead_letters = write_dead_letters
         self._remembered: list[Checkpoint] | None = None  # read at most once for each assignment
         self._origins: dict[str, tuple[str, TopicOrigin | None]] = {}
+        self.at = TaskSite(client)
 
     async def topics(self, keys: Collection[TopicPartitionKey]) -> dict[str, InputTopic]:
         """Describe the topics of assigned partitions."""
@@ -52,8 +54,9 @@ class GroupCluster:
             if (await cluster.current_topic(topic)).topic_id != topic_id:  # its origin and commits went with it
                 raise TopicNotFound(f"the topic {topic} was deleted.", code="OTTLA-UNKNOWN-TOPIC-ID")
             self._origins[topic] = topic_id, origin
-            logs = {key[1]: Log(starts[key], ends[key], origin) for key in keys if key[0] == topic}
+            logs = {key[1]: Log(starts[key], ends[key], origin, site=self.at.site) for key in keys if key[0] == topic}
             found[topic] = InputTopic(topic_id, count, logs, {n: Commit.of(*each) for n, each in commits.items()})
+        self.at.check()
         return found
 
     async def is_resynced(self, topic: str) -> bool:
@@ -74,6 +77,7 @@ class GroupCluster:
         return (await self._client.admin.describe_topic(key[0])).partitions[key[1]].end_offset or 0
 
     async def commit(self, commits: Mapping[TopicPartitionKey, tuple[int, str]]) -> None:
+        self.at.check()
         owned = self._consumer.assignment
         await commit_with_metadata(self._consumer, {key: each for key, each in commits.items() if key in owned})
 

@@ -278,6 +278,7 @@ class SinkGroupInputs(SinkInputs):
                 await asyncio.sleep(CHECK_INTERVAL_S)
                 raise TopicsChanged from error
             raise
+        self._cluster.at.check()  # a successor's records need its checkpoints
         await self._grown.check({columns.topic for columns in batch.columns if any(columns.keys)})
         return self.held.without_paused(batch)
 

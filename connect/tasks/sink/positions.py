@@ -121,6 +121,7 @@ class SinkPositions:
         begun: dict[TopicPartitionKey, _Position] = {}
         for number, partition in sorted(topic.logs.items()):
             own = Checkpoint(name, number, 0, topic.topic_id, history, *self._owner)
+            own = replace(own, term=partition.site.term, drill_fork=partition.drill_fork(number))
             partition = partition._replace(is_added=number >= self.first_counts[name])
             commit = topic.commits.get(number, Commit())
             begun[name, number] = await self._decide(own, partition, commit, found.get((name, number), ()), known)

@@ -22,6 +22,11 @@ PAUSE_S, KILLED_S, STOPPING_S = 0.2, 8.0, 60.0
 
 _STAYS = "What the destination has stays there."
 _TEXTS = {
+    Rule.DRILL: (
+        "a sink in a drill has written {where} to the destination, up to offset {reached}. Stop that sink, and remove "
+        "its records. Each drill needs a new copy of the destination.",
+        f"The sink writes {{where}} from offset {{offset}}, and skips {{skipped}}. {_STAYS}",
+    ),
     Rule.OTHER_TOPIC: (
         "the destination has offsets of another {where}: the topic was deleted and created again, or is in another "
         "cluster.",
@@ -67,7 +72,7 @@ Requests = dict[TopicPartitionKey, Commit]
 
 def explained(key: TopicPartitionKey, stop: Decision) -> tuple[str, str]:
     """Return the cause of a stop, and what the sink does once the stop is accepted."""
-    first = stop.offset - stop.deleted if stop.rule is Rule.FORKED else 0  # that the destination lacks
+    first = stop.offset - stop.deleted if stop.rule in (Rule.FORKED, Rule.DRILL) else 0  # that the destination lacks
     low, high = (first, stop.reached) if stop.rule is Rule.FORKED else sorted((stop.offset, stop.reached))
     skipped = f"the offsets {first} to {stop.offset - 1}" if first < stop.offset else "nothing"
     has, offsets = ("may have", f"from {low} on") if high == ALL else ("has", f"{low} to {high - 1}")
@@ -76,6 +81,11 @@ def explained(key: TopicPartitionKey, stop: Decision) -> tuple[str, str]:
     if high == ALL:
         effect += " Remove those that it recognizes by these offsets first, or new records count as written."
     return cause, effect
+
+
+def _may_lack_records(own: Checkpoint, log: Log, before: Checkpoint) -> bool:
+    is_switched = log.site.failover_term <= before.term < own.term and log.origin is not None and log.origin.is_planned
+    return before.topic_id != own.topic_id and not is_switched
 
 
 def warnings(
@@ -101,7 +111,7 @@ def warnings(
         yield f"it continues at offset {offset} of {where}. If files are missing, run: {move}{decision.reached}"
     elif before is not None and before.destination != own.destination and offset > log.start:
         yield f"its settings have changed. Only if they name a new destination, write all records again: {refill}"
-    elif not is_stored and (before := stored or before) and before.topic_id != own.topic_id:
+    elif not is_stored and (before := stored or before) and _may_lack_records(own, log, before):
         yield f"{own.topic} was created again, restored or promoted. The destination may have records that it lacks."
     if is_stored and rule is Rule.GROUP and commit.is_seek and offset > log.start:
         yield f"the destination has no checkpoint of {own.topic}, so it begins at the offsets of its group."

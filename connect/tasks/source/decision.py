@@ -94,7 +94,7 @@ def topic_change(output: Output, setting: str, topic: TopicState, offsets: Topic
         return Change.DELETED
     # A cut never divides a transaction, so positions that were copied at the same cut match the topic.
     is_copied_together = output.offsets_id != offsets.topic_id and is_same_cut(topic, offsets)
-    is_copied_together &= not _was_replaced_before_cut(output, topic, offsets)
+    is_copied_together &= not _differs_from_cut(output, topic, offsets)
     if not is_copied_together and lost_offsets(output, topic):
         return Change.LOST_RECORDS
     if output.tables and topic.partitions != len(output.ends):
@@ -102,14 +102,14 @@ def topic_change(output: Output, setting: str, topic: TopicState, offsets: Topic
     return Change.OLDER_POSITION if _is_ahead(output, topic, offsets) else Change.NONE
 
 
-def _was_replaced_before_cut(output: Output, topic: TopicState, offsets: TopicState) -> bool:
-    """Whether a topic had been restored or recreated without the positions, before both were copied."""
+def _differs_from_cut(output: Output, topic: TopicState, offsets: TopicState) -> bool:
+    """Whether the cut has left out a partition, or the topic had been restored or recreated without the positions."""
     origin = topic.origin
-    if origin is None or offsets.origin is None or origin.topic_id == output.topic_id:
+    if origin is None or offsets.origin is None:
         return False
     # An origin names only the last copy. After several, the end offsets still tell, since every copy keeps them.
     is_shorter = any(origin.end(number) < end for number, end in enumerate(output.ends))
-    return is_shorter or offsets.origin.topic_id == output.offsets_id
+    return is_shorter or (origin.topic_id != output.topic_id and offsets.origin.topic_id == output.offsets_id)
 
 
 def _is_ahead(output: Output, topic: TopicState, offsets: TopicState) -> bool:

@@ -7,6 +7,7 @@ from ottla.client import Client
 
 from ...connector import Source
 from ..calls import call
+from ..sites import TaskSite
 from .offset_store import records_in_group
 from .other_groups import has_left, positions_elsewhere
 
@@ -16,8 +17,10 @@ TIMEOUT_S = 5.0
 async def reason_to_keep(client: Client, source: Source, name: str, group: str, offsets: str) -> str:
     """Return why a removed source's resources must be kept, or "" if they can be dropped.
 
-    They are kept if they may belong to a source of the same name in another worker group.
+    They are kept if they may belong to a source of the same name in another worker group, or at the primary.
     """
+    if (await TaskSite.of(client)).is_drill:
+        return "this cluster is in a drill"
     async for other, positions in positions_elsewhere(client, name, offsets):
         if any(map(source.shares_resources, positions)):
             return f"{name} has positions in the worker group {other}"

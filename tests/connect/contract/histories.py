@@ -25,6 +25,14 @@ EVENTS = {
     "failback": "mirror send run | promote send fail_back",
     "failback_whole": "mirror | promote send run fail_back",
     "failback_both": "mirror send run | promote send run fail_back",
+    "switched": "| switch",
+    "switched_back": "| switch send run switch",
+    "switched_twice": "| switch switch",
+    "switched_thrice": "| switch send switch switch",
+    "failed_over": "send mirror_pair run | fail_over",
+    "failed_over_behind": "mirror_pair send run | fail_over",
+    "failed_over_and_back": "mirror_pair send run | fail_over send switch",
+    "failed_over_long_ago": "mirror_pair send run | fail_over send switch switch",
 }
 SINK_EVENTS = EVENTS | {
     "poison": "| poison tombstone",
@@ -62,7 +70,7 @@ SOURCE_EVENTS = EVENTS | {
 def together(events, *names):
     """Return the steps of events that happen with no run in between."""
     parts = [events[name].split("|") for name in names]
-    parts.sort(key=lambda each: "promote" not in each[1])  # a mirror needs the topics as they were
+    parts.sort(key=lambda each: "mirror" not in each[0])  # a mirror needs the topics as they were
     if sum("mirror" in before for before, _ in parts) > 1:  # and each promotion its own standby
         return "", " ".join(before + after for before, after in parts)
     return " ".join(before for before, _ in parts), " ".join(after for _, after in parts)
@@ -84,6 +92,8 @@ def directed(events, *groups):
 def generated(events, seed, length):
     """Return a history of at least so many events."""
     rng = Random(seed)
+    left_out = rng.choice([{"promote"}, {"switch", "fail_over"}])  # a successor accepts no failback
+    events = {name: steps for name, steps in events.items() if left_out.isdisjoint(steps.split())}
     steps = [rng.choice(["", "", "route"]), rng.choice(["send run", "send run", "send kill run", "send_one run"])]
     while length > 0:
         names = rng.choices(list(events), k=rng.choice([1, 1, 2, 2, 2, 3]))

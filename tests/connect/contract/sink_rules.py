@@ -15,7 +15,7 @@ ALL = frozenset(SINKS)
 AT_LEAST_ONCE = {kind for kind, row in SINKS.items() if row.strategy == GROUP}
 UNREADABLE = {kind for kind, row in SINKS.items() if row.strategy != STORED}
 NEW_HISTORY = {"recreate", "new_cluster"}
-FORKS = {"restore_topic", "restore_cluster", "promote", "fail_back"}
+FORKS = {"restore_topic", "restore_cluster", "promote", "fail_back", "fail_over"}
 CRASHES = {"kill", "kill_at_start", "kill_one", "replace"}
 LOST_DESTINATION = {"other_destination", "empty", "go_back"}
 

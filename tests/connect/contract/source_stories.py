@@ -25,6 +25,12 @@ NEW_ORIGIN = {"other_origin", "replace_origin"}
 
 UNDETECTABLE = (
     Undetectable(
+        {"mqtt", "webhook"},
+        {"fail_over"},
+        "keeps its gap",
+        "The sender gets its acknowledgement before the standby has the row.",
+    ),
+    Undetectable(
         {kind for kind, row in SOURCES.items() if not row.system.keeps_rows},
         NEW_TOPIC | OLDER_CLUSTER | {"restore_topic"},
         "keeps its gap",
@@ -32,7 +38,7 @@ UNDETECTABLE = (
     ),
     Undetectable(
         {kind for kind, row in SOURCES.items() if not row.is_exact},
-        CRASHES | OLDER_CLUSTER | {"start"},
+        CRASHES | OLDER_CLUSTER | {"start", "fail_over"},
         "repeats",
         "The origin gives its position, or gets its acknowledgement, only after the rows.",
     ),
@@ -58,7 +64,7 @@ UNDETECTABLE = (
 STOPS = (
     ({"restore_topic"}, ALL - {"postgres"}),
     (NEW_ORIGIN, {"postgres", "kafka"}),
-    (OLDER_CLUSTER, {"postgres"}),
+    (OLDER_CLUSTER, {"postgres", "outbox"}),
 )
 """The steps after which these sources may stop."""
 READS_AGAIN = NEW_TOPIC | NEW_ORIGIN | OLDER_CLUSTER | {"restore_topic", "grow"}

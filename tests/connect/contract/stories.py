@@ -9,7 +9,7 @@ import itertools
 import re
 import shlex
 import signal
-from contextlib import AsyncExitStack, redirect_stderr, redirect_stdout
+from contextlib import AsyncExitStack, asynccontextmanager, redirect_stderr, redirect_stdout
 from random import Random
 
 import ottla.client as ottla
@@ -17,11 +17,12 @@ from ottla.backup.create import BackupSelection, make_backup
 from ottla.backup.locations import DirectoryLocation
 from ottla.backup.restore import RestoreSelection, restore
 from ottla.cli import main
-from ottla.cli.mirror import changes
+from ottla.cli.mirror import changes, sites
 from ottla.client.mirrors import read_state
 from ottla.client.testing import cluster
 from ottla.common.tasks import cancel_and_wait
 from ottla.mirror import process
+from ottla.mirror.roles import read_site
 from ottla.mirror.settings import MirrorSettings
 from tests.helpers.polling import freeze, until
 
@@ -53,6 +54,7 @@ class Site(AsyncExitStack):
     async def __aenter__(self):
         nodes = await self.enter_async_context(cluster(kafka=True, **NODE))
         self.client = await self.enter_async_context(ottla.connect(nodes))
+        self.client.cluster.follows = False
         self.servers, self.kafka, self.log = nodes.servers[0], nodes.kafka_servers[0], {}
         return self
 
@@ -173,6 +175,7 @@ class Story(AsyncExitStack):
         self.rng, self.numbers = Random(seed), itertools.count(1)
         self.cells, self.steps, self.failures = [], [], []
         self.is_routed = False
+        self._pair = ()  # the source and the destination of the mirror for switches and failovers
         self._printing = asyncio.Lock()
 
     async def play(self, kinds, history):
@@ -336,3 +339,45 @@ class Story(AsyncExitStack):
         await self._copy()
         await self.promote()
         await self.standby.aclose()
+
+    # --- switches and failovers, during which workers keep running ----------------------------------------------------
+
+    @asynccontextmanager
+    async def _paired(self):
+        """Run the mirror between the cluster and its standby, and wait for a new cut."""
+        if self.site not in self._pair:
+            self.standby = await self.enter_async_context(Site())
+            self._pair = self.site, self.standby
+        async with ottla.connect(self._pair[1].servers) as client:
+            running = asyncio.create_task(process.run(client, MirrorSettings(source=self._pair[0].kafka)))
+            try:
+                await self._next_cut(running)
+                yield
+            finally:
+                await cancel_and_wait(running)
+
+    async def _next_cut(self, running):
+        client, log = self.standby.client, dict(self.site.log)
+        began_ms = client.cluster.clock.now_ms()
+
+        async def is_taken():
+            assert not running.done(), running.result()
+            state = (await read_site(client)).role == "standby" and (await read_state(client, "main")).state
+            return state and state.cut and state.cut.time_ms > began_ms and not any(it.blocks for it in state.notices)
+
+        await until(is_taken, interval_s=0.2)
+        self.standby.log = log
+
+    async def mirror_pair(self):
+        async with self._paired():
+            pass
+
+    async def switch(self):
+        async with self._paired():
+            await sites.switch(self.standby.client, None, yes=True)
+        self.site, self.standby = self.standby, self.site
+
+    async def fail_over(self):
+        await sites.failover(self.standby.client, None, force=True, yes=True)
+        self.site, self.standby = self.standby, self.site
+        await self.mirror_pair()

@@ -29,9 +29,11 @@ QUICK = (
     ("sources", "files postgres poll", "topic_restored other_origin"),
     ("sources", "sqlite redis guide", "topic_deleted+killed origin_replaced"),
     ("sources", "outbox webhook mqtt singer file_stream", "killed"),
+    ("sources", "postgres outbox", "failed_over_behind idle:switched"),
 )
 """The connectors and events for each change. All other cells are nightly."""
 WHILE_IDLE = {"recreated", "grown", "emptied", "yesterday", "transactions", "compacted", "topic_deleted"}
+WHILE_IDLE |= {"switched", "switched_twice", "failed_over", "failed_over_behind"}
 FEW = {"killed", "poison", "outage", "recreated", "topic_restored", "topic_deleted", "other_origin", "origin_replaced"}
 """The single events for dlt, whose runs take seconds, and for the second name of the search sink."""
 FOUND = ("recreated+overtaken", "cluster_restored+overtaken", "grown idle:restart", "failback+failback")
@@ -48,7 +50,17 @@ FOUND_IN_SOURCES = {
     "killed_after_warning": ("singer poll", "send run replace_origin send kill send kill run"),
 }
 """Histories in which sources or their judge have been wrong."""
-ROUTED = {"restart", "killed", "zombie", "added_topic", "yesterday", "renamed", "topic_restored", "failback"}
+ROUTED = {
+    "restart",
+    "killed",
+    "zombie",
+    "added_topic",
+    "yesterday",
+    "renamed",
+    "topic_restored",
+    "failback",
+    "switched",
+}
 
 
 def test_every_connector_has_a_row():

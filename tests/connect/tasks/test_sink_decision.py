@@ -13,6 +13,7 @@ from ottla.connect.tasks.sink import decision
 from ottla.connect.tasks.sink.decision import ALL, STOPS, Commit, Decision, Log, Rule, Traits
 from ottla.connect.tasks.sink.resolution import accepting, explained
 from ottla.protocol.mirrors import TopicOrigin
+from ottla.protocol.sites import Site
 
 OWN = Checkpoint("t", 0, 0, "id", "0", "copy", "there", "")
 STORES = Traits(Strategy.STORED_CHECKPOINT)
@@ -36,7 +37,21 @@ def facts(stored=None, commit=Commit(), *, traits=STORES, own=OWN, start=10, **l
     return traits, own, Log(start, 100, **log), commit, stored
 
 
+def in_term_3(failover_term, generation=3):
+    """A sink that has last run in term 0."""
+    origin = TopicOrigin("c", "id", forks=(90,), generation=generation)
+    own = replace(OWN, topic_id="standby", history=str(generation), term=3)
+    return {"origin": origin, "own": own, "site": Site(term=3, failover_term=failover_term)}
+
+
 CASES = [
+    (Rule.CHECKPOINT, 50, facts(at(50), committed(40, 40), **in_term_3(0))),
+    (Rule.CHECKPOINT, 50, facts(at(50), committed(50, 50), **in_term_3(1))),
+    (Rule.FORKED, 40, facts(at(50), committed(40, 40), **in_term_3(1))),
+    (Rule.FORKED, 40, facts(at(50), committed(40, 40), **in_term_3(0, generation=4))),  # also restored
+    (Rule.CHECKPOINT, 50, facts(at(50, topic_id="standby", history="1", drill_fork=50))),
+    (Rule.DRILL, 50, facts(at(70, topic_id="standby", history="1", drill_fork=50), committed(40, 40))),
+    (Rule.DRILL, 60, facts(at(70, topic_id="standby", history="1", drill_fork=50), committed(60, 60))),
     (Rule.MOVED, 20, facts(at(50), Commit(20, move="id"))),
     (Rule.MOVED, 30, facts(at(50, output_end=30), Commit(10))),
     (Rule.CHECKPOINT, 50, facts(at(50), Commit(20, move="before a restore"))),
