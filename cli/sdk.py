@@ -59,11 +59,13 @@ def with_client(
     secret_file: Path | None = None,
     login: tuple[str, str] | None = None,
     needs: Sequence[Need] = (),
+    follows: bool = False,
 ) -> T:
     """Run ``work`` with a connected client, and close the client. Raises ConnectFailed if no node responds.
 
     With the cluster's secret in ``secret_file``, the client may do everything. ``login`` has a user and a password that
     replace the command's own login. ``needs`` are checked first, so that one refusal names all that is missing.
+    Only a command that ``follows`` moves to a new primary, or accepts the addresses of two sites.
 
     The hints of errors name commands and options instead of the SDK's methods. With ``is_removal``, the hint for a
     missing topic does not suggest to create it.
@@ -75,7 +77,9 @@ def with_client(
         from ottla.client.client import connect
 
         user, password = (login or (None, None)) if secret_file is None else _owner(secret_file)
-        async with connect(servers, user=user, password=password) as client:
+        client = connect(servers, user=user, password=password)
+        client.cluster.follows = follows
+        async with client:
             if target is not None and target.servers == servers and client.cluster.latest is not None:
                 target.cluster_id = client.cluster.latest.cluster_id
             await require_all(client.cluster, "this command", needs)

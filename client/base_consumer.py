@@ -47,6 +47,7 @@ class BaseConsumer(ABC, Generic[K, V]):
         self._fetcher = Fetcher(cluster, options)
         self._reader = RecordReader(self._fetcher, cluster.clock, decoding or Decoding())
         self._unfinished = UnfinishedRecords(self._fetcher, cluster.clock)
+        self._fetcher.withdraw, self._fetcher.forget = self._unfinished.withdraw, self._unfinished.forget
         self._guard = ReaderGuard()
         self._watches_loops = False  # whether the records of an interrupted loop are read again
         self.is_stopped = False
@@ -304,6 +305,7 @@ class BaseConsumer(ABC, Generic[K, V]):
             partitions=len(self._fetcher.partitions),
             records_read=self._reader.records_read - self._unfinished.undelivered_count,
             unreadable_records=self._reader.unreadable_records,
+            rewound_offsets=self._fetcher.rewound_offsets,
             buffered_bytes=self._fetcher.read_ahead.buffered_bytes,
             lag=sum(filter(None, self._lag().values())),
             seconds=self._cluster.clock.monotonic() - self._started_s,

@@ -17,6 +17,7 @@ with without_collector():
     from ottla.common.clock import Clock
     from ottla.common.durations import Duration
     from ottla.common.randomness import RandomSource
+    from ottla.protocol.addresses import Address
     from ottla.protocol.topic_patterns import BadPattern, check_pattern
 
     from .cluster.connect_options import DEFAULT_SERVERS, default_servers, parse_servers, reach
@@ -110,18 +111,19 @@ def connect(
     credentials, tls = reach(addresses, user=user, password=password, token=token, ca=ca, cert=cert, key=key)
     rack = check_rack(os.environ.get("OTTLA_CLIENT_RACK", ""))
 
-    def cluster(clock: Clock | None = None, rng: RandomSource | None = None) -> Cluster:
+    def cluster(known: Iterable[Address], clock: Clock | None = None, rng: RandomSource | None = None) -> Cluster:
         login = None if credentials is None else Login(credentials, scheme_of(tls))
-        return Cluster(addresses, clock=clock, rng=rng, login=login, tls=tls)
+        return Cluster(known, clock=clock, rng=rng, login=login, tls=tls)
 
-    def create() -> Client:
-        client = Client(cluster(clock, chance if random_source is None else random_source))
+    def create(known: Iterable[Address]) -> Client:
+        client = Client(cluster(known, clock, chance if random_source is None else random_source))
+        succession = client.cluster.succession
         client.cluster.rack = rack
-        client._another_cluster = cluster
-        client._another = create
+        client._another_cluster = lambda: cluster(succession.servers)
+        client._another = lambda: create(succession.servers)
         return client
 
-    return create()
+    return create(addresses)
 
 
 class Client:

@@ -29,6 +29,7 @@ from .consume.unfinished_records import ColumnDelivery
 from .errors import ConfigError, ConnectFailed, OttlaError
 from .grants import advising_grants, to_consume
 from .group.commits import OffsetAndMetadata, ToCommit
+from .group.following import FollowingMembership
 from .group.options import GroupOptions
 from .group.partitions import Consumed, GroupPartitions, MakeMembership, in_callback
 from .interrupts import hide_sdk_frames
@@ -88,6 +89,8 @@ class GroupConsumer(BaseConsumer[K, V]):
         self._commits, self._membership = self._assigned.commits, self._assigned.membership
         self._fetcher.continues_without = self._continues_without
         self._fetcher.needs = to_consume(subscribed.topics, group)
+        if group is not None:  # it rejoins only when the handler has finished the records of the old history
+            self._fetcher.forget = lambda keys: None
         self._watches_loops = True
         self._tasks = self._assigned.tasks
         self._started = self._gone = False
@@ -278,6 +281,7 @@ class GroupConsumer(BaseConsumer[K, V]):
                 self._unfinished.acknowledge()
             return self._assigned.finished(self._fetcher.partitions)
         given = checked_offsets(offsets)
+        self._assigned.parked.check(given, self._fetcher.partitions)
         return {key: OffsetAndMetadata.at(self._partition(*key), offset) for key, offset in given.items()}
 
     @property
@@ -353,11 +357,11 @@ class GroupConsumer(BaseConsumer[K, V]):
 
     async def beginning_offsets(self) -> dict[TopicPartition, int]:
         """Return the first available offset of each assigned partition. Raises OttlaError."""
-        return await self._boundary_offsets(self._named(()), EARLIEST)
+        return await self._boundary_offsets(self._owned(), EARLIEST)
 
     async def end_offsets(self) -> dict[TopicPartition, int]:
         """Return the offset after the last readable record of each assigned partition. Raises OttlaError."""
-        return await self._boundary_offsets(self._named(()), LATEST)
+        return await self._boundary_offsets(self._owned(), LATEST)
 
     async def offsets_for_times(self, timestamps_ms: Mapping[tuple[str, int], int]) -> dict[TopicPartition, int | None]:
         """Return, by partition, the offset of the first record at or after a timestamp, or None without such a record.
@@ -369,13 +373,20 @@ class GroupConsumer(BaseConsumer[K, V]):
         given = by_pair("timestamps_ms", timestamps_ms)
         return await self._offsets_at({self._partition(*key): at_ms for key, at_ms in given.items()})
 
+    def _owned(self) -> list[PartitionState]:
+        self._check_open()
+        return list(self._fetcher.partitions.values())
+
     def _named(self, keys: tuple[tuple[str, int], ...]) -> list[PartitionState]:
         self._check_open()
-        return [self._partition(*pair(key)) for key in keys or self._fetcher.partitions]
+        return [
+            self._partition(*pair(key)) for key in keys or (*self._fetcher.partitions, *self._assigned.parked.keys())
+        ]
 
     def _partition(self, topic: str, partition: int) -> PartitionState:
         self._check_open()
-        found = self._fetcher.partitions.get(pair((topic, partition)))
+        key = pair((topic, partition))
+        found = self._fetcher.partitions.get(key) or self._assigned.parked.find(key)
         if found is None:
             self._fetcher.check()
             hint = "Use a partition of its assignment."
@@ -389,6 +400,12 @@ class GroupConsumer(BaseConsumer[K, V]):
 def hand_records_on(consumer: GroupConsumer[Any, Any]) -> None:
     """Declare that other tasks process the records, so that cancelling the reading task does not redeliver them."""
     consumer._watches_loops = False
+
+
+def end_at_move(consumer: GroupConsumer[Any, Any]) -> None:
+    """Do not join the group at a new primary, because the caller replaces the consumer after ``until_moved``."""
+    assert isinstance(consumer._membership, FollowingMembership)
+    consumer._membership.rejoins = False
 
 
 def resume_expired_offsets(consumer: GroupConsumer[Any, Any]) -> None:

@@ -9,7 +9,6 @@ outcome is unknown, the id is not used for another append: that attempt may stil
 
 import asyncio
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
 from itertools import repeat
@@ -40,7 +39,7 @@ from ottla.protocol.requests import ErrorResponse
 from .cluster.backoff import backoff_s
 from .cluster.connection import ConnectionLost
 from .cluster.leader_requests import ask_leader
-from .cluster.metadata import Cluster, Leader, is_unknown_request
+from .cluster.metadata import Cluster, ClusterReplaced, Leader, is_unknown_request
 from .cluster.tasks import TaskSupervisor
 from .consume.arguments import check_limit
 from .consume.reader import Decoding, decoded
@@ -144,6 +143,7 @@ class _Session:
 
     producer_id: ProducerId
     epoch: ProducerEpoch
+    moves: int  # of the client, when it got the id
     sequences: dict[tuple[TopicId, int], int] = field(default_factory=dict)
 
 
@@ -157,6 +157,7 @@ class _Write:
     batch: ConditionalBatch
     session: _Session | None = None
     sent_to: TopicId | None = None
+    may_be_copied: bool = False  # such an attempt went to a former primary
 
 
 class Appended(NamedTuple):
@@ -224,10 +225,13 @@ class KeyCalls:
         encoded, limit_s = await _encoded_key(topic, key, decoding), seconds_of("timeout_s", timeout_s)
         records: list[ConsumerRecord[Any, Any]] = []
         offset: int | None = start
+        failovers = self._cluster.succession.failovers
         while offset is not None and (limit is None or len(records) < limit):
             count = HISTORY_PAGE_MAX if limit is None else min(HISTORY_PAGE_MAX, limit - len(records))
             page, offset = await self.page(topic, encoded, decoding, offset, count, limit_s)
             records += page
+            if failovers != self._cluster.succession.failovers:  # the pages may be of two histories
+                records, offset, failovers = [], start, self._cluster.succession.failovers
         return records
 
     async def page(
@@ -296,12 +300,14 @@ class KeyCalls:
                 except OttlaError as error:
                     await retries.pause(error)
         except OttlaError as error:
-            if write.sent_to is not None:
+            if write.sent_to is not None or write.may_be_copied:
                 raise DeliveryTimeout(f"it is unknown whether the records are stored: {error.args[0]}") from error
             raise
         finally:
             if write.session is not None and write.sent_to is None:
                 self._sessions.append(write.session)
+        if result.is_conflict and write.may_be_copied and (result.offset or 0) >= (batch.after or 0):
+            raise DeliveryTimeout("it is unknown whether the records are stored: the former primary did not respond.")
         if result.is_conflict:
             raise Conflict(batch.topic, batch.after, result.offset)
         assert result.offset is not None
@@ -310,9 +316,13 @@ class KeyCalls:
     async def _attempt(self, write: _Write) -> tuple[int, KeyResult]:
         name, key, records, _, after, expected_id = write.batch
         topic, topic_id = await self._checked_topic(name)
+        if write.session is not None and write.session.moves != self._cluster.succession.moves:
+            # The successor cannot recognize a retry, but the condition fails there if it has the records.
+            write.may_be_copied |= write.sent_to is not None
+            write.session = write.sent_to = None
         if (earlier := write.sent_to) not in (None, topic_id) or expected_id not in (None, topic_id):
             raise TopicNotFound(f"the topic {name} was deleted.")
-        session = write.session or (self._sessions.pop() if self._sessions else await self._new_session())
+        session = write.session or await self._free_session()
         partition, write.session = key_partition(key, len(topic.partitions)), session
         leader, sequence = self._leader(topic_id, partition), session.sequences.get((topic_id, partition), 0)
         batch = records.build(session.producer_id, session.epoch, sequence)
@@ -331,12 +341,15 @@ class KeyCalls:
             session.sequences[topic_id, partition] = (sequence + records.record_count) % SEQUENCE_COUNT
         return partition, result
 
-    async def _new_session(self) -> _Session:
+    async def _free_session(self) -> _Session:
+        while self._sessions:
+            if (session := self._sessions.pop()).moves == self._cluster.succession.moves:
+                return session
         response, _ = await self._cluster.ask_any(InitProducerIdRequest(), timeout_s=RESPONSE_TIMEOUT_S)
         if isinstance(response, ErrorResponse):
             raise error_for(response.error, response.message)
         assert isinstance(response, InitProducerIdResponse)
-        return _Session(response.producer_id, response.producer_epoch)
+        return _Session(response.producer_id, response.producer_epoch, self._cluster.succession.moves)
 
     # --- requests ----------------------------------------------------------------------------------------------------
 
@@ -369,7 +382,7 @@ class KeyCalls:
             if not result.error:
                 return result
             self._cluster.hint(destination.topic_id, item.partition, result.leader, result.leader_epoch)
-            result = _error_of(result.error, result.message)
+            result = self._cluster.succession.refusal(result.message) or _error_of(result.error, result.message)
         if isinstance(result, ConnectionLost) or result.code == ErrorCode.REQUEST_TIMED_OUT.stable_code:
             self._cluster.suspect(destination.broker)  # an isolated leader would keep naming itself in its metadata
         raise result
@@ -422,8 +435,11 @@ class _Retries:
         if not error.retriable or self._cluster.clock.monotonic() + pause_s > self._until_s:
             raise error
         await asyncio.sleep(pause_s)
-        with suppress(OttlaError):
+        try:
             await self._cluster.refresh((self._topic,))
+        except OttlaError as failed:
+            if isinstance(failed, ClusterReplaced):
+                raise
 
 
 def _error_of(code: ErrorCode, message: str) -> OttlaError:

@@ -32,6 +32,7 @@ class ConsumerMetrics(msgspec.Struct, frozen=True, kw_only=True):
     ``lag`` is the sum over all partitions, from high watermarks that are a few seconds old at most. ``records_read``
     includes skipped records. ``buffered_bytes`` counts prefetched records. ``commits`` is 0 without a group.
     ``unreadable_records`` counts the records in the batches that ``skip_unreadable`` has skipped.
+    ``rewound_offsets`` counts the offsets that the consumer had read, and that a failover has lost.
 
     ``commit_latency_ms_*`` are percentiles over the newest successful commits, automatic ones too, or None before the
     first one. They include retries, and in a transaction the time until the transaction is committed.
@@ -48,6 +49,7 @@ class ConsumerMetrics(msgspec.Struct, frozen=True, kw_only=True):
     unreadable_records: int = 0
     commit_latency_ms_p50: float | None = None
     commit_latency_ms_p99: float | None = None
+    rewound_offsets: int = 0
 
 
 class ClientMetrics(msgspec.Struct, frozen=True, kw_only=True):

@@ -14,6 +14,9 @@ flushes. The first error makes the transaction abort-only, even if the program c
 and later calls raise. BufferFull from a ``_nowait`` method leaves the transaction open, since the refused records never
 joined it. A transaction that has sent nothing ends without a request.
 
+When the client moves to a new primary, an open transaction becomes abort-only. Only after a switch, one without a
+``consumer`` of which nothing is acknowledged begins again there, with a new producer id.
+
 Invariants: A client has at most one open transaction for each transactional id. The commit is requested only after all
 records and offsets are acknowledged. After an abort, ``consumer`` is rewound, and returns the same records again. If
 the outcome of the commit is unknown, its positions are unknown, too, and the consumer fails.
@@ -22,16 +25,19 @@ the outcome of the commit is unknown, its positions are unknown, too, and the co
 import asyncio
 import logging
 from collections.abc import Callable, Coroutine, Mapping
-from contextlib import closing
+from contextlib import closing, suppress
 from datetime import datetime
 from types import EllipsisType, TracebackType
 from typing import Any, Self, TypeVar
 
 from ottla.common.durations import Duration, seconds_of
+from ottla.common.tasks import cancel_and_wait
+from ottla.log.model import TopicPartition
 from ottla.protocol.committed_offsets import TransactionOf
 
 from .cluster.coordinator import GroupCoordinatorClient
 from .cluster.metadata import Cluster
+from .cluster.moves import Move, Moved, OnMove
 from .cluster.tasks import despite_cancellation
 from .consume.arguments import check_timeout, checked_offsets
 from .consume.options import check_name
@@ -98,6 +104,8 @@ class Transaction(SendsColumns[K, V]):
         self._stopping: asyncio.Task[None] | None = None
         self._calls = 0  # running calls of ``send`` and ``commit_offsets``
         self._is_empty = True  # nothing was given to send, so an abort needs no request
+        self._unended: CurrentTransaction | None = None  # until its commit or abort begins
+        self._listener: OnMove | None = None
 
     # --- lifecycle ----------------------------------------------------------------------------------------------------
 
@@ -119,7 +127,24 @@ class Transaction(SendsColumns[K, V]):
             self._open = self._producer = None
             self._id.release()
             raise
+        self._unended = self._open
+        self._listener = OnMove(self._moved)
+        self._cluster.succession.listen(self._listener)
         return self
+
+    def _moved(self, move: Move) -> None:
+        if (opened := self._unended) is None or opened.failure is not None:
+            return
+        if not move.is_lossless or opened.ends or opened.has_offsets or opened.is_moving:
+            opened.fail(Moved())
+        else:
+            opened.continuing = asyncio.create_task(self._begin_again(opened), name="ottla-move-transaction")
+
+    async def _begin_again(self, opened: CurrentTransaction) -> None:
+        try:
+            opened.identity = await self._id.begin(self._timeout_ms, timeout_s=self._options.delivery_timeout_s)
+        except OttlaError as error:
+            opened.fail(error)
 
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
@@ -140,11 +165,12 @@ class Transaction(SendsColumns[K, V]):
                 raise
             await self._complete(self._commit(opened, began_s))
         finally:
-            self._open = self._producer = None
+            self._open = self._producer = self._unended = self._listener = None
             self._id.release()
 
     async def _complete(self, end: Coroutine[Any, Any, None]) -> None:
         """Await ``end``, a commit or abort, even if the caller is cancelled: an open transaction blocks readers."""
+        self._unended = None
         with self._cluster.closing():
             await despite_cancellation(end, ABORT_S + 1)
 
@@ -182,6 +208,7 @@ class Transaction(SendsColumns[K, V]):
             await asyncio.sleep(0)
         self._open = None  # later calls are refused
         await producer.close()
+        await opened.has_continued()
         if opened.failure is not None:
             raise opened.failure
 
@@ -193,11 +220,15 @@ class Transaction(SendsColumns[K, V]):
         failure = opened.fail(error)
         if error is failure and isinstance(failure.__cause__, OttlaError) and not failure.retriable:
             self._id.log_refusal(failure)
-        await self._complete(self._stop_and_abort(failure, error))
+        await self._complete(self._stop_and_abort(failure, error, opened.continuing))
 
-    async def _stop_and_abort(self, failure: TransactionAborted, error: BaseException) -> None:
+    async def _stop_and_abort(
+        self, failure: TransactionAborted, error: BaseException, continuing: "asyncio.Task[None] | None"
+    ) -> None:
         assert self._stopping is not None
         try:
+            if continuing is not None:
+                await cancel_and_wait(continuing)
             await asyncio.wait([self._stopping])
             if self._is_empty:
                 self._id.leave_empty()
@@ -428,14 +459,23 @@ class Transaction(SendsColumns[K, V]):
         if not given:
             return
         opened.has_writes = True
-        coordinator = self._id.groups.setdefault(group, GroupCoordinatorClient(self._cluster, group))
-        work = commit_in_transaction(
-            coordinator,
-            self._named(opened),
-            {key: OffsetAndMetadata(offset) for key, offset in given.items()},
-            timeout_s=self._options.delivery_timeout_s,
-        )
-        await self._await_part(opened, work)
+        positions = {key: OffsetAndMetadata(offset) for key, offset in given.items()}
+        await self._await_part(opened, self._commit_offsets(opened, group, positions))
+
+    async def _commit_offsets(
+        self, opened: CurrentTransaction, group: str, offsets: Mapping[TopicPartition, OffsetAndMetadata]
+    ) -> None:
+        timeout_s = self._options.delivery_timeout_s
+        while await opened.has_continued():
+            coordinator = self._id.groups.setdefault(group, GroupCoordinatorClient(self._cluster, group))
+            coordinator.pin()
+            with suppress(Moved):
+                await commit_in_transaction(coordinator, self._named(opened), offsets, timeout_s=timeout_s)
+                if not coordinator.is_stale:
+                    opened.has_offsets = True
+                    return
+        assert opened.failure is not None
+        raise opened.failure
 
     def consumed_up_to(self, offsets: Mapping[tuple[str, int], int]) -> None:
         """Commit the positions of ``consumer`` only up to these offsets, by (topic, partition).

@@ -21,6 +21,8 @@ STANDBY_EXPIRY_MS = 7 * 86_400_000
 EPOCH_STEP = 1 << 16
 """A promotion raises leader epochs to a multiple of this, above those that the source can have reached meanwhile."""
 SERVERS_MAX = STANDBYS_MAX = 16
+SWITCHING, NAMES_SUCCESSOR = "this cluster is switching to its standby", "The primary of term"
+"""The SDK recognizes a fence by these parts of a refusal, since Kafka has no error code for one."""
 
 _Text = Annotated[str, msgspec.Meta(max_length=300)]
 _Servers = Annotated[tuple[_Text, ...], msgspec.Meta(max_length=SERVERS_MAX)]
@@ -81,9 +83,9 @@ class Site(msgspec.Struct, frozen=True, array_like=True):
     def refusal(self) -> str:
         """Why a fenced or draining cluster refuses a request."""
         if not self.has_successor:
-            return "this cluster is switching to its standby: see ottla status"
+            return f"{SWITCHING}: see ottla status"
         role = "was deposed" if self.role == "deposed" else "is a standby"
-        return f"this cluster {role}. The primary of term {self.term} is {self.peer}"
+        return f"this cluster {role}. {NAMES_SUCCESSOR} {self.term} is {self.peer}"
 
     @property
     def peer(self) -> str:

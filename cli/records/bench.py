@@ -50,7 +50,9 @@ class BenchOptions(NamedTuple):
 
 def bench_produce(servers: str, options: BenchOptions, output: Output) -> None:
     """Run the benchmark and print its result."""
-    result = with_client(servers, lambda client: measure_produce(client, options), needs=to_produce(options.topic))
+    result = with_client(
+        servers, lambda client: measure_produce(client, options), needs=to_produce(options.topic), follows=True
+    )
     if output is not Output.table:
         show_document(result, output)
         return
@@ -193,7 +195,9 @@ class EndToEndOptions(NamedTuple):
 def bench_consume(servers: str, topic: str, records: int | None, group: str | None, output: Output) -> None:
     """Read a topic, decode every record, and print the measured speed."""
     needs = to_consume([topic], group)
-    result = with_client(servers, lambda client: measure_consume(client, topic, records, group), needs=needs)
+    result = with_client(
+        servers, lambda client: measure_consume(client, topic, records, group), needs=needs, follows=True
+    )
     if output is not Output.table:
         show_document(result, output)
         return
@@ -288,7 +292,7 @@ async def next_within(iterator: AsyncIterator[T], seconds: float) -> T | None:
 def bench_end_to_end(servers: str, options: EndToEndOptions, output: Output) -> None:
     """Send and receive records in this process, so that one clock times both, and print their latency."""
     needs = [*to_produce(options.topic), *to_consume([options.topic])]
-    result = with_client(servers, lambda client: measure_end_to_end(client, options), needs=needs)
+    result = with_client(servers, lambda client: measure_end_to_end(client, options), needs=needs, follows=True)
     if output is not Output.table:
         show_document(result, output)
         return

@@ -227,7 +227,7 @@ def consume(servers: str, options: ConsumeOptions, show: "Callable[[ConsumerReco
             await cancel_and_wait(*readers, flushing)
             printer.flush()
 
-    with_client(servers, work, needs=to_consume(options.topics, options.group))
+    with_client(servers, work, needs=to_consume(options.topics, options.group), follows=True)
 
 
 def _check_order(options: ConsumeOptions, start: StartPosition, end: str | int | TimestampPosition | None) -> None:

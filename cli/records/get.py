@@ -34,7 +34,7 @@ def get(servers: str, topic: str, key: str, shape: str, *, history: bool, raw: b
             start = records[-1].offset + 1
         return start > 0
 
-    if not with_client(servers, print_history if history else print_newest, needs=to_consume([topic])):
+    if not with_client(servers, print_history if history else print_newest, needs=to_consume([topic]), follows=True):
         hint = "" if history else "If it was deleted, --history may show its earlier records. "
         hint += "The key was taken as text. Keys that are stored as numbers or with a schema need the SDK."
         raise NotFound(f"the key {key!r:.100} has no {'records' if history else 'value'} in {topic}", hint=hint)

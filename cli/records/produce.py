@@ -302,7 +302,7 @@ def produce(servers: str, options: ProduceOptions) -> None:
             if sending.oldest_ms is not None:
                 await _warn(client, options.topic, sending.oldest_ms)
 
-        with_client(servers, work, needs=_needs(options))
+        with_client(servers, work, needs=_needs(options), follows=True)
 
 
 def _needs(options: ProduceOptions) -> list[Need]:
@@ -313,7 +313,9 @@ def _needs(options: ProduceOptions) -> list[Need]:
 def _newest_writer(servers: str, options: ProduceOptions) -> "JsonWriter":
     from ottla.client.schemas.from_json import newest_writer
 
-    return with_client(servers, lambda client: newest_writer(client.cluster, options.topic), needs=_needs(options))
+    return with_client(
+        servers, lambda client: newest_writer(client.cluster, options.topic), needs=_needs(options), follows=True
+    )
 
 
 async def _send(

@@ -73,7 +73,7 @@ def work(servers: str, options: WorkOptions) -> int:
         raise UsageProblem("--around is for Python functions.", hint="Name both as module:function.")
     function = None if is_program or options.processes else load_function(name, options.around)
     needs = to_consume([options.topic], options.group)
-    return with_client(servers, lambda client: _Worker(options, function).run(client), needs=needs)
+    return with_client(servers, lambda client: _Worker(options, function).run(client), needs=needs, follows=True)
 
 
 class _Worker:

@@ -9,6 +9,7 @@ import msgspec
 from ottla.protocol.dry_runs import ValidateSchemasRequest
 from ottla.protocol.requests import ErrorResponse
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
+from ottla.protocol.sites import NAMES_SUCCESSOR, SWITCHING
 
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError, error_for
@@ -73,7 +74,13 @@ async def ask_registry(
         try:
             return await _send_once(cluster, request)
         except SchemaRefused as refused:
-            if refused.number != UNAVAILABLE or method == "DELETE" or cluster.clock.monotonic() >= until_s:
+            if (final := cluster.succession.refusal(message := refused.args[0])) is not None:
+                raise final from None
+            if cluster.follows and (SWITCHING in message or NAMES_SUCCESSOR in message):
+                refused.retriable = True
+                if cluster.clock.monotonic() >= until_s + TIMEOUT_S:
+                    raise
+            elif refused.number != UNAVAILABLE or method == "DELETE" or cluster.clock.monotonic() >= until_s:
                 raise
         await asyncio.sleep(FAILOVER_PAUSE_S)
 

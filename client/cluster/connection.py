@@ -8,7 +8,7 @@ import re
 import ssl
 import sys
 from collections.abc import Awaitable, Callable, Collection, Sequence
-from contextlib import suppress
+from contextlib import ExitStack, suppress
 from functools import partial
 from pathlib import PurePath
 from typing import Literal, NamedTuple
@@ -512,6 +512,25 @@ class ConnectionPool:
         self._connector: MeasuringConnector | None = None
         self._bootstrap = bootstrap
         self._warming: dict[Address, asyncio.Task[None]] = {}
+        self._handshakes: list[asyncio.Timeout] = []  # ``reset`` removes them, and lets them expire
+        self.verify: Callable[[Address, Connection], Awaitable[None]] | None = None  # may refuse a new connection
+
+    def sibling(self) -> "ConnectionPool":
+        """Return an empty pool with the same credentials, and a login of its own."""
+        login = None if self._login is None else self._login.sibling()
+        return ConnectionPool(self._clock, self._rng, login=login, tls=self._tls)
+
+    def reset(self, logged_in: "ConnectionPool | None" = None) -> None:
+        """Fail all requests and handshakes at once. Later connections use the token of the sibling ``logged_in``."""
+        for connection in self._connections.values():
+            connection.abort()
+        while self._handshakes:
+            self._handshakes.pop().reschedule(0)
+        self._failed_s.clear()
+        if self._connector is not None:
+            self._connector.clear_dns_cache()
+        if logged_in is not None and logged_in._login is not None:
+            self._login = logged_in._login.sibling(with_token=True)
 
     @property
     def is_distant(self) -> bool:
@@ -597,9 +616,7 @@ class ConnectionPool:
         is_congested = any(each.is_transferring for each in self._connections.values())
         timeout_s = CONGESTED_CONNECT_TIMEOUT_S if is_congested else CONNECT_TIMEOUT_S
         try:
-            connection = await Connection.open(
-                self._session, *address, self._rng, self._login, self._dial, scheme_of(self._tls), timeout_s
-            )
+            connection = await self._handshake(self._session, address, timeout_s)
         except ConnectionLost:
             self.failed(address)
             raise
@@ -607,6 +624,25 @@ class ConnectionPool:
         self._connections[key] = connection
         self._on_open(address)
         return connection
+
+    async def _handshake(self, session: aiohttp.ClientSession, address: Address, timeout_s: float) -> Connection:
+        with suppress(TimeoutError), ExitStack() as unless_used:
+            async with asyncio.timeout(None) as handshake:
+                self._handshakes.append(handshake)
+                try:
+                    connection = await Connection.open(
+                        session, *address, self._rng, self._login, self._dial, scheme_of(self._tls), timeout_s
+                    )
+                    unless_used.callback(connection.abort)
+                    if self.verify is not None:
+                        await self.verify(address, connection)
+                finally:
+                    if is_wanted := handshake in self._handshakes:
+                        self._handshakes.remove(handshake)
+            if is_wanted:
+                unless_used.pop_all()
+                return connection
+        raise ConnectionLost(f"{address}: closed.")
 
     async def authorization(self, address: Address) -> dict[str, str]:
         """Return the ``Authorization`` header for plain HTTP requests to a node. It is empty without a login."""

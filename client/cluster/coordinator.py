@@ -17,6 +17,7 @@ from ..errors import OttlaError, error_for
 from .backoff import backoff_s
 from .connection import Connection, ConnectionLost
 from .metadata import Cluster
+from .moves import Moved
 
 FIND_TIMEOUT_S = 5.0
 RECHECK_S = 5.0
@@ -37,6 +38,16 @@ class CoordinatorConnection:
         self._endpoint: BrokerEndpoint | None = None  # the broker's state when it was found
         self._found_ahead: asyncio.Event | None = None  # while ``find_ahead`` runs
         self.last_failure = ""  # why the latest call of ``retry_forever`` last had to try again
+        self._moves: int | None = None
+
+    def pin(self) -> None:
+        """Send requests only to the client's present cluster. After a move they raise Moved, until the next call."""
+        self._moves = self.cluster.succession.moves
+
+    @property
+    def is_stale(self) -> bool:
+        """Whether the client has moved since ``pin``."""
+        return self._moves is not None and self._moves != self.cluster.succession.moves
 
     async def ask(
         self, request: GroupRequest | TransactionRequest, response_type: type[ResponseT], *, timeout_s: float
@@ -46,11 +57,16 @@ class CoordinatorConnection:
         Raises ConnectionLost or another retriable OttlaError if the coordinator is unknown, has moved or is loading,
         and other OttlaErrors if a broker refuses the request as a whole.
         """
+        moves = self._moves
+        if self.is_stale:
+            raise Moved
         if self._found_ahead is not None:
             await self._found_ahead.wait()
         broker = await self._find()
         try:
             connection = await self.cluster.connection(broker, "control")
+            if moves is not None and moves != self.cluster.succession.moves:
+                raise Moved
             watch = (RECHECK_S, partial(self._watch, broker, connection)) if timeout_s > RECHECK_S else None
             response = (await connection.request(request, timeout_s=timeout_s, watch=watch)).message
         except ConnectionLost:
@@ -111,7 +127,7 @@ class CoordinatorConnection:
         if error in _MOVED and self._broker is not None:
             self.cluster.suspect(self._broker)  # if it is cut off from the quorum, it would name itself again
             self._broker = None
-        return error_for(error, message)
+        return self.cluster.succession.refusal(message) or error_for(error, message)
 
     async def _find(self) -> BrokerId:
         if self.cluster.is_replaced:  # as a member of its group, this client would own partitions that it cannot read

@@ -141,6 +141,13 @@ class Login:
         # Gets the brokers with which a distant node confirms a login.
         self.on_metadata: Callable[[MetadataResponse], None] = lambda metadata: None
 
+    def sibling(self, *, with_token: bool = False) -> "Login":
+        """Return an independent login with the same credentials."""
+        login = Login(self._credentials, self._scheme)
+        if with_token:
+            login._token, login._renewed_at_s = self._token, self._renewed_at_s
+        return login
+
     @property
     def needs_handshake(self) -> bool:
         """Whether the next token takes a login with a password."""

@@ -4,9 +4,9 @@ import asyncio
 import itertools
 import ssl
 import weakref
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from typing import NamedTuple, Protocol
+from typing import NamedTuple
 
 import msgspec
 
@@ -16,9 +16,10 @@ from ottla.common.tasks import cancel_and_wait, retrieve_exception
 from ottla.log.model import BrokerId, LeaderEpoch, TopicId, TopicIdPartition
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.message import CLUSTER_PARTITIONS_MAX, PIECE, pieces
+from ottla.protocol.message import PIECE, pieces
 from ottla.protocol.metadata import BrokerEndpoint, MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.protocol.requests import ErrorResponse, Request, Response
+from ottla.protocol.sites import NO_SITE
 from ottla.protocol.topic_patterns import matching as matching
 
 from ..errors import (
@@ -40,152 +41,19 @@ from .connection import (
     Dial,
     LoginRefused,
     Outage,
-    log,
 )
 from .login import Login
+from .moves import Moved
 from .reachability import Reachability
+from .succession import ClusterReplaced as ClusterReplaced, OtherCluster, Succession
+from .topic_cache import Leader as Leader, TopicCache, TopicUser
 
-# --- topic cache ------------------------------------------------------------------------------------------------------
-# The topics and partition leaders that a client knows. They never regress, in whatever order responses arrive.
-
-TOPICS_MAX = 2 * CLUSTER_PARTITIONS_MAX
-"""The number of topics whose metadata is cached and refreshed. The least recently requested are dropped first.
-
-A consumer takes a topic that is not cached for a deleted one. So the cache fits all topics of a cluster, and as many
-again whose deletion this client has not noticed.
-"""
-GONE_MAX = 10_000
-"""The number of missing and of deleted topics that are remembered."""
 UNCHECKED_MIN = 8
 """Other clients may delete topics. So all cached ones are refreshed whenever the cache has grown by a quarter, and by
 at least this many.
 """
 CHECK_DELAY_S = 1.0
 """That refresh waits this long, so that a burst of lookups causes only one."""
-
-
-class TopicUser(Protocol):
-    """A long-lived object that has state for each topic that it has used."""
-
-    def forget_deleted_topics(self) -> None:
-        """Drop the state of the topics that the client no longer caches."""
-
-
-class Leader(NamedTuple):
-    """A partition's leader and its leader epoch."""
-
-    broker: BrokerId
-    epoch: LeaderEpoch
-
-
-class TopicCache:
-    """A client's cache of topic metadata and partition leaders. An older response never overwrites a newer one."""
-
-    def __init__(self) -> None:
-        self._topics: dict[str, TopicMetadata] = {}
-        self._names: dict[TopicId, str] = {}
-        self._leaders: dict[TopicIdPartition, tuple[Leader | None, LeaderEpoch]] = {}
-        # Metadata index of the newest response about each name, missing topics included. Names that were dropped from
-        # here count as known at ``_dropped_index``.
-        self._indexes: dict[str, int] = {}
-        self._dropped_index = 0
-        self.deleted: dict[TopicId, str] = {}
-        """The names of the latest topics that were deleted while they were cached."""
-        self.forgotten = 0
-        """The number of topics that have left the cache."""
-        self.new_ids = 0
-        """The number of topic ids that were learned. It rises when a topic was deleted and created again."""
-
-    @property
-    def names(self) -> frozenset[str]:
-        return frozenset(self._topics)
-
-    @property
-    def by_name(self) -> Mapping[str, TopicMetadata]:
-        """The cached topics. This is the same object for the life of the cache."""
-        return self._topics
-
-    def find(self, name: str) -> TopicMetadata | None:
-        return self._topics.get(name)
-
-    def older_than(self, metadata_index: int) -> frozenset[str]:
-        return frozenset(name for name in self._topics if self._indexes.get(name, 0) < metadata_index)
-
-    def name_of(self, topic_id: TopicId) -> str | None:
-        return self._names.get(topic_id)
-
-    def use(self, name: str) -> TopicMetadata | None:
-        """Return a cached topic, and mark it as recently used. An entry with an error is returned once, and removed."""
-        found = self._topics.pop(name, None)
-        if found is not None and found.error is ErrorCode.NONE:
-            self._topics[name] = found  # at the end: the first is the least recently requested
-        return found
-
-    def leader(self, key: TopicIdPartition) -> Leader | None:
-        found = self._leaders.get(key)
-        return None if found is None else found[0]
-
-    def learn_leader(self, key: TopicIdPartition, leader: Leader | None, epoch: LeaderEpoch) -> bool:
-        """Cache a partition's leader, unless a higher leader epoch is known. Returns whether the cache changed."""
-        known = self._leaders.get(key)
-        if known is not None and (known[1] > epoch or (known[1] == epoch and known[0] == leader)):
-            return False
-        self._leaders[key] = (leader, epoch)
-        return True
-
-    def learn(self, topic: TopicMetadata, metadata_index: int) -> None:
-        """Cache a topic from a response at ``metadata_index``, unless a newer response has described it already."""
-        name = topic.name
-        if metadata_index < self._indexes.get(name, self._dropped_index):
-            return
-        self._indexes.pop(name, None)
-        self._indexes[name] = metadata_index
-        if topic.error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION:
-            self._delete(name)
-        elif topic.error is not ErrorCode.NONE or topic.topic_id is None:
-            if (before := self._topics.get(name)) is not None and before.topic_id is not None:
-                self._names.pop(before.topic_id, None)
-            self._topics[name] = topic
-        else:
-            self._know(topic, topic.topic_id)
-        while len(self._topics) > TOPICS_MAX:
-            self._forget(next(iter(self._topics)))
-        while len(self._indexes) > len(self._topics) + min(GONE_MAX, TOPICS_MAX):
-            dropped = self._indexes.pop(next(iter(self._indexes)))
-            self._dropped_index = max(self._dropped_index, dropped)
-
-    def _know(self, topic: TopicMetadata, topic_id: TopicId) -> None:
-        before = self._topics.get(topic.name)
-        if before is not None and before.topic_id != topic_id:
-            self._delete(topic.name)
-        if before is None or before.topic_id != topic_id:
-            self.new_ids += 1
-            self.deleted.pop(topic_id, None)  # a restore brings a topic back with its id
-        self._topics[topic.name], self._names[topic_id] = topic, topic.name
-        for state in topic.partitions:
-            leader = None if state.leader is None else Leader(state.leader, state.leader_epoch)
-            self.learn_leader(TopicIdPartition(topic_id, state.partition), leader, state.leader_epoch)
-
-    def _delete(self, name: str) -> None:
-        topic = self._topics.get(name)
-        if topic is not None and topic.topic_id is not None:
-            self.deleted[topic.topic_id] = name
-            if len(self.deleted) > GONE_MAX:
-                del self.deleted[next(iter(self.deleted))]
-        self._forget(name)
-
-    def _forget(self, name: str) -> None:
-        gone = self._topics.pop(name, None)
-        if gone is not None and gone.topic_id is not None:
-            self.forgotten += 1
-            if self._names.get(gone.topic_id) == name:  # a restore may have given its id to another name
-                del self._names[gone.topic_id]
-            for state in gone.partitions:
-                self._leaders.pop(TopicIdPartition(gone.topic_id, state.partition), None)
-
-
-# --- metadata ---------------------------------------------------------------------------------------------------------
-
 METADATA_TIMEOUT_S = 2.5
 CREATE_TIMEOUT_S = 12.0
 """The timeout of metadata requests that may create a topic. They wait for the quorum."""
@@ -200,14 +68,10 @@ CLOSING_S = 5.0
 """How long ``close`` waits for the consumers and queues that other tasks are closing."""
 NOT_FOUND_TIMEOUT_S = 1.0
 """How long to retry an unknown topic. Not every node may know a topic that another client has just created."""
+DEAD_SITE_S = 1.0
+"""If a new client's first address fails this slowly, its whole site may be down. So the others are tried together."""
 TOPIC_NAME_MAX = 1024
 """The longest topic name that a node decodes, in characters. Valid names have at most 249."""
-
-
-class ClusterReplaced(ConnectFailed):
-    """The known broker addresses now all belong to a different cluster, for example after a restore."""
-
-    retriable = False
 
 
 class NodeResponse(NamedTuple):
@@ -254,7 +118,7 @@ class Cluster:
     ) -> None:
         self.tls = tls
         self.rack = ""  # of consumers that name none
-        self.follows = True  # whether it moves to the successor of a primary
+        self.follows = dial is None  # whether it moves to the successor of a primary
         self.clock: Clock = clock or SystemClock()
         self.time = ClusterTime(self.clock, self.refresh_brokers)
         self.rng: RandomSource = rng or SystemRandomSource()
@@ -264,7 +128,6 @@ class Cluster:
         self.latest: MetadataResponse | None = None
         self.is_replaced = False  # a refresh has raised ClusterReplaced, and none has succeeded since
         self._refresh_failed = False
-        self._logged_cluster_ids: set[str] = set()
         self._servers = tuple(servers)
         self._topics = TopicCache()
         self.leader_of = self._topics.leader
@@ -276,6 +139,8 @@ class Cluster:
         self._reachability = Reachability(self.clock)
         self._is_of_node = dial is not None
         self._streams = ConnectionPool(self.clock, self.rng, self._connected, login, dial, tls, self._servers)
+        self.succession = Succession(self, self._servers, self._streams, is_of_node=self._is_of_node)
+        self._streams.verify = self.succession.verify
         self._from_login: MetadataResponse | None = None  # spares the first request for the brokers
         if login is not None:
             login.on_metadata = self._logged_in
@@ -415,7 +280,7 @@ class Cluster:
             raise TopicNotFound(f"there is no topic {name}.", hint="Create it, or list the existing topics.")
         if found.error is not ErrorCode.NONE:
             self.changes += 1  # the cached error is forgotten
-            raise error_for(found.error, found.message)
+            raise self.succession.refusal(found.message) or error_for(found.error, found.message)
         return found
 
     async def refresh(self, names: Iterable[str] = (), *, auto_create: bool = False) -> None:
@@ -482,10 +347,23 @@ class Cluster:
             await self._refresh_piece(some, auto_create)
 
     async def _refresh_piece(self, names: tuple[str, ...], auto_create: bool, avoided: Address | None = None) -> None:
-        request = MetadataRequest(names, auto_create, self.metadata_index)
-        timeout_s = CREATE_TIMEOUT_S if auto_create else METADATA_TIMEOUT_S
+        if names:
+            await self._choose_cluster()
+        while True:
+            with suppress(Moved):
+                await self._ask_for_metadata(MetadataRequest(names, auto_create, self.metadata_index), avoided)
+                self.succession.check_successor()
+                return
+
+    async def _choose_cluster(self) -> None:
+        """Decide between the sites at a new client's addresses, before a request can change one of them."""
+        if self.latest is None and len(self._servers) > 1:
+            await self.refresh()
+
+    async def _ask_for_metadata(self, request: MetadataRequest, avoided: Address | None) -> None:
+        timeout_s = CREATE_TIMEOUT_S if request.allow_auto_create else METADATA_TIMEOUT_S
         attempts: list[tuple[str, str]] = []
-        foreign: set[Address] = set()
+        began_s, may_choose = self.clock.monotonic(), self.latest is None and len(self._servers) > 1
         for address in self._addresses(avoided):
             try:
                 if self._refresh_failed and request.min_metadata_index:
@@ -494,29 +372,42 @@ class Cluster:
                 response = await self._send_to_address(address, request, timeout_s)
             except LoginRefused as refused:
                 raise _login_failed(refused) from refused
+            except Moved:
+                raise
             except OttlaError as error:
+                if may_choose and not attempts and self.clock.monotonic() - began_s > DEAD_SITE_S:
+                    await self.succession.choose({})
+                if may_choose and self.latest is not None:
+                    return
                 attempts.append((str(address), str(error)))
-                if isinstance(error, _OtherCluster):
-                    foreign.add(address)
                 continue
             if isinstance(response, MetadataResponse):
-                first, self._last_source = self.latest is None, address
-                self._apply(response)
-                if first and self.is_distant:
-                    self.open_ahead("main")
-                elif first:
-                    self._leave_for_any(address)
+                await self._accept(address, response)
                 return
             assert isinstance(response, ErrorResponse)
             self._streams.failed(address)  # it is behind the other nodes
             attempts.append((str(address), response.message))
         self._refresh_failed = True
-        if self.brokers and {Address(broker.host, broker.port) for broker in self.brokers.values()} <= foreign:
+        raise self._unreachable(attempts)
+
+    async def _accept(self, address: Address, response: MetadataResponse) -> None:
+        first, self._last_source = self.latest is None, address
+        if first and response.site != NO_SITE and len(self._servers) > 1:
+            await self.succession.choose({address: response})
+        else:
+            self._apply(response)
+        if first and self.is_distant:
+            self.open_ahead("main")
+        elif first:
+            self._leave_for_any(address)
+
+    def _unreachable(self, attempts: list[tuple[str, str]]) -> ConnectFailed:
+        """Return the error for a round in which no node has responded. Raises it if it is final."""
+        if isinstance(failed := self.succession.unreachable(attempts), ClusterReplaced):
             self.is_replaced = True
-            raise ClusterReplaced(attempts)
-        failed = ConnectFailed(attempts)
+            raise failed
         self._outage.goes_on(failed)
-        raise failed
+        return failed
 
     def _leave_for_any(self, named: Address) -> None:
         """Switch from the bootstrap node to a random one.
@@ -530,22 +421,38 @@ class Cluster:
 
     def _apply(self, response: MetadataResponse) -> None:
         """Merge a metadata response into the cache, keeping whatever a newer response has already supplied."""
+        forgotten = self._topics.forgotten
+        self._merge(response)
+        if forgotten != self._topics.forgotten:
+            self.forget_deleted_topics()
+        self._look_for_deleted_topics()
+
+    def replace_metadata(self, responses: Sequence[MetadataResponse]) -> None:
+        """Replace all cached metadata with that of the cluster which ``succession`` has chosen."""
+        self.latest, self.metadata_index = None, 0
+        self._topics.clear()
+        self.unstable_commits.clear()
+        for response in responses:
+            self._merge(response)
+
+    def _merge(self, response: MetadataResponse) -> None:
         index = response.metadata_index
         self.saw_index(index)
         self._refresh_failed = self.is_replaced = False
         if self.latest is None or index >= self.latest.metadata_index:
             self.latest = response
             self.brokers = {broker.broker_id: broker for broker in response.brokers}
-        forgotten = self._topics.forgotten
         for topic in response.topics:
             self._topics.learn(topic, index)
         self.changes += 1
-        if forgotten != self._topics.forgotten:
-            for target in [each for each in self.unstable_commits if not self.knows_topic_id(each.topic_id)]:
-                del self.unstable_commits[target]
-            for user in list(self.topic_users):
-                user.forget_deleted_topics()
-        self._look_for_deleted_topics()
+        self.succession.note(self.latest)
+
+    def forget_deleted_topics(self) -> None:
+        """Drop all state of the topics that have left the cache."""
+        for target in [each for each in self.unstable_commits if not self.knows_topic_id(each.topic_id)]:
+            del self.unstable_commits[target]
+        for user in list(self.topic_users):
+            user.forget_deleted_topics()
 
     def _look_for_deleted_topics(self) -> None:
         count = len(self._topics.by_name)
@@ -575,8 +482,10 @@ class Cluster:
         """
         self.check_loop()
         deadline_s = self.clock.monotonic() + timeout_s
-        unsure = False
+        await self._choose_cluster()
+        unsure, moves = False, self.succession.moves
         for attempt in itertools.count():
+            request = self._since(moves, request)
             problems: list[tuple[str, str]] = []
             failure: OttlaError | None = None
             too_old: ErrorResponse | None = None
@@ -588,6 +497,9 @@ class Cluster:
                     )
                 except LoginRefused as refused:
                     raise _login_failed(refused) from refused
+                except Moved as moved:
+                    failure, unsure = moved, True
+                    break
                 except ConnectionLost as error:
                     problems.append((str(address), str(error)))
                     unsure = unsure or not isinstance(error, _NotConnected)
@@ -597,12 +509,12 @@ class Cluster:
                     continue
                 if not isinstance(response, ErrorResponse) or not _is_worth_retrying(response.error):
                     return NodeResponse(response, unsure)
-                failure = error_for(response.error, response.message)
+                failure = self._retriable(response)
                 unsure = unsure or response.error is ErrorCode.REQUEST_TIMED_OUT
             if too_old is not None and failure is None:
                 return NodeResponse(too_old, unsure)
             if failure is None:
-                self._outage.goes_on(ConnectFailed(problems))
+                problems = self._unreachable(problems).attempts
             pause_s = backoff_s(attempt, self.rng)
             hopeless = failure is None and self.latest is None and not unsure
             if hopeless or self.clock.monotonic() + pause_s > deadline_s:
@@ -610,13 +522,39 @@ class Cluster:
             await asyncio.sleep(pause_s)
         raise AssertionError("unreachable")
 
+    def _since(self, moves: int, request: Request) -> Request:
+        """Return a request to repeat. After a move, it must not wait for a metadata index of the old cluster."""
+        if moves == self.succession.moves or not hasattr(request, "min_metadata_index"):
+            return request
+        return msgspec.structs.replace(request, min_metadata_index=self.metadata_index)
+
+    def _retriable(self, response: ErrorResponse) -> OttlaError:
+        """Return the error of a retriable response. Raises it if it names a successor that is not followed."""
+        if (refusal := self.succession.refusal(response.message)) is not None:
+            raise refusal
+        return error_for(response.error, response.message)
+
     async def _send_to_address(self, address: Address, request: Request, timeout_s: float) -> Response:
+        """Send a request to one node. Raises ConnectionLost, which is Moved if the client has moved meanwhile."""
+        moves = self.succession.moves
+        try:
+            response = await self._exchange(address, request, timeout_s)
+        except ConnectionLost:
+            if moves == self.succession.moves:
+                raise
+        if moves != self.succession.moves:
+            raise Moved
+        return response
+
+    async def _exchange(self, address: Address, request: Request, timeout_s: float) -> Response:
         began_s = self.clock.monotonic()
         try:
             connection = await self._streams.connect(address, "control")
-        except LoginRefused:
-            raise
         except ConnectionLost as lost:
+            if isinstance(lost, LoginRefused) and not self.succession.may_be_elsewhere(address):
+                raise
+            if not isinstance(lost, OtherCluster):
+                self.succession.others.pop(address, None)
             raise _NotConnected(str(lost)) from lost
         if (known := self._from_login) is not None:
             self._from_login = None
@@ -630,36 +568,22 @@ class Cluster:
             self._streams.failed(address)
             raise
         if isinstance(response, MetadataResponse):
-            self._check_cluster_id(address, connection, response.cluster_id)
+            try:
+                self.succession.check(address, response)
+            except OtherCluster:
+                self._streams.failed(address)
+                self._streams.drop(connection)
+                raise
             self.time.note(response.time_ms, sent_s)
         self._reachability.cluster_answered()
         return response
-
-    def _check_cluster_id(self, address: Address, connection: Connection, cluster_id: str) -> None:
-        """Raise ConnectionLost if a node belongs to another cluster than the one that this client first reached.
-
-        The client's offsets and topic ids would mean nothing there.
-        """
-        known = "" if self.latest is None else self.latest.cluster_id
-        if not known or cluster_id in ("", known):
-            return
-        self._streams.failed(address)
-        self._streams.drop(connection)
-        problem = (
-            f"{address}: another cluster answers there ({cluster_id}). If it replaces the one that this program used, "
-            "start the program again."
-        )
-        if cluster_id not in self._logged_cluster_ids:
-            self._logged_cluster_ids.add(cluster_id)
-            log.warning("%s", problem)
-        raise _OtherCluster(problem)
 
     def _addresses(self, avoided: Address | None = None) -> list[Address]:
         """Return all addresses to try: open connections first, nodes that failed or are out of service last."""
         candidates = _live_addresses(self.brokers.values())
         candidates += [Address(b.host, b.port) for b in self.brokers.values() if b.fenced]
         candidates += self._servers
-        unique = list(dict.fromkeys(candidates))
+        unique = [each for each in dict.fromkeys(candidates) if not self.succession.is_elsewhere(each)]
         for index in range(len(unique) - 1, 0, -1):  # spread clients over nodes
             other = self.rng.randbelow(index + 1)
             unique[index], unique[other] = unique[other], unique[index]
@@ -748,7 +672,10 @@ class Cluster:
             refreshing = None if self._refreshing is None else self._refreshing.task
             await cancel_and_wait(self._moving, self._following_time, self._checking, self._cross_checking, refreshing)
         finally:
-            await self._streams.close()
+            try:
+                await self.succession.close()
+            finally:
+                await self._streams.close()
 
 
 def _live_addresses(brokers: Iterable[BrokerEndpoint]) -> list[Address]:
@@ -774,10 +701,6 @@ def check_topic_name(name: str) -> None:
 
 class _NotConnected(ConnectionLost):
     """No connection could be opened, so the request was certainly not applied."""
-
-
-class _OtherCluster(ConnectionLost):
-    """The node belongs to another cluster."""
 
 
 def is_unknown_request(response: ErrorResponse) -> bool:

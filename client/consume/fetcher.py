@@ -41,12 +41,13 @@ from ottla.protocol.offsets import EARLIEST, OffsetResult
 from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster, ClusterReplaced
+from ..cluster.moves import Move
 from ..cluster.tasks import TaskSupervisor
 from ..errors import AuthenticationFailed, NotAuthorized, OttlaError, TopicNotFound
 from ..grants import Need, advise_grants, to_consume
 from .fetch_exchange import METADATA_AGE_S, FetchBuffer, FetchExchange, FetchTarget
 from .offsets import learn_ends, list_offsets_of
-from .options import ConsumerOptions, FetchedBatch, FetchFailure, PartitionState, consumer_closed
+from .options import ConsumerOptions, FetchedBatch, FetchFailure, LogTruncated, PartitionState, consumer_closed
 
 log = logging.getLogger("ottla.client")
 
@@ -103,11 +104,19 @@ class Fetcher:
         self._ended: OttlaError | None = None
         self._denied: list[PartitionState] = []  # their access error has been raised; the next read tries them again
         self.has_reported = False  # whether a caller has seen the error that ended it
+        self.rewound_offsets = 0  # by failovers
+        # These reach the records that have left the buffer: see UnfinishedRecords.
+        self.withdraw: Callable[[Collection[TopicPartition]], None] = lambda keys: None
+        self.forget: Callable[[Collection[TopicPartition]], None] = lambda keys: None
+        cluster.succession.listen(self)
 
     # --- partitions --------------------------------------------------------------------------------------------------
 
     def add(self, partitions: Iterable[PartitionState]) -> None:
-        self.partitions.update({partition.key: partition for partition in partitions})
+        added = {partition.key: partition for partition in partitions}
+        self.partitions.update(added)
+        if (move := self._cluster.succession.last_move) is not None:  # they may have been looked up before it
+            self._follow(move, [each for each in added.values() if move.target(each.target) != each.target])
         self._schedule()
 
     def remove(self, keys: Iterable[TopicPartition]) -> None:
@@ -315,6 +324,49 @@ class Fetcher:
         partition.rewind()
         partition.failure = error
         self.read_ahead.add(FetchFailure(partition, partition.generation, error))
+
+    # --- a new primary -----------------------------------------------------------------------------------------------
+
+    def site_changed(self, move: Move | None) -> None:
+        if move is not None and not self.closed:
+            if not move.is_lossless:
+                self.withdraw(self.partitions)
+            self._follow(move, list(self.partitions.values()))
+            self._schedule()
+
+    def _follow(self, move: Move, partitions: list[PartitionState]) -> None:
+        self.growing = {topic: move.topic_id(topic_id) for topic, topic_id in self.growing.items()}
+        self.read_ahead.discard(partitions)
+        for partition in partitions:
+            partition.rewind()
+            partition.forget_epochs()
+            partition.back_to_leader(0.0)
+            if partition.target.topic_id in move.topics:
+                partition.muted_until_s, partition.failures = 0.0, 0
+                if not move.is_lossless:
+                    self._return_to_fork(move, partition)
+                partition.target = move.target(partition.target)
+
+    def _return_to_fork(self, move: Move, partition: PartitionState) -> None:
+        """Move a position back to where the successor's own records begin, so that none of them is skipped."""
+        key, position = partition.key, partition.position or 0
+        partition.high_watermark, partition.markers = None, range(0)
+        needed = max(position, partition.fetch_until or 0)
+        if (valid := move.position(partition.target, needed)) == needed:
+            return
+        if valid is None:
+            message = f"{key}: the consumer has missed several terms, so a failover may have replaced what it has read."
+            self.fail(partition, LogTruncated(message, 0))
+        elif partition.fetch_until is not None:
+            message = f"{key}: a failover has lost the offsets {valid} to {needed - 1}, which this read includes."
+            self.fail(partition, LogTruncated(message, min(position, valid)))
+        else:
+            message = "%s: a failover has lost the offsets %d to %d, which this consumer has read. It goes back."
+            log.warning(message, key, valid, position - 1)
+            self.rewound_offsets += position - valid
+            partition.lost_position = position
+            self.forget([key])
+            partition.jump(Offset(valid))
 
     # --- scheduling --------------------------------------------------------------------------------------------------
 

@@ -142,7 +142,7 @@ async def _list_offsets(
         ]
         return await _send(cluster, broker, queries, committed)
 
-    found = await _send_with_retries(cluster, targets, send, timeout_s)
+    found = await _send_with_retries(cluster, targets, send, timeout_s, follows=True)
     # A node refuses a whole request for one topic that the client may not describe, which must not fail the others.
     refused: dict[TopicId, list[TopicIdPartition]] = {}
     for target, result in found.items():
@@ -150,7 +150,7 @@ async def _list_offsets(
             refused.setdefault(target.topic_id, []).append(target)
     if len(refused) > 1:
         for of_topic in refused.values():
-            found |= await _send_with_retries(cluster, of_topic, send, timeout_s)
+            found |= await _send_with_retries(cluster, of_topic, send, timeout_s, follows=True)
     return found
 
 
@@ -213,14 +213,23 @@ async def send_to_leaders(
 
 
 async def _send_with_retries(
-    cluster: Cluster, targets: Iterable[TopicIdPartition], send: Send[Result], timeout_s: float
+    cluster: Cluster,
+    targets: Iterable[TopicIdPartition],
+    send: Send[Result],
+    timeout_s: float,
+    *,
+    follows: bool = False,
 ) -> Results[Result]:
+    """With ``follows``, partitions of the cluster that the client has left stand for those of its successor."""
     deadline_s = cluster.clock.monotonic() + timeout_s
     responses: Results[Result] = {}
     missing = list(dict.fromkeys(targets))
     attempt = 0
     while missing:
-        responses.update(await _send_once(cluster, missing, send))
+        move = cluster.succession.last_move if follows else None
+        present = {target: target if move is None else move.target(target) for target in missing}
+        found = await _send_once(cluster, dict.fromkeys(present.values()), send)
+        responses.update({target: found[now] for target, now in present.items()})
         missing = [target for target in missing if _may_pass(responses[target])]
         pause_s = backoff_s(attempt, cluster.rng)
         if not missing or cluster.clock.monotonic() + pause_s > deadline_s:

@@ -220,6 +220,7 @@ class PartitionState:
         "key",
         "last_epoch",
         "lookup",
+        "lost_position",
         "markers",
         "muted_until_s",
         "number",
@@ -253,6 +254,7 @@ class PartitionState:
         self.last_epoch: LeaderEpoch | None = None  # of the record before ``fetch_offset``
         self.trail = ReadEpochs()
         self.markers = range(0)  # the last fetched run of offsets that has only markers and aborted records
+        self.lost_position = 0  # from which a failover has moved the position back
         self.generation = 0
         self.fetching = False
         self._has_read = False

@@ -13,6 +13,7 @@ from ottla.protocol.message import PIECE
 from ottla.protocol.offsets import EARLIEST, LATEST, OffsetResult
 
 from ..cluster.metadata import Cluster
+from ..cluster.moves import Move
 from ..errors import ConfigError, TopicNotFound
 from .fetcher import LOOKUP_TIMEOUT_S
 from .offsets import list_offsets_of, offsets_for_time
@@ -35,12 +36,28 @@ class StartOffsets:
             raise ConfigError("start has a partition without its topic.", hint='Give pairs: {("orders", 0): 42}.')
         self._found: dict[TopicIdPartition, str | int] = {}
         self._earliest: dict[TopicIdPartition, Offset | None] = {}
+        cluster.succession.listen(self)
+
+    def site_changed(self, move: Move | None) -> None:
+        if move is None:
+            return
+        self._earliest = {}
+        for old, start in list(self._found.items()):
+            valid = start if isinstance(start, str) else move.position(old, start)
+            if old.topic_id in move.topics:
+                self._found[move.target(old)] = EARLIEST if valid is None else valid
 
     async def look_up(self, topics: Collection[str], numbers: Collection[int] | None = None) -> None:
         """Resolve ``start`` to an offset for each partition of these topics, or only for ``numbers``.
 
         The topics' metadata must be cached. Raises OttlaError.
         """
+        moves = None
+        while moves != self._cluster.succession.moves:  # the offsets are kept by topic id
+            moves = self._cluster.succession.moves
+            await self._look_up(topics, numbers)
+
+    async def _look_up(self, topics: Collection[str], numbers: Collection[int] | None) -> None:
         start = self._start
         if start == EARLIEST:
             return

@@ -24,11 +24,14 @@ from ottla.protocol.message import PIECE, pieces
 from ..cluster.backoff import backoff_s
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import Cluster
+from ..cluster.moves import Moved
 from ..consume.options import PartitionState
 from ..errors import OttlaError, TopicNotFound, error_for
 from ..metrics import Latencies
 
 ATTEMPT_S = 5.0
+SWITCH_S = 30.0
+"""During a switch, a commit is retried for this much longer."""
 OLD_EPOCH = frozenset({ErrorCode.STALE_MEMBER_EPOCH, ErrorCode.REBALANCE_IN_PROGRESS})
 """Errors after which a commit can be retried, once the next heartbeat has brought the member's new epoch."""
 _GONE = frozenset(
@@ -111,6 +114,7 @@ class Commits:
         self._turn = asyncio.Lock()  # keeps commits in the order of the calls
         self._tenures: dict[TopicPartition, object] = {}  # a token that is dropped when the partition is released
         self.stored: dict[TopicPartition, int] = {}
+        self.requested: dict[TopicPartition, OffsetAndMetadata] = {}  # the last commits, whether stored or not
         # The offsets and metadata as of the assignment, or of the last transaction since then.
         self.transacted: dict[TopicPartition, tuple[int, str]] = {}
         self.to_commit: ToCommit | None = None  # see ``decide_commits``
@@ -126,6 +130,7 @@ class Commits:
         for key in keys:
             self.stored.pop(key, None)
             self.transacted.pop(key, None)
+            self.requested.pop(key, None)
             self._tenures.pop(key, None)
 
     def commit(
@@ -136,6 +141,7 @@ class Commits:
         A partition that is revoked meanwhile is left out, even if it returns. Raises CommitFailed or another
         OttlaError.
         """
+        self.requested.update(offsets)
         return self._commit(offsets, {key: self._tenures.setdefault(key, object()) for key in offsets}, timeout_s)
 
     async def _commit(
@@ -180,7 +186,10 @@ class Commits:
             except (OttlaError, _PartitionsRefused) as failed:
                 error = failed.error if isinstance(failed, _PartitionsRefused) else failed
                 pause_s = backoff_s(attempt, self._cluster.rng)
-                if not error.retriable or self._cluster.clock.monotonic() + pause_s > deadline_s:
+                if self._coordinator.is_stale:  # as after a revocation
+                    return
+                until_s = deadline_s + SWITCH_S * self._cluster.succession.is_switching
+                if not error.retriable or self._cluster.clock.monotonic() + pause_s > until_s:
                     raise
             await asyncio.sleep(pause_s)
             if isinstance(error, TopicNotFound):
@@ -383,7 +392,10 @@ async def _commit_piece_in_transaction(
 ) -> None:
     clock, rng = coordinator.cluster.clock, coordinator.cluster.rng
     deadline_s = clock.monotonic() + timeout_s
+    moves = coordinator.cluster.succession.moves
     for attempt in itertools.count():
+        if coordinator.is_stale or moves != coordinator.cluster.succession.moves:
+            raise Moved
         who = member()
         request = OffsetCommitRequest(
             group_id=coordinator.group,

@@ -15,6 +15,7 @@ from ottla.protocol.offsets import EARLIEST
 
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import Cluster
+from ..cluster.moves import Move, Moved
 from ..cluster.tasks import CallbackFailed
 from ..consume.fetcher import Fetcher
 from ..consume.options import PartitionState, consumer_closed
@@ -22,9 +23,11 @@ from ..consume.start_offsets import StartOffsets
 from ..consume.unfinished_records import UnfinishedRecords
 from ..errors import CommitUnknown, ConfigError, OttlaError
 from .commits import CommitFailed, Commits, MemberIdentity, NoCommits, OffsetAndMetadata, commit_in_transaction
-from .membership import Membership, PartitionNames, RebalanceListener
+from .following import FollowingMembership, MakeMembership as MakeMembership
+from .membership import Membership, PartitionNames
 from .missed_records import is_compacted, warn_of_deleted_records, warn_of_missed_tombstones
 from .options import GroupOptions, OnPartitions
+from .parked import ParkedPartitions
 
 log = logging.getLogger("ottla.client")
 
@@ -142,8 +145,6 @@ LEFT_MARGIN = 0.9
 in_callback: ContextVar[bool] = ContextVar("in_callback", default=False)
 """Whether the current code runs in a rebalance callback. The handler's current record is not finished then."""
 
-MakeMembership = Callable[[GroupCoordinatorClient, RebalanceListener], Membership]
-
 
 class GroupPartitions:
     """The partitions assigned to one group consumer. It is the RebalanceListener of the consumer's membership.
@@ -169,7 +170,9 @@ class GroupPartitions:
         self.unfinished = unfinished
         unfinished.on_idle = self._resume_after_slow_handler
         self._coordinator = coordinator = GroupCoordinatorClient(cluster, group or "")
-        self.membership = join(coordinator, self)
+        self.membership: Membership = (
+            join(coordinator, self) if group is None else FollowingMembership(coordinator, join, self)
+        )
         self._in_group = group is not None
         self.commits = (Commits if self._in_group else NoCommits)(
             coordinator,
@@ -178,6 +181,8 @@ class GroupPartitions:
             self.membership.heartbeat_soon,
             lambda key: cluster.known_topic(key.topic) is None and fetcher.continues_without(key.topic),
         )
+        self.parked = ParkedPartitions(cluster.clock, self.commits)
+        self._is_transactional = False
         self.auto_commit = group_options.auto_commit
         self.consumed: Consumed | None = None  # set exactly while the consumer takes part in a transaction
         self.rewound_from: dict[TopicPartition, int | None] = {}  # the positions before the last abort
@@ -286,7 +291,9 @@ class GroupPartitions:
                 stored = self.commits.stored.get(key)
                 partition.restart_at = partition.restart_at if stored is None else Offset(stored)
         self.consumed = Consumed(self, self._coordinator, fail)
-        self.unfinished.in_transaction = True
+        self.unfinished.in_transaction = self._is_transactional = True
+        if self._coordinator.is_stale and self.fetcher.partitions:
+            fail(Moved())
         if self.unfinished.has_lost_records():  # their offsets cannot be committed, so the new owner reads them again
             fail(CommitFailed("the group has given partitions to others before the transaction began."))
         return self.consumed
@@ -309,7 +316,7 @@ class GroupPartitions:
         if not keys:
             return keys
         committed = await self._committed(keys)
-        if committed is None:
+        if committed is None or self._coordinator.is_stale:
             return frozenset()
         begun: list[PartitionState] = []
         for key in sorted(keys):
@@ -327,6 +334,7 @@ class GroupPartitions:
             # No record is fetched before ``on_assigned`` has returned, since the callback may seek.
             partition.held = True
             begun.append(partition)
+        repeated = {each.key: again for each in begun if (again := self.parked.resume(each)) is not None}
         self._warn_of_expiry(begun, committed)
         self._check_new_partitions(begun, committed)
         self._start.apply_earliest(begun)
@@ -335,7 +343,10 @@ class GroupPartitions:
         self.fetcher.add(begun)
         await self.run_callback(self._options.on_assigned, started)
         self._in_transit -= started
-        self.fetcher.resume(begun, held_back=True)
+        if not self._coordinator.is_stale:
+            self.fetcher.resume(begun, held_back=True)
+        if repeated:
+            self.tasks.begin(self.try_commit(repeated, self._options.commit_timeout_s))
         return started
 
     def _warn_of_expiry(self, begun: list[PartitionState], committed: dict[TopicPartition, FetchedOffset]) -> None:
@@ -386,17 +397,44 @@ class GroupPartitions:
         await self.run_callback(self._options.on_revoked, keys)  # may commit, so unfinished records still count
         self._let_go(keys)
 
+    def moved(self, move: Move) -> None:
+        self.parked.moved(move)
+        self._hold(frozenset(self.fetcher.partitions))
+        if self.consumed is not None:
+            self.consumed.fail(Moved())
+
+    async def park(self) -> None:
+        keys, options = frozenset(self.fetcher.partitions), self._options
+        self.parked.begin()
+        await self._finish(keys)
+        if not (is_lost := self._coordinator.is_stale):
+            await self.run_callback(options.on_revoked, keys)
+        # A callback may discard what the application has not committed.
+        is_unnoticed = options.on_revoked is None and options.on_lost is None and not self._is_transactional
+        unfinished = self.unfinished.offsets()
+        for key, partition in self.fetcher.partitions.items():
+            self.parked.add(partition, keeps_position=(self.auto_commit or is_unnoticed) and key not in unfinished)
+        if is_lost:
+            await self.lose(keys)
+        else:
+            self._let_go(keys)
+
+    def rejoined(self) -> None:
+        self.parked.rejoined()
+
     async def give_up(self) -> None:
         keys = frozenset(self.fetcher.partitions)
         await self._finish(keys)
         self._let_go(keys)
 
-    async def _finish(self, keys: PartitionNames) -> None:
-        options = self._options
-        partitions = [self.fetcher.partitions[key] for key in sorted(keys)]
+    def _hold(self, keys: PartitionNames) -> None:
         self._in_transit |= keys
         self.unfinished.withdraw(keys)
-        self.fetcher.pause(partitions, held_back=True)
+        self.fetcher.pause([self.fetcher.partitions[key] for key in sorted(keys)], held_back=True)
+
+    async def _finish(self, keys: PartitionNames) -> None:
+        options = self._options
+        self._hold(keys)
         clock = self._cluster.clock
         # Both waits share one deadline, which leaves a part of the rebalance timeout for the commit.
         until_s = clock.monotonic() + options.max_poll_interval_s * LEFT_MARGIN

@@ -92,6 +92,7 @@ class PartitionQueue:
     next_ordinal: int = 0
     muted_until_s: float = 0.0
     failures: int = 0  # in a row
+    acknowledged_end: int = 0  # the offset after the last acknowledged batch
     replaces: "list[PartitionQueue]" = field(default_factory=list)  # of deleted topics with the same name
 
     @property
@@ -412,11 +413,13 @@ class Accumulator:
 
     # --- outcomes ----------------------------------------------------------------------------------------------------
 
-    def succeeded(self, batch: PendingBatch) -> bool:
+    def succeeded(self, batch: PendingBatch, base_offset: int | None = None) -> bool:
         """Remove an acknowledged batch from the buffer. Returns False if it had already been given up."""
         if batch.number not in self._unresolved:
             return False
         queue = self._end_flight(batch)
+        if base_offset is not None:
+            queue.acknowledged_end = base_offset + batch.record_count
         queue.failures = 0
         queue.muted_until_s = 0.0
         self._resolve(queue, batch)
@@ -514,6 +517,26 @@ class Accumulator:
         queue.sent.clear()
         queue.waiting.clear()
         return seen
+
+    def acknowledged_ends(self) -> dict[TopicIdPartition, int]:
+        return {target: queue.acknowledged_end for target, queue in self._queues.items()}
+
+    def maybe_stored(self) -> list[PendingBatch]:
+        """Return the batches of which an attempt has an unknown outcome."""
+        return [batch for batch in self._unresolved.values() if batch.maybe_stored]
+
+    def restart(self, identity: ProducerIdAndEpoch | None) -> None:
+        """Treat all batches as never sent, for a cluster that does not know the producer. None may be in flight."""
+        self.identity = identity
+        for queue in self._queues.values():
+            assert not queue.in_flight
+            for batch in queue.sent:
+                batch.identity = batch.sequence = batch.data = None
+                batch.attempts, batch.maybe_stored = 0, False
+            queue.waiting = deque(sorted([*queue.sent, *queue.waiting], key=lambda batch: batch.number))
+            queue.sent.clear()
+            queue.identity, queue.has_gap, queue.muted_until_s = None, False, 0.0
+            queue.failures = queue.acknowledged_end = 0
 
     def give_up_partition(self, target: TopicIdPartition) -> list[PendingBatch]:
         """Give up all batches of a deleted partition, and return them."""

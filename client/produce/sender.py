@@ -13,6 +13,7 @@ The result of a batch decides what happens to it:
 - OUT_OF_ORDER_SEQUENCE_NUMBER and UNKNOWN_PRODUCER_ID go to the accumulator's rules for gaps (accumulator.py).
 - Any other error fails it, and so does the delivery timeout. Without ``wait_for_space``, a full disk fails a batch
   that is certainly not stored.
+- After the client has moved to a new primary, all batches start again with a new producer id (moved_batches.py).
 
 Invariants: Each broker has at most ``max_in_flight`` requests. A request has at most one batch of each partition. Every
 batch is resolved in the end, also after an unexpected exception or ``close``, so that no caller waits forever.
@@ -41,16 +42,19 @@ from ottla.protocol.produce import (
     ProduceResult,
 )
 from ottla.protocol.requests import ErrorResponse, Response
+from ottla.protocol.sites import SWITCHING
 from ottla.wire.progress import stall_timeout
 
-from ..cluster.backoff import LONGEST_S, backoff_s
+from ..cluster.backoff import FIRST_S, LONGEST_S, backoff_s
 from ..cluster.connection import Connection, ConnectionLost
 from ..cluster.leader_requests import STALL_S, watch_leader
-from ..cluster.metadata import Cluster
+from ..cluster.metadata import Cluster, ClusterReplaced
+from ..cluster.moves import Move
 from ..cluster.tasks import TaskSupervisor
 from ..errors import AuthenticationFailed, DeliveryTimeout, NotAuthorized, OttlaError, TopicNotFound, error_for
 from .accumulator import Accumulator
 from .appender import PendingBatch
+from .moved_batches import may_be_copied, report_lost_records
 from .transactional_id import CurrentTransaction
 
 log = logging.getLogger("ottla.client")
@@ -142,6 +146,13 @@ class Sender:
         self._timer_s = math.inf
         self._refreshed_s = cluster.clock.monotonic()
         self._closed = False
+        self._moves: list[tuple[Move, dict[TopicIdPartition, int]]] = []  # to follow, with the acknowledged ends
+        # The first batch of each partition that a switch has refused. The fence confirms retries of stored batches,
+        # so neither this one nor a later one is stored.
+        self._fenced_from: dict[TopicIdPartition, int] = {}
+        cluster.succession.listen(self)
+        if transaction is not None and transaction.is_moving:
+            self.site_changed(cluster.succession.last_move)
 
     # --- scheduling --------------------------------------------------------------------------------------------------
 
@@ -167,6 +178,10 @@ class Sender:
             now_s = self._cluster.clock.monotonic()
             for batch in self._accumulator.expire(now_s):
                 self._on_failed(batch, self._expired(batch))
+            # With acks=0, a fenced cluster would drop the records unnoticed.
+            if self._moves or (self._acks == ACKS_NONE and self._cluster.succession.is_switching):
+                self._set_timer(self._accumulator.next_event_s(now_s), now_s)
+                return
             self._follow_topics()
             if self._accumulator.needs_identity:
                 self._jobs.start_once("identity", self._get_identity)
@@ -229,7 +244,7 @@ class Sender:
     async def _try_refresh(self) -> bool:
         try:
             await self._cluster.refresh()
-        except AuthenticationFailed as error:
+        except (AuthenticationFailed, ClusterReplaced) as error:
             self._refuse_all(error)
             return False
         except OttlaError:
@@ -247,7 +262,7 @@ class Sender:
     async def _get_identity(self) -> None:
         try:
             response, _ = await self._cluster.ask_any(InitProducerIdRequest(), timeout_s=self._request_timeout_s)
-        except AuthenticationFailed as error:
+        except (AuthenticationFailed, ClusterReplaced) as error:
             self._refuse_all(error)
             return
         except OttlaError:
@@ -402,7 +417,7 @@ class Sender:
         for batch, result in zip(batches, results, strict=True):
             if result.error is ErrorCode.NONE:
                 self._problems.pop(batch.target, None)
-                if self._accumulator.succeeded(batch):
+                if self._accumulator.succeeded(batch, result.base_offset):
                     self._on_stored(batch, result.base_offset, result.log_append_time_ms)
                 continue
             self._cluster.hint(result.topic_id, result.partition, result.leader, result.leader_epoch)
@@ -433,6 +448,12 @@ class Sender:
         is_full = error is ErrorCode.KAFKA_STORAGE_ERROR and message.endswith(
             (StorageFull.ADVICE, StorageFull.FILES_ADVICE)
         )
+        if SWITCHING in message:
+            self._fenced_from[batch.target] = min(batch.number, self._fenced_from.get(batch.target, batch.number))
+        if (refusal := self._cluster.succession.refusal(message)) is not None:
+            if accumulator.give_up(batch):
+                self._on_failed(batch, self._in_doubt(batch, message) if batch.maybe_stored else refusal)
+            return
         if is_full and not self._wait_for_space and not batch.maybe_stored:
             message = f"{message}. The record was not stored."
         elif error in _GAP:
@@ -491,6 +512,50 @@ class Sender:
             return TopicNotFound(f"the topic {name} was deleted.", code=code)
         hint = "The new topic does not have the record. Send it again if it belongs there."
         return TopicNotFound(f"the topic {name} was deleted and created again.", code=code, hint=hint)
+
+    # --- a new primary -----------------------------------------------------------------------------------------------
+
+    def site_changed(self, move: Move | None) -> None:
+        if self._closed:
+            return
+        if move is not None:
+            self._moves.append((move, self._accumulator.acknowledged_ends()))
+            if len(self._moves) == 1:
+                self._jobs.start("move", self._follow_moves())
+        elif not self._moves and not self._cluster.succession.site.is_fenced:
+            self._fenced_from.clear()
+        self.wake()
+
+    async def _follow_moves(self) -> None:
+        while any(self._requests.values()):  # noqa: ASYNC110 - their connections are closed, so they fail at once
+            await asyncio.sleep(FIRST_S)
+        while self._moves:
+            if self._transaction is None:
+                await self._fail_batches_in_doubt(*self._moves[0])
+                self._accumulator.restart(None)
+            elif await self._transaction.has_continued():
+                self._accumulator.restart(self._transaction.identity)
+            else:
+                return  # its failure closes the producer
+            self._fenced_from.clear()
+            del self._moves[0]
+        self._problems.clear()
+        for target in self._accumulator.unfinished():
+            self._check_topic(target)
+
+    async def _fail_batches_in_doubt(self, move: Move, acknowledged: dict[TopicIdPartition, int]) -> None:
+        report_lost_records(move, acknowledged)
+        for batch in self._accumulator.maybe_stored() if self._accumulator.limits.idempotent else ():
+            if batch.number >= self._fenced_from.get(batch.target, math.inf):
+                continue
+            is_in_doubt = await may_be_copied(self._cluster, move, batch, acknowledged.get(batch.target, 0))
+            if is_in_doubt and self._accumulator.give_up(batch):
+                self._on_failed(batch, self._in_doubt(batch, "the client has moved to the new primary"))
+
+    def _in_doubt(self, batch: PendingBatch, reason: str) -> OttlaError:
+        return DeliveryTimeout(
+            f"{self._shown(batch.target)}: a response was lost, so the record may or may not be stored; {reason}."
+        )
 
     def stop(self, error: OttlaError) -> None:
         """Stop sending. All unresolved batches fail with ``error``."""

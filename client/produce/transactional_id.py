@@ -9,6 +9,7 @@ import itertools
 import logging
 import math
 from collections.abc import Callable, Set
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -26,6 +27,7 @@ from ottla.protocol.transactions import (
 from ..cluster.backoff import backoff_s
 from ..cluster.coordinator import GroupCoordinatorClient, TransactionCoordinatorClient
 from ..cluster.metadata import Cluster
+from ..cluster.moves import Moved
 from ..cluster.tasks import CallbackFailed
 from ..consume.options import check_name
 from ..errors import CommitUnknown, ConfigError, Fenced, NotAuthorized, OttlaError, TransactionAborted, error_for
@@ -69,6 +71,7 @@ class TransactionalId:
         self._users = 0  # the owner and those that wait for the lock
         self._cluster = cluster
         self._coordinator = TransactionCoordinatorClient(cluster, name)
+        self._coordinator.pin()
         self._identity: ProducerIdAndEpoch | None = None
         self._timeout_ms = 0
         self._confirmed_ms = 0  # by the wall clock, which also advances while the machine sleeps
@@ -113,6 +116,17 @@ class TransactionalId:
         The coordinator aborts the transaction after ``timeout_ms``. Raises Fenced, or another OttlaError if no
         coordinator responds within ``timeout_s``.
         """
+        while True:
+            if self._coordinator.is_stale:  # the successor knows neither the producer id nor its transactions
+                self._identity = self._unfinished = None
+                self._coordinator.pin()
+                self.groups.clear()
+            with suppress(Moved):
+                identity = await self._begin(timeout_ms, timeout_s)
+                if not self._coordinator.is_stale:
+                    return identity
+
+    async def _begin(self, timeout_ms: int, timeout_s: float) -> ProducerIdAndEpoch:
         if self._is_fenced:
             raise self._fenced()
         if self._unfinished is not None:
@@ -134,6 +148,8 @@ class TransactionalId:
 
         A distant cluster is asked to keep its ``partitions`` for the next one, unless some of the last are unused.
         """
+        if self._coordinator.is_stale:
+            raise TransactionAborted(f"the transaction {self.name} was aborted: {Moved()}")
         keeps = self._cluster.is_distant and partitions >= self._last_partitions
         self._last_partitions = partitions
         try:
@@ -160,12 +176,16 @@ class TransactionalId:
         Returns False if no coordinator responds within ABORT_S. The timeout or the next transaction of the id then
         aborts it.
         """
+        if self._identity is None:  # it had not begun again after a move
+            return True
         try:
             response = await self._end(commits=False, timeout_s=ABORT_S)
             if response.error is ErrorCode.INVALID_PRODUCER_ID_MAPPING:
                 # The coordinator has evicted the id, or another producer has it now.
                 response = await self._request(self._init(self._timeout_ms), ABORT_S)
             self._accept(response)
+            return True
+        except Moved:  # no open transaction is copied
             return True
         except Fenced:
             raise
@@ -252,6 +272,8 @@ class TransactionalId:
                 failure = error_for(response.error, response.message)
             except OttlaError as error:
                 self._is_unsure = True
+                if self._coordinator.is_stale:
+                    raise Moved from error
                 if not error.retriable:
                     raise
                 failure = error
@@ -328,6 +350,19 @@ class CurrentTransaction:
         self.ends: dict[TopicIdPartition, int] = {}  # the offset after its last stored record
         self.has_writes = False  # whether a record is stored, or a commit of offsets has begun
         self._on_failure = on_failure
+        self.has_offsets = False  # whether a commit of offsets is acknowledged
+        self.continuing: asyncio.Task[None] | None = None  # gets the ``identity`` at the successor, after a switch
+
+    @property
+    def is_moving(self) -> bool:
+        """Whether the client has moved since the transaction began."""
+        return self.continuing is not None
+
+    async def has_continued(self) -> bool:
+        """Wait until ``identity`` is valid in the client's present cluster. Returns False after a failure."""
+        while self.continuing is not None and not self.continuing.done():
+            await asyncio.wait([self.continuing])
+        return self.failure is None
 
     def fail(self, cause: BaseException) -> TransactionAborted:
         """Make the transaction abort-only, and return the TransactionAborted for its first error."""

@@ -35,7 +35,9 @@ from ottla.log.model import BrokerId, Offset, TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import BadFrame, split_batches
 from ottla.protocol.jobs import (
+    GIVE_BACK,
     JOBS_MAX,
+    RENEW,
     SettledJobs,
     SettleJobsRequest,
     SettleJobsResponse,
@@ -51,6 +53,7 @@ from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import ConnectionLost
 from ..cluster.leader_requests import ask_leader
 from ..cluster.metadata import Cluster, ClusterReplaced
+from ..cluster.moves import Move, Moved
 from ..cluster.tasks import TaskSupervisor
 from ..errors import LockLost, OttlaError, error_for
 from .job import AcquiredJob, Lock, QueueTopic, jobs_in
@@ -144,6 +147,27 @@ class AcknowledgementSender:
         # Invariant: an acknowledgement is here until it has an outcome, whether it is queued, in flight or in backoff.
         self._open: set[Acknowledgement] = set()
         self._drained = asyncio.Event()
+        self.old_locks: dict[Lock, bool] = {}  # of a former primary, and whether the successor has the same job
+        self.carried: dict[tuple[int, int], Acknowledgement] = {}  # for such jobs, by partition and offset
+
+    def follow(self, move: Move, held: Iterable[Lock]) -> None:
+        """Continue at a new primary, where neither the ``held`` locks nor those of open acknowledgements exist."""
+        self._topic = self._topic._replace(topic_id=move.topic_id(self._topic.topic_id))
+        locks = (*held, *self.pending_locks)
+        self.old_locks = {lock: move.is_lossless and self.old_locks.get(lock, True) for lock in locks}
+        self.carried.clear()
+        self._keep_back(sorted(self._open, key=lambda each: (each.lock, each.until_s)))
+
+    def _keep_back(self, acknowledgements: Sequence[Acknowledgement]) -> None:
+        """End acknowledgements of old locks without a request. They apply if this worker gets their jobs again."""
+        if settled := [each for each in acknowledgements if each.how not in (RENEW, GIVE_BACK)]:
+            message = "Jobs of %s may run again, because the former primary has not confirmed their end: %d."
+            logging.getLogger("ottla.client").warning(message, self._topic.name, len(settled))
+        self.carried.update({each.lock[:2]: each for each in settled if self.old_locks[each.lock]})
+        self._handle(acknowledgements)
+        for each in acknowledgements:
+            each.on_done = None
+        self._acknowledgements = [each for each in self._acknowledgements if each in self._open]
 
     def acknowledge(
         self,
@@ -159,6 +183,10 @@ class AcknowledgementSender:
         if reason:  # a message with a lone surrogate, as from a file name, could not be sent
             reason = str(reason).encode(errors="backslashreplace").decode()[:1000]
         acknowledgement = Acknowledgement(lock, how, on_done, until_s, delay_ms, reason)
+        if self.old_locks and lock in self.old_locks:
+            self._keep_back([acknowledgement])
+            self._wake()
+            return
         self._open.add(acknowledgement)
         self._acknowledgements.append(acknowledgement)
         self._wake()
@@ -247,6 +275,8 @@ class AcknowledgementSender:
                     self._tasks.start("acknowledge-jobs", self._send(broker, some))
 
     async def _send(self, broker: BrokerId, ack_ranges: Sequence[AcknowledgementRange]) -> None:
+        if ack_ranges[0].acknowledgements[0] not in self._open:  # the client has moved
+            return
         request = SettleJobsRequest(
             self._group, self._topic.topic_id, tuple(ack_range.item for ack_range in ack_ranges)
         )
@@ -284,7 +314,7 @@ class AcknowledgementSender:
             if error is ErrorCode.INVALID_RECORD_STATE and len(ack_range.acknowledgements) > 1:
                 for acknowledgement in ack_range.acknowledgements:
                     acknowledgement.alone = True
-                self._acknowledgements += ack_range.acknowledgements
+                self._acknowledgements += filter(self._open.__contains__, ack_range.acknowledgements)
                 self._wake()
             elif error.retriable:
                 again += ack_range.acknowledgements
@@ -297,14 +327,14 @@ class AcknowledgementSender:
         attempt = max(acknowledgement.attempts for acknowledgement in acknowledgements)
         await asyncio.sleep(backoff_s(attempt, self._cluster.rng))
         problem: OttlaError = ConnectionLost("the partition's leader did not answer.")
-        deleted = None
+        deleted: OttlaError | None = None
         try:
             await self._cluster.refresh((self._topic.name,))
-            deleted = self._topic.deleted(self._cluster)
+            deleted = self._topic.deleted(self._cluster) or self._cluster.succession.known_refusal()
         except OttlaError as error:
             problem = error
         now_s = self._cluster.clock.monotonic()
-        for acknowledgement in acknowledgements:
+        for acknowledgement in filter(self._open.__contains__, acknowledgements):
             acknowledgement.attempts += 1
             if deleted is not None or now_s >= acknowledgement.until_s:
                 self._handle((acknowledgement,), lambda _: deleted or problem)
@@ -414,6 +444,13 @@ class JobFetcher:
         if not self._scheduled:
             self._scheduled = True
             asyncio.get_running_loop().call_soon(self._step)
+
+    def follow(self, move: Move) -> None:
+        """Continue at a new primary."""
+        self._topics = [topic._replace(topic_id=move.topic_id(topic.topic_id)) for topic in self._topics]
+        for leader in self._leaders.values():
+            leader.failures, leader.muted_until_s = 0, 0.0
+        self.wake()
 
     async def finish(self) -> None:
         """Stop fetching. Returns when all pending acknowledgements have an outcome."""
@@ -531,20 +568,26 @@ class JobFetcher:
         turn = self._turn % len(leader.partitions)  # another partition is the first one each time
         self._turn += 1
         partitions = (*leader.partitions[turn:], *leader.partitions[:turn])
+        topic_id = self._topics[leader.source.rank].topic_id  # of the cluster that the acknowledgements are for
         ack_ranges = self.ack_sender[leader.source.rank].for_broker(leader.source.broker)
-        self._tasks.start("take-jobs", self._take(leader, partitions, count, ack_ranges), wakes=False)
+        self._tasks.start("take-jobs", self._take(leader, topic_id, partitions, count, ack_ranges), wakes=False)
 
     def _new_wait_id(self) -> int:
         return self._cluster.rng.randbelow(1 << 62) + 1  # 0 means that no long poll is in flight
 
     async def _take(
-        self, leader: _Leader, partitions: tuple[int, ...], count: int, ack_ranges: list[AcknowledgementRange]
+        self,
+        leader: _Leader,
+        topic_id: TopicId,
+        partitions: tuple[int, ...],
+        count: int,
+        ack_ranges: list[AcknowledgementRange],
     ) -> None:
         broker, rank = leader.source
         ack_sender = self.ack_sender[rank]
         request = TakeJobsRequest(
             self._group,
-            self._topics[rank].topic_id,
+            topic_id,
             partitions,
             count,
             BYTES_MAX,
@@ -600,6 +643,7 @@ class JobFetcher:
                 await connection.request(StopWaitingRequest(wait_id), timeout_s=RESPONSE_TIMEOUT_S)
 
     async def _request(self, broker: BrokerId, request: TakeJobsRequest) -> tuple[TakeJobsResponse, memoryview]:
+        moves = self._cluster.succession.moves
         connection = await self._cluster.connection(broker, "fetch")
         targets, wait_s = (
             (TopicIdPartition(request.topic_id, n) for n in request.partitions),
@@ -608,6 +652,8 @@ class JobFetcher:
         response = await ask_leader(
             self._cluster, broker, connection, request, targets, wait_s=wait_s, timeout_s=RESPONSE_TIMEOUT_S
         )
+        if moves != self._cluster.succession.moves:
+            raise Moved
         if isinstance(response.message, ErrorResponse):
             raise error_for(response.message.error, response.message.message)
         if not isinstance(response.message, TakeJobsResponse):

@@ -117,6 +117,8 @@ class LeaseManager:
             if len(self._opened) > OPENED_MAX:
                 del self._opened[next(iter(self._opened))]
         await membership.heartbeat()
+        if membership.not_primary is not None:
+            raise membership.not_primary
         return known.topic_id, membership
 
     async def settle(

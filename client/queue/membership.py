@@ -17,6 +17,7 @@ from ottla.protocol.share_groups import ShareGroupHeartbeatRequest, ShareGroupHe
 
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import Cluster
+from ..cluster.succession import NOT_PRIMARY
 from ..errors import OttlaError
 
 log = logging.getLogger("ottla.client")
@@ -47,6 +48,7 @@ class ShareMembership:
         self._interval_s = RETRY_S
         self._due_s = -inf
         self._refusal = ErrorCode.NONE
+        self.not_primary: OttlaError | None = None  # if the last heartbeat was refused for that reason
         self._has_tried = asyncio.Event()
         self._heartbeats: asyncio.Task[None] | None = None
 
@@ -59,9 +61,11 @@ class ShareMembership:
         try:
             response = await coordinator.ask(self._join, ShareGroupHeartbeatResponse, timeout_s=REQUEST_S)
         except OttlaError as error:  # a lack of permissions also fails the fetches, which report it
+            self.not_primary = error if error.code == NOT_PRIMARY else None
             log.debug("A heartbeat for %s has failed: %s", self._join.group_id, error)
             self._due_s = min(self._due_s, self._clock.monotonic() + RETRY_S)
             return
+        self.not_primary = None
         if not response.error:
             self._due_s += response.heartbeat_interval_ms / 1000 - self._interval_s
             self._interval_s = response.heartbeat_interval_ms / 1000

@@ -130,9 +130,18 @@ class Queue(Generic[K, V]):
             raise OttlaError("the queue is closed.", code="OTTLA-CLOSED", hint="Make a new one.")
         with advising_grants(to_consume(self.topics, self.group)):
             found = [await self._find(topic) for topic in self.topics]
+            if (refusal := self._cluster.succession.known_refusal()) is not None:
+                raise refusal
             await self._open()
         self._worker = QueueCallbacks(
-            self._free_slots, self._wanted, self._arrived, self._fail, self._open_again, self._jobs, self._may_block
+            self._free_slots,
+            self._wanted,
+            self._arrived,
+            self._fail,
+            self._open_again,
+            self._jobs,
+            self._may_block,
+            self._give_back_ready,
         )
         self._fetcher = self._fetchers.join(found, self.group, self._worker)
         self._renewing = asyncio.create_task(self._renew_forever(), name="ottla-renew-jobs")

@@ -21,6 +21,7 @@ from ottla.log.model import BrokerId
 from ottla.protocol.jobs import GIVE_BACK, RENEW, SettleJobsRequest, StopWaitingRequest
 
 from ..cluster.metadata import Cluster
+from ..cluster.moves import Move
 from ..errors import OttlaError
 from .job import AcquiredJob, Job, Lock, QueueTopic
 from .job_fetcher import JobFetcher
@@ -169,6 +170,7 @@ class QueueCallbacks:
     open_again: Callable[[], None]
     jobs: Callable[[], Sequence[Job[Any, Any]]] = list
     may_block: bool = False
+    give_back_prefetched: Callable[[], None] = lambda: None
 
 
 class SharedFetcher:
@@ -195,6 +197,35 @@ class SharedFetcher:
             failed=self._fail,
             lost_group=self._open_again,
         )
+        self._running: dict[tuple[int, int, int], Job[Any, Any]] = {}  # since before a switch
+        self._has_moved = False
+        cluster.succession.listen(self)
+        self.site_changed(cluster.succession.last_move)  # the topics may have been looked up before it
+
+    def site_changed(self, move: Move | None) -> None:
+        if move is None:
+            return
+        for worker in self._workers:
+            worker.give_back_prefetched()
+        jobs, senders = [job for worker in self._workers for job in worker.jobs()], self.job_fetcher.ack_sender
+        for rank, sender in enumerate(senders):
+            sender.follow(move, [job.locked for job in jobs if job.rank == rank])
+        self._running = {(it.rank, *it.locked[:2]): it for it in jobs if senders[it.rank].old_locks[it.locked]}
+        self._has_moved = any(sender.old_locks for sender in senders)
+        self.job_fetcher.follow(move)
+
+    def _is_new(self, job: AcquiredJob) -> bool:
+        """Whether a job must run. One that this worker had before a switch only takes over the new lock."""
+        sender, place = self.job_fetcher.ack_sender[job.rank], job.lock[:2]
+        sender.old_locks.pop(job.lock, None)
+        running = self._running.pop((job.rank, *place), None)
+        if (ended := sender.carried.pop(place, None)) is not None:
+            sender.acknowledge(job.lock, ended.how, delay_ms=ended.delay_ms, reason=ended.reason)
+        elif running is not None and not running.settled:
+            running.locked, running.until_s = job.lock, job.until_s
+        else:
+            return True
+        return False
 
     def join(self, worker: QueueCallbacks) -> None:
         self._workers[worker] = None
@@ -236,7 +267,7 @@ class SharedFetcher:
             yield HeldLocks(
                 topic.name,
                 self._group,
-                list(locks),
+                list(locks.difference(self.job_fetcher.ack_sender[rank].old_locks)),
                 self.lock_s,
                 waits,
                 renewals,
@@ -250,6 +281,8 @@ class SharedFetcher:
     def _arrived(self, jobs: list[AcquiredJob]) -> None:
         """Give jobs to free slots first, and then to workers that prefetch. Jobs that no worker needs are released."""
         self.lock_s = max(0.3, jobs[0].until_s - self._clock.monotonic())
+        if self._has_moved:
+            jobs = list(filter(self._is_new, jobs))
         if len(self._workers) == 1:
             next(iter(self._workers)).arrived(jobs)
             return

@@ -17,6 +17,7 @@ from ottla.protocol.schemas import PREFIX_SIZE, context_of, id_in, in_context, p
 
 from ..administration.schemas import SchemaIncompatible, SchemaNotFound, ask_registry
 from ..cluster.metadata import UNCHECKED_MIN, Cluster
+from ..cluster.moves import Move, SiteListener
 from ..errors import ConfigError
 from ..serializers import ClusterCodec, Codec, NeedsCluster, UnencodableRecord, Unframed
 
@@ -62,6 +63,14 @@ class SchemaCache:
         self._known: dict[int, KnownSchema] = {}
         self._colliding: dict[int, set[str]] = {}  # the topics for which such an id was fetched
         self._conflicts: dict[int, str] = {}
+        self._doubted: set[int] = set()  # a failover may have lost these ids, and the successor uses them again
+
+    def listen(self, listener: SiteListener) -> None:
+        self._cluster.succession.listen(listener)
+
+    def site_changed(self, move: Move | None) -> None:
+        if move is not None and not move.is_lossless:
+            self._doubted = set(self._known)
 
     def schema(self, schema_id: int) -> KnownSchema | None:
         return self._known.get(schema_id)
@@ -83,15 +92,19 @@ class SchemaCache:
     def _lacks(self, schema_id: int, topic: str) -> bool:
         if schema_id in self._colliding:
             return topic not in self._colliding[schema_id]
-        return schema_id not in self._known
+        return schema_id not in self._known or schema_id in self._doubted
 
     async def _learn(self, schema_id: int, topic: str) -> None:
+        self.listen(self)
         try:
             schema, document = await self._fetch(schema_id, {"topic": topic} if topic else {})
         except SchemaNotFound:
             if schema_id in self._colliding:
                 self._conflict(schema_id, topic)
+            elif schema_id in self._doubted:
+                self._known.pop(schema_id, None)
             return
+        self._doubted.discard(schema_id)
         if document.get("collides"):
             self._colliding.setdefault(schema_id, set()).add(topic)
         if document.get("ambiguous"):
@@ -338,19 +351,26 @@ class SchemaTopicCodec(Generic[T]):
         self._by_newest: Callable[[T], bytes] | None = None  # for a form without a schema, once the id is known
         self._prefix = b""
         self._id_lookup: asyncio.Future[None] | None = None
+        self._former_prefix = b""
+
+    def site_changed(self, move: Move | None) -> None:
+        """Look the id up again after a failover, which may have lost its registration."""
+        if move is not None and not move.is_lossless:
+            self._former_prefix, self._prefix = self._prefix, b""
 
     def encode(self, value: T, /) -> bytes:
         """Encode a key or value. Raises TypeError or ValueError.
 
         While the schema id is unknown, this returns an ``Unframed`` placeholder, which is completed later.
         """
-        if self._by_newest is not None:
-            return self._prefix + self._by_newest(value)
-        if self._schema is None:
+        prefix = self._prefix  # the event loop's thread may reset it
+        if prefix and self._by_newest is not None:
+            return prefix + self._by_newest(value)
+        if (schema := self._form.schema) is None:
             kept = _copied(value)  # the caller may change its object before the schema arrives
             return _unframed(b"", lambda: self._encoded_later(kept))
-        content = self._form.encode(value, self._schema)
-        return self._prefix + content if self._prefix else _unframed(content, lambda: self._framed(content))
+        content = self._form.encode(value, schema)
+        return prefix + content if prefix else _unframed(content, lambda: self._framed(content))
 
     async def schema(self) -> str:
         """Return the text of the writer's schema. Without a record class, this fetches the subject's newest one."""
@@ -384,7 +404,8 @@ class SchemaTopicCodec(Generic[T]):
 
     async def _look_up_id(self) -> None:
         form = self._form
-        if self._schema is None:
+        self._registry.listen(self)
+        if form.schema is None:
             schema_id, newest = await self._registry.newest(self._subject)
             if newest.kind != form.kind:
                 raise ConfigError(
@@ -392,8 +413,13 @@ class SchemaTopicCodec(Generic[T]):
                 )
             self._by_newest, self._schema = form.encoder(newest), newest.text
         else:
-            schema_id = await self._id_of(self._schema)
+            schema_id = await self._id_of(form.schema)
         self._prefix = prefix_of(schema_id)
+        if self._former_prefix not in (b"", self._prefix):
+            log.warning(
+                "Since the failover, the schema of %s has the id %d. Records that were buffered before have the id %d.",
+                *(self._subject, schema_id, int.from_bytes(self._former_prefix[1:], "big")),
+            )
 
     async def _id_of(self, schema: str) -> int:
         """Return the id of ``schema`` in the subject. If the subject refuses it, try the format's ``former_schema``."""

@@ -5,6 +5,7 @@ from ottla.protocol.subscriptions import MemberSubscription
 from ..administration.group_admin import group_if_any, set_commits
 from ..administration.permissions import Need, check_permission, require_all
 from ..cluster.metadata import matching
+from ..cluster.moves import Move, OnMove
 from ..consume.offsets import partition_offset
 from ..consume.options import check_rack
 from ..grants import grants_hint, refused_need
@@ -13,6 +14,7 @@ from ..group.commits import commits_of, fetch_group_commits, partitions_with_off
 from ..group_consumer import (
     commit_with_metadata,
     decide_commits,
+    end_at_move,
     fetch_commits,
     fetch_topic_commits,
     finished_offsets,
@@ -35,6 +37,8 @@ __all__ = [
     "MemberSubscription",
     "refused_need",
     "grants_hint",
+    "Move",
+    "OnMove",
     "Need",
     "TopicPartition",
     "check_permission",
@@ -42,6 +46,7 @@ __all__ = [
     "commit_with_metadata",
     "commits_of",
     "decide_commits",
+    "end_at_move",
     "fetch_commits",
     "fetch_group_commits",
     "fetch_topic_commits",

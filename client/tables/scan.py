@@ -149,8 +149,8 @@ async def read_range(
     reader = RecordReader(fetcher, cluster.clock, Decoding())
     chunk, size = _empty(state), 0
     try:
+        state.fetch_until = end
         fetcher.add([state])
-        fetcher.fetch_until({partition: end})
         while state.position is None or state.position < end:
             opened = reader.opened
             if opened is None or opened.peek() is None:

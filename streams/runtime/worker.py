@@ -24,7 +24,14 @@ from ottla.client import (
     TransactionAborted,
     connect,
 )
-from ottla.client.spi.cluster import check_rack, decide_commits, last_commit, resume_expired_offsets, send_heartbeat
+from ottla.client.spi.cluster import (
+    check_rack,
+    decide_commits,
+    end_at_move,
+    last_commit,
+    resume_expired_offsets,
+    send_heartbeat,
+)
 from ottla.client.spi.http import HttpAuthenticator, TlsOptions, WorkerTls
 from ottla.client.spi.records import TopicPartitionKey
 
@@ -174,7 +181,7 @@ class ApplicationWorker:
             self._registry.progress.reached_ms = client.cluster.time.reached_ms
             while True:
                 try:
-                    await self._run(client)
+                    await self._run_until_moved(client)
                 except FormatTaken as taken:
                     log.info("%s starts again: %s", app.name, taken)
                 except OttlaError as error:
@@ -190,6 +197,21 @@ class ApplicationWorker:
                     ):
                         raise
                     log.warning("%s starts again, because the settings of a topic have changed: %s", app.name, error)
+
+    async def _run_until_moved(self, client: Client) -> None:
+        """Run the tasks at one primary. At the next, they begin as after a restart, which checks their files."""
+        succession = client.cluster.succession
+        moves, failovers = succession.moves, succession.failovers
+        try:
+            await run_together(self._run(client), [succession.until_moved(moves)])
+        except OttlaError as error:
+            if succession.moves == moves:
+                raise
+            log.info("The work at the former primary has ended with: %s", error)
+        if succession.failovers != failovers:  # it has event times of the lost history
+            self._registry = WorkerRegistry()
+            self._registry.progress.reached_ms = client.cluster.time.reached_ms
+        log.info("%s starts again at the new primary.", self._app.name)
 
     async def _run(self, client: Client) -> None:
         app = self._app
@@ -217,6 +239,7 @@ class ApplicationWorker:
                 on_lost=self._lose,
             )
             resume_expired_offsets(consumer)
+            end_at_move(consumer)
             self._first_limits = await read_limits(client, app.written_topics)
             app.limits = TopicLimits(self._first_limits, client.cluster.time.now_ms, recorder.formats)
             run_beside(follow_limits(client, app.limits), opened)
@@ -248,7 +271,8 @@ class ApplicationWorker:
             first = app.graph.topics[0], 0
             periods = await opened.enter_async_context(RegistryPeriods(client, app.name))
             self._scheduler = Scheduler(app.schedules, periods, wall_clock_ms, lambda: first in consumer.assignment)
-            async with kept_alive(self._servers, consumer, SESSION_S), consumer:
+            servers = ",".join(map(str, client.cluster.succession.servers))
+            async with kept_alive(servers, consumer, SESSION_S), consumer:
                 regular = self._scheduler.runs()
                 try:
                     await run_together(engine.run(), [*regular, watch.run()] if app.is_transactional else regular)

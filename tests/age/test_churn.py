@@ -16,7 +16,7 @@ import pytest
 import ottla.client as ottla
 from ottla.broker.server import coordinators
 from ottla.client.administration.configs import alter_group_configs
-from ottla.client.cluster import metadata
+from ottla.client.cluster import metadata, topic_cache
 from ottla.client.group.commits import fetch_group_commits
 from ottla.client.testing import cluster
 from ottla.common.tasks import cancel_and_wait
@@ -177,7 +177,7 @@ async def streams(scene):
 @pytest.fixture(autouse=True)
 def short_limits(monkeypatch):
     monkeypatch.setattr(coordinators, "SHARE_SWEEP_S", 0.5)
-    monkeypatch.setattr(metadata, "GONE_MAX", 2)
+    monkeypatch.setattr(topic_cache, "GONE_MAX", 2)
     monkeypatch.setattr(metadata, "UNCHECKED_MIN", 1)
     logging.disable()  # pytest keeps the records, with their arguments
     yield

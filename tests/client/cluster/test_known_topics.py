@@ -4,8 +4,9 @@ import random
 
 import pytest
 
-from ottla.client.cluster import metadata
-from ottla.client.cluster.metadata import Cluster, TopicCache
+from ottla.client.cluster import topic_cache
+from ottla.client.cluster.metadata import Cluster
+from ottla.client.cluster.topic_cache import TopicCache
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch, TopicId, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import CLUSTER_PARTITIONS_MAX
@@ -45,7 +46,7 @@ def test_a_response_older_than_a_known_change_still_adds_new_topics() -> None:
 
 @pytest.mark.parametrize("seed", range(5))
 def test_the_order_of_responses_does_not_matter(seed: int, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(metadata, "TOPICS_MAX", 4)  # more would be dropped
+    monkeypatch.setattr(topic_cache, "TOPICS_MAX", 4)  # more would be dropped
     rng = random.Random(seed)
     known = TopicCache()
     newest: dict[str, tuple[int, TopicMetadata]] = {}
@@ -62,7 +63,7 @@ def test_the_order_of_responses_does_not_matter(seed: int, monkeypatch: pytest.M
 
 
 def test_a_name_that_was_dropped_does_not_go_back_either(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(metadata, "TOPICS_MAX", 2)
+    monkeypatch.setattr(topic_cache, "TOPICS_MAX", 2)
     known = TopicCache()
     known.learn(missing("gone"), 50)
     for number in range(5):
@@ -77,8 +78,8 @@ def test_a_name_that_was_dropped_does_not_go_back_either(monkeypatch: pytest.Mon
 def test_all_topics_of_a_large_subscription_stay_known() -> None:
     """A consumer takes a topic that is not cached for a deleted one."""
     known = TopicCache()
-    names = [f"t{number}" for number in range(metadata.GONE_MAX + 1)]
+    names = [f"t{number}" for number in range(topic_cache.GONE_MAX + 1)]
     for name in names:
         known.learn(topic(name, 1), 1)
     assert known.names == set(names)
-    assert metadata.TOPICS_MAX >= CLUSTER_PARTITIONS_MAX
+    assert topic_cache.TOPICS_MAX >= CLUSTER_PARTITIONS_MAX
