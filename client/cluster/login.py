@@ -149,6 +149,10 @@ class Login:
         return login
 
     @property
+    def credentials(self) -> Credentials:
+        return self._credentials
+
+    @property
     def needs_handshake(self) -> bool:
         """Whether the next token takes a login with a password."""
         return not self._token and self._credentials.new_token is None

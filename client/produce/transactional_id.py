@@ -325,6 +325,17 @@ async def abort_abandoned(cluster: Cluster, known: ListedTransaction, *, validat
         await TransactionalId(cluster, known.transactional_id).begin(known.timeout_ms, timeout_s=TIMEOUT_S)
 
 
+async def time_out(cluster: Cluster, known: ListedTransaction) -> None:
+    """Abort an open transaction as its timeout would, so that its producer is not fenced. Raises OttlaError."""
+    name = known.transactional_id
+    request = EndTransactionRequest(name, known.producer_id, known.producer_epoch, commits=False, version=RAISES_EPOCH)
+    response = await TransactionalId(cluster, name)._request(request, ABORT_S)
+    if response.error is ErrorCode.PRODUCER_FENCED:
+        raise error_for(ErrorCode.INVALID_TXN_STATE, f"the transaction of {name} is not open")
+    if response.error is not ErrorCode.NONE:
+        raise error_for(response.error, response.message)
+
+
 # --- open transaction -------------------------------------------------------------------------------------------------
 
 _REFUSED_AGAIN = {

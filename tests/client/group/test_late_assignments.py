@@ -3,11 +3,11 @@
 from types import SimpleNamespace
 from typing import Any
 
+from ottla.client.cluster.metadata import Cluster
 from ottla.client.consume.options import ConsumerOptions
 from ottla.client.consume.start_offsets import StartOffsets
 from ottla.client.group.options import GroupOptions
 from ottla.client.group.partitions import LATE_S, GroupPartitions
-from ottla.common.randomness import SystemRandomSource
 from ottla.log.model import TopicPartition
 from ottla.protocol.committed_offsets import FetchedOffset
 
@@ -38,7 +38,8 @@ async def test_a_late_response_is_requested_again() -> None:
     reported: list[frozenset[TopicPartition]] = []
     clock = HandClock()
     topic = SimpleNamespace(topic_id="T", configs={})
-    cluster = SimpleNamespace(clock=clock, rng=SystemRandomSource(), known_topic=lambda name: topic)
+    cluster = Cluster((), clock=clock)
+    cluster.known_topic = lambda name: topic
     membership = SimpleNamespace(identity=None, owned=MINE, heartbeat_soon=None)
     parts = GroupPartitions(
         cluster,  # type: ignore[arg-type]
