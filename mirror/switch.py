@@ -21,6 +21,7 @@ from msgspec.structs import replace
 from ottla.backup.nodes import Nodes
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError
+from ottla.client.produce.transactional_id import time_out
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.mirror_state import MirrorState, Switch
 from ottla.protocol.sites import DescribeSiteRequest, Site, SiteDescribed
@@ -51,7 +52,7 @@ async def abort_transactions(client: Client, topics: Collection[str] | None = No
     for each in (await client.admin.list_transactions()).transactions:
         if each.state == "Ongoing" and (topics is None or any(name in topics for name, _ in each.partitions)):
             try:
-                await client.admin.abort_transaction(each.transactional_id)
+                await time_out(client.cluster, each)
                 aborted.append(each.transactional_id)
             except OttlaError as error:
                 if error.code != ErrorCode.INVALID_TXN_STATE.stable_code:  # otherwise it has just ended

@@ -53,6 +53,9 @@ from ..peers.node_streams import SendToBroker, send_or_refuse
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 
+DRAIN_GRACE_S = 1.5
+"""A draining primary begins transactions for this long, until consumers have noticed and finished their records."""
+
 
 class TransactionsApi:
     """Handles requests to transaction coordinators. ``send`` sends a request to another broker, and raises LinkLost."""
@@ -71,6 +74,7 @@ class TransactionsApi:
         self._groups = groups
         self._send = send
         self._commit_timeout_s = commit_timeout_s
+        self._draining = (-1, 0.0)  # the version of the Site, and the time of the first request in it
         self.kept = KeptPartitions(manager, self._add)
         self.hanging = HangingTransactions(manager, coordinator, send, self._append, commit_timeout_s)
 
@@ -91,6 +95,12 @@ class TransactionsApi:
         site = self._manager.image.site
         if site.admits_work:
             return None
+        if site.switch == "draining":
+            now_s = self._coordinator.clock.monotonic()
+            if self._draining[0] != site.version:
+                self._draining = site.version, now_s
+            if now_s < self._draining[1] + DRAIN_GRACE_S:
+                return None
         is_open = self.open_epoch(request.transactional_id) is not None
         begins = isinstance(request, AddToTransactionRequest) and not is_open
         is_lost = site.has_successor and site.failover_term == site.term

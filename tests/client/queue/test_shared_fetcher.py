@@ -5,10 +5,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from ottla.client.cluster.metadata import Cluster
 from ottla.client.queue.job import QueueTopic
 from ottla.client.queue.shared_fetcher import QueueCallbacks, SharedFetchers
-from ottla.common.clock import SystemClock
-from ottla.common.randomness import SystemRandomSource
 
 TOPICS = (QueueTopic("jobs", "AAAAAAAAAAEAAAAAAAAAAg"),)
 
@@ -53,7 +52,7 @@ def jobs(count):
 
 @pytest.fixture
 def fetchers():
-    return SharedFetchers(SimpleNamespace(clock=SystemClock(), rng=SystemRandomSource()))
+    return SharedFetchers(Cluster(()))
 
 
 def join(fetchers, *workers):
