@@ -157,11 +157,11 @@ class WayBack:
                 found[group.group_id, group.group_type] = kept
                 active += [group.group_id] * bool(group.members)
         running = {each.group_id for each in await self._kafka.groups() if each.has_members}
-        for (group, group_type), kept in found.items():
-            if group in running:
-                theirs = await self._destination.retrying(partial(_positions, self._kafka, group, group_type))
+        for (name, group_type), kept in found.items():
+            if name in running:
+                theirs = await self._destination.retrying(partial(_positions, self._kafka, name, group_type))
                 if any(e.offset > topics[e.topic].fork(e.partition) or _advances(e, theirs) for e in kept):
-                    active.append(group)
+                    active.append(name)
         if active:
             raise NotReady(
                 f"these groups have members here or in Kafka: {some_of(sorted({*active}))}.", hint="Stop them."

@@ -8,6 +8,7 @@ import pytest
 from ottla.cli.mirror import changes
 from ottla.mirror import process
 from ottla.mirror.kafka_client import BrokerConnections, NotSupported, _Connection
+from ottla.mirror.promotion import NotReady
 from ottla.mirror.settings import MirrorSettings
 from ottla.mirror.system_topics import select_topics
 from ottla.protocol.mirror_state import MirrorState
@@ -50,6 +51,10 @@ def test_readers_that_stay_are_named_and_a_return_rewinds_none(pattern, capsys) 
                 await anext(aiter(each))
             await s.b.until_named("since the promotion: live, new, nightly.")
             assert "since their topics were promoted: weekly." in await s.b.problems()
+            await s.b.admin.set_offsets("live", {("shop", 0): 2})
+            with pytest.raises(NotReady, match="members here or in Kafka: live"):
+                await go_back(s)
+            await s.b.admin.set_offsets("live", {("shop", 0): 1})
             await go_back(s)
         for group, offset in {"nightly": 3, "moved": 4, "weekly": 3, "live": 1}.items():
             assert await s.a.offsets(group) == {("shop", 0): offset}
