@@ -15,10 +15,13 @@ from ottla.log.model import Offset, TopicId
 from .committed_offsets import OffsetCommitRequest
 from .error_codes import ErrorCode
 from .message import FetchOffset, GroupId, Int32, Many, Message, OfTopic
+from .sites import EPOCH_STEP, SiteDescribed, SiteRequest
 
 MIRROR_WRITER = "mirror.writer"
 STATE_PREFIX = "_mirror."
 """The topic with a mirror's state is named by this prefix and the mirror's name."""
+MIRRORED_MS = 86_400_000
+"""A mirror repeats the mistakes of its source, so the trash keeps its topics for so long, whatever the settings are."""
 
 Writer = Annotated[str, msgspec.Meta(max_length=255)]
 _Id = Annotated[str, msgspec.Meta(max_length=255)]
@@ -74,6 +77,13 @@ class TopicOrigin(msgspec.Struct, frozen=True, array_like=True):
     def end(self, partition: int) -> int:
         """Return the end offset that a partition of the copy had when it was promoted."""
         return self.ends[partition] if partition < len(self.ends) else self.fork(partition)
+
+    def has_epoch(self, partition: int, epoch: int) -> bool:
+        """Whether a reader may have this leader epoch from the origin of a promoted topic, in its last term.
+
+        Such a position is valid up to ``end``, whichever epochs the copy has counted meanwhile.
+        """
+        return partition < len(self.epochs) and epoch // EPOCH_STEP >= self.epochs[partition] // EPOCH_STEP
 
 
 class OriginChange(Message):
@@ -251,5 +261,6 @@ MirrorRequest = (
     | MirrorOffsetsRequest
     | ReadQueuesRequest
     | MirrorQueueRequest
+    | SiteRequest
 )
-MirrorResponse = OriginsAltered | OriginsDescribed | MirrorAppended | MirroredTruncated | QueuesRead
+MirrorResponse = OriginsAltered | OriginsDescribed | MirrorAppended | MirroredTruncated | QueuesRead | SiteDescribed
