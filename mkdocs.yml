@@ -85,6 +85,7 @@ nav:
       - reference/trash.md
       - reference/backups.md
       - reference/mirrors.md
+      - reference/standby.md
       - reference/remote-store.md
       - reference/monitoring.md
       - reference/console.md

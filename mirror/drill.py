@@ -33,7 +33,7 @@ from .destination import Destination, StateStore, id_of, origins_of, partitions_
 from .groups import GroupWriter, local_progress
 from .removal import Removal, is_saved, stamp_of
 from .roles import read_site, store_site
-from .switch import abort_transactions
+from .transactions import abort_transactions
 
 
 class Ended(NamedTuple):

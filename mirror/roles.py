@@ -44,6 +44,7 @@ from .destination import Destination, writer_of
 from .ottla_source import BELOW_LEVEL
 from .removal import is_saved
 from .stored import OwnedState
+from .transactions import abort_transactions, has_transactions
 
 log = logging.getLogger("ottla.mirror")
 
@@ -181,10 +182,19 @@ class RoleFollower:
             await self._stored.update(lambda state: replace(state, resync_wanted=(), refusal=reason))
         if is_ours and (there.role == "drill" or (here.role == "deposed" and is_behind)):
             raise OttlaError(f"the source is not the primary: its role is {there.role}.", retriable=True)
-        if here.role == "deposed" and self.is_fenced and (state.ended_ms or state.promoted):
-            await self._stored.update(self._resumed)
-            await self._stored.refresh()
+        if here.role == "deposed" and self.is_fenced:
+            await self._prepare_rewinds()
         return True
+
+    async def _prepare_rewinds(self) -> None:
+        """End a deposed cluster's transactions, so that only committed records are saved, and reset its old mirror."""
+        for name in await abort_transactions(self._destination.client):
+            log.warning("Aborted the open transaction of %s in the deposed cluster.", name)
+        if await has_transactions(self._destination.client):
+            raise OttlaError("a transaction of this cluster is still ending.", retriable=True)
+        if self._stored.state.ended_ms or self._stored.state.promoted:
+            await self._stored.update(self._resumed)
+            await self._stored.refresh()  # raises Outdated
 
     def _idle(self, state: MirrorState) -> MirrorState:
         here, there = self.here or NO_SITE, cached(self._source).site

@@ -13,7 +13,7 @@ Before step 4, a failure, a timeout, a new process or `--cancel` lifts the fence
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable
 from functools import partial
 
 from msgspec.structs import replace
@@ -21,8 +21,6 @@ from msgspec.structs import replace
 from ottla.backup.nodes import Nodes
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError
-from ottla.client.produce.transactional_id import time_out
-from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.mirror_state import MirrorState, Switch
 from ottla.protocol.sites import DescribeSiteRequest, Site, SiteDescribed
 
@@ -31,6 +29,7 @@ from .destination import Destination, StateStore, partitions_of
 from .promotion import NotReady
 from .roles import RoleFollower, as_successor, cached, deposed_by, read_site, store_site
 from .stored import OwnedState, Replaced
+from .transactions import abort_transactions, has_transactions
 
 log = logging.getLogger("ottla.mirror")
 
@@ -44,20 +43,6 @@ REQUEST_MS = 30_000
 REVERSAL_S = 30.0
 POLL_S = 0.1
 AT_PRIMARY = "If the primary refuses writes, run there: ottla mirror switch --cancel"
-
-
-async def abort_transactions(client: Client, topics: Collection[str] | None = None) -> list[str]:
-    """Abort a cluster's open transactions, or those that write to ``topics``. Returns their ids. Raises OttlaError."""
-    aborted = []
-    for each in (await client.admin.list_transactions()).transactions:
-        if each.state == "Ongoing" and (topics is None or any(name in topics for name, _ in each.partitions)):
-            try:
-                await time_out(client.cluster, each)
-                aborted.append(each.transactional_id)
-            except OttlaError as error:
-                if error.code != ErrorCode.INVALID_TXN_STATE.stable_code:  # otherwise it has just ended
-                    raise
-    return aborted
 
 
 async def lift_fence(primary: Client, site: Site) -> None:
@@ -118,8 +103,8 @@ async def _outcome(
         raise
 
 
-async def await_peer(store: StateStore, is_done: Callable[[MirrorState], bool], timeout_s: float) -> bool:
-    """Wait for the process to report a change of the old primary, and return whether it has."""
+async def await_state(store: StateStore, is_done: Callable[[MirrorState], bool], timeout_s: float) -> bool:
+    """Wait for the process to store a state for which ``is_done``, and return whether it has."""
     until_s = (loop := asyncio.get_running_loop()).time() + timeout_s
     while not is_done(await store.refresh()):
         if loop.time() > until_s:
@@ -210,7 +195,7 @@ class Switcher:
         site = await store_site(self._source, replace(site, switch="draining", switch_to=self._destination.cluster_id))
         until_s = self._clock.monotonic() + DRAIN_S_MAX
         await asyncio.sleep(DRAIN_S_MIN)
-        while self._clock.monotonic() < until_s and await self._has_transactions():  # noqa: ASYNC110
+        while self._clock.monotonic() < until_s and await has_transactions(self._source):  # noqa: ASYNC110
             await asyncio.sleep(POLL_S)
         site = await store_site(self._source, replace(site, switch="fenced"))
         for step in (self._require_final_ends, self._copy_checked):
@@ -218,17 +203,13 @@ class Switcher:
         await self._stored.update(self._begun)
         await store_site(self._source, deposed_by(site, cached(self._destination.client), site.term + 1))
 
-    async def _has_transactions(self) -> bool:
-        listed = await self._source.admin.list_transactions()
-        return bool(listed.unanswered) or any(it.state.startswith(("Ongoing", "Prepare")) for it in listed.transactions)
-
     async def _require_final_ends(self) -> None:
         """Raise a retriable error unless the high watermarks of the fenced source can rise no further."""
         await self._stored.update(self._begun)
         await self._nodes.refresh()
         await self._nodes.send_to_all(DescribeSiteRequest(), SiteDescribed)
         self._aborted += await abort_transactions(self._source)
-        if await self._has_transactions():
+        if await has_transactions(self._source):
             raise OttlaError("a transaction of the source is still ending.", retriable=True)
         copied = (topic for topic in self._nodes.topics.values() if topic.name in self._stored.state.topics)
         logs = await self._nodes.describe_logs([each for topic in copied for each in partitions_of(topic)])

@@ -13,6 +13,7 @@ from ottla.mirror.destination import Destination, origins_of
 from ottla.mirror.roles import read_site
 from ottla.mirror.settings import read_settings
 from ottla.mirror.source import SourceCluster
+from ottla.mirror.switch import REVERSAL_S, await_state
 from ottla.mirror.way_back import WayBack
 from ottla.protocol.mirror_state import MirrorState
 from ottla.protocol.sites import NO_SITE, Site
@@ -121,6 +122,8 @@ async def resync(client: Client, name: str | None, pattern: str | None, *, with_
         f"The mirror copies {some_of(topics)} again."
         + (f" Removed records are in {', '.join(saved)}." if saved else "")
     )
+    if effect and site.is_provisional and not store.state.promoted:  # so that a switch or a drill can follow at once
+        await await_state(store, lambda state: state.cut is not None, REVERSAL_S)
     if effect and state.is_from_ottla:
         eprint("Topics and groups that only this cluster has stay. A drill that leaves nothing: ottla mirror drill")
 

@@ -129,7 +129,7 @@ async def switch(client: Client, name: str | None, *, yes: bool) -> None:
     eprint(f"This cluster is the primary now, in term {site.term}. {lost}")
     if state.aborted:
         eprint(f"These transactions did not end in time, and were aborted: {some_of(state.aborted)}.")
-    if not await switches.await_peer(
+    if not await switches.await_state(
         store, lambda it: (it.source_site or NO_SITE).role == "standby", switches.REVERSAL_S
     ):
         hint = f"See the log of ottla mirror run, and: ottla mirror show --servers {','.join(site.peer_servers)}"
@@ -226,7 +226,7 @@ async def _report_role(standby: _Standby, term: int) -> None:
     if standby.store.state.promotion is not None or not standby.store.state.ended_ms or standby.store.state.drill:
         return
     eprint(f"This cluster is the primary now, in term {term}.")
-    if await switches.await_peer(standby.store, lambda state: not state.is_source_writable, DEPOSE_S):
+    if await switches.await_state(standby.store, lambda state: not state.is_source_writable, DEPOSE_S):
         eprint("The old primary is deposed, and becomes the standby.")
     else:
         eprint(f"{UNDEPOSED.problem} {UNDEPOSED.remedy}")

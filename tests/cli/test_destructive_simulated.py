@@ -204,6 +204,32 @@ def test_promote_takes_only_its_topics_and_needs_force_without_the_source():
     with_mirrors(story)
 
 
+def test_the_commands_of_a_standby_ask_before_they_change_its_role():
+    async def story(sites):
+        a, b = sites.a, sites.b
+        old, ottla = (SimulatedShell(each.cluster.servers) for each in (a, b))
+        await a.admin.create_topic("t", 1, config={"cleanup.policy": "compact"})
+        mirror = sites.mirror()
+        await b.next_cut()
+        assert await ottla.destroy("mirror drill --name main", b.role) == ("drill", 0)
+        assert await ottla.destroy("mirror drill --end", b.role) == ("standby", 0)
+        assert "No switch" in (await ottla("mirror switch --cancel")).err
+        assert await ottla.destroy("mirror switch --name main", b.role) == ("primary", 1)
+        assert "standby, term 1; the primary is" in (await old("status")).out
+        mirror.kill()
+        await b.send("t", b"lost", key=b"k")
+        assert await old.destroy("mirror failover --name main --force", a.role) == ("primary", 2)
+        await a.send("t", b"new", key=b"k")
+        sites.mirror()
+        await b.until_role("standby", 2)
+        (saved,), primary = await b.saved(), a.cluster.servers[0]
+        await ottla(f"mirror resend {saved} -y", code=1)
+        sent = await ottla.destroy(f"mirror resend {saved} --to {primary} --force", partial(a.values, "t"))
+        assert sent == [b"new", b"lost"]
+
+    two_sites(story)
+
+
 def test_resync_truncates_only_its_topics_and_promoted_ones_only_if_asked():
     async def story(sites, ottla):
         await ottla("mirror promote --name shop --force -y")

@@ -162,6 +162,7 @@ def assert_refused(code: int, output: str) -> None:
 REFUSED = """
 acl grant nobody read topic:orders | acl ls | acl revoke viewer -y | acl test viewer read topic:orders | audit
 mirror run --from 127.0.0.1:1 | mirror show | mirror promote -y | mirror resync -y | mirror return -y
+mirror switch -y | mirror failover -y | mirror drill -y | mirror resend removed.20270101-120000-000.t -y
 backup create other | backup restore copies --as old. -y | cert show | remote check | remote take-over -y
 remote deleted | remote undelete orders | remote purge orders -y | remote resume orders -y
 bench consume -t orders | bench end-to-end -t orders --count 1 | bench produce -t orders --count 1

@@ -73,7 +73,7 @@ class History(promotions.Failover):
                 with contextlib.suppress(OttlaError):
                     async with connect(servers) as client:
                         if (found := client.cluster.latest.site).role == "primary" and not found.is_provisional:
-                            self._tell(site, f"a program has stopped: {await work(client)}")
+                            self._tell(site, f"a program has stopped: {await work(client)}"[:120])
                 await asyncio.sleep(self._rng.uniform(5, 15))
 
         return self._loop.spawn(f"app#{next(self._numbers)}", run())
@@ -214,7 +214,7 @@ class History(promotions.Failover):
             if (saved := await site.saved()) and self._is_lossless:
                 raise Violation(f"switches and drills have left {saved}")
             for name in saved:
-                if not name.endswith(".out"):
+                if name.endswith((".in", ".orders")):
                     await site.resend(name)
         await self._check_orders()
         found = Counter(await primary.values("in"))

@@ -76,3 +76,27 @@ def test_a_promoted_cluster_fails_back_and_is_the_standby_again(commit):
             workspace.ottla(promoted, "mirror resync --promoted -y")
             wait_for_copy(workspace, primary, promoted)
         assert removed(promoted) == []
+
+
+@pytest.mark.parametrize("first", [0, 1])
+def test_an_upgraded_standby_has_the_old_drill_and_then_a_switch(commit, first):
+    with opened(commit, "standby") as workspace, workspace.node(0) as primary, workspace.node(1) as standby:
+        with mirroring(workspace, primary, standby):
+            workspace.finalize((primary, standby)[first])
+            wait_for_copy(workspace, primary, standby)
+            workspace.finalize((standby, primary)[first])
+            workspace.ottla(standby, "mirror promote --force -y")
+            send_orders(primary, NEW)
+            workspace.ottla(standby, "mirror resync --promoted -y")
+            workspace.ottla(standby, "mirror switch -y")
+        assert_clients_continue(standby, [*COPIED, *NOT_COPIED, *NEW])
+
+
+def test_a_failover_confirms_the_promotion_of_a_release(commit):
+    with opened(commit, "promoted") as workspace, workspace.node(0) as primary, workspace.node(1) as promoted:
+        workspace.finalize(promoted)
+        workspace.ottla(promoted, "mirror failover -y")
+        with mirroring(workspace, primary, promoted):
+            workspace.finalize(primary)
+            workspace.wait_until(lambda: "standby, term 1" in workspace.ottla(primary, "status"), "the standby")
+        assert (orders(primary), removed(primary)) == (orders(promoted), list(NOT_COPIED))

@@ -78,6 +78,7 @@ LISTS += ["topic ls --deleted"]
 OTHER_COMMANDS = rows("""
 acl grant a team b.* | acl ls | acl revoke b -y | acl test b read topic:b.orders | audit | txn ls --hanging
 txn abort b.txn -y | mirror run --from 127.0.0.1:1 | mirror show | mirror promote -y | mirror resync -y
+mirror switch -y | mirror failover -y | mirror drill -y | mirror resend removed.20270101-120000-000.b.orders -y
 mirror return -y | backup create other | backup restore other -y | cert show | cert ca | remote check
 remote take-over -y | remote deleted | remote undelete b.orders | remote purge b.orders -y | remote resume b.orders -y
 config ls | config set log.retention.ms=7d | config unset log.retention.ms | doctor | health | status | top -n 1
