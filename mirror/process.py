@@ -335,7 +335,7 @@ class MirrorProcess:
                 cut = self._stored.state.cut
                 groups = listed.union(() if cut is None else cut.groups)  # dormant ones are not listed
                 self._notices["own"] = await self._roles.own_state(self._source.topics, groups)
-            if self._ottla is not None and there is not None:
+            if self._ottla is not None and there is not None and not there.site.switch:  # a slow node would delay it
                 await self._readiness.follow(self._ottla.client, here, there)
         self._last_s["settings"] = began_s
 

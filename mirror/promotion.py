@@ -324,7 +324,7 @@ async def finish(destination: Destination, store: StateStore) -> Promoted | None
     if site is not None:
         await _separate_histories(destination, state, writer, cuts, ends)
     await _open(destination, state, writer, cuts, ends)
-    if site is not None and is_last:
+    if is_last:
         await destination.retrying(partial(_store_role, destination, store, promotion))
     await removal.delete_kept(promotion.topics)
     saved = removal.saved_topics(promotion.topics)

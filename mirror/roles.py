@@ -224,11 +224,7 @@ class RoleFollower:
     async def register(self) -> None:
         """Make this cluster the standby of a primary that it copies as a whole, and tell that one its progress."""
         here, there, state = self.here or NO_SITE, self.there or NO_SITE, self._stored.state
-        if state.is_partial or state.promoted or state.ended_ms or state.promotion or there.role != "primary":
-            return
-        has_other_primary = here.role != "primary" and here.peer_id != state.source_id
-        others = replace(here, standbys=tuple(each for each in here.standbys if each.cluster_id != state.source_id))
-        if has_other_primary or here.is_successor or others.copied_ms(self._destination.clock.now_ms()) is not None:
+        if there.role != "primary" or not self._is_whole_copy(here, state):
             return
         if self.there is not None and not there.switch and (told := self._told(there)) != there:
             there = self.there = await store_site(self._source, told)
@@ -236,6 +232,14 @@ class RoleFollower:
         if self.here is not None and wanted != here and (here.role != "deposed" or state.cut is not None):
             self.here = await store_site(self._destination.client, wanted)
             log.info("This cluster is the standby of %s in term %d.", wanted.peer, wanted.term)
+
+    def _is_whole_copy(self, here: Site, state: MirrorState) -> bool:
+        """Whether this cluster copies all of the source, and has no role towards a third one."""
+        if state.is_partial or state.promoted or state.ended_ms or state.promotion or here.is_successor:
+            return False
+        others = replace(here, standbys=tuple(each for each in here.standbys if each.cluster_id != state.source_id))
+        has_other_primary = here.role != "primary" and here.peer_id != state.source_id
+        return not has_other_primary and others.copied_ms(self._destination.clock.now_ms()) is None
 
     def _told(self, primary: Site) -> Site:
         own_id = self._destination.cluster_id

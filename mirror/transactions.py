@@ -4,6 +4,7 @@ from collections.abc import Collection
 
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError
+from ottla.client.produce.transactional_id import time_out
 from ottla.protocol.error_codes import ErrorCode
 
 

@@ -95,13 +95,7 @@ async def resync(client: Client, name: str | None, pattern: str | None, *, with_
     if with_promoted and state.drill is not None and pattern is None:
         await sites.end_drill(client, name, yes=yes)
         return
-    if with_promoted and site.is_successor:  # a promotion of the other cluster may be about to depose it
-        await asyncio.sleep(sites.DEPOSE_S)
-        site = await _site_of(client, state)
-    if with_promoted and (site.is_successor or state.drill is not None):
-        hint = "To exchange the roles, run at the standby: ottla mirror switch"
-        raise promotion.NotReady(f"nothing changed, because of this cluster's role: {site.summary}.", hint=hint)
-    if with_promoted and site.role == "deposed":
+    if with_promoted and await _is_deposed(client, site, state):
         eprint("This cluster is deposed. It becomes the standby by itself while ottla mirror run runs.")
         return
     stopped = [name for name, topic in state.topics.items() if any(each.is_stopped for each in topic.partitions)]
@@ -110,10 +104,29 @@ async def resync(client: Client, name: str | None, pattern: str | None, *, with_
         more = "" if with_promoted or not state.promoted else " To mirror promoted topics again, add --promoted."
         eprint(f"No such topic has a stopped partition.{more}")
         return
-    effect = " Promoted topics become read-only." if promoted.intersection(topics) else ""
+    await _resync(destination, store, site, topics, yes=yes)
+
+
+async def _is_deposed(client: Client, site: Site, state: MirrorState) -> bool:
+    """Return whether a promoted cluster has a successor by now. Raises NotReady if its role forbids a resync."""
+    if site.is_successor:  # a promotion of the other cluster may be about to depose it
+        await asyncio.sleep(sites.DEPOSE_S)
+        site = await _site_of(client, state)
+    if site.is_successor or state.drill is not None:
+        hint = "To exchange the roles, run at the standby: ottla mirror switch"
+        raise promotion.NotReady(f"nothing changed, because of this cluster's role: {site.summary}.", hint=hint)
+    return site.has_successor and (site.role == "deposed" or bool(state.promoted))
+
+
+async def _resync(
+    destination: Destination, store: StateStore, site: Site, topics: tuple[str, ...], *, yes: bool
+) -> None:
+    state = store.state
+    promoted = state.promoted.intersection(topics)
+    effect = " Promoted topics become read-only." if promoted else ""
     question = f"Records that {state.source} lacks are moved to topics named removed.*.{effect}"
     await promotion.require_no_readers(destination, topics)
-    facts = [] if yes or not effect else [await _written_since(destination, promoted.intersection(topics))]
+    facts = [] if yes or not effect else [await _written_since(destination, promoted)]
     confirm(f"{question} Make {some_of(topics)} equal to the source?", yes, facts)
     if not yes:
         await promotion.require_no_readers(destination, topics)
