@@ -109,6 +109,7 @@ async def _run(job: BackupJob) -> str:
     with ExitStack() as stack:
         store = open_store(stack, job.settings, SystemStorage(), SystemClock(), SystemRandomSource())
         async with Client(Cluster(parse_servers([job.address]), login=login, tls=tls)) as client:
+            client.cluster.follows = False
             return await back_up_and_prune(client, RetryingStore(store, job.settings.remote_storage_url or ""))
 
 

@@ -72,6 +72,7 @@ from .administration.transactions import (
 )
 from .cluster.connection import AddressUnreachable
 from .cluster.metadata import check_topic_name
+from .cluster.moves import Moved
 from .consume.arguments import check_integer, check_producer
 from .consume.offsets import list_offsets, offsets_for_time
 from .errors import NotAuthorized, OttlaError, TopicExists, TopicNotFound, error_for
@@ -350,7 +351,10 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         Raises TopicNotFound, and RequestFailed with OFFSET_OUT_OF_RANGE for offsets above the end, or POLICY_VIOLATION
         for a topic that is only compacted. Records of the other partitions are deleted nevertheless.
         """
+        failovers = self._cluster.succession.failovers
         topic_id = await topic_id_with(self._cluster, topic, offsets)
+        if failovers != self._cluster.succession.failovers:
+            raise Moved("a failover has happened meanwhile, so these offsets may belong to other records.")
         responses = await delete_records(
             self._cluster, topic_id, offsets, timeout_s=TIMEOUT_S, validate_only=validate_only
         )

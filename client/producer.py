@@ -627,7 +627,9 @@ class Producer(SendsColumns[K, V]):
 
     def _backlog(self) -> Backlog:
         """Return the state of the buffer. Any thread may call this."""
-        return Backlog(bool(self._held), (self._tally.acknowledged, self._cluster.uploaded_at_s()))
+        is_fenced = self._cluster.succession.site.is_fenced  # a switch is waited for
+        moved_s = self._clock.monotonic() if is_fenced else self._cluster.uploaded_at_s()
+        return Backlog(bool(self._held), (self._tally.acknowledged, moved_s))
 
     def _note_cancelled(self) -> None:
         """Called when a blocking send is cancelled. Only ``Transaction`` reacts to that, by becoming abort-only."""

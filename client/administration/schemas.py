@@ -9,7 +9,6 @@ import msgspec
 from ottla.protocol.dry_runs import ValidateSchemasRequest
 from ottla.protocol.requests import ErrorResponse
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
-from ottla.protocol.sites import NAMES_SUCCESSOR, SWITCHING
 
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError, error_for
@@ -76,7 +75,7 @@ async def ask_registry(
         except SchemaRefused as refused:
             if (final := cluster.succession.refusal(message := refused.args[0])) is not None:
                 raise final from None
-            if cluster.follows and (SWITCHING in message or NAMES_SUCCESSOR in message):
+            if cluster.succession.outlasts(message):
                 refused.retriable = True
                 if cluster.clock.monotonic() >= until_s + TIMEOUT_S:
                     raise

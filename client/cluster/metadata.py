@@ -281,7 +281,7 @@ class Cluster:
             raise TopicNotFound(f"there is no topic {name}.", hint="Create it, or list the existing topics.")
         if found.error is not ErrorCode.NONE:
             self.changes += 1  # the cached error is forgotten
-            raise self.succession.refusal(found.message) or error_for(found.error, found.message)
+            raise self._error_for(found.error, found.message)
         return found
 
     async def refresh(self, names: Iterable[str] = (), *, auto_create: bool = False) -> None:
@@ -508,9 +508,9 @@ class Cluster:
                 if isinstance(response, ErrorResponse) and is_unknown_request(response):
                     too_old = response  # during an upgrade, others may know this request
                     continue
-                if not isinstance(response, ErrorResponse) or not _is_worth_retrying(response.error):
+                if not isinstance(response, ErrorResponse) or not self._is_worth_retrying(response):
                     return NodeResponse(response, unsure)
-                failure = self._retriable(response)
+                failure = self._error_for(response.error, response.message)
                 unsure = unsure or response.error is ErrorCode.REQUEST_TIMED_OUT
             if too_old is not None and failure is None:
                 return NodeResponse(too_old, unsure)
@@ -529,11 +529,17 @@ class Cluster:
             return request
         return msgspec.structs.replace(request, min_metadata_index=self.metadata_index)
 
-    def _retriable(self, response: ErrorResponse) -> OttlaError:
-        """Return the error of a retriable response. Raises it if it names a successor that is not followed."""
-        if (refusal := self.succession.refusal(response.message)) is not None:
+    def _is_worth_retrying(self, response: ErrorResponse) -> bool:
+        is_missing = response.error in (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID)
+        return (response.error.retriable and not is_missing) or self.succession.outlasts(response.message)
+
+    def _error_for(self, code: ErrorCode, message: str) -> OttlaError:
+        """Return the error for a node's refusal. Raises it if it names a successor that is not followed."""
+        if (refusal := self.succession.refusal(message)) is not None:
             raise refusal
-        return error_for(response.error, response.message)
+        error = error_for(code, message)
+        error.retriable |= self.succession.outlasts(message)
+        return error
 
     async def _send_to_address(self, address: Address, request: Request, timeout_s: float) -> Response:
         """Send a request to one node. Raises ConnectionLost, which is Moved if the client has moved meanwhile."""
@@ -707,7 +713,3 @@ class _NotConnected(ConnectionLost):
 def is_unknown_request(response: ErrorResponse) -> bool:
     """Return whether a node could not read the request, because its release is older than this program."""
     return response.error is ErrorCode.INVALID_REQUEST and response.message.startswith("the frame's header is not a")
-
-
-def _is_worth_retrying(error: ErrorCode) -> bool:
-    return error.retriable and error not in (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID)

@@ -123,7 +123,10 @@ class Succession:
     @property
     def is_switching(self) -> bool:
         """Whether the client expects to move, so that it should begin no work at its cluster."""
-        return (not self.site.admits_work or self.site.term > self._term) and self._may_move()
+        site = self.site
+        if site.role == "standby" and not site.is_paired:  # it admits groups, but this program is meant for a primary
+            return self._cluster.follows and any(str(each) in site.peer_servers for each in self._own_servers)
+        return (not site.admits_work or site.term > self._term) and self._may_move()
 
     def refusal(self, message: str) -> OttlaError | None:
         """Note the text of a retriable error. Returns a final error if it names a successor that is not followed."""
@@ -133,6 +136,10 @@ class Succession:
         if SWITCHING in message or self._may_move() or not (self._cluster.follows or self._is_of_node):
             return None
         return OttlaError(f"{message.rstrip('.')}.", code=NOT_PRIMARY, hint="Connect to the primary.")
+
+    def outlasts(self, message: str) -> bool:
+        """Whether the text of an error is that of a fence, which ends for this client when it moves."""
+        return (NAMES_SUCCESSOR in message or SWITCHING in message) and self._may_move()
 
     def known_refusal(self) -> OttlaError | None:
         """Return the final error of a write by the cached role, which the caller has just refreshed."""
@@ -291,7 +298,7 @@ class Succession:
 
     def _is_urgent(self) -> bool:
         is_recent = self._cluster.clock.monotonic() - self._deposed_s < STRANDED_S
-        return self.is_switching and self.site.switch != "draining" and is_recent
+        return self.is_switching and self.site.is_fenced and is_recent
 
     async def _poll(self) -> None:
         while True:

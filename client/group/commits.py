@@ -284,7 +284,10 @@ class Commits:
             require_stable=True,
             as_of_join=are_new and who.has_just_joined,
         )
-        response = await self._coordinator.ask(request, OffsetFetchResponse, timeout_s=ATTEMPT_S)
+        coordinator = self._coordinator
+        if coordinator.is_stale:  # the request names no member then
+            coordinator = GroupCoordinatorClient(self._cluster, coordinator.group)
+        response = await coordinator.ask(request, OffsetFetchResponse, timeout_s=ATTEMPT_S)
         self._check(response.error, response.message)
         for found in response.partitions:
             if found.error is not ErrorCode.NONE:

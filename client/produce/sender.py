@@ -178,8 +178,7 @@ class Sender:
             now_s = self._cluster.clock.monotonic()
             for batch in self._accumulator.expire(now_s):
                 self._on_failed(batch, self._expired(batch))
-            # With acks=0, a fenced cluster would drop the records unnoticed.
-            if self._moves or (self._acks == ACKS_NONE and self._cluster.succession.is_switching):
+            if self._moves or (self._acks == ACKS_NONE and self._is_fenced()):
                 self._set_timer(self._accumulator.next_event_s(now_s), now_s)
                 return
             self._follow_topics()
@@ -196,6 +195,12 @@ class Sender:
         except Exception:  # a bug, which the event loop logs
             self._loop.call_later(LONGEST_S, self.wake)
             raise
+
+    def _is_fenced(self) -> bool:
+        """Whether records with acks=0 must not be sent, because the cluster would drop them unnoticed."""
+        if (refusal := self._cluster.succession.known_refusal()) is not None:
+            self._refuse_all(refusal)
+        return self._cluster.succession.is_switching
 
     def _ready_by_leader(self, now_s: float) -> dict[BrokerId | None, list[TopicIdPartition]]:
         """Return the partitions with a ready batch, by leader. The key None has those without a known leader."""

@@ -327,17 +327,19 @@ class AcknowledgementSender:
         attempt = max(acknowledgement.attempts for acknowledgement in acknowledgements)
         await asyncio.sleep(backoff_s(attempt, self._cluster.rng))
         problem: OttlaError = ConnectionLost("the partition's leader did not answer.")
-        deleted: OttlaError | None = None
+        final: OttlaError | None = None
         try:
             await self._cluster.refresh((self._topic.name,))
-            deleted = self._topic.deleted(self._cluster) or self._cluster.succession.known_refusal()
+            final = self._topic.deleted(self._cluster) or self._cluster.succession.known_refusal()
+        except ClusterReplaced as error:
+            final = error
         except OttlaError as error:
             problem = error
         now_s = self._cluster.clock.monotonic()
         for acknowledgement in filter(self._open.__contains__, acknowledgements):
             acknowledgement.attempts += 1
-            if deleted is not None or now_s >= acknowledgement.until_s:
-                self._handle((acknowledgement,), lambda _: deleted or problem)
+            if final is not None or now_s >= acknowledgement.until_s:
+                self._handle((acknowledgement,), lambda _: final or problem)
             else:
                 self._acknowledgements.append(acknowledgement)
         self._wake()

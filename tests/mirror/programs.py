@@ -13,10 +13,10 @@ from tests.helpers.polling import until
 
 from .sites import Site, Sites
 
-PAUSE_S = 0.3
+PAUSE_S = 0.5
 WRITERS = ("in", "pipelined", "unacknowledged", "transaction", "ledger")
 READERS = ("plain", "pattern", "run", "classic", "manual", "batches", "queue", "ordered")
-PROCESSORS = ("copied", "offsets", "counts")
+PROCESSORS = ("copied", "offsets", "counts", "stateless")
 TWICE = ("run", "classic", "ordered", "copied")
 
 
@@ -36,7 +36,7 @@ class Programs:
         for name in (*WRITERS, *PROCESSORS):
             config = {"key.index": "true"} if name == "ledger" else {}
             await self.sites.a.admin.create_topic(name, partitions=2 if name == "in" else 1, config=config)
-        await self.sites.a.admin.configure_queue("ordered", ordered=True)
+        await self.sites.a.admin.set_queue("ordered", ordered=True)
 
     def start(self) -> None:
         for number, name in enumerate((*WRITERS, *READERS, *PROCESSORS, *TWICE)):
@@ -189,3 +189,8 @@ class Programs:
         app = App("shop")
         app.stream("in", key=str, value=bytes).repartition().count("counts").to("counts")
         await ApplicationWorker(app, ",".join(self.servers), None, str(self.data)).run()
+
+    async def _stateless(self, client, name) -> None:
+        app = App("stateless")
+        app.stream("in", key=str, value=bytes).to("stateless")
+        await ApplicationWorker(app, ",".join(self.servers), None).run()

@@ -40,7 +40,7 @@ def by_partition(found: list[int]) -> list[int]:
 async def check_exactly_once(site: Site) -> None:
     sent = await numbers(site, "in")
     assert by_partition(await numbers(site, "copied")) == sent
-    counts = {int(key): int(value) for _, key, value, *_ in (await site.records("counts"))[0]}
+    counts = {int(key): int.from_bytes(value) for _, key, value, *_ in (await site.records("counts"))[0]}
     assert counts == {key: sum(number % 2 == key for number in sent) for key in (0, 1)}
 
 
@@ -52,7 +52,8 @@ async def check_unnoticed(programs: Programs, site: Site) -> None:
         assert await numbers(site, name) == (sent if name == "in" else programs.done[name]), name
     for name in READERS:
         assert by_partition(sorted(programs.done[name]) if name == "queue" else programs.done[name]) == sent, name
-    assert by_partition(await numbers(site, "offsets")) == sent
+    for name in ("offsets", "stateless"):
+        assert by_partition(await numbers(site, name)) == sent, name
     await check_exactly_once(site)
 
 

@@ -1,0 +1,251 @@
+"""Work that is unfinished when a client moves to a new primary, and the cluster that a new client chooses."""
+
+import asyncio
+from contextlib import AsyncExitStack
+from dataclasses import dataclass
+
+import aiohttp
+import pytest
+
+from ottla.client import NEW, ConfigError, ConnectFailed, DeliveryTimeout, Json, LogTruncated, OttlaError, connect
+from ottla.client.errors import CommitUnknown, TransactionAborted
+from ottla.client.group.commits import CommitFailed
+from ottla.client.tables.scan import find_ranges, read_range
+from tests.helpers.polling import until
+
+from .sites import Site, Sites, two_sites
+
+pytestmark = pytest.mark.slow
+nightly = pytest.mark.nightly
+VALUE = {"value": {"data": 1}}
+HTTP_WRITES = [
+    ("POST", "/v1/topics/t/records", [VALUE]),
+    ("POST", "/v1/topics/unknown/records", [VALUE]),
+    ("PUT", "/v1/topics/keys/keys/k", VALUE),
+    ("POST", "/v1/transactions", {"records": [{"topic": "t", **VALUE}]}),
+    ("POST", "/v1/queues/t/lease?group=q", None),
+]
+
+
+def with_a_standby(story):
+    """Run ``story(sites, client)`` on the host `app`. The topic t has two records, and the client knows both sites."""
+
+    def test(seed):
+        async def program(sites):
+            async with connect(both(sites)) as client:
+                await story(sites, client)
+
+        async def run(sites: Sites):
+            await sites.a.admin.create_topic("t", partitions=1)
+            await sites.a.admin.create_topic("keys", partitions=1, config={"key.index": "true"})
+            await sites.a.send("t", b"0", b"1")
+            sites.mirror()
+            await sites.b.next_cut()
+            if error := await sites.spawn(sites.a, "app", lambda _: program(sites)).task:
+                raise error
+
+        two_sites(run, seed)
+
+    test.__name__ = story.__name__
+    return test
+
+
+def both(sites: Sites) -> list[str]:
+    return sites.a.cluster.servers + sites.b.cluster.servers
+
+
+def silence(site: Site, host: str) -> None:
+    """Let nothing from a site reach a host."""
+    site.cluster.loop.network.cut({(each, host) for each in site.cluster.hosts})
+
+
+async def fail_over(sites: Sites, client) -> None:
+    sites.a.kill()
+    await sites.b.failover(force=True)
+    await client.cluster.succession.until_moved(0)
+
+
+@with_a_standby
+async def test_work_that_outlasts_a_switch(sites, client):
+    async def transact():
+        async with client.transaction("slow") as transaction:
+            await transaction.send("t", b"2")
+            await until(lambda: client.cluster.succession.site.is_paired, interval_s=0.05)
+
+    async def create_while_deposed():
+        await until(lambda: client.cluster.succession.site.is_paired, interval_s=0.05)
+        await asyncio.gather(
+            client.admin.create_topic("made"), client.producer(value=Json(Order)).send("new", Order(1))
+        )
+
+    async with AsyncExitStack() as stack:
+        enter = stack.enter_async_context
+        automatic = await enter(client.consumer("t", group="automatic"))
+        manual = await enter(client.consumer("t", group="manual", auto_commit=False, on_revoked=lambda keys: None))
+        queue = await enter(client.queue("t", group="workers"))
+        assert [(await each.poll(10)).offset for each in (automatic, manual)] == [0, 0]
+        finished, running = await queue.take(), await queue.take()
+        table = await find_ranges(client.cluster, "t", None, None, None)
+        transaction = asyncio.create_task(transact())
+        await asyncio.gather(sites.b.switch(), create_while_deposed())
+        await client.cluster.succession.until_moved(0)
+        with pytest.raises(TransactionAborted):
+            await transaction
+        await transact()
+        await manual.commit()
+        assert [(await each.poll(10)).offset for each in (automatic, manual)] == [1, 1]
+        await finished.ack()
+        async with await queue.take() as job:
+            assert job.value == b"2"
+        await running.ack()
+        assert [each.values async for each in read_range(client.cluster, table, 0, table.ranges[0])] == [[b"0", b"1"]]
+    assert await sites.b.offsets("manual") == {("t", 0): 1}
+    assert await sites.b.values("t") == [b"0", b"1", b"2"]
+
+
+@nightly
+@with_a_standby
+async def test_a_write_whose_response_is_lost_is_reported_as_unknown_and_not_repeated(sites, client):
+    async def transact():
+        async with client.transaction("id") as transaction:
+            await transaction.send("t", b"3")
+            silence(sites.a, "app")
+            writes.append(asyncio.create_task(producer.send("t", b"4")))
+            writes.append(asyncio.create_task(client.producer().send("keys", b"1", b"k", after=0)))
+
+    async with client.producer() as producer:
+        await producer.send("t", b"2")
+        await producer.send("keys", b"0", b"k", after=NEW)
+        writes = [asyncio.create_task(transact())]
+        await sites.b.switch()
+        errors = await asyncio.gather(*writes, return_exceptions=True)
+        assert list(map(type, errors)) == [CommitUnknown, DeliveryTimeout, DeliveryTimeout]
+        await producer.send("t", b"5")
+    assert await sites.b.values("t") == [b"%d" % number for number in range(6)]
+    assert await sites.b.values("keys") == [b"0", b"1"]
+
+
+@nightly
+@with_a_standby
+async def test_nothing_of_the_lost_history_is_applied_at_the_successor(sites, client):
+    silence(sites.a, "mirror")
+    await sites.a.send("t", b"lost", b"lost")
+    async with client.consumer("t", group="g", auto_commit=False) as consumer, client.queue("t", group="q") as queue:
+        assert [(await consumer.poll(10)).offset for _ in range(4)] == [0, 1, 2, 3]
+        jobs = [await queue.take() for _ in range(4)]
+        table = await find_ranges(client.cluster, "t", None, None, None)
+        await fail_over(sites, client)
+        await sites.b.send("t", b"2", b"3")
+        await consumer.commit()
+        assert (await consumer.poll(10)).offset == 0
+        with pytest.raises(CommitFailed, match="before a failover"):
+            await consumer.commit({("t", 0): 4})
+        assert not await sites.b.offsets("g")
+        for job in jobs:
+            await job.ack()
+        assert sorted([(await queue.take()).value for _ in jobs]) == [b"0", b"1", b"2", b"3"]
+        with pytest.raises(LogTruncated, match="offsets 2 to 3"):
+            await anext(read_range(client.cluster, table, 0, table.ranges[0]))
+
+
+@dataclass
+class Order:
+    number: int
+
+
+@dataclass
+class Parcel:
+    name: str
+
+
+@nightly
+@with_a_standby
+async def test_a_schema_that_a_failover_has_lost_is_registered_again(sites, client):
+    silence(sites.a, "mirror")
+    async with client.producer(value=Json(Order)) as orders, client.producer(value=Json(Parcel)) as parcels:
+        await orders.send("t", Order(1))
+        await fail_over(sites, client)
+        await parcels.send("keys", Parcel("takes the id"), b"k")
+        await orders.send("t", Order(2))
+    assert [(await sites.b.values(name))[-1][4] for name in ("keys", "t")] == [1, 2]
+
+
+@nightly
+@with_a_standby
+async def test_a_client_that_has_missed_a_term_moves_within_its_cluster(sites, client):
+    async with client.producer() as producer, client.consumer("t", group="g") as consumer:
+        await producer.send("t", b"2")
+        assert [(await consumer.poll(10)).offset for _ in range(3)] == [0, 1, 2]
+        await consumer.commit()
+        silence(sites.b, "app")
+        await sites.spawn(sites.b, "operator", lambda _: Site(sites.b.cluster).switch()).task
+        await sites.a.switch()
+        await producer.send("t", b"3")
+        assert (await consumer.poll(10)).value == b"3"
+        assert client.cluster.succession.moves == 1
+
+
+@nightly
+@with_a_standby
+async def test_a_new_client_chooses_the_primary_among_its_own_addresses(sites, client):
+    async def chosen(servers, *, follows=True):
+        found = set()
+        for _ in range(6):  # the first address is random
+            new = connect(servers)
+            new.cluster.follows = follows
+            async with new:
+                found.add((new.cluster.latest.site.role, new.cluster.latest.site.term))
+        return found
+
+    assert await chosen(both(sites)) == {("primary", 0)}
+    assert await chosen(sites.b.cluster.servers) == {("standby", 0)}
+    with pytest.raises(ConfigError, match="two clusters"):
+        await chosen(both(sites), follows=False)
+    await sites.b.drill()
+    assert await chosen(both(sites)) == {("primary", 0)}
+    silence(sites.a, "app")
+    with pytest.raises(ConnectFailed, match="in a drill"):
+        await chosen(both(sites))
+    sites.a.cluster.loop.network.heal()
+    await sites.b.end_drill()
+    await sites.b.next_cut()
+    silence(sites.a, "mirror")
+    await sites.b.failover(force=True)
+    assert await chosen(both(sites)) == {("primary", 1)}
+    sites.a.lose_power()
+    assert await chosen(both(sites)) == {("primary", 1)}
+
+
+@with_a_standby
+async def test_a_former_primary_names_its_successor_to_new_writers(sites, client):
+    async def transact():
+        async with new.transaction("id") as transaction:
+            await transaction.send("t", b"x")
+
+    async def read(reader):
+        async with reader:
+            await anext(aiter(reader))
+
+    await sites.b.switch()
+    successor = sites.b.cluster.servers[0]
+    async with connect(sites.a.cluster.servers) as new, new.producer() as producer, asyncio.timeout(20):
+        await read(new.consumer("t"))
+        for write in (
+            lambda: producer.send("t", b"x"),
+            lambda: new.producer(acks=0).send("t", b"x"),
+            lambda: producer.send("unknown", b"x"),
+            lambda: producer.send("keys", b"x", b"k", after=NEW),
+            lambda: new.producer(value=Json(Order)).send("t", Order(1)),
+            transact,
+            lambda: read(new.consumer("t", group="g")),
+            lambda: read(new.consumer("t", group="classic", protocol="classic")),
+            lambda: read(new.queue("t", group="q")),
+        ):
+            with pytest.raises(OttlaError, match=successor) as refused:
+                await write()
+            assert not refused.value.retriable
+        async with aiohttp.ClientSession(f"http://{sites.a.cluster.servers[0]}") as session:
+            for method, path, body in HTTP_WRITES:
+                async with session.request(method, path, json=body) as response:
+                    assert successor in (text := await response.text()), text
+                    assert response.status == 421, path
