@@ -77,7 +77,8 @@ def json_response(document: object) -> web.Response:
 
 def status_for(error: OttlaError) -> int:
     """Return the HTTP status for an error of the SDK."""
-    status = _STATUS.get(error.code)
+    is_misdirected = getattr(error.__cause__, "code", "") == "OTTLA-NOT-PRIMARY"  # it has aborted a transaction
+    status = 421 if is_misdirected else _STATUS.get(error.code)
     if status is None:
         server_side = error.retriable or error.code == ErrorCode.UNKNOWN_SERVER_ERROR.stable_code
         status = 503 if server_side else 400

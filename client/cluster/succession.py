@@ -178,7 +178,7 @@ class Succession:
             raise ConnectFailed([(str(address), "it is in a drill, and its primary does not respond")])
         if names_peer and not self._cluster.follows and not is_primary(best.site):
             raise ConfigError(
-                f"the addresses are those of two clusters, and only the {best.site.role} at {address} responds.",
+                f"the addresses are those of two clusters, and {address} leads to the {best.site.role}.",
                 hint="Give only the addresses of the one that you mean.",
             )
         self.others = others
@@ -262,7 +262,10 @@ class Succession:
             return
         for address, problem in self._problems.items():
             if _is_refusal(problem):
-                raise ClusterReplaced([(str(address), f"{problem.args[0]} At the old address, {self.site.refusal}")])
+                error = ClusterReplaced([(str(address), f"{problem.args[0]} At the old address, {self.site.refusal}")])
+                if isinstance(problem, LoginRefused):
+                    error.hint = "Start the program with a login that is valid at the new primary."
+                raise error
 
     # --- watching -----------------------------------------------------------------------------------------------------
 

@@ -28,6 +28,7 @@ from ..cluster.backoff import backoff_s
 from ..cluster.coordinator import GroupCoordinatorClient, TransactionCoordinatorClient
 from ..cluster.metadata import Cluster
 from ..cluster.moves import Moved
+from ..cluster.succession import NOT_PRIMARY, ClusterReplaced
 from ..cluster.tasks import CallbackFailed
 from ..consume.options import check_name
 from ..errors import CommitUnknown, ConfigError, Fenced, NotAuthorized, OttlaError, TransactionAborted, error_for
@@ -346,6 +347,7 @@ _REFUSED_AGAIN = {
     ErrorCode.RECORD_LIST_TOO_LARGE.stable_code,
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION.stable_code,
     CallbackFailed.code,
+    NOT_PRIMARY,
     UnencodableRecord.code,
 }
 """Errors of records that would be refused again in another transaction."""
@@ -382,7 +384,7 @@ class CurrentTransaction:
             is_retriable = isinstance(cause, OttlaError) and cause.code not in _REFUSED_AGAIN
             self.failure = TransactionAborted(
                 f"the transaction {self.transactional_id} was aborted: {reason}",
-                retriable=is_retriable and not isinstance(cause, NotAuthorized),
+                retriable=is_retriable and not isinstance(cause, NotAuthorized | ClusterReplaced),
             )
             self.failure.__cause__ = cause
             self._on_failure()

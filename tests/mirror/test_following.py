@@ -6,6 +6,7 @@ from random import Random
 import pytest
 
 from ottla.client.cluster import succession
+from ottla.client.produce import moved_batches
 from ottla.mirror import switch
 from ottla.streams.state.task_file import TaskFile
 from tests.helpers.polling import until
@@ -100,7 +101,7 @@ def test_no_program_notices_a_drill_or_a_cancelled_switch(seed, tmp_path, monkey
 
 
 @pytest.mark.parametrize("loss", ["lose_power", *(pytest.param(each, marks=nightly) for each in ("kill", "isolated"))])
-def test_programs_follow_a_failover_and_never_return(seed, tmp_path, caplog, loss):
+def test_programs_follow_a_failover_and_never_return(seed, tmp_path, monkeypatch, loss):
     async def story(sites: Sites):
         a, b, network = sites.a, sites.b, sites.a.cluster.loop.network
         programs = await running(sites, tmp_path, seed)
@@ -127,8 +128,10 @@ def test_programs_follow_a_failover_and_never_return(seed, tmp_path, caplog, los
         await check_exactly_once(b)
         assert programs.clients["plain"].metrics().consumers[0].rewound_offsets
 
+    logged = []
+    monkeypatch.setattr(moved_batches.log, "error", lambda text, *values, **_: logged.append(text % values))
     two_sites(story, seed)
-    assert "has lost acknowledged records of this producer, in in-" in caplog.text
+    assert "has lost acknowledged records of this producer, in in-" in str(logged)
 
 
 @nightly

@@ -23,7 +23,7 @@ HTTP_WRITES = [
     ("POST", "/v1/topics/unknown/records", [VALUE]),
     ("PUT", "/v1/topics/keys/keys/k", VALUE),
     ("POST", "/v1/transactions", {"records": [{"topic": "t", **VALUE}]}),
-    ("POST", "/v1/queues/t/lease?group=q", None),
+    ("POST", "/v1/queues/t/groups/q/leases", None),
 ]
 
 
