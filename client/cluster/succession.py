@@ -123,7 +123,10 @@ class Succession:
     @property
     def is_switching(self) -> bool:
         """Whether the client expects to move, so that it should begin no work at its cluster."""
-        return (not self.site.admits_work or self.site.term > self._term) and self._may_move()
+        site = self.site
+        if site.role == "standby" and not site.is_paired:  # it admits groups, but this program is meant for a primary
+            return self._cluster.follows and any(str(each) in site.peer_servers for each in self._own_servers)
+        return (not site.admits_work or site.term > self._term) and self._may_move()
 
     def refusal(self, message: str) -> OttlaError | None:
         """Note the text of a retriable error. Returns a final error if it names a successor that is not followed."""
@@ -133,6 +136,10 @@ class Succession:
         if SWITCHING in message or self._may_move() or not (self._cluster.follows or self._is_of_node):
             return None
         return OttlaError(f"{message.rstrip('.')}.", code=NOT_PRIMARY, hint="Connect to the primary.")
+
+    def outlasts(self, message: str) -> bool:
+        """Whether the text of an error is that of a fence, which ends for this client when it moves."""
+        return (NAMES_SUCCESSOR in message or SWITCHING in message) and self._may_move()
 
     def known_refusal(self) -> OttlaError | None:
         """Return the final error of a write by the cached role, which the caller has just refreshed."""
@@ -171,7 +178,7 @@ class Succession:
             raise ConnectFailed([(str(address), "it is in a drill, and its primary does not respond")])
         if names_peer and not self._cluster.follows and not is_primary(best.site):
             raise ConfigError(
-                f"the addresses are those of two clusters, and only the {best.site.role} at {address} responds.",
+                f"the addresses are those of two clusters, and {address} leads to the {best.site.role}.",
                 hint="Give only the addresses of the one that you mean.",
             )
         self.others = others
@@ -255,7 +262,10 @@ class Succession:
             return
         for address, problem in self._problems.items():
             if _is_refusal(problem):
-                raise ClusterReplaced([(str(address), f"{problem.args[0]} At the old address, {self.site.refusal}")])
+                error = ClusterReplaced([(str(address), f"{problem.args[0]} At the old address, {self.site.refusal}")])
+                if isinstance(problem, LoginRefused):
+                    error.hint = "Start the program with a login that is valid at the new primary."
+                raise error
 
     # --- watching -----------------------------------------------------------------------------------------------------
 
@@ -291,7 +301,7 @@ class Succession:
 
     def _is_urgent(self) -> bool:
         is_recent = self._cluster.clock.monotonic() - self._deposed_s < STRANDED_S
-        return self.is_switching and self.site.switch != "draining" and is_recent
+        return self.is_switching and self.site.is_fenced and is_recent
 
     async def _poll(self) -> None:
         while True:
