@@ -1,6 +1,7 @@
 """The outbox relay at two simulated sites, with a database that survives."""
 
 import asyncio
+import logging
 import shutil
 from random import Random
 
@@ -60,6 +61,7 @@ def play(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(source, "POLL_S", 0.2)
     monkeypatch.setattr(offset_store, "OFFSETS_PARTITIONS", 1)
     monkeypatch.setattr(roles, "STANDBY_MS", 5_000)
+    monkeypatch.setattr(logging.getLogger("ottla.connect"), "handlers", [caplog.handler])  # the simulator has its own
 
     def play(steps, seed=1):
         async def whole(sites):
