@@ -1,10 +1,9 @@
 """Requests to the schema registry are repeated while its leader changes."""
 
-from types import SimpleNamespace
-
 import pytest
 
 from ottla.client.administration import schemas
+from ottla.client.cluster.metadata import Cluster
 from ottla.protocol.schemas import SchemasResponse
 
 from ...log.builders import HandClock
@@ -19,7 +18,9 @@ def cluster_with(*responses):
         clock.seconds += schemas.FAILOVER_S / 3
         return left.pop(0), None
 
-    return SimpleNamespace(clock=clock, ask_any=ask_any)
+    cluster = Cluster((), clock=clock)
+    cluster.ask_any = ask_any
+    return cluster
 
 
 async def test_a_read_is_repeated():
