@@ -13,6 +13,7 @@ from contextlib import suppress
 from typing import Any
 
 from ottla.client import Client, ConfigError, OttlaError
+from ottla.client.spi.cluster import ClusterReplaced
 from ottla.client.spi.origins import NO_SITE, Site
 from ottla.common.tasks import cancel_and_wait
 
@@ -65,6 +66,10 @@ class TaskSite:
             site = self.site
             raise SiteChanged(f"its cluster is {self.cluster_id} now, with the role {site.role} in term {site.term}.")
 
+    def check_successor(self) -> None:
+        """Raise ClusterReplaced if the cluster's successor refuses this client."""
+        self._cluster.succession.check_successor()
+
     async def refresh(self) -> None:
         """Fetch the metadata, and ``check`` it."""
         await self._cluster.refresh_brokers()
@@ -85,21 +90,17 @@ async def follow_primary(client: Client, name: str, work: Callable[[], Coroutine
     first = TaskSite(client) if client.cluster.latest else await TaskSite.of(client)
     if is_drill := first.is_drill:
         log.warning("%s runs in a drill, so its origins and destinations must be copies of the primary's.", name)
-    refreshing = asyncio.create_task(_keep_refreshing(client))
-    try:
-        while True:
-            at = TaskSite(client)
-            if is_drill and not at.is_drill:
-                raise ConfigError("the drill has ended.")
-            if at.site.has_successor or at.is_drill != is_drill:
-                cause = "this cluster is in a drill" if at.is_drill else at.site.refusal
-                log.warning("%s waits for a primary: %s.", name, cause)
-                await _wait_for_change(at)
-            elif await _completes(at, work):
-                return
-            log.info("%s is at the cluster %s, in term %d.", name, at.cluster_id, at.site.term)
-    finally:
-        await cancel_and_wait(refreshing)
+    while True:
+        at = TaskSite(client)
+        if is_drill and not at.is_drill:
+            raise ConfigError("the drill has ended.")
+        if at.site.has_successor or at.is_drill != is_drill:
+            cause = "this cluster is in a drill" if at.is_drill else at.site.refusal
+            log.warning("%s waits for a primary: %s.", name, cause)
+            await _wait_for_change(at)
+        elif await _completes(at, work):
+            return
+        log.info("%s is at the cluster %s, in term %d.", name, at.cluster_id, at.site.term)
 
 
 async def _completes(at: TaskSite, work: Callable[[], Coroutine[Any, Any, None]]) -> bool:
@@ -108,6 +109,9 @@ async def _completes(at: TaskSite, work: Callable[[], Coroutine[Any, Any, None]]
     try:
         await asyncio.wait([working, watching], return_when=asyncio.FIRST_COMPLETED)
         if not working.done():
+            watching.result()
+            return False
+        if isinstance(working.exception(), SiteChanged):
             return False
         if working.exception() is not None and at.site != NO_SITE:
             with suppress(OttlaError):
@@ -123,12 +127,22 @@ async def _completes(at: TaskSite, work: Callable[[], Coroutine[Any, Any, None]]
 
 
 async def _wait_for_change(at: TaskSite) -> None:
-    while not at.has_changed:  # noqa: ASYNC110
-        await asyncio.sleep(WATCH_S)
+    """Raises ConfigError if the client's addresses lead only to a cluster to which it cannot move."""
+    refreshing = asyncio.create_task(_keep_refreshing(at))  # it takes long while the cluster is down
+    try:
+        while not at.has_changed:
+            if (await asyncio.wait([refreshing], timeout=WATCH_S))[0]:
+                refreshing.result()
+    finally:
+        await cancel_and_wait(refreshing)
 
 
-async def _keep_refreshing(client: Client) -> None:
+async def _keep_refreshing(at: TaskSite) -> None:
     while True:
         await asyncio.sleep(SITE_REFRESH_S)
-        with suppress(OttlaError):  # the requests of the work report an outage
-            await client.cluster.refresh_brokers()
+        try:
+            await at.refresh()
+            at.check_successor()
+        except OttlaError as error:  # the requests of the work report an outage
+            if isinstance(error, ClusterReplaced):
+                raise ConfigError(error.args[0], hint="Start this process again, for that cluster.") from error

@@ -12,6 +12,7 @@ from ottla.common.backoff import Backoff
 
 from ..model import DestinationError
 from ..secrets import hide
+from .sites import SiteChanged
 
 log = logging.getLogger("ottla.connect")
 
@@ -60,6 +61,8 @@ class Supervisor:
             try:
                 await self._work()
                 return
+            except SiteChanged:  # no failure, and ``follow_primary`` restarts it without a backoff
+                raise
             except ConfigError as error:
                 self.state, self.trace = ConnectorStatus.FAILED, str(error)
                 raise

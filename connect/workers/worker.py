@@ -98,6 +98,7 @@ class ConnectWorker:
     def __init__(self, client: Client, location: WorkerLocation) -> None:
         self._client = client
         self.location = location
+        client.cluster.never_created |= {*location.group[1:]}  # a successor that lacks one must get it compacted
         self._forget_topics()
         self._slots: set[int] = set()
         self.tasks: dict[ConnectorTaskId, TaskProcess] = {}

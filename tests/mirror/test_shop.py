@@ -95,6 +95,7 @@ class Shop(AsyncExitStack):
         password = secrets.token_hex(16)
         key, password_file = self.write("key", secrets.token_hex(32)), self.write("password", password)
         options = "--secret-file", key, "--admin-password-file", password_file, "--set", "disk.ballast.bytes=0"
+        options += "--set", "offsets.topic.num.partitions=3", "--set", "transaction.state.log.num.partitions=3"
         self.write("commands.log", "")
         for name in "ab":
             (self.directory / name).mkdir()
@@ -122,6 +123,7 @@ class Shop(AsyncExitStack):
             ottla.Outbox().create_table(database)
         self.archive("CREATE TABLE archive (id INTEGER PRIMARY KEY)")
         self.mirror = self.start("mirror", [self.b], OTTLA, "mirror", "run", "mirror.toml")
+        await self.next_cut(self.b)  # until then the addresses are those of unrelated clusters
         for name, command in {
             "relay": (OTTLA, "connect", "run", self.write("relay.toml", RELAY)),
             "worker": (OTTLA, "connect", "start", "--http", "127.0.0.1:0"),
