@@ -7,6 +7,7 @@ from ..administration.group_admin import group_if_any, set_commits
 from ..administration.permissions import Need, check_permission, require_all
 from ..cluster.metadata import matching
 from ..cluster.moves import Move, OnMove
+from ..cluster.succession import ClusterReplaced
 from ..consume.offsets import partition_offset
 from ..consume.options import check_rack
 from ..grants import grants_hint, refused_need
@@ -35,6 +36,7 @@ from ..heartbeats import send_heartbeat
 __all__ = [
     "Address",
     "Assignment",
+    "ClusterReplaced",
     "CooperativeStickyAssignor",
     "MemberSubscription",
     "refused_need",
