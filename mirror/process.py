@@ -200,7 +200,8 @@ class MirrorProcess:
         state = await self._stored.take_over(begin)
         self._unwritten = set(() if state.cut is None else state.cut.rewound)
         kind = "Kafka" if self._ottla is None else "Ottla"
-        log.info("The mirror %s copies the %s cluster %s. See: ottla mirror show", name, kind, source_id)
+        verb = "has stopped copying" if state.ended_ms else "copies"
+        log.info("The mirror %s %s the %s cluster %s. See: ottla mirror show", name, verb, kind, source_id)
 
     # --- the loop ----------------------------------------------------------------------------------------------------
 
@@ -329,6 +330,7 @@ class MirrorProcess:
             listed = {each.group_id for each in await self._source.groups()} | set(there.group_configs if there else ())
             if self._ottla is not None:
                 await self._access.inherit(await self._ottla.mirrors_of(self._destination.cluster_id))
+            await self._stored.refresh()  # raises if a promotion has ended while the source did not respond
             await self._access.follow(here, there, self._followed_groups(listed))
             self._notices["source"] = await self._limits_of_source()
             if self._roles is not None:

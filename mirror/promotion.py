@@ -465,6 +465,8 @@ def _after(promotion: Promotion, saved: list[str], ended_ms: int, state: MirrorS
         notices=() if ended_ms else state.notices,
         problem="",
         rewinds={name: each for name, each in state.rewinds.items() if name not in names},
+        # A round that has waited for the lost source must not continue in the role with which it began.
+        restarts=state.restarts + bool(ended_ms and state.is_from_ottla),
         switch=None if promotion.term else state.switch,
         is_source_writable=bool(promotion.term) and (promotion.is_forced or state.switch is None),
     )

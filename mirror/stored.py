@@ -19,7 +19,7 @@ class Replaced(OttlaError):
 
 
 class Outdated(Replaced):
-    """The logs were changed by a drill or in an earlier term, so the process must read them again."""
+    """The cluster's role has changed, so what the process knows of it and of the logs is void."""
 
 
 class OwnedState:

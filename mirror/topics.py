@@ -153,6 +153,7 @@ class TopicFollower:
         await self._destination.refresh()
         if (shape := self._shape()) == self._seen and not with_configs:
             return False
+        await self._stored.refresh()  # the source may have kept this round waiting for longer than a promotion
         self._seen, self._problems, before = None, defaultdict(list), set(self._copier.copies.values())
         names = [name for name, topic in self._source.topics.items() if not (topic.is_internal or is_saved(name))]
         chosen, left_out = select_topics(self._settings, self._stored.state, names)

@@ -9,7 +9,7 @@ from ottla.client.client import Client
 from ottla.common.command_errors import UsageProblem, incomplete
 from ottla.common.messages import counted, eprint, show_duration, some_of
 from ottla.mirror import promotion
-from ottla.mirror.destination import Destination, origins_of
+from ottla.mirror.destination import Destination, StateStore, origins_of
 from ottla.mirror.roles import read_site
 from ottla.mirror.settings import read_settings
 from ottla.mirror.source import SourceCluster

@@ -159,6 +159,8 @@ class History(promotions.Failover):
             roles = [await primary.role(), await standby.role()]
             is_settled = not asked and roles == [("primary", roles[0][1]), ("standby", roles[0][1])]
             if is_settled and (await read_state(standby.client, "main")).state.switch is None:
+                if await mirror_names(primary.client) and (await read_state(primary.client, "main")).state.rewinds:
+                    raise Violation("a rewind of the primary is pending")
                 return await standby.next_cut()
             await asyncio.sleep(3)
         raise Violation(f"the roles stay {roles}: {[await each.problems() for each in self._both[::-1]]}")

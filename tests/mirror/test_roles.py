@@ -10,6 +10,7 @@ from ottla.mirror import switch
 from ottla.mirror.destination import Destination
 from ottla.mirror.registries import own_versions
 from ottla.mirror.roles import read_site
+from ottla.mirror.topics import TopicFollower
 
 from .sites import Site, Sites, two_sites
 
@@ -273,6 +274,34 @@ def test_a_forced_promotion_deposes_nobody_until_a_failover_confirms_it():
         await b.failover()
         await a.until_role("standby", 1)
         assert await a.values("t") == [b"0", b"1", b"here"]
+
+    two_sites(story)
+
+
+@pytest.mark.parametrize("is_failover", [False, True])
+def test_a_round_that_has_waited_for_the_source_does_not_rewind_the_new_primary(monkeypatch, is_failover):
+    async def story(sites: Sites):
+        a, follow, reached, released = sites.a, TopicFollower.follow, asyncio.Event(), asyncio.Event()
+
+        async def late(self, **options):
+            monkeypatch.undo()
+            reached.set()
+            await released.wait()
+            try:
+                return await follow(self, **options)
+            finally:
+                reached.set()
+
+        await standby(sites)
+        await sites.b.switch()
+        monkeypatch.setattr(TopicFollower, "follow", late)
+        await reached.wait()
+        await (a.failover() if is_failover else a.promote(force=True))
+        await a.send("t", b"2")
+        reached.clear()
+        released.set()
+        await reached.wait()
+        assert ((await a.report()).promoted, await a.values("t")) == (["t"], [b"0", b"1", b"2"])
 
     two_sites(story)
 
