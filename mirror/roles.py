@@ -17,6 +17,7 @@ Invariant: no mirror truncates a cluster that a switch or a failover has made th
 """
 
 import logging
+import math
 from collections.abc import Container
 
 from msgspec.structs import replace
@@ -44,7 +45,7 @@ from .destination import Destination, writer_of
 from .ottla_source import BELOW_LEVEL
 from .removal import is_saved
 from .stored import OwnedState
-from .transactions import abort_transactions, has_transactions
+from .transactions import STUCK_MS, abort_transactions, has_transactions
 
 log = logging.getLogger("ottla.mirror")
 
@@ -145,6 +146,7 @@ class RoleFollower:
         self._destination = destination
         self._source = source
         self._stored = stored
+        self._markers_until_s = math.inf
 
     @property
     def stages(self) -> object:
@@ -187,14 +189,16 @@ class RoleFollower:
         return True
 
     async def _prepare_rewinds(self) -> None:
-        """End a deposed cluster's transactions, so that only committed records are saved, and reset its old mirror."""
-        for name in await abort_transactions(self._destination.client):
-            log.warning("Aborted the open transaction of %s in the deposed cluster.", name)
-        if await has_transactions(self._destination.client):
-            raise OttlaError("a transaction of this cluster is still ending.", retriable=True)
+        """Reset a deposed cluster's old mirror, and end its transactions, so that only committed records are saved."""
         if self._stored.state.ended_ms or self._stored.state.promoted:
             await self._stored.update(self._resumed)
             await self._stored.refresh()  # raises Outdated
+        for name in await abort_transactions(self._destination.client):
+            log.warning("Aborted the open transaction of %s in the deposed cluster.", name)
+        now_s = self._destination.clock.monotonic()
+        self._markers_until_s = min(self._markers_until_s, now_s + STUCK_MS / 1000)
+        if now_s < self._markers_until_s and await has_transactions(self._destination.client, with_stuck=True):
+            raise OttlaError("a transaction of this cluster is still ending.", retriable=True)
 
     def _idle(self, state: MirrorState) -> MirrorState:
         here, there = self.here or NO_SITE, cached(self._source).site
