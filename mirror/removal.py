@@ -32,7 +32,8 @@ from .destination import Destination, LogAppend, id_of, partitions_of, writer_of
 
 REMOVED, KEPT = "removed", "kept"
 """The prefixes of saved topics: for removed records, and for those that are appended again after a truncation."""
-SAVED_CONFIGS = {"cleanup.policy": "delete", "retention.ms": -1, "retention.bytes": -1}
+SAVED_CONFIGS = {"cleanup.policy": "delete", "retention.ms": -1, "retention.bytes": -1, "flush": "ack"}
+"""Saved records must be on the disks before the truncation, which is."""
 CONCURRENCY = 4
 TRUNCATIONS_MAX = 5
 """How often a log is truncated to the start of its first open transaction. If one remains, the log is emptied."""

@@ -28,6 +28,7 @@ from ottla.client.errors import OttlaError
 from ottla.client.mirrors import mirror_names, read_state
 from ottla.common.messages import some_of
 from ottla.protocol.addresses import Address
+from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.metadata import MetadataResponse
 from ottla.protocol.mirror_state import MirrorState, Notice
 from ottla.protocol.sites import (
@@ -44,6 +45,7 @@ from ottla.protocol.sites import (
 from .destination import Destination, writer_of
 from .ottla_source import BELOW_LEVEL
 from .removal import is_saved
+from .source import READING_PROTOCOLS
 from .stored import OwnedState
 from .transactions import STUCK_MS, abort_transactions, has_transactions
 
@@ -260,14 +262,13 @@ class RoleFollower:
         """Return notes on the topics and groups that a standby has, and its source lacks."""
         if self._stored.state.is_partial:
             return []
-        topics = self._destination.topics
+        topics = [name for name, each in self._destination.topics.items() if not (writer_of(each) or name in theirs)]
+        listed = (await self._destination.client.admin.list_groups()).groups
         names = {
-            "topic": [
-                n for n in topics if not (n.startswith("__") or writer_of(topics[n]) or is_saved(n) or n in theirs)
+            "topic": [name for name in topics if name not in INTERNAL_TOPICS and not is_saved(name)],
+            "group": [
+                it.group_id for it in listed if it.protocol_type in READING_PROTOCOLS and it.group_id not in groups
             ],
-            "group": list(
-                {each.group_id for each in (await self._destination.client.admin.list_groups()).groups} - groups
-            ),
         }
         return [
             Notice(f"Only this cluster has the {kind}s {some_of(sorted(own))}.", "They stay, also in a failover.")

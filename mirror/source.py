@@ -36,7 +36,7 @@ _OWN_CONFIG_SOURCES = (1, 8)  # DYNAMIC_TOPIC_CONFIG and DYNAMIC_GROUP_CONFIG
 _WRITE, _DESCRIBE = 1 << 4, 1 << 8
 _ANY = 1
 _TIMESTAMPS = {"start": -2, "end": -1}
-_READING_PROTOCOLS = ("", "consumer", "share", "streams")
+READING_PROTOCOLS = ("", "consumer", "share", "streams")
 """Groups of other protocol types, such as those of Kafka Connect's workers, have no offsets."""
 CONFIGS_AT_ONCE, GROUPS_AT_ONCE = 100, 200
 _NEEDED_VERSIONS = {
@@ -205,7 +205,7 @@ class SourceCluster:
             )
             for groups in listed
             for each in groups
-            if each.protocol_type in _READING_PROTOCOLS
+            if each.protocol_type in READING_PROTOCOLS
         ]
 
     async def coordinators(self, groups: Iterable[str]) -> dict[str, int | OttlaError]:

@@ -726,6 +726,8 @@ class PartitionLog:
         with self._shared.guarded(fatal=True):
             self._segments.reset_at(offset)
             self.log_start_offset = self.log_end_offset = self.first_dirty_offset = offset
+            if offset:  # a checkpoint may store the new recovery point before the next sync
+                self._storage.sync_directory(self.directory)
             self._sync_point.set(offset)
             self.missing_from = None
             self._snapshots.drop_all()

@@ -215,3 +215,12 @@ def test_the_scrub_finds_a_segment_that_was_deleted_while_it_is_open() -> None:
     storage.remove(log.segments[1].path)
     with pytest.raises(CorruptBatch, match="is missing"):
         scrub_all(storage, log)
+
+
+def test_a_log_that_has_just_begun_at_a_later_offset_survives_a_power_loss() -> None:
+    for number in range(20):
+        manager, log = start(storage := CrashingStorage(number))
+        log.truncate_fully_and_start_at(Offset(100))
+        promised = log.recovery_point
+        manager, log = start(storage.crash())
+        assert (log.log_end_offset, bool(manager.quarantined)) == (promised, False)
