@@ -3,11 +3,15 @@
 import asyncio
 import logging
 import shutil
+import sqlite3
+from contextlib import closing
 from random import Random
 
 import pytest
 
+from ottla.connect.configuration import check_connector
 from ottla.connect.connectors.outbox import batches, source
+from ottla.connect.run import _Run
 from ottla.connect.tasks.source import offset_store
 from ottla.connect.tasks.source.resolution import accept_stops
 from ottla.mirror import roles
@@ -92,6 +96,7 @@ def test_lost_rows_are_sent_again_and_the_former_relay_is_fenced(play, command, 
     play(steps)
 
 
+@pytest.mark.nightly
 def test_rows_go_once_the_standby_has_them_and_the_relay_follows_two_switches(play):
     async def steps(it):
         it.old.kill()
@@ -136,6 +141,42 @@ def test_a_drill_works_with_a_copy_of_the_database_and_leaves_the_original_alone
         await it.b.end_drill()
         assert "the drill has ended" in str(await drilling.task)
         await it.order(it.a)
+
+    play(steps)
+
+
+def test_the_primary_gets_the_rows_that_a_drill_has_taken_from_a_table_without_an_owner(play):
+    async def steps(it):
+        it.old.kill()
+        await it.b.drill()
+        with closing(sqlite3.connect(it.shop.path)) as database, database:
+            database.execute("DELETE FROM ottla_outbox")
+        it.relay(it.b)
+        await it.order(it.b)
+        await asyncio.sleep(10)
+        it.relay(it.a)
+        await it.order(it.a)
+
+    play(steps)
+
+
+def test_a_sink_stops_once_a_drill_has_written_to_its_destination(play, tmp_path):
+    def sink(client):
+        settings = {"use": "files-sink", "topics": ["orders"], "directory": str(tmp_path / "lines")}
+        return _Run(client, check_connector("lines", settings)).run()
+
+    def has_written(value):
+        return until(lambda: any(value in it.read_bytes() for it in tmp_path.glob("lines/orders*")), interval_s=1)
+
+    async def steps(it):
+        production = it.sites.spawn(it.a, "sink", sink)
+        await has_written(b"4")
+        await it.b.next_cut()
+        await it.b.drill()
+        await it.b.send("orders", b"777")
+        it.sites.spawn(it.b, "sink", sink)
+        await has_written(b"777")
+        assert "a sink in a drill has written orders-0" in str(await production.task)
 
     play(steps)
 

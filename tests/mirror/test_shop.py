@@ -2,7 +2,7 @@
 
     TESTS_NIGHTLY=1 pytest -s tests/mirror/test_shop.py
 
-prints how long each switch has paused a producer. PostgreSQL is the judge.
+prints how long each switch has paused a producer and the relay. PostgreSQL is the judge.
 """
 
 import asyncio
@@ -132,7 +132,7 @@ class Shop(AsyncExitStack):
         }.items():
             self.programs[name] = self.start(name, both, *command)
         await until(lambda: "REST" in self.log("worker"), interval_s=0.5)
-        await self.command(self.a, "connect", "apply", self.write("connectors.toml", CONNECTORS))
+        await self.command(self.a, "connect", "apply", self.write("connectors.toml", CONNECTORS), "-y")
 
     async def next_cut(self, standby):
         client, began_ms = self.clients[standby], time.time() * 1000
@@ -205,6 +205,11 @@ class Shop(AsyncExitStack):
         self.order()
         await until(lambda: self.differences(site), accept=lambda found: not found, interval_s=2)
 
+    def backlog_s(self):
+        with self.database() as database:
+            (oldest_ms,) = database.execute("SELECT min(timestamp_ms) FROM ottla_outbox WHERE batch IS NULL").fetchone()
+        return time.time() - oldest_ms / 1000 if oldest_ms else 0
+
     def acknowledgements(self):
         return [float(each) for each in re.findall(r"acknowledged (\S+)\n", self.log("service"))]
 
@@ -232,12 +237,14 @@ class Shop(AsyncExitStack):
         await self.next_cut(site)
         first = len(self.acknowledgements()) - 1
         async with self.selling():
-            await self.command(site, "mirror", "switch", "-y")
+            waits, switching = [], asyncio.create_task(self.command(site, "mirror", "switch", "-y"))
+            await until(lambda: waits.append(self.backlog_s()) or (switching.done() and not waits[-1]), interval_s=0.5)
+            await switching
         ended_s = time.time()
         await self.check(site)
         await until(lambda: self.acknowledgements()[-1] > ended_s, interval_s=0.5)
         pause_s = max(after - before for before, after in itertools.pairwise(self.acknowledgements()[first:]))
-        print(f"\nThe switch has paused writes for {pause_s:.1f} s.")
+        print(f"\nThe switch has paused a producer for {pause_s:.1f} s, and the relay for {max(waits):.1f} s.")
 
     async def fail_over(self):
         await self.next_cut(self.b)

@@ -147,7 +147,7 @@ class KeptBatches:
     async def _take_over(self, former: Owner) -> None:
         """Release the batches that this cluster lacks, in steps of a bounded size. Raises PositionStop."""
         positions: dict[str, list[Any]] = {}
-        released = 0
+        released: list[BatchClaim] = []
         while batches := await self._table.batches(newest_first=True):
             head = batches[0]
             if head.stamp is None or head.stamp.owner != (self._owner if released else former):
@@ -158,14 +158,14 @@ class KeptBatches:
                 positions[relay] = await positions_of(self._client, relay, self._relay)
             self._at.check()
             released += await self._step_back(batches, positions)
-        if released:
+        if count := sum(each.is_kept for each in released):
             log.warning(
                 "%s sends %d batches of %s again, which were relayed to the cluster %s and are missing here.",
-                *(self._relay.connector_name, released, self._table.name, former.cluster_id),
+                *(self._relay.connector_name, count, self._table.name, former.cluster_id),
             )
 
-    async def _step_back(self, batches: list[BatchClaim], positions: dict[str, list[Any]]) -> int:
-        """Release the lost ones of the newest batches, and return their number."""
+    async def _step_back(self, batches: list[BatchClaim], positions: dict[str, list[Any]]) -> list[BatchClaim]:
+        """Release the lost ones of the newest batches, and return them."""
         head = batches[0]
         lost = list(takewhile(lambda each: not each.is_pruned and not self._has(each, positions), batches))
         new = await self._table.head(below=lost[-1].batch) if lost else head
@@ -177,7 +177,7 @@ class KeptBatches:
             if not is_missing and not new.is_pruned:
                 new = new.restamped(time_ms=self._at.now_ms())
         await self._table.replace_head(head, new)
-        return len(lost) if await self._table.head() == new else 0
+        return lost if await self._table.head() == new else []
 
     def _has(self, claim: BatchClaim, positions: dict[str, list[Any]]) -> bool:
         found = positions.get(claim.relay, [])

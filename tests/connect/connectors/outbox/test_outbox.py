@@ -24,7 +24,10 @@ from ottla.connect.run import _Run
 from ottla.connect.tasks import supervisor
 from ottla.connect.tasks.dead_letters import PREFIX
 from ottla.connect.tasks.source import offset_store
+from ottla.connect.tasks.source.resolution import accept_stops
 from ottla.connect.testing import MemoryOffsetStore, read_source
+from ottla.mirror.roles import store_site
+from ottla.protocol.sites import Site, Standby
 from tests.client.time_limit import limited
 from tests.connect.postgres_server import server
 from tests.connect.servers import pgbouncer
@@ -397,6 +400,29 @@ async def test_concurrent_claims_make_one_batch(shop, name):
     assert shop.sql("SELECT DISTINCT batch FROM @ WHERE batch > 0") == [(first.batch,)]
     for table in tables:
         await table.close()
+
+
+@on_postgres
+@limited
+async def test_keeping_rows_needs_no_further_privilege_and_an_unrelated_cluster_needs_consent(client, shop, name):
+    shop.sql("CREATE ROLE @ LOGIN; GRANT USAGE ON SCHEMA public TO @; GRANT SELECT, UPDATE, DELETE ON @ TO @")
+    relay = shop.relay(url=shop.url.replace("tester", name))
+    async with cluster(transaction_state_log_num_partitions=1) as own, ottla.connect(own) as primary:
+        site = await store_site(primary, Site(standbys=(Standby("other", int(time.time() * 1000)),)))
+        shop.send(*numbered(3))
+        await drain(primary, relay)
+        assert shop.count() == 3
+        assert not await preview(relay, "", 10)
+        await store_site(primary, Site(site.version))
+        await drain(primary, relay)
+        assert shop.sql("SELECT value FROM @") == [(None,)]
+    shop.send(b"3")
+    with pytest.raises(ConfigError, match="unrelated cluster"):
+        await drain(client, relay)
+    await accept_stops(client, name, "connect", "connect-offsets")
+    await drain(client, relay)
+    assert await values(client, name) == [b"3"]
+    shop.sql("DROP OWNED BY @; DROP ROLE @")
 
 
 # --- outages and refusals ---------------------------------------------------------------------------------------------
