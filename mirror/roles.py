@@ -17,6 +17,7 @@ Invariant: no mirror truncates a cluster that a switch or a failover has made th
 """
 
 import logging
+import math
 from collections.abc import Container
 
 from msgspec.structs import replace
@@ -44,6 +45,7 @@ from .destination import Destination, writer_of
 from .ottla_source import BELOW_LEVEL
 from .removal import is_saved
 from .stored import OwnedState
+from .transactions import STUCK_MS, abort_transactions, has_transactions
 
 log = logging.getLogger("ottla.mirror")
 
@@ -144,6 +146,7 @@ class RoleFollower:
         self._destination = destination
         self._source = source
         self._stored = stored
+        self._markers_until_s = math.inf
 
     @property
     def stages(self) -> object:
@@ -181,10 +184,21 @@ class RoleFollower:
             await self._stored.update(lambda state: replace(state, resync_wanted=(), refusal=reason))
         if is_ours and (there.role == "drill" or (here.role == "deposed" and is_behind)):
             raise OttlaError(f"the source is not the primary: its role is {there.role}.", retriable=True)
-        if here.role == "deposed" and self.is_fenced and (state.ended_ms or state.promoted):
-            await self._stored.update(self._resumed)
-            await self._stored.refresh()
+        if here.role == "deposed" and self.is_fenced:
+            await self._prepare_rewinds()
         return True
+
+    async def _prepare_rewinds(self) -> None:
+        """Reset a deposed cluster's old mirror, and end its transactions, so that only committed records are saved."""
+        if self._stored.state.ended_ms or self._stored.state.promoted:
+            await self._stored.update(self._resumed)
+            await self._stored.refresh()  # raises Outdated
+        for name in await abort_transactions(self._destination.client):
+            log.warning("Aborted the open transaction of %s in the deposed cluster.", name)
+        now_s = self._destination.clock.monotonic()
+        self._markers_until_s = min(self._markers_until_s, now_s + STUCK_MS / 1000)
+        if now_s < self._markers_until_s and await has_transactions(self._destination.client, with_stuck=True):
+            raise OttlaError("a transaction of this cluster is still ending.", retriable=True)
 
     def _idle(self, state: MirrorState) -> MirrorState:
         here, there = self.here or NO_SITE, cached(self._source).site
@@ -214,11 +228,7 @@ class RoleFollower:
     async def register(self) -> None:
         """Make this cluster the standby of a primary that it copies as a whole, and tell that one its progress."""
         here, there, state = self.here or NO_SITE, self.there or NO_SITE, self._stored.state
-        if state.is_partial or state.promoted or state.ended_ms or state.promotion or there.role != "primary":
-            return
-        has_other_primary = here.role != "primary" and here.peer_id != state.source_id
-        others = replace(here, standbys=tuple(each for each in here.standbys if each.cluster_id != state.source_id))
-        if has_other_primary or here.is_successor or others.copied_ms(self._destination.clock.now_ms()) is not None:
+        if there.role != "primary" or not self._is_whole_copy(here, state):
             return
         if self.there is not None and not there.switch and (told := self._told(there)) != there:
             there = self.there = await store_site(self._source, told)
@@ -226,6 +236,14 @@ class RoleFollower:
         if self.here is not None and wanted != here and (here.role != "deposed" or state.cut is not None):
             self.here = await store_site(self._destination.client, wanted)
             log.info("This cluster is the standby of %s in term %d.", wanted.peer, wanted.term)
+
+    def _is_whole_copy(self, here: Site, state: MirrorState) -> bool:
+        """Whether this cluster copies all of the source, and has no role towards a third one."""
+        if state.is_partial or state.promoted or state.ended_ms or state.promotion or here.is_successor:
+            return False
+        others = replace(here, standbys=tuple(each for each in here.standbys if each.cluster_id != state.source_id))
+        has_other_primary = here.role != "primary" and here.peer_id != state.source_id
+        return not has_other_primary and others.copied_ms(self._destination.clock.now_ms()) is None
 
     def _told(self, primary: Site) -> Site:
         own_id = self._destination.cluster_id

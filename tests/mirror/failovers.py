@@ -73,7 +73,7 @@ class History(promotions.Failover):
                 with contextlib.suppress(OttlaError):
                     async with connect(servers) as client:
                         if (found := client.cluster.latest.site).role == "primary" and not found.is_provisional:
-                            self._tell(site, f"a program has stopped: {await work(client)}")
+                            self._tell(site, f"a program has stopped: {await work(client)}"[:120])
                 await asyncio.sleep(self._rng.uniform(5, 15))
 
         return self._loop.spawn(f"app#{next(self._numbers)}", run())
@@ -159,6 +159,8 @@ class History(promotions.Failover):
             roles = [await primary.role(), await standby.role()]
             is_settled = not asked and roles == [("primary", roles[0][1]), ("standby", roles[0][1])]
             if is_settled and (await read_state(standby.client, "main")).state.switch is None:
+                if await mirror_names(primary.client) and (await read_state(primary.client, "main")).state.rewinds:
+                    raise Violation("a rewind of the primary is pending")
                 return await standby.next_cut()
             await asyncio.sleep(3)
         raise Violation(f"the roles stay {roles}: {[await each.problems() for each in self._both[::-1]]}")
@@ -214,7 +216,7 @@ class History(promotions.Failover):
             if (saved := await site.saved()) and self._is_lossless:
                 raise Violation(f"switches and drills have left {saved}")
             for name in saved:
-                if not name.endswith(".out"):
+                if name.endswith((".in", ".orders")):
                     await site.resend(name)
         await self._check_orders()
         found = Counter(await primary.values("in"))

@@ -6,6 +6,7 @@ from random import Random
 import pytest
 
 from ottla.client.cluster import succession
+from ottla.client.produce import moved_batches
 from ottla.mirror import switch
 from ottla.streams.state.task_file import TaskFile
 from tests.helpers.polling import until
@@ -40,7 +41,7 @@ def by_partition(found: list[int]) -> list[int]:
 async def check_exactly_once(site: Site) -> None:
     sent = await numbers(site, "in")
     assert by_partition(await numbers(site, "copied")) == sent
-    counts = {int(key): int(value) for _, key, value, *_ in (await site.records("counts"))[0]}
+    counts = {int(key): int.from_bytes(value) for _, key, value, *_ in (await site.records("counts"))[0]}
     assert counts == {key: sum(number % 2 == key for number in sent) for key in (0, 1)}
 
 
@@ -52,7 +53,8 @@ async def check_unnoticed(programs: Programs, site: Site) -> None:
         assert await numbers(site, name) == (sent if name == "in" else programs.done[name]), name
     for name in READERS:
         assert by_partition(sorted(programs.done[name]) if name == "queue" else programs.done[name]) == sent, name
-    assert by_partition(await numbers(site, "offsets")) == sent
+    for name in ("offsets", "stateless"):
+        assert by_partition(await numbers(site, name)) == sent, name
     await check_exactly_once(site)
 
 
@@ -99,7 +101,7 @@ def test_no_program_notices_a_drill_or_a_cancelled_switch(seed, tmp_path, monkey
 
 
 @pytest.mark.parametrize("loss", ["lose_power", *(pytest.param(each, marks=nightly) for each in ("kill", "isolated"))])
-def test_programs_follow_a_failover_and_never_return(seed, tmp_path, caplog, loss):
+def test_programs_follow_a_failover_and_never_return(seed, tmp_path, monkeypatch, loss):
     async def story(sites: Sites):
         a, b, network = sites.a, sites.b, sites.a.cluster.loop.network
         programs = await running(sites, tmp_path, seed)
@@ -126,8 +128,10 @@ def test_programs_follow_a_failover_and_never_return(seed, tmp_path, caplog, los
         await check_exactly_once(b)
         assert programs.clients["plain"].metrics().consumers[0].rewound_offsets
 
+    logged = []
+    monkeypatch.setattr(moved_batches.log, "error", lambda text, *values, **_: logged.append(text % values))
     two_sites(story, seed)
-    assert "has lost acknowledged records of this producer, in in-" in caplog.text
+    assert "has lost acknowledged records of this producer, in in-" in str(logged)
 
 
 @nightly
