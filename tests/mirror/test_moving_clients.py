@@ -23,7 +23,7 @@ HTTP_WRITES = [
     ("POST", "/v1/topics/unknown/records", [VALUE]),
     ("PUT", "/v1/topics/keys/keys/k", VALUE),
     ("POST", "/v1/transactions", {"records": [{"topic": "t", **VALUE}]}),
-    ("POST", "/v1/queues/t/groups/q/leases", None),
+    ("POST", "/v1/queues/t/groups/q/leases", {}),
 ]
 
 
@@ -68,16 +68,19 @@ async def fail_over(sites: Sites, client) -> None:
 @with_a_standby
 async def test_work_that_outlasts_a_switch(sites, client):
     async def transact():
+        await until(lambda: succession.site.switch or succession.moves, interval_s=0.05)
         async with client.transaction("slow") as transaction:
             await transaction.send("t", b"2")
-            await until(lambda: client.cluster.succession.site.is_paired, interval_s=0.05)
+            while (await sites.a.admin.list_transactions()).transactions[0].state == "Ongoing":
+                await asyncio.sleep(0.05)
 
     async def create_while_deposed():
-        await until(lambda: client.cluster.succession.site.is_paired, interval_s=0.05)
+        await until(lambda: succession.site.is_paired, interval_s=0.05)
         await asyncio.gather(
             client.admin.create_topic("made"), client.producer(value=Json(Order)).send("new", Order(1))
         )
 
+    succession = client.cluster.succession
     async with AsyncExitStack() as stack:
         enter = stack.enter_async_context
         automatic = await enter(client.consumer("t", group="automatic"))
@@ -87,7 +90,7 @@ async def test_work_that_outlasts_a_switch(sites, client):
         finished, running = await queue.take(), await queue.take()
         table = await find_ranges(client.cluster, "t", None, None, None)
         transaction = asyncio.create_task(transact())
-        await asyncio.gather(sites.b.switch(), create_while_deposed())
+        await asyncio.wait_for(asyncio.gather(sites.b.switch(), create_while_deposed()), 30)
         await client.cluster.succession.until_moved(0)
         with pytest.raises(TransactionAborted):
             await transaction
