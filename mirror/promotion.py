@@ -324,7 +324,7 @@ async def finish(destination: Destination, store: StateStore) -> Promoted | None
     if site is not None:
         await _separate_histories(destination, state, writer, cuts, ends)
     await _open(destination, state, writer, cuts, ends)
-    if site is not None and is_last:
+    if is_last:
         await destination.retrying(partial(_store_role, destination, store, promotion))
     await removal.delete_kept(promotion.topics)
     saved = removal.saved_topics(promotion.topics)
@@ -465,6 +465,8 @@ def _after(promotion: Promotion, saved: list[str], ended_ms: int, state: MirrorS
         notices=() if ended_ms else state.notices,
         problem="",
         rewinds={name: each for name, each in state.rewinds.items() if name not in names},
+        # A round that has waited for the lost source must not continue in the role with which it began.
+        restarts=state.restarts + bool(ended_ms and state.is_from_ottla),
         switch=None if promotion.term else state.switch,
         is_source_writable=bool(promotion.term) and (promotion.is_forced or state.switch is None),
     )
