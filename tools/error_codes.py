@@ -214,7 +214,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "`ottla partition show`.",
     ),
     "LOG-TRUNCATED": (
-        "An unclean election lost records that were read.",
+        "An unclean election or a failover lost records that were read.",
         "`seek`, or `ottla group seek`, to the offset in the message. A later one skips records.",
     ),
     "METADATA-DIVERGED METADATA-STOPPED RAFT-STOPPED": (
@@ -236,6 +236,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "NAME-IN-USE": (
         "Another streams application with this name is running.",
         "Give one of them another name.",
+    ),
+    "NOT-PRIMARY": (
+        "A switch or a failover has replaced this cluster. Nothing was stored.",
+        "Connect to the primary that the message names.",
     ),
     "NOT-READY": (
         "The node is starting or stopping, or has no contact with a controller.",

@@ -359,7 +359,7 @@ class Cluster:
     async def _choose_cluster(self) -> None:
         """Decide between the sites at a new client's addresses, before a request can change one of them."""
         if self.latest is None and len(self._servers) > 1:
-            await self.refresh()
+            await self.refresh_brokers()
 
     async def _ask_for_metadata(self, request: MetadataRequest, avoided: Address | None) -> None:
         timeout_s = CREATE_TIMEOUT_S if request.allow_auto_create else METADATA_TIMEOUT_S
@@ -503,7 +503,7 @@ class Cluster:
                     break
                 except ConnectionLost as error:
                     problems.append((str(address), str(error)))
-                    unsure = unsure or not isinstance(error, _NotConnected)
+                    unsure |= not isinstance(error, _NotConnected)
                     continue
                 if isinstance(response, ErrorResponse) and is_unknown_request(response):
                     too_old = response  # during an upgrade, others may know this request
@@ -511,7 +511,7 @@ class Cluster:
                 if not isinstance(response, ErrorResponse) or not self._is_worth_retrying(response):
                     return NodeResponse(response, unsure)
                 failure = self._error_for(response.error, response.message)
-                unsure = unsure or response.error is ErrorCode.REQUEST_TIMED_OUT
+                unsure |= response.error is ErrorCode.REQUEST_TIMED_OUT
             if too_old is not None and failure is None:
                 return NodeResponse(too_old, unsure)
             if failure is None:

@@ -75,7 +75,7 @@ PARTITION_BYTES = 1 << 20
 
 
 class LogTruncated(OttlaError):
-    """Records that the consumer has read are no longer in the log, after an unclean leader election (KIP-320).
+    """Records that the consumer has read are no longer in the log, after an unclean election (KIP-320) or a failover.
 
     ``offset`` is where the log diverges from the records that were read.
     """

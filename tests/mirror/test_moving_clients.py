@@ -196,8 +196,11 @@ async def test_a_new_client_chooses_the_primary_among_its_own_addresses(sites, c
         for _ in range(6):  # the first address is random
             new = connect(servers)
             new.cluster.follows = follows
-            async with new:
+            try:
+                await new.cluster.refresh(["t"])  # a client need not be entered
                 found.add((new.cluster.latest.site.role, new.cluster.latest.site.term))
+            finally:
+                await new.close()
         return found
 
     assert await chosen(both(sites)) == {("primary", 0)}
