@@ -175,10 +175,7 @@ async def failover(client: Client, name: str | None, *, force: bool, yes: bool) 
     term = max(site.term + 1, (state.source_site or NO_SITE).term + 1)
     if state.promotion is not None and state.promotion.term:
         term = state.promotion.term
-    try:
-        await _promote_to(standby, term, force=force)
-    finally:
-        await _report_role(standby, term)
+    await _promote_to(standby, term, force=force)
 
 
 def _check_failover(site: Site, state: MirrorState) -> None:
@@ -206,7 +203,7 @@ def _losses(state: MirrorState, now_ms: int) -> list[str]:
 
 async def _promote_to(standby: _Standby, term: int, *, force: bool) -> None:
     destination, store = standby.destination, standby.store
-    lacking: list[str] = []
+    lacking, results = list[str](), []
     if store.state.drill is not None:
         await promotion.finish(destination, store)
         ended = await drills.DrillEnd(destination, store, saves=True).run()
@@ -216,16 +213,21 @@ async def _promote_to(standby: _Standby, term: int, *, force: bool) -> None:
     while store.state.promotion is not None or (await _site(destination.client)).term < term:
         await destination.refresh()
         await promotion.begin(destination, store, standby.topics, None, is_forced=True, term=term, skips_checks=force)
-        await _finish(standby)
+        results.append(await promotion.finish(destination, store))
+    try:
+        for result in results:
+            report_promotion(result, destination.clock.now_ms())
+    finally:
+        await _report_role(standby)
     if lacking:
         hint = "Bring each back, with the drill's records: ottla topic undelete TOPIC"
         raise incomplete(f"the drill has deleted or grown {some_of(lacking)}, which this cluster now lacks.", hint)
 
 
-async def _report_role(standby: _Standby, term: int) -> None:
-    if standby.store.state.promotion is not None or not standby.store.state.ended_ms or standby.store.state.drill:
-        return
-    eprint(f"This cluster is the primary now, in term {term}.")
+async def _report_role(standby: _Standby) -> None:
+    if not (site := await _site(standby.destination.client)).is_successor:
+        raise wrong_role(site)
+    eprint(f"This cluster is the primary now, in term {site.term}.")
     if await switches.await_state(standby.store, lambda state: not state.is_source_writable, DEPOSE_S):
         eprint("The old primary is deposed, and becomes the standby.")
     else:

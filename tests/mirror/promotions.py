@@ -86,6 +86,8 @@ class Failover:
         while loop.now < until:
             cluster = rng.choice([self._sites.a, self._sites.b]).cluster
             host, fault = rng.choice(cluster.hosts), rng.choice(["kill", "power_loss", "pause", "isolate", "mirror"])
+            if fault == "power_loss" and len(cluster.hosts) == 1:
+                fault = "kill"  # a cluster that loses unsynced commits is not exact, whatever a mirror does
             if fault != "mirror":
                 getattr(cluster, fault)(host)
             else:
