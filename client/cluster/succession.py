@@ -248,7 +248,7 @@ class Succession:
         """Note that no node has responded, and return the error. It is ClusterReplaced if waiting will not help."""
         now_s, latest = self._cluster.clock.monotonic(), self._cluster.latest
         self._unreachable_s = min(self._unreachable_s, now_s)
-        attempts = [*attempts, *((str(each), self._describe(each)) for each in self.others if self.is_elsewhere(each))]
+        attempts = list((dict(attempts) | {str(each): self._describe(each) for each in self.others}).items())
         unusable = {address for address, other in self.others.items() if not self._is_candidate(other)}
         if latest is None or not unusable:
             return ConnectFailed(attempts)
