@@ -88,7 +88,8 @@ class SiteProbes:
 
     async def survey(self, addresses: Iterable[Address], found: dict[Address, MetadataResponse]) -> None:
         """Add the clusters at these addresses to ``found``. Other nodes of a cluster in it are not waited for."""
-        time, until_s = asyncio.get_running_loop().time, None
+        time = asyncio.get_running_loop().time
+        until_s: float | None = None
 
         def unknown(among: Iterable[Address]) -> list[Address]:
             known = {*found, *(address for each in found.values() for address in addresses_of(each))}

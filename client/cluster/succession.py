@@ -24,6 +24,7 @@ from typing import Protocol
 
 from ottla.common.clock import Clock
 from ottla.common.tasks import wait_at_most
+from ottla.log.model import TopicId
 from ottla.protocol.addresses import Address
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.protocol.sites import NAMES_SUCCESSOR, NO_SITE, SWITCHING
@@ -394,7 +395,7 @@ class Succession:
         self._cluster.forget_deleted_topics()
 
     def _plan(self, topics: SuccessorTopics) -> Move:
-        site, moved = topics.responses[0].site, {}
+        site, moved = topics.responses[0].site, dict[TopicId, MovedTopic]()
         for topic in (each for response in topics.responses for each in response.topics):
             old = self._cluster.known_topics.get(topic.name)
             if old is None or old.topic_id is None or topic.topic_id is None:

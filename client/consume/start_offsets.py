@@ -52,7 +52,7 @@ class StartOffsets:
 
         The topics' metadata must be cached. Raises OttlaError.
         """
-        moves = None
+        moves = -1
         while moves != self._cluster.succession.moves:  # the offsets are kept by topic id
             moves = self._cluster.succession.moves
             await self._look_up(topics, numbers)
