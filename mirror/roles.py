@@ -17,6 +17,7 @@ Invariant: no mirror truncates a cluster that a switch or a failover has made th
 """
 
 import logging
+import math
 from collections.abc import Container
 
 from msgspec.structs import replace
@@ -27,6 +28,7 @@ from ottla.client.errors import OttlaError
 from ottla.client.mirrors import mirror_names, read_state
 from ottla.common.messages import some_of
 from ottla.protocol.addresses import Address
+from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.metadata import MetadataResponse
 from ottla.protocol.mirror_state import MirrorState, Notice
 from ottla.protocol.sites import (
@@ -43,8 +45,9 @@ from ottla.protocol.sites import (
 from .destination import Destination, writer_of
 from .ottla_source import BELOW_LEVEL
 from .removal import is_saved
+from .source import READING_PROTOCOLS
 from .stored import OwnedState
-from .transactions import abort_transactions, has_transactions
+from .transactions import STUCK_MS, abort_transactions, has_transactions
 
 log = logging.getLogger("ottla.mirror")
 
@@ -145,6 +148,7 @@ class RoleFollower:
         self._destination = destination
         self._source = source
         self._stored = stored
+        self._markers_until_s = math.inf
 
     @property
     def stages(self) -> object:
@@ -187,14 +191,16 @@ class RoleFollower:
         return True
 
     async def _prepare_rewinds(self) -> None:
-        """End a deposed cluster's transactions, so that only committed records are saved, and reset its old mirror."""
-        for name in await abort_transactions(self._destination.client):
-            log.warning("Aborted the open transaction of %s in the deposed cluster.", name)
-        if await has_transactions(self._destination.client):
-            raise OttlaError("a transaction of this cluster is still ending.", retriable=True)
+        """Reset a deposed cluster's old mirror, and end its transactions, so that only committed records are saved."""
         if self._stored.state.ended_ms or self._stored.state.promoted:
             await self._stored.update(self._resumed)
             await self._stored.refresh()  # raises Outdated
+        for name in await abort_transactions(self._destination.client):
+            log.warning("Aborted the open transaction of %s in the deposed cluster.", name)
+        now_s = self._destination.clock.monotonic()
+        self._markers_until_s = min(self._markers_until_s, now_s + STUCK_MS / 1000)
+        if now_s < self._markers_until_s and await has_transactions(self._destination.client, with_stuck=True):
+            raise OttlaError("a transaction of this cluster is still ending.", retriable=True)
 
     def _idle(self, state: MirrorState) -> MirrorState:
         here, there = self.here or NO_SITE, cached(self._source).site
@@ -256,14 +262,13 @@ class RoleFollower:
         """Return notes on the topics and groups that a standby has, and its source lacks."""
         if self._stored.state.is_partial:
             return []
-        topics = self._destination.topics
+        topics = [name for name, each in self._destination.topics.items() if not (writer_of(each) or name in theirs)]
+        listed = (await self._destination.client.admin.list_groups()).groups
         names = {
-            "topic": [
-                n for n in topics if not (n.startswith("__") or writer_of(topics[n]) or is_saved(n) or n in theirs)
+            "topic": [name for name in topics if name not in INTERNAL_TOPICS and not is_saved(name)],
+            "group": [
+                it.group_id for it in listed if it.protocol_type in READING_PROTOCOLS and it.group_id not in groups
             ],
-            "group": list(
-                {each.group_id for each in (await self._destination.client.admin.list_groups()).groups} - groups
-            ),
         }
         return [
             Notice(f"Only this cluster has the {kind}s {some_of(sorted(own))}.", "They stay, also in a failover.")
