@@ -24,6 +24,7 @@ from typing import Protocol
 
 from ottla.common.clock import Clock
 from ottla.common.tasks import wait_at_most
+from ottla.log.model import TopicId
 from ottla.protocol.addresses import Address
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.protocol.sites import NAMES_SUCCESSOR, NO_SITE, SWITCHING
@@ -248,7 +249,7 @@ class Succession:
         """Note that no node has responded, and return the error. It is ClusterReplaced if waiting will not help."""
         now_s, latest = self._cluster.clock.monotonic(), self._cluster.latest
         self._unreachable_s = min(self._unreachable_s, now_s)
-        attempts = [*attempts, *((str(each), self._describe(each)) for each in self.others if self.is_elsewhere(each))]
+        attempts = list((dict(attempts) | {str(each): self._describe(each) for each in self.others}).items())
         unusable = {address for address, other in self.others.items() if not self._is_candidate(other)}
         if latest is None or not unusable:
             return ConnectFailed(attempts)
@@ -394,7 +395,7 @@ class Succession:
         self._cluster.forget_deleted_topics()
 
     def _plan(self, topics: SuccessorTopics) -> Move:
-        site, moved = topics.responses[0].site, {}
+        site, moved = topics.responses[0].site, dict[TopicId, MovedTopic]()
         for topic in (each for response in topics.responses for each in response.topics):
             old = self._cluster.known_topics.get(topic.name)
             if old is None or old.topic_id is None or topic.topic_id is None:
