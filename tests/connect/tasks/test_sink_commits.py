@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
+from types import SimpleNamespace
 
 import pytest
 
@@ -64,7 +65,7 @@ def begin(sink: Slow, member: Member) -> "asyncio.Task[None]":
         async with MemoryInputs(opened, cluster, 1).join(opened) as inputs:
             inputs.read, cluster.commit = (
                 BatchReader(member, opened).read,
-                GroupCluster(None, member, "", "", None).commit,
+                GroupCluster(SimpleNamespace(cluster=SimpleNamespace(latest=None)), member, "", "", None).commit,
             )
             yield inputs
 

@@ -412,7 +412,7 @@ async def test_keeping_rows_needs_no_further_privilege_and_an_unrelated_cluster_
         shop.send(*numbered(3))
         await drain(primary, relay)
         assert shop.count() == 3
-        assert not await preview(relay, "", 10)
+        assert await preview(relay, "", 10) == ["There is nothing to read yet."]
         await store_site(primary, Site(site.version))
         await drain(primary, relay)
         assert shop.sql("SELECT value FROM @") == [(None,)]
