@@ -320,7 +320,7 @@ async def finish(destination: Destination, store: StateStore) -> Promoted | None
     ends: dict[tuple[str, int], int] = {key: logs[target].end for key, target in targets.items()}
     groups = await destination.retrying(partial(GroupWriter(destination, writer).settle, state.cut, ends))
     is_last = not set(mirrored_topics(destination, state)).difference(promotion.topics)
-    importing = await release_registry(destination, state.name) if is_last and state.has_schemas else []
+    importing = await release_registry(destination, state) if is_last and state.has_schemas else []
     if site is not None:
         await _separate_histories(destination, state, writer, cuts, ends)
     await _open(destination, state, writer, cuts, ends)

@@ -15,7 +15,7 @@ from ottla.protocol.mirror_state import MirrorState
 from ottla.protocol.mirrors import is_state_topic
 
 from .destination import Destination, mirror_of
-from .registries import set_mode
+from .registries import own_versions, set_mode
 
 RESERVED_IDS = 100_000
 PLACEHOLDER = "_mirror.reserved-ids"
@@ -30,10 +30,18 @@ async def _other_mirrors(destination: Destination, name: str) -> list[MirrorStat
     return [s for s in states if not s.ended_ms and (s.promotion is None or s.topics.keys() - set(s.promotion.topics))]
 
 
-async def release_registry(destination: Destination, name: str) -> list[str]:
-    """Let the registry assign ids, unless mirrors besides ``name`` import into it. Returns them. Raises OttlaError."""
+async def release_registry(destination: Destination, state: MirrorState) -> list[str]:
+    """Let the registry assign ids, unless other mirrors import into it. Returns them. Raises OttlaError."""
+    name, cluster = state.name, destination.client.cluster
+    if state.promotion is not None and state.promotion.is_forced and state.promotion.term:
+        # Saved and buffered records may have ids that the failover has lost, also from the range of an earlier term.
+        highest = max((each["id"] for each in (await own_versions(cluster)).values()), default=0)
+        if last := last_reserved_id(highest + state.promotion.term * RESERVED_IDS):
+            await set_mode(cluster, "IMPORT")
+            await remove_placeholder(cluster)
+            await reserve_ids(cluster, last)
     if not (importing := [each.name for each in await _other_mirrors(destination, name) if each.has_schemas]):
-        await set_mode(destination.client.cluster, "READWRITE")
+        await set_mode(cluster, "READWRITE")
     return importing
 
 

@@ -229,6 +229,22 @@ def test_no_offset_of_the_lost_history_satisfies_a_condition():
     two_sites(story)
 
 
+def test_no_schema_id_of_a_lost_history_is_assigned_again():
+    async def story(sites: Sites):
+        a, b = sites.a, sites.b
+        ids = [(await register(a, "first"))["id"]]
+        mirror = await standby(sites)
+        for term, (old, new) in enumerate([(a, b), (b, a)], 1):
+            mirror.kill()
+            ids.append((await register(old, f"lost{term}"))["id"])
+            await new.failover()
+            mirror = sites.mirror()
+            await old.until_role("standby", term)
+        assert len({*ids, (await register(a, "last"))["id"]}) == 4
+
+    two_sites(story)
+
+
 def test_no_command_at_the_wrong_cluster_changes_anything(monkeypatch):
     async def story(sites: Sites):
         a, b = sites.a, sites.b
