@@ -287,6 +287,28 @@ def slow_cuts(monkeypatch) -> None:
 
 
 @pytest.mark.usefixtures("slow_cuts")
+@pytest.mark.parametrize("is_lost", [False, True])
+def test_a_drill_keeps_transactions_whole_that_were_open_at_its_cut(is_lost) -> None:
+    async def story(s: Sites) -> None:
+        await lose_the_source_within_transactions(s)
+        await asyncio.sleep(2)
+        s.processes[0].kill()
+        await s.b.drill()
+        assert await s.b.values("out") == [b"fast 1", b"fast 2"]
+        await s.b.send("out", b"drill")
+        await s.b.end_drill()
+        if is_lost:
+            await s.b.failover()
+            assert await s.b.values("out") == [b"fast 1", b"fast 2"]
+        else:
+            s.mirror()
+            await s.b.next_cut()
+            assert await s.b.records("out") == await s.a.records("out")
+
+    two_sites(story)
+
+
+@pytest.mark.usefixtures("slow_cuts")
 @pytest.mark.parametrize("dies_in", [None, "_open_saved", "_refill", "delete_kept"])
 def test_a_forced_promotion_goes_back_to_whole_transactions(dies_in, monkeypatch) -> None:
     async def story(s: Sites) -> None:

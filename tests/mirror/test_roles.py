@@ -11,6 +11,7 @@ from ottla.mirror.destination import Destination
 from ottla.mirror.registries import own_versions
 from ottla.mirror.roles import read_site
 from ottla.mirror.topics import TopicFollower
+from ottla.protocol.replicas import EpochQuery, OffsetForLeaderEpochRequest
 
 from .sites import Site, Sites, two_sites
 
@@ -225,6 +226,26 @@ def test_no_offset_of_the_lost_history_satisfies_a_condition():
                     await producer.send("t", b"stale", key=b"k", after=2)
         async with a.client.producer() as producer:
             await producer.send("t", b"valid", key=b"k", after=(await a.records("t"))[0][2][0])
+
+    two_sites(story)
+
+
+@pytest.mark.parametrize("has_drilled", [False, True])
+def test_the_old_primarys_leader_epoch_ends_at_the_fork(has_drilled):
+    async def story(sites: Sites):
+        a, b = sites.a, sites.b
+        mirror = await standby(sites)
+        if has_drilled:
+            await b.drill()
+            await b.end_drill()
+        await a.send("t", b"2")
+        await b.next_cut()
+        mirror.kill()
+        await b.failover()
+        await b.send("t", b"new")
+        old, new = [await each.client.cluster.current_topic("t") for each in (a, b)]
+        request = OffsetForLeaderEpochRequest((EpochQuery(new.topic_id, 0, old.partitions[0].leader_epoch),))
+        assert (await b.client.cluster.ask_any(request)).response.partitions[0].end_offset == 3
 
     two_sites(story)
 
