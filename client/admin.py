@@ -60,7 +60,7 @@ from .administration.reassignment import (
     replica_states,
     set_level,
 )
-from .administration.requests import CHANGE_TIMEOUT_S, TIMEOUT_S, ask, change, refusal, topic_id_with
+from .administration.requests import CHANGE_TIMEOUT_S, TIMEOUT_S, ask, change, refusal, topic_id_with, warn_at_standby
 from .administration.scrub import scrub_topic
 from .administration.security_admin import SecurityAdmin
 from .administration.transactions import (
@@ -286,6 +286,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         await self._change(
             CreatePartitionsRequest(name, partitions, self._change_id()), done_already=ErrorCode.INVALID_PARTITIONS
         )
+        warn_at_standby(self._cluster)
         return await self._cluster.current_topic(name)
 
     async def alter_topic_config(self, name: str, config: Mapping[str, object], *, validate_only: bool = False) -> None:

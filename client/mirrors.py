@@ -170,7 +170,9 @@ def _of_mirror(state: MirrorState, word: str) -> Iterator[Notice]:
     if returned := sorted(state.returns.keys() - set(unfinished)):
         yield Notice(f"{each_of(returned)} was returned to Kafka, and is read-only here.")
     if state.saved:
-        remedy = "Read them with ottla consume, or send them to their topic again: ottla mirror resend TOPIC"
+        remedy = (
+            "Read them with ottla consume. Send only inputs again, not programs' outputs: ottla mirror resend TOPIC"
+        )
         yield Notice(f"Records that were removed from this cluster are in {', '.join(state.saved)}.", remedy)
 
 

@@ -28,6 +28,7 @@ from msgspec.structs import replace
 from ottla.backup.restored_topics import CONCURRENCY, count_machines
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.common.messages import counted, each_of, some_of
+from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX, application_of
 from ottla.common.tasks import bounded_gather
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.keys import KEY_INDEX, is_indexed
@@ -159,13 +160,16 @@ class TopicFollower:
         chosen, left_out = select_topics(self._settings, self._stored.state, names)
         selected = {name: self._source.topics[name] for name in sorted(chosen)}
         await self._read_configs([name for name in selected if with_configs or name not in self._configs])
+        await self._delete_reset_state()
         wanted = await self._decide({name: topic for name, topic in selected.items() if name in self._configs})
         await bounded_gather(CONCURRENCY, (partial(self._match, selected[name]) for name in wanted))
         await self._destination.refresh()
         await self._copy(selected, [name for name in wanted if name in self._destination.topics], wanted)
-        for name in sorted(self._stored.state.topics.keys() - selected.keys()):
+        for name in sorted((self._stored.state.topics.keys() & self._destination.topics.keys()) - selected.keys()):
             problem = "is not in the source any more, or not selected, or not visible to the mirror's user"
-            self._name(name, problem, "Its records stay here, and may be the only copy.", blocks=False)
+            self._name(
+                name, problem, "Its records stay here, also in a promotion, and may be the only copy.", blocks=False
+            )
         self.notices = [
             Notice(f"{each_of(sorted(topics))} {problem}.", remedy, blocks, tuple(sorted(topics)))
             for (problem, remedy, blocks), topics in self._problems.items()
@@ -177,6 +181,41 @@ class TopicFollower:
             self.notices.append(Notice(problem, remedy, blocks=not selected))
         self._seen = shape
         return not before.issuperset(self._copier.copies.values())
+
+    async def _delete_reset_state(self) -> None:
+        """Move the copies of internal topics of Streams that an Ottla source has deleted to the trash.
+
+        A reset deletes them, and rewinds the group. With the old state and the new offsets, records would count twice.
+        """
+        here, own = self._destination.topics, (self._settings.name, *[""] * self.is_fenced)
+        gone = [
+            topic
+            for name, topic in here.items()
+            if name not in self._source.topics and writer_of(topic) in own and not is_saved(name)
+            if name.endswith((CHANGELOG_SUFFIX, REPARTITION_SUFFIX)) or application_of(name, here)
+        ]
+        if not gone or self._ottla is None:
+            return
+        await self._ottla.nodes.refresh()  # a broker's Kafka metadata may be outdated
+        listed = {each.name for each in self._ottla.nodes.topics.values()}
+        for topic in (each for each in gone if each.name not in listed):
+            await self._move_to_trash(topic, "has the state of a Streams application that was reset in the source")
+        await self._destination.refresh()
+
+    async def _move_to_trash(self, topic: TopicMetadata, cause: str) -> bool:
+        """Delete an outdated copy. If that is refused, add a notice, and return False."""
+        try:
+            if not self.has_trash:
+                raise OttlaError("it needs the trash of feature level 6", hint="Run: ottla upgrade finalize")
+            await self._stored.update(partial(_without_topic, topic))
+            await self._destination.delete_topic(topic.name)
+        except OttlaError as error:
+            if error.retriable or isinstance(error, Replaced):
+                raise
+            self._name(topic.name, f"{cause}, but the old copy stays: {error.args[0].rstrip('.')}", error.hint)
+            return False
+        log.warning("%s %s. The old copy is in the trash for a day.", topic.name, cause)
+        return True
 
     async def _read_configs(self, names: list[str]) -> None:
         needed = {*NEWEST_TABLES.defaults.values(), *topic_rules.INHERITED, "retention.groups"}
@@ -304,25 +343,10 @@ class TopicFollower:
             name, now_ms = topic.name, destination.clock.now_ms()
             if topic.topic_id in theirs and UndeleteMark.of(theirs[topic.topic_id].configs):
                 continue  # it may turn out to be the same topic
-            try:
-                if not self.has_trash:
-                    raise OttlaError(
-                        "the old copy needs the trash of feature level 6", hint="Run: ottla upgrade finalize"
-                    )
-                await self._read_configs([name])
-                await self._stored.update(partial(_without_topic, destination.topics[name]))
-                await destination.delete_topic(name)
-            except OttlaError as error:
-                if error.retriable or isinstance(error, Replaced):
-                    raise
-                self._name(
-                    name,
-                    f"was deleted and created again in the source, and is not copied: {error.args[0].rstrip('.')}",
-                    error.hint,
-                )
+            await self._read_configs([name])
+            if not await self._move_to_trash(destination.topics[name], "was deleted and created again in the source"):
                 continue
             await self._stored.update(partial(_with_recreated, name, now_ms))
-            log.warning("%s was deleted and created again in the source. The old copy is in the trash for a day.", name)
             found.copied[name] = _Pair(topic, origins.get(topic.topic_id), None, self._source.cluster_id).new_origin
         if found.recreated:
             await destination.refresh()

@@ -31,6 +31,14 @@ async def show(client: Client, name: str | None, output: Output) -> None:
     if output is not Output.table:
         show_document([_document(each) for each in reports], output)
         return
+    _show_reports(reports)
+    if client.cluster.latest is not None and (site := client.cluster.latest.site).peer_id:
+        _print(f"\nThis cluster's role: {site.summary}.")
+        if site.is_successor and site.peer_servers:
+            _print(f"To see its standby: ottla mirror show --servers {','.join(site.peer_servers)}")
+
+
+def _show_reports(reports: list[MirrorReport]) -> None:
     for number, report in enumerate(reports):
         _print("\n" * bool(number) + _summary(report))
         if report.topics:

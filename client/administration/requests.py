@@ -6,10 +6,21 @@ from contextlib import suppress
 from typing import TypeVar
 
 from ottla.log.model import BrokerId, TopicId
+from ottla.protocol.admin import AlterConfigsRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.requests import ErrorResponse, Request, Response
+from ottla.protocol.security.requests import (
+    AddTokenRequest,
+    AlterQuotasRequest,
+    AlterUsersRequest,
+    CreateAclsRequest,
+    DeleteAclsRequest,
+    RemoveTokensRequest,
+    RemoveUserRequest,
+)
 
+from ..cluster.connection import log
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError, RequestFailed, error_for, no_partition
 
@@ -18,6 +29,16 @@ CHANGE_TIMEOUT_S = 12.0
 APPLY_TIMEOUT_S = 3.0
 
 T = TypeVar("T")
+
+_COPIED = (
+    AlterUsersRequest
+    | RemoveUserRequest
+    | AddTokenRequest
+    | RemoveTokensRequest
+    | CreateAclsRequest
+    | DeleteAclsRequest
+    | AlterQuotasRequest
+)
 
 
 async def ask(cluster: Cluster, request: Request, kind: type[T], timeout_s: float = TIMEOUT_S) -> T:
@@ -31,7 +52,18 @@ async def change(
     """Send a metadata change, and return the response. This client's later requests will see the change."""
     response = expected(kind, (await cluster.ask_any(request, timeout_s=timeout_s, attempt_s=attempt_s)).response)
     cluster.saw_index(response.metadata_index)  # type: ignore[attr-defined]  # every response to a change has it
+    is_copied = isinstance(request, AlterConfigsRequest) and bool(request.topic or request.group)
+    if (is_copied or isinstance(request, _COPIED)) and not getattr(request, "validate_only", False):
+        warn_at_standby(cluster)
     return response
+
+
+def warn_at_standby(cluster: Cluster) -> None:
+    """Log a warning if a change of what mirrors copy was made at a cluster that is not the primary."""
+    if cluster.latest is not None and (site := cluster.latest.site).role in ("standby", "deposed"):
+        log.warning(
+            "This change does not reach the primary, and the mirror may undo it. This cluster's role: %s.", site.summary
+        )
 
 
 async def ask_broker(cluster: Cluster, broker: BrokerId, request: Request, timeout_s: float) -> Response:

@@ -198,6 +198,7 @@ def test_the_old_primary_is_deposed_and_its_records_can_be_sent_again():
         await rejoined(sites)
         for topic in "t", "fresh":
             assert b.client.cluster.latest.cluster_id in await write_error(a, topic)
+        assert "fresh" not in await a.topics()
         with pytest.raises(OttlaError, match="The primary of term 1"):
             await register(a, "late")
         with pytest.raises(OttlaError, match="The primary of term 1"):
@@ -450,4 +451,34 @@ def test_what_the_standby_removes_for_a_trim_or_a_recreated_topic_is_in_its_tras
             assert await b.values(f"old-{name}") == [b"0", b"1"]
         await b.failover()
 
+    two_sites(story)
+
+
+@pytest.mark.parametrize("command", ["switch", "failover", "drill"])
+def test_the_state_of_an_application_that_was_reset_is_not_promoted(command):
+    async def story(sites: Sites):
+        names = "app-counts-changelog", "app-roster", "deleted"
+        for name in names:
+            await sites.a.send(name, b"0")
+        await standby(sites)
+        for name in names:
+            await sites.a.admin.delete_topic(name)
+        await sites.b.next_cut()
+        await getattr(sites.b, command)()
+        assert await sites.b.topics() == ["deleted", "t"]
+
+    two_sites(story)
+
+
+def test_a_change_at_the_standby_warns_that_the_primary_lacks_it(monkeypatch):
+    async def story(sites: Sites):
+        await standby(sites)
+        monkeypatch.setattr("ottla.client.cluster.connection.log.warning", lambda text, *_: warnings.append(text))
+        for site, count in (sites.a, 0), (sites.b, 3):
+            await site.admin.alter_topic_config("t", {"retention.ms": -1})
+            await site.admin.add_user(f"late{count}", "a-long-password-0123")
+            await site.admin.grow_topic("t", 2 + count)
+            assert sum("does not reach the primary" in each for each in warnings) == count
+
+    warnings = []
     two_sites(story)
