@@ -42,7 +42,7 @@ from .removal import CONCURRENCY, Removal, stamp_of
 from .roles import as_successor, read_site, state_of_mirror, store_site
 from .schema_ids import dependent_mirrors, release_registry
 from .settings import DEFAULT_NAME
-from .topics import PROMOTED_LATER
+from .topics import DELETED, PROMOTED_LATER
 
 log = logging.getLogger("ottla.mirror")
 
@@ -330,7 +330,7 @@ async def finish(destination: Destination, store: StateStore) -> Promoted | None
     saved = removal.saved_topics(promotion.topics)
     await store.update(partial(_after, promotion, saved, destination.client.cluster.time.now_ms() if is_last else 0))
     return Promoted(
-        promotion.topics, state, saved, _uncut(cuts, ends) if promotion.is_forced else [], groups, importing
+        promotion.topics, state, saved, _uncut(state, cuts, ends) if promotion.is_forced else [], groups, importing
     )
 
 
@@ -366,8 +366,12 @@ async def _store_role(destination: Destination, store: StateStore, promotion: Pr
         await store_site(destination.client, replace(site, role="primary", is_provisional=True))
 
 
-def _uncut(cuts: Mapping[str, Mapping[int, PartitionCut]], ends: Mapping[tuple[str, int], int]) -> list[str]:
-    return [f"{name}-{n}" for (name, n), end in ends.items() if n not in cuts[name] or cuts[name][n].end != end]
+def _uncut(
+    state: MirrorState, cuts: Mapping[str, Mapping[int, PartitionCut]], ends: Mapping[tuple[str, int], int]
+) -> list[str]:
+    deleted = {name for each in state.notices if each.problem.endswith(f"{DELETED}.") for name in each.topics}
+    uncut = ((name, n) for (name, n), end in ends.items() if n not in cuts[name] or cuts[name][n].end != end)
+    return [f"{name}-{number}" for name, number in uncut if name not in deleted]
 
 
 def _cuts_of(state: MirrorState, topic: TopicMetadata) -> dict[int, PartitionCut]:

@@ -54,6 +54,7 @@ from .system_topics import select_topics
 log = logging.getLogger("ottla.mirror")
 
 EXCLUDE = "Or leave it out with the setting exclude."
+DELETED = "is not in the source any more"
 PROMOTED_LATER = "was promoted in the source after the promotion here"
 _EVERYTHING = 2**62
 
@@ -166,7 +167,8 @@ class TopicFollower:
         await self._destination.refresh()
         await self._copy(selected, [name for name in wanted if name in self._destination.topics], wanted)
         for name in sorted((self._stored.state.topics.keys() & self._destination.topics.keys()) - selected.keys()):
-            problem = "is not in the source any more, or not selected, or not visible to the mirror's user"
+            is_deleted = self._ottla is not None and name not in self._source.topics
+            problem = DELETED if is_deleted else f"{DELETED}, or not selected, or not visible to the mirror's user"
             self._name(
                 name, problem, "Its records stay here, also in a promotion, and may be the only copy.", blocks=False
             )
