@@ -17,14 +17,17 @@ from ottla.client.origins import origin_of
 from ottla.client.records import ConsumerRecord
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.connect_topics import OFFSETS_TOPIC, TABLES_TOPIC
+from ottla.common.messages import some_of
 from ottla.common.streams_topics import application_of
 from ottla.protocol.keys import is_indexed
 
 from .destination import id_of, writer_of
+from .registries import own_versions
 from .removal import REMOVED, is_saved, saved_name
 
 RECORDS_MAX = 10_000_000
 """The digests of so many records take about 2 GB."""
+SCHEMAS_MAX = 10_000
 BATCH_RECORDS, BATCH_BYTES = 5_000, 4 << 20
 
 Record = ConsumerRecord[bytes, bytes]
@@ -69,7 +72,10 @@ class Resend:
         """Find the topic, and fill ``counts``. Nothing changes."""
         await self._find_topic()
         wanted, keys, starts = Counter[bytes](), set[bytes | None](), dict[int, int]()
+        prefixes = set[bytes]()
         async for record in _records(self._holder, self.saved):
+            if len(prefixes) < SCHEMAS_MAX:
+                prefixes.update(it[:5] for it in (record.key, record.value) if it and len(it) >= 5 and not it[0])
             starts.setdefault(record.partition, record.offset)
             wanted[self._digest(record)] += 1
             if self._guards_keys:
@@ -78,6 +84,7 @@ class Resend:
                 raise OttlaError(f"{self.saved} has over {RECORDS_MAX:,} records.", hint="Copy them with a program.")
         if not wanted:
             return
+        await self._check_schemas({int.from_bytes(each) for each in prefixes})
         async for record in _records(self._primary, self.topic, await self._within_log(starts)):
             if (digest := self._digest(record)) in wanted:
                 self._present[digest] += 1
@@ -85,6 +92,19 @@ class Resend:
                 self._newer_keys.add(record.key)
         async for _ in self._missing(self.counts):
             pass
+
+    async def _check_schemas(self, ids: set[int]) -> None:
+        """Raise OttlaError if records name a schema that the failover has lost."""
+        if not ids or self._holder is self._primary:
+            return
+        ours, theirs = [(await own_versions(each.cluster)).values() for each in (self._holder, self._primary)]
+        known = {(each["id"], each["schema"]) for each in theirs}
+        if lost := [each for each in ours if each["id"] in ids and (each["id"], each["schema"]) not in known]:
+            names = some_of([f"{each['subject']} version {each['version']}" for each in lost])
+            hint = "Register them there. Then read the records here with ottla consume, and produce them there."
+            raise OttlaError(
+                f"{self.saved} has records of schemas that the primary lacks under their ids: {names}.", hint=hint
+            )
 
     async def _find_topic(self) -> None:
         if not (is_saved(self.saved) and self.saved.startswith(REMOVED)):

@@ -22,7 +22,7 @@ from ottla.backup.nodes import Nodes
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError
 from ottla.protocol.mirror_state import MirrorState, Switch
-from ottla.protocol.sites import DescribeSiteRequest, Site, SiteDescribed
+from ottla.protocol.sites import SWITCH_S_MAX, DescribeSiteRequest, Site, SiteDescribed
 
 from . import promotion
 from .destination import Destination, StateStore, partitions_of
@@ -35,7 +35,6 @@ log = logging.getLogger("ottla.mirror")
 
 DRAIN_S_MIN, DRAIN_S_MAX = 2.0, 5.0
 """The SDK notices a switch within a second. Open transactions extend the drain."""
-FENCED_S_MAX = 60.0
 CAUGHT_UP_S = 5.0
 """If the first cut takes longer, another one copies what has arrived meanwhile, before writes are stopped."""
 REQUEST_MS = 30_000
@@ -47,7 +46,7 @@ AT_PRIMARY = "If the primary refuses writes, run there: ottla mirror switch --ca
 
 async def lift_fence(primary: Client, site: Site) -> None:
     """Cancel the switch that ``site`` shows. Raises OttlaError if it has changed, as when the switch was decided."""
-    await store_site(primary, replace(site, switch="", switch_to=""))
+    await store_site(primary, site.without_switch)
 
 
 # --- the command ------------------------------------------------------------------------------------------------------
@@ -152,14 +151,14 @@ class Switcher:
         if switch is not None and not switch.is_begun:
             try:
                 await self._check()
-                async with asyncio.timeout(FENCED_S_MAX):
+                async with asyncio.timeout(SWITCH_S_MAX):
                     await self._depose_source()
             except Replaced:
                 raise
             except OttlaError as error:
                 problem = str(error)
             except TimeoutError:
-                problem = f"the last records were not copied within {FENCED_S_MAX:.0f} s. {self._stored.state.problem}"
+                problem = f"the last records were not copied within {SWITCH_S_MAX:.0f} s. {self._stored.state.problem}"
         await self._settle(problem)
         return True
 

@@ -20,6 +20,8 @@ STANDBY_EXPIRY_MS = 7 * 86_400_000
 """A primary disregards a standby whose last cut is older."""
 EPOCH_STEP = 1 << 16
 """A promotion raises leader epochs to a multiple of this, above those that the source can have reached meanwhile."""
+SWITCH_S_MAX = 60.0
+"""A switch that has stopped writes for so long without a decision is cancelled."""
 SERVERS_MAX = STANDBYS_MAX = 16
 SWITCHING, NAMES_SUCCESSOR = "this cluster is switching to its standby", "The primary of term"
 """The SDK recognizes a fence by these parts of a refusal, since Kafka has no error code for one."""
@@ -64,6 +66,10 @@ class Site(msgspec.Struct, frozen=True, array_like=True):
     def admits_work(self) -> bool:
         """Whether transactions may begin, and jobs be delivered."""
         return not (self.switch or self.has_successor)
+
+    @property
+    def without_switch(self) -> "Site":
+        return msgspec.structs.replace(self, switch="", switch_to="")
 
     @property
     def has_successor(self) -> bool:

@@ -40,6 +40,7 @@ from ..replication.replica_manager import ReplicaManager
 from .controller_client import ControllerClient
 from .groups import GroupsApi, require_writer
 from .mirror_append import mirror_append
+from .switch_expiry import SwitchExpiry
 
 
 class MirrorApi:
@@ -59,6 +60,7 @@ class MirrorApi:
         self._groups = groups
         self._share_coordinator = share_coordinator
         self._states = states
+        self.expiry = SwitchExpiry(controller)
 
     async def handle(
         self, request: MirrorRequest, batches: list[memoryview]

@@ -740,6 +740,7 @@ class Components(QuorumComponents):
             self._forget_deleted_topics(before, image)
         if image.trash is not before.trash:
             self.trash.changed()
+        self.api.mirrors.expiry.follow(image.site)
         self.api.meter.change(image.quotas)
         if image.security is not before.security:
             self._security_log.mode_is(image.security.shown_mode)
@@ -766,6 +767,7 @@ class Components(QuorumComponents):
     async def stop(self) -> None:
         """Stop all components that communicate with clients or other nodes."""
         await self.api.trash.stop()
+        await self.api.mirrors.expiry.stop()
         await self.disk_monitor.stop()
         await self.directory_balancer.stop()
         await self.group_metrics.stop()

@@ -13,7 +13,7 @@ from ..errors import CorruptBatch
 from ..model import ProducerEpoch, ProducerId
 from .batch_builder import BatchBuilder
 from .batch_format import CODEC_MASK, CONTROL_BIT, HEADER_SIZE, MAGIC
-from .records import RecordBatch
+from .records import RecordBatch, batches_in
 
 KEY = struct.Struct(">hh")
 VALUE = struct.Struct(">hi")
@@ -39,6 +39,20 @@ def build_marker(marker: Marker, timestamp_ms: int) -> bytes:
     key = KEY.pack(VERSION, COMMIT if marker.commits else ABORT)
     builder.append(key, VALUE.pack(VERSION, marker.coordinator_epoch), timestamp_ms=timestamp_ms)
     return builder.build(marker.producer_id, marker.producer_epoch, transactional=True, control=True)
+
+
+def ending_with_marker(empty: bytes) -> bytes:
+    """Return batches without records, with a commit marker in place of the last one if that has a single offset.
+
+    librdkafka takes a response with neither a record nor a marker for a record that is too large, and fails after about
+    ten of them. A reader at the end of a mirrored log would get one for each marker of the source.
+    """
+    last = next(reversed(list(batches_in(empty))), None)
+    if last is None or last.last_offset_delta or last.leader_epoch is None:
+        return empty
+    marker = Marker(ProducerId(0), ProducerEpoch(0), commits=True, coordinator_epoch=0)
+    stamped = RecordBatch.parse(build_marker(marker, last.max_timestamp)).stamped(last.base_offset, last.leader_epoch)
+    return b"".join([empty[: -last.size_bytes], *stamped])
 
 
 def read_marker(batch: RecordBatch) -> Marker | None:

@@ -41,7 +41,7 @@ from ottla.common.cluster_clock import producer_expiry_ms
 from ottla.common.failpoints import failpoint
 
 from ..batch.batch_format import HEADER_SIZE
-from ..batch.markers import Marker, build_marker
+from ..batch.markers import Marker, build_marker, ending_with_marker
 from ..batch.records import RecordBatch
 from ..batch.validation import validated, validated_from_leader
 from ..config import LogConfig
@@ -356,7 +356,7 @@ class PartitionLog:
             return kept
         offset = self._skip_empty(offset, upper_bound)
         data = self.read(offset, max_bytes, upper_bound)
-        return without_empty_batches(data) or data
+        return without_empty_batches(data) or (ending_with_marker(data) if self.config.mirror_writer else data)
 
     def _skip_empty(self, offset: Offset, upper_bound: Offset) -> Offset:
         """Return the last offset of the first batch with records, searching from ``offset``.

@@ -3,13 +3,14 @@
 import asyncio
 
 import pytest
+from msgspec.structs import replace
 
 from ottla.client import Conflict, OttlaError
 from ottla.client.administration.schemas import ask_registry
 from ottla.mirror import switch
 from ottla.mirror.destination import Destination
 from ottla.mirror.registries import own_versions
-from ottla.mirror.roles import read_site
+from ottla.mirror.roles import read_site, store_site
 from ottla.mirror.topics import TopicFollower
 from ottla.protocol.replicas import EpochQuery, OffsetForLeaderEpochRequest
 
@@ -141,6 +142,18 @@ def test_an_interrupted_switch_is_cancelled_or_finished(monkeypatch, step, then)
     two_sites(story)
 
 
+def test_the_fence_of_an_abandoned_switch_expires():
+    async def story(sites: Sites):
+        await sites.a.send("t", b"0")
+        await store_site(sites.a.client, replace(await read_site(sites.a.client), switch="fenced", switch_to="lost"))
+        sites.a.kill()
+        await sites.a.start()
+        assert "switching" in await write_error(sites.a)
+        await sites.a.send("t", b"1")
+
+    two_sites(story)
+
+
 def test_a_switch_is_refused_before_the_fence_if_something_is_not_copied():
     async def story(sites: Sites):
         for site in sites.a, sites.b:
@@ -259,9 +272,12 @@ def test_no_schema_id_of_a_lost_history_is_assigned_again():
         for term, (old, new) in enumerate([(a, b), (b, a)], 1):
             mirror.kill()
             ids.append((await register(old, f"lost{term}"))["id"])
+            await old.send("t", ids[-1].to_bytes(5) + b"\0")
             await new.failover()
             mirror = sites.mirror()
             await old.until_role("standby", term)
+            with pytest.raises(OttlaError, match=f"lacks under their ids: lost{term}"):
+                await old.resend(*await old.saved())
         assert len({*ids, (await register(a, "last"))["id"]}) == 4
 
     two_sites(story)
