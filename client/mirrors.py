@@ -58,7 +58,8 @@ SILENT_S = 30.0
 LAG_S_MAX = 60.0
 UNDEPOSED = Notice(
     "The old primary is not deposed yet, so it takes writes if it runs.",
-    "Keep ottla mirror run running: it deposes that cluster as soon as it reaches it.",
+    "Keep ottla mirror run running: it deposes that cluster as soon as it reaches it. "
+    "If it is gone for good, stop the process, and delete the topic _mirror.NAME here.",
     blocks=True,
 )
 

@@ -91,6 +91,11 @@ def chosen_topics(destination: Destination, state: MirrorState, pattern: str | N
     return tuple(names) if pattern is None else matching_with_positions(pattern, names)
 
 
+def deleted_topics(state: MirrorState) -> set[str]:
+    """Return the copied topics that an Ottla source has deleted."""
+    return {name for each in state.notices if each.problem.endswith(f"{DELETED}.") for name in each.topics}
+
+
 def fenced_topics(destination: Destination, state: MirrorState) -> list[str]:
     """Return the promoted topics that a command has made read-only again."""
     return sorted(name for name in state.promoted & destination.topics.keys() if writer_of(destination.topics[name]))
@@ -369,7 +374,7 @@ async def _store_role(destination: Destination, store: StateStore, promotion: Pr
 def _uncut(
     state: MirrorState, cuts: Mapping[str, Mapping[int, PartitionCut]], ends: Mapping[tuple[str, int], int]
 ) -> list[str]:
-    deleted = {name for each in state.notices if each.problem.endswith(f"{DELETED}.") for name in each.topics}
+    deleted = deleted_topics(state)
     uncut = ((name, n) for (name, n), end in ends.items() if n not in cuts[name] or cuts[name][n].end != end)
     return [f"{name}-{number}" for name, number in uncut if name not in deleted]
 

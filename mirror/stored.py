@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from ottla.client.errors import OttlaError
 from ottla.protocol.mirror_state import MirrorState, PartitionStatus, TopicStatus
 
-from .copier import UNLISTED, PartitionCopy
+from .copier import PartitionCopy
 from .destination import Destination, StateStore, mirror_of
 from .source import Key
 
@@ -77,6 +77,6 @@ class OwnedState:
 
 
 def _not_copied(status: TopicStatus) -> TopicStatus:
-    """Drop the error "the source does not list it" from a topic that is not being copied. A Notice explains why."""
-    partitions = (replace(each, problem="") if each.problem == UNLISTED else each for each in status.partitions)
+    """Drop the errors of the last fetches from a topic that is not being copied. A Notice explains why."""
+    partitions = (each if each.is_stopped else replace(each, problem="") for each in status.partitions)
     return replace(status, partitions=tuple(partitions))

@@ -110,7 +110,7 @@ def _notes(state: MirrorState) -> list[str]:
 async def switch(client: Client, name: str | None, *, yes: bool) -> None:
     """Make this standby the primary, and the primary its standby, without a loss."""
     destination, store, site, _ = standby = await _standby(client, name)
-    state = store.state
+    state, deleted = store.state, sorted(promotion.deleted_topics(store.state))
     if site.is_successor and state.promotion is None:
         eprint(f"This cluster is the primary already, in term {site.term}. Nothing changed.")
         return
@@ -127,6 +127,8 @@ async def switch(client: Client, name: str | None, *, yes: bool) -> None:
         raise wrong_role(site)
     lost = "A failover has overtaken the switch." if site.failover_term == site.term else "Nothing was lost."
     eprint(f"This cluster is the primary now, in term {site.term}. {lost}")
+    if deleted:
+        eprint(f"The old primary had deleted these topics, but this cluster still has them: {', '.join(deleted)}.")
     if state.aborted:
         eprint(f"These transactions did not end in time, and were aborted: {some_of(state.aborted)}.")
     if not await switches.await_state(

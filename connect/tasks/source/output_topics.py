@@ -179,7 +179,8 @@ class OutputTopics:
         }[change]
 
     def _warn(self, cause: str, *, has_gap: bool = True) -> None:
-        remedy = "Its origin cannot send them again." if self._recovery == "none" else RESET.format(self._name)
+        gone = "Its origin cannot send them again, unless it has kept them for a standby."
+        remedy = gone if self._recovery == "none" else RESET.format(self._name)
         log.warning("%s continues at its position, although %s.%s", self._name, cause, f" {remedy}" * has_gap)
 
     def _put(self, topic: str, output: Output | None) -> None:

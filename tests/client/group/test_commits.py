@@ -14,7 +14,7 @@ KEYS = frozenset(TopicPartition(topic, number) for topic in ("orders", "bills", 
 class Coordinator:
     """A coordinator without any commits."""
 
-    group = "readers"
+    group, is_stale = "readers", False
     cluster = SimpleNamespace()
 
     def __init__(self) -> None:
