@@ -166,12 +166,7 @@ class TopicFollower:
         await bounded_gather(CONCURRENCY, (partial(self._match, selected[name]) for name in wanted))
         await self._destination.refresh()
         await self._copy(selected, [name for name in wanted if name in self._destination.topics], wanted)
-        for name in sorted((self._stored.state.topics.keys() & self._destination.topics.keys()) - selected.keys()):
-            is_deleted = self._ottla is not None and name not in self._source.topics
-            problem = DELETED if is_deleted else f"{DELETED}, or not selected, or not visible to the mirror's user"
-            self._name(
-                name, problem, "Its records stay here, also in a promotion, and may be the only copy.", blocks=False
-            )
+        self._name_orphans(selected)
         self.notices = [
             Notice(f"{each_of(sorted(topics))} {problem}.", remedy, blocks, tuple(sorted(topics)))
             for (problem, remedy, blocks), topics in self._problems.items()
@@ -183,6 +178,14 @@ class TopicFollower:
             self.notices.append(Notice(problem, remedy, blocks=not selected))
         self._seen = shape
         return not before.issuperset(self._copier.copies.values())
+
+    def _name_orphans(self, selected: Mapping[str, SourceTopic]) -> None:
+        for name in sorted((self._stored.state.topics.keys() & self._destination.topics.keys()) - selected.keys()):
+            is_deleted = self._ottla is not None and name not in self._source.topics
+            problem = DELETED if is_deleted else f"{DELETED}, or not selected, or not visible to the mirror's user"
+            self._name(
+                name, problem, "Its records stay here, also in a promotion, and may be the only copy.", blocks=False
+            )
 
     async def _delete_reset_state(self) -> None:
         """Move the copies of internal topics of Streams that an Ottla source has deleted to the trash.

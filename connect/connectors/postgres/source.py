@@ -519,8 +519,8 @@ class PostgresSource(Source):
         slot = await server.free_slot(session, origin.slot)
         namesake = await server.read_publication(session, origin.slot, self._comment)
         for candidate in (publication, namesake):
-            if (candidate.comment or "").startswith(server.COMMENT) and candidate.comment != self._comment:
-                other = (candidate.comment or "").removeprefix(server.COMMENT)
+            if (comment := candidate.comment or "").startswith(server.COMMENT) and comment != self._comment:
+                other = comment.removeprefix(server.COMMENT)
                 raise refusal(f"the slot and the publication {candidate.name} belong to the source {other}.", hint=OWN)
         offsets = OFFSETS if self.capture_topics is None else self.capture_topics.offsets()
         await self._check_other_groups(offsets, system, origin.slot, exists=slot is not None)
