@@ -16,7 +16,6 @@ import msgspec
 from msgspec.structs import replace
 
 from ottla.backup.restored_settings import configure, send_change
-from ottla.client.administration.schemas import ask_registry
 from ottla.client.errors import OttlaError, TopicNotFound
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.message import INTERNAL_TOPICS, SHARE, pieces
@@ -171,16 +170,11 @@ class DrillEnd:
     async def _remove_schemas(self) -> None:
         cluster = self._client.cluster
         versions = await registries.own_versions(cluster)
-
-        async def delete(subject: str, version: int) -> None:
-            path = "subjects", subject, "versions", str(version)
-            if not versions[subject, version].get("deleted"):
-                await ask_registry(cluster, "DELETE", *path)
-            await ask_registry(cluster, "DELETE", *path, query={"permanent": "true"})
-
         # The highest id first, since a schema references only older ones.
         for key in sorted(versions.keys() - self._drill.schemas, key=lambda key: (-versions[key]["id"], key)):
-            await self._remove(f"schema {key[0]} version {key[1]}", partial(delete, *key))
+            await self._remove(
+                f"schema {key[0]} version {key[1]}", partial(registries.purge_version, cluster, versions[key])
+            )
         if self._drill.has_schemas:
             await self._running()
             await registries.set_mode(cluster, "IMPORT")

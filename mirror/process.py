@@ -192,7 +192,6 @@ class MirrorProcess:
                 source_id=source_id,
                 source=addresses,
                 is_from_ottla=self._ottla is not None,
-                knows_roles=True,
                 is_partial=self._settings.is_partial,
                 is_reversed=self._is_reversed,
             )
@@ -287,7 +286,7 @@ class MirrorProcess:
             return True
         if not await self._roles.may_copy():
             return False
-        self._topics.is_fenced = self._roles.is_fenced
+        self._topics.is_fenced = self._schemas.is_fenced = self._roles.is_fenced
         if self._stored.state.lacks_holes:
             await self._reopen_holes()
         return not await self._switcher.step()
@@ -354,6 +353,9 @@ class MirrorProcess:
         if not sees_topics:
             problem = "The mirror's user may describe only some topics of the source. Others are not copied."
             notices.append(Notice(problem, f"Allow Read and DescribeConfigs on the others. {GRANT_WARNING}"))
+        elif hidden := await self._source.hidden_topics(self._stored.state.acls):
+            problem = f"The source has ACLs for {some_of(hidden)}, which the mirror's user may not describe."
+            notices.append(Notice(problem, "These topics are not copied. Allow Read and DescribeConfigs on them."))
         if not sees_groups:
             problem = "The source lists only the groups that the mirror's user may describe. Others stay behind."
             notices.append(Notice(problem, "Allow Describe on the cluster in the source."))

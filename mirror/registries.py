@@ -217,6 +217,14 @@ async def import_versions(
         await change(key, "DELETE", str(key[1]))
 
 
+async def purge_version(cluster: Cluster, version: Mapping[str, Any]) -> None:
+    """Delete a version that ``own_versions`` has returned permanently. Raises OttlaError."""
+    path = "subjects", version["subject"], "versions", str(version["version"])
+    if not version.get("deleted"):
+        await ask_registry(cluster, "DELETE", *path)
+    await ask_registry(cluster, "DELETE", *path, query={"permanent": "true"})
+
+
 def references(version: dict[str, Any]) -> list[SubjectVersion]:
     """Return the subjects and versions that a schema version references."""
     context = context_of(version["subject"])

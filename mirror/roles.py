@@ -175,10 +175,21 @@ class RoleFollower:
         if state.drill is not None or (here.is_successor and here.peer_id == state.source_id):
             await self._stored.update(self._idle)
             return False
+        if state.ended_ms and here.role in ("standby", "drill") and here.mirror == state.name:  # by a command of 0.4.0
+            here = self.here = await store_site(
+                self._destination.client, replace(here, role="primary", is_provisional=True)
+            )
         self.there = await read_site(self._source)
         there = self.there or NO_SITE
         if state.source_site != self.there:
             await self._stored.update(lambda state: replace(state, source_site=self.there))
+        await self._check_direction(here, there, state)
+        if here.role == "deposed" and self.is_fenced:
+            await self._prepare_rewinds()
+        return True
+
+    async def _check_direction(self, here: Site, there: Site, state: MirrorState) -> None:
+        """Refuse a resync from a source that is not the primary, and raise if nothing may be copied from it."""
         is_ours = there.peer_id == self._destination.cluster_id
         is_behind = there.role != "primary" or there.term < here.term
         if (is_ours or here.peer_id == state.source_id) and is_behind and state.promoted & {*state.resync_wanted}:
@@ -186,9 +197,6 @@ class RoleFollower:
             await self._stored.update(lambda state: replace(state, resync_wanted=(), refusal=reason))
         if is_ours and (there.role == "drill" or (here.role == "deposed" and is_behind)):
             raise OttlaError(f"the source is not the primary: its role is {there.role}.", retriable=True)
-        if here.role == "deposed" and self.is_fenced:
-            await self._prepare_rewinds()
-        return True
 
     async def _prepare_rewinds(self) -> None:
         """Reset a deposed cluster's old mirror, and end its transactions, so that only committed records are saved."""

@@ -4,7 +4,9 @@ A version that cannot be imported affects only its subject, the versions that re
 topics after which these subjects are named.
 """
 
+import logging
 from collections.abc import Collection, Mapping
+from contextlib import suppress
 
 from msgspec.structs import replace
 
@@ -22,6 +24,8 @@ from .schema_ids import PLACEHOLDER, last_reserved_id, remove_placeholder, reser
 from .settings import MirrorSettings
 from .source import SourceCluster
 from .stored import OwnedState, Replaced
+
+log = logging.getLogger("ottla.mirror")
 
 CONFLUENT_TOPIC = "_schemas"
 VERSIONS_SHOWN, SUBJECTS_SHOWN = 30, 10
@@ -41,6 +45,7 @@ class SchemaFollower:
         stored: OwnedState,
     ) -> None:
         self.notices: list[Notice] = []
+        self.is_fenced = False  # the source has succeeded this cluster
         self._settings = settings
         self._source = source
         self._ottla = ottla
@@ -97,6 +102,9 @@ class SchemaFollower:
             raise OttlaError("a promotion is running.", retriable=True)
         await registries.set_mode(self._cluster, "IMPORT")
         await self._reserve_ids(theirs, lacking)
+        if self.is_fenced and (lost := set(lacking.own).intersection(map(key_of, theirs.versions))):
+            await self._save_lost(lost, {each["id"] for each in theirs.versions})
+            lacking = await registries.differences(self._cluster, theirs)
         refused = await self._conflicts(theirs, lacking)
         own = _listed({key for key in (*lacking.own, *refused) if key[0] != PLACEHOLDER}, theirs)
         await registries.import_versions(self._cluster, lacking, refused)
@@ -105,6 +113,17 @@ class SchemaFollower:
             return self._name_subjects(reasons, own)
         problem = f"This cluster has schema versions that the source lacks, or has deleted permanently: {own}."
         return [Notice(problem, f"They stay unless you delete them. {REMOVE}")] if own else []
+
+    async def _save_lost(self, lost: Collection[SubjectVersion], used_ids: Collection[int]) -> None:
+        """Move versions whose numbers the successor has used again to other subjects. Saved records need their ids."""
+        ours = await registries.own_versions(self._cluster)
+        for version in sorted((ours[key] for key in lost if key in ours), key=lambda each: -each["id"]):
+            subject = f"{version['subject']}.removed-{version['id']}"
+            with suppress(SchemaRefused):  # it is then reported as a conflict
+                if version["id"] not in used_ids:
+                    await ask_registry(self._cluster, "POST", "subjects", subject, "versions", body=version)
+                    await registries.purge_version(self._cluster, version)
+                    log.warning("A schema that the source lacks was moved to the subject %s.", subject)
 
     async def _reserve_ids(self, theirs: RegistryContent, lacking: Differences) -> None:
         """Leave a range of ids to the source, unless this cluster is a standby that takes over all of it."""

@@ -144,6 +144,12 @@ class SourceCluster:
         sees_groups = not cluster.error_code and bool(cluster.cluster_authorized_operations & _DESCRIBE)
         return probe.topics[0].error_code != ErrorCode.TOPIC_AUTHORIZATION_FAILED, sees_groups
 
+    async def hidden_topics(self, acls: Iterable[AclEntry]) -> list[str]:
+        """Return the topics and prefixes in these ACLs that the user may not describe."""
+        names = sorted({each.name for each in acls if each.resource_type == "topic"} - self.topics.keys() - {"*"})
+        found = [each for some in pieces(names, PIECE) for each in (await self._metadata(some)).topics]
+        return sorted(each.name for each in found if each.error_code == ErrorCode.TOPIC_AUTHORIZATION_FAILED)
+
     async def unwritable(self, names: Iterable[str]) -> list[str]:
         """Return the topics to which the user may not write."""
         found = [

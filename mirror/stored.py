@@ -40,7 +40,9 @@ class OwnedState:
         """Store this process as the mirror's owner, and apply ``change`` in the same write. Raises OttlaError."""
         now_ms = self._destination.clock.now_ms()
         taken = await self._store.update(
-            lambda state: change(replace(state, owner=self.owner, seen_ms=now_ms, whole_ms=state.whole_ms or now_ms))
+            lambda state: change(
+                replace(state, knows_roles=True, owner=self.owner, seen_ms=now_ms, whole_ms=state.whole_ms or now_ms)
+            )
         )
         self._restarts = taken.restarts
         return taken
@@ -56,7 +58,7 @@ class OwnedState:
     def _checked(self, state: MirrorState) -> MirrorState:
         if state.owner != self.owner:
             raise Replaced(f"another process has taken over the mirror {state.name}, so this one ends.")
-        if state.restarts != self._restarts:
+        if state.restarts != self._restarts or not state.knows_roles:  # a command of 0.4.0 drops the newer fields
             raise Outdated(f"the mirror {state.name} begins again.")
         return state
 

@@ -254,6 +254,10 @@ class TopicFollower:
         if found.loops and not found.copied and not self._stored.state.promoted:
             problem = f"the source mirrors {some_of(found.loops)} from this cluster, so this would be a loop."
             raise MirrorLoop(problem, hint="To go back, first promote the topics there: ottla mirror promote")
+        if asked := sorted({*found.loops} & {*self._stored.state.resync_wanted}):
+            reason = f"the source mirrors {some_of(asked)} from this cluster. To fail back, first promote it"
+            await self._stored.update(partial(replace, resync_wanted=(), refusal=reason))
+            raise OttlaError(f"{reason}.", retriable=True)
         await self._replace(found, selected, {name: origin for name, (origin, _) in theirs.items()})
         self.promoted = found.promoted
         await self._name_late_records(found.promoted)

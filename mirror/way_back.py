@@ -85,12 +85,25 @@ class WayBack:
 
         If Kafka has received records of its own since the promotion, this is refused unless ``appends`` is true.
         """
-        state, here = await self._store.refresh(), self._destination.topics
+        state = await self._store.refresh()
         await self._kafka.refresh()
         if self._kafka.cluster_id != state.source_id:
             raise NotReady(
                 f"the topics were promoted from the cluster {state.source_id}, not {self._kafka.cluster_id}."
             )
+        plan = await self._choose(state, pattern)
+        plan.ends.update(await self._check({n: origin for n, origin in plan.topics.items() if n not in state.returns}))
+        for (name, number), end in sorted(plan.ends.items()):
+            if end > (fork := plan.topics[name].fork(number)):
+                plan.foreign.append(f"{fork} to {end - 1} of {name}-{number}")
+        if plan.foreign and not appends:
+            hint = "Stop their producers. With --append, the records here follow those, which some groups then skip."
+            raise NotReady(f"only Kafka has the offsets {some_of(plan.foreign)}.", hint=hint)
+        await self._progress(plan.topics)
+        return plan
+
+    async def _choose(self, state: MirrorState, pattern: str | None) -> Plan:
+        here = self._destination.topics
         names = [name for name in matching(pattern or ".*", here) if self._is_candidate(state, name)]
         origins = await origins_of(self._destination.client, (id_of(here[name]) for name in names))
         plan = Plan({}, [], {}, [])
@@ -100,16 +113,15 @@ class WayBack:
                 plan.staying.append(name)
             elif origin is not None and origin.topic_id == theirs.topic_id:
                 plan.topics[name] = origin
+            elif origin is not None and origin.cluster_id != state.source_id and name in state.promoted:
+                problem = (
+                    f"{name} was copied again since its promotion, as by a switch, so its fork from Kafka is unknown."
+                )
+                raise NotReady(
+                    problem, hint="Choose other topics with --topic, and copy its newer records with a program."
+                )
             elif name not in CONNECT_TOPICS or name in state.returns:  # each cluster's Connect has its own
                 plan.topics[name] = TopicOrigin(state.source_id, theirs.topic_id)
-        plan.ends.update(await self._check({n: origin for n, origin in plan.topics.items() if n not in state.returns}))
-        for (name, number), end in sorted(plan.ends.items()):
-            if end > (fork := plan.topics[name].fork(number)):
-                plan.foreign.append(f"{fork} to {end - 1} of {name}-{number}")
-        if plan.foreign and not appends:
-            hint = "Stop their producers. With --append, the records here follow those, which some groups then skip."
-            raise NotReady(f"only Kafka has the offsets {some_of(plan.foreign)}.", hint=hint)
-        await self._progress(plan.topics)
         return plan
 
     def _is_candidate(self, state: MirrorState, name: str) -> bool:

@@ -74,7 +74,7 @@ async def _standby(client: Client, name: str | None) -> _Standby:
 def wrong_role(site: Site) -> NotReady:
     """Return the refusal of a command that needs another role."""
     hints = {
-        "primary": AT_STANDBY,
+        "primary": "It is the primary already. A switch, failover or drill is for the standby, if it is to take over.",
         "drill": "End it first: ottla mirror drill --end",
         "deposed": "ottla mirror run makes it the standby. If its successor is lost: ottla mirror failover --force",
         "standby": "Copy its promoted topics again first: ottla mirror resync --promoted",

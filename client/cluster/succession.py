@@ -46,6 +46,7 @@ STRANDED_S = 60.0
 """If only some addresses lead to a cluster that the client cannot use, it waits this long for its own."""
 WARNING_S = 10.0
 NOT_PRIMARY = "OTTLA-NOT-PRIMARY"
+_CONFIRM = "If that one has taken over, run there: ottla mirror failover"
 _DISTRUST = ("another CA", "other names", "only TLS", "answers no TLS")
 
 
@@ -174,6 +175,8 @@ class Succession:
                     f"{at} to the {other.site.role} {other.cluster_id}.",
                     hint="Give only the addresses of the one that you mean.",
                 )
+            if other.site.is_provisional:
+                self._warn("provisional", f"The client uses {address}, not the provisional primary. {_CONFIRM}")
         names_peer = any(str(each) in best.site.peer_servers and each not in found for each in self._own_servers)
         if names_peer and best.site.role == "drill":
             raise ConnectFailed([(str(address), "it is in a drill, and its primary does not respond")])

@@ -395,6 +395,6 @@ async def test_the_secret_replaces_a_login(tmp_path):
         await needs_secret(f"mirror switch --secret-file {secret}", "has no mirror")
         await needs_secret(f"mirror failover --secret-file {secret}", "has no mirror")
         await needs_secret(f"mirror drill --secret-file {secret}", "has no mirror")
-        await needs_secret(f"mirror resend t --secret-file {secret}", "not a topic with removed")
+        await needs_secret(f"mirror resend removed.20270101-120000-000.t --secret-file {secret}", "no topic")
         await needs_secret(f"mirror return --secret-file {secret}", "has no mirror")
         await needs_secret(f"remote resume t -y --secret-file {secret}", "there is no topic t")

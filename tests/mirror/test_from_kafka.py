@@ -286,6 +286,14 @@ async def test_a_move_keeps_all_offsets_and_the_way_back_repeats_no_record(
 @pytest.mark.nightly
 @pytest.mark.parametrize("kafka", ["true"], indirect=True)
 async def test_one_team_leaves_a_kafka_without_acls_and_returns(kafka, tmp_path: Path, monkeypatch) -> None:
+    from confluent_kafka.admin import (
+        AclBinding,
+        AclOperation,
+        AclPermissionType,
+        AdminClient,
+        ResourcePatternType,
+        ResourceType,
+    )
     from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
 
     monkeypatch.setattr(readers, "INTERVAL_S", 0)
@@ -313,6 +321,18 @@ async def test_one_team_leaves_a_kafka_without_acls_and_returns(kafka, tmp_path:
             try:
                 await until(shown, accept=lambda text: f"{ALLOW_EVERYONE}=true" in text, interval_s=0.5)
                 assert [each.topic for each in (await describe_mirrors(client))[0].topics] == ["orders", "state"]
+                acl = AclBinding(
+                    ResourceType.TOPIC,
+                    "hr.",
+                    ResourcePatternType.PREFIXED,
+                    "User:hr",
+                    "*",
+                    AclOperation.READ,
+                    AclPermissionType.ALLOW,
+                )
+                admin = AdminClient({"bootstrap.servers": old})
+                admin.create_acls([acl])[acl].result(60)
+                await until(shown, accept=lambda text: "has ACLs for hr., which" in text, interval_s=0.5)
                 await changes.promote(client, None, "orders", is_forced=False, yes=True)
 
                 number = theirs.register_schema("orders-value", Schema('"long"'))

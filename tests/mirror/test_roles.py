@@ -8,7 +8,7 @@ from msgspec.structs import replace
 from ottla.client import Conflict, OttlaError
 from ottla.client.administration.schemas import ask_registry
 from ottla.mirror import switch
-from ottla.mirror.destination import Destination
+from ottla.mirror.destination import Destination, StateStore
 from ottla.mirror.registries import own_versions
 from ottla.mirror.roles import read_site, store_site
 from ottla.mirror.topics import TopicFollower
@@ -279,6 +279,57 @@ def test_no_schema_id_of_a_lost_history_is_assigned_again():
             with pytest.raises(OttlaError, match=f"lacks under their ids: lost{term}"):
                 await old.resend(*await old.saved())
         assert len({*ids, (await register(a, "last"))["id"]}) == 4
+
+    two_sites(story)
+
+
+def test_a_lost_schema_that_is_registered_again_keeps_its_id_and_blocks_no_switch():
+    async def story(sites: Sites):
+        await register(sites.a, "first")
+        (await standby(sites)).kill()
+        lost = await register(sites.a, "again")
+        await sites.b.failover()
+        new = await register(sites.b, "again")
+        await rejoined(sites)
+        await sites.a.switch()
+        for site in sites.a, sites.b:
+            ids = {subject: each["id"] for (subject, _), each in (await own_versions(site.client.cluster)).items()}
+            assert ids == {"first": 1, "again": new["id"], "again.removed-2": lost["id"]}
+
+    two_sites(story)
+
+
+def test_a_resync_during_an_unfinished_failback_changes_nothing():
+    async def story(sites: Sites):
+        a, b = sites.a, sites.b
+        await a.send("other", b"0")
+        await standby(sites)
+        sites.spawn(a, "app", read)
+        await until_read(a)
+        await b.promote(force=True)
+        await b.send("t", b"2")
+        sites.mirror(b)
+        await a.until_named("groups still read it here")
+        with pytest.raises(OttlaError, match="nothing changed, because the source mirrors other"):
+            await b.resync(promoted=True)
+        await a.next_cut()
+        await b.send("t", b"3")
+        assert await b.values("t") == [b"0", b"1", b"2", b"3"]
+
+    two_sites(story)
+
+
+def test_the_process_repairs_what_a_command_of_the_last_release_leaves(monkeypatch):
+    async def story(sites: Sites):
+        await standby(sites)
+        with monkeypatch.context() as patch:
+            patch.setattr("ottla.mirror.promotion._store_role", lambda *_: asyncio.sleep(0))
+            await sites.b.promote(force=True)
+        await sites.b.until_role("primary", 0)
+        await (destination := Destination(sites.b.client)).refresh()
+        await StateStore(destination, "main").update(lambda state: replace(state, knows_roles=False))
+        await sites.b.resync(promoted=True)
+        await sites.b.switch()
 
     two_sites(story)
 

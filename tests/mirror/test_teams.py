@@ -7,11 +7,13 @@ import pytest
 
 from ottla.cli.mirror import changes
 from ottla.mirror import process
+from ottla.mirror.destination import Destination
 from ottla.mirror.kafka_client import BrokerConnections, NotSupported, _Connection
 from ottla.mirror.promotion import NotReady
 from ottla.mirror.settings import MirrorSettings
 from ottla.mirror.system_topics import select_topics
 from ottla.protocol.mirror_state import MirrorState
+from ottla.protocol.mirrors import OriginChange, TopicOrigin
 from tests.mirror.sites import Sites, two_sites
 from tests.mirror.states import behind
 
@@ -142,3 +144,18 @@ def test_a_source_without_topic_ids_is_refused_before_any_change(lacks, monkeypa
         assert not await s.b.admin.list_topics(current=True)
 
     two_sites(story, seconds=20)
+
+
+@pytest.mark.slow
+def test_a_return_is_refused_if_a_later_copy_has_replaced_the_origin() -> None:
+    async def story(s: Sites) -> None:
+        await s.a.send("t", b"1")
+        s.mirror()
+        await s.b.next_cut()
+        await s.b.promote()
+        topic = await s.b.client.cluster.current_topic("t")
+        await Destination(s.b.client).alter_origins([OriginChange(topic.topic_id, "", "", TopicOrigin("site", "id"))])
+        with pytest.raises(NotReady, match="fork from Kafka is unknown"):
+            await go_back(s)
+
+    two_sites(story)
