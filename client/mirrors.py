@@ -56,12 +56,6 @@ def _decoding(name: str) -> Iterator[None]:
 SILENT_S = 30.0
 """A mirror counts as stopped if its process has not stored the state for this long."""
 LAG_S_MAX = 60.0
-UNDEPOSED = Notice(
-    "The old primary is not deposed yet, so it takes writes if it runs.",
-    "Keep ottla mirror run running: it deposes that cluster as soon as it reaches it. "
-    "If it is gone for good, stop the process, and delete the topic _mirror.NAME here.",
-    blocks=True,
-)
 
 
 class TopicReport(NamedTuple):
@@ -135,6 +129,15 @@ def if_source_is_lost(state: MirrorState) -> str:
     return f"If the source is lost: ottla mirror {'failover' if is_standby else 'promote --force'}"
 
 
+def undeposed(state: MirrorState) -> Notice:
+    """Return the problem of a successor whose old primary may still take writes."""
+    remedy = (
+        "Keep ottla mirror run running: it deposes that cluster as soon as it reaches it. "
+        f"If it is gone for good, stop the process, and delete the topic {STATE_PREFIX}{state.name} here."
+    )
+    return Notice("The old primary is not deposed yet, so it takes writes if it runs.", remedy, blocks=True)
+
+
 def _of_roles(state: MirrorState, now_ms: int) -> Iterator[Notice]:
     if state.drill is not None:
         age = show_duration((now_ms - state.drill.began_ms) / 1000)
@@ -145,7 +148,7 @@ def _of_roles(state: MirrorState, now_ms: int) -> Iterator[Notice]:
         remedy = "If its command has ended, repeat it, or run at either cluster: ottla mirror switch --cancel"
         yield Notice("A switch has begun, so the primary may refuse writes.", remedy, blocks=True)
     if state.is_source_writable:
-        yield UNDEPOSED
+        yield undeposed(state)
     if names := sorted(name for name, time_ms in state.recreated.items() if now_ms - time_ms < MIRRORED_MS):
         problem = (
             f"{each_of(names)} was deleted and created again in the source. The old copy is in the trash for a day."

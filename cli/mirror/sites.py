@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ottla.client.administration.permissions import check_permission
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError
-from ottla.client.mirrors import SILENT_S, UNDEPOSED, mirror_names
+from ottla.client.mirrors import SILENT_S, mirror_names, undeposed
 from ottla.common.command_errors import NotFound, UsageProblem, incomplete
 from ottla.common.messages import counted, eprint, show_duration, some_of
 from ottla.mirror import drill as drills, promotion, switch as switches
@@ -233,7 +233,9 @@ async def _report_role(standby: _Standby) -> None:
     if await switches.await_state(standby.store, lambda state: not state.is_source_writable, DEPOSE_S):
         eprint("The old primary is deposed, and becomes the standby.")
     else:
-        eprint(f"{UNDEPOSED.problem} {UNDEPOSED.remedy}")
+        notice = undeposed(standby.store.state)
+        eprint(f"{notice.problem}\n  {notice.remedy}")
+    eprint("Sinks that have written lost records stop, and name their remedy: ottla connect resolve")
 
 
 # --- drill ------------------------------------------------------------------------------------------------------------
