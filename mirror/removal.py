@@ -247,10 +247,14 @@ class Removal:
     async def _saved_partition(self, topic: TopicMetadata, name: str, number: int) -> TopicIdPartition:
         destination = self._destination
         if name not in destination.topics:
+            # This fails in an attempt that another one has overtaken, which must leave no topic behind.
+            await destination.logs(self._writer, [TopicIdPartition(id_of(topic), number)])
             with suppress(TopicExists):
                 configs = {**SAVED_CONFIGS, MIRROR_WRITER: self._saver}
                 await destination.client.admin.create_topic(name, len(topic.partitions), config=configs)
             await destination.refresh()
+        if name not in destination.topics:
+            raise OttlaError(f"{name} was deleted meanwhile.", hint="See: ottla mirror show")
         return TopicIdPartition(id_of(destination.topics[name]), number)
 
     async def _open_saved(self, topic: TopicMetadata) -> None:
