@@ -263,7 +263,8 @@ class RoleFollower:
         own = Standby(own_id, self._source.cluster.time.now_ms() - lag_ms)
         if any(each.cluster_id == own_id and own.cut_ms - each.cut_ms < STANDBY_MS for each in primary.standbys):
             return primary
-        others = [each for each in primary.standbys if each.cluster_id != own_id][: STANDBYS_MAX - 1]
+        newest = sorted(primary.standbys, key=lambda each: -each.cut_ms)
+        others = [each for each in newest if each.cluster_id != own_id][: STANDBYS_MAX - 1]
         return replace(primary, standbys=tuple(sorted([*others, own], key=lambda each: each.cluster_id)))
 
     async def own_state(self, theirs: Container[str], groups: set[str]) -> list[Notice]:

@@ -99,8 +99,8 @@ def typed(servers: LocalCluster, capsys: pytest.CaptureFixture[str], line: str) 
 
 # --- the mechanism ----------------------------------------------------------------------------------------------------
 
-REAL_LIMITS = {TOPIC_PARTITIONS_MAX, CLUSTER_PARTITIONS_MAX, 1_000_000, 1_000, 64, 32}
-"""Those of partitions, members, nodes, configs and replicas. Users have the same as a topic's partitions."""
+REAL_LIMITS = {TOPIC_PARTITIONS_MAX, CLUSTER_PARTITIONS_MAX, 1_000_000, 1_000, 64, 32, 16}
+"""Those of partitions, members, nodes, configs, replicas and standbys. Users have the same as a topic's partitions."""
 
 
 def test_the_bounds_are_lowered() -> None:

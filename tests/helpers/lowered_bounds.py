@@ -32,7 +32,7 @@ LOWERED = {
     "ottla.broker.kafka.apis.configs": {"CHANGES_AT_ONCE": 2},
     "ottla.cli.records.consume": {"TOPICS_AT_ONCE": 2},
     "ottla.client.administration.offset_targets": {"TOPICS_AT_ONCE": 2},
-    "ottla.client.cluster.metadata": {"GONE_MAX": 3},
+    "ottla.client.cluster.topic_cache": {"GONE_MAX": 3},
     "ottla.raft.metadata.commands": {"MAX_ISR_CHANGES": 3},
 }
 """The lowered constants of each module."""
