@@ -309,8 +309,7 @@ async def finish(destination: Destination, store: StateStore) -> Promoted | None
     site, state = await read_site(destination.client), await store.refresh()
     if (promotion := state.promotion) is None:
         return None
-    if site is not None and state.drill is not None and site.role != "drill":
-        await store_site(destination.client, replace(site, role="drill"))
+    await _enter_drill(destination, site, state)
     writer = f"{state.name}/{destination.nodes.new_id()}"
     names = [n for n in promotion.topics if n in destination.topics and mirror_of(destination.topics[n]) == state.name]
     await destination.fence(names, writer)
@@ -324,7 +323,9 @@ async def finish(destination: Destination, store: StateStore) -> Promoted | None
         logs = await destination.logs(writer, targets.values())
     ends: dict[tuple[str, int], int] = {key: logs[target].end for key, target in targets.items()}
     groups = await destination.retrying(partial(GroupWriter(destination, writer).settle, state.cut, ends))
-    is_last = not set(mirrored_topics(destination, state)).difference(promotion.topics)
+    is_last = not (others := set(mirrored_topics(destination, state)).difference(promotion.topics))
+    if await _includes(store, promotion, others):
+        return await finish(destination, store)
     importing = await release_registry(destination, state) if is_last and state.has_schemas else []
     if site is not None:
         await _separate_histories(destination, state, writer, cuts, ends)
@@ -337,6 +338,20 @@ async def finish(destination: Destination, store: StateStore) -> Promoted | None
     return Promoted(
         promotion.topics, state, saved, _uncut(state, cuts, ends) if promotion.is_forced else [], groups, importing
     )
+
+
+async def _enter_drill(destination: Destination, site: Site | None, state: MirrorState) -> None:
+    if site is not None and state.drill is not None and site.role != "drill":
+        await store_site(destination.client, replace(site, role="drill"))
+
+
+async def _includes(store: StateStore, promotion: Promotion, others: set[str]) -> bool:
+    """Add topics that the process has created meanwhile to a forced promotion of all. Returns whether there are any."""
+    if not others or not promotion.is_forced or promotion.pattern is not None:
+        return False
+    wider = replace(promotion, topics=tuple(sorted(others.union(promotion.topics))), is_saved=False)
+    await store.update(lambda s: replace(s, promotion=wider) if s.promotion and s.promotion.stamp == wider.stamp else s)
+    return True
 
 
 async def _separate_histories(

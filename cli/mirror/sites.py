@@ -189,6 +189,9 @@ def _check_failover(site: Site, state: MirrorState) -> None:
         raise wrong_role(site)
     if state.cut is None and not state.ended_ms:
         raise NotReady("nothing changed, because this cluster has no complete copy yet.", hint=hint)
+    if state.promoted and not state.ended_ms:
+        problem = f"nothing changed, because {some_of(sorted(state.promoted))} left the mirror before its last cut."
+        raise NotReady(problem, hint=hint)
     if source.role != "primary" and state.switch is None and not state.ended_ms:
         raise NotReady(f"nothing changed, because of the source's role: {source.summary}.", hint=hint)
     promotion.check_promoted(state, None)

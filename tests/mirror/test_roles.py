@@ -5,9 +5,10 @@ import asyncio
 import pytest
 from msgspec.structs import replace
 
+from ottla.cli.mirror.promotions import opened
 from ottla.client import Conflict, OttlaError
 from ottla.client.administration.schemas import ask_registry
-from ottla.mirror import switch
+from ottla.mirror import promotion, switch
 from ottla.mirror.destination import Destination, StateStore
 from ottla.mirror.registries import own_versions
 from ottla.mirror.roles import read_site, store_site
@@ -407,6 +408,22 @@ def test_a_round_that_has_waited_for_the_source_does_not_rewind_the_new_primary(
         released.set()
         await reached.wait()
         assert ((await a.report()).promoted, await a.values("t")) == (["t"], [b"0", b"1", b"2"])
+
+    two_sites(story)
+
+
+@pytest.mark.parametrize("pattern", [None, "t"])
+def test_a_failover_does_not_combine_two_cuts(pattern):
+    async def story(sites: Sites):
+        await sites.a.send("late", b"0")
+        await standby(sites)
+        destination, store = await opened(sites.b.client, None)
+        await promotion.begin(destination, store, ("t",), pattern, is_forced=True)  # as if `late` were newer
+        assert ("late" in (await promotion.finish(destination, store)).topics) == (pattern is None)
+        if pattern:
+            with pytest.raises(OttlaError, match="t left the mirror"):
+                await sites.b.failover()
+        await sites.b.failover(force=bool(pattern))
 
     two_sites(story)
 
