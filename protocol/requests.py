@@ -63,6 +63,7 @@ from .saved_offsets import (
 from .schemas import SchemasRequest, SchemasResponse
 from .scrub import ScrubRequest, ScrubResponse
 from .security.requests import SecurityRequest, SecurityResponse
+from .traffic import TrafficRequest, TrafficResponse
 from .transactions import (
     HangingRequest,
     HangingResponse,
@@ -108,6 +109,7 @@ Request = (
     | HistoryRequest
     | ListClientsRequest
     | ClientMetricsRequest
+    | TrafficRequest
     | GroupRequest
     | ReplicaRequest
     | TransactionRequest
@@ -150,6 +152,7 @@ Response = (
     | HistoryResponse
     | ListClientsResponse
     | ClientMetricsResponse
+    | TrafficResponse
     | GroupResponse
     | ReplicaResponse
     | TransactionResponse

@@ -64,9 +64,10 @@ from ottla.protocol.share_groups import (
     ShareGroupHeartbeatRequest,
 )
 from ottla.protocol.streams_groups import StreamsGroupDescribeRequest, StreamsGroupHeartbeatRequest
+from ottla.protocol.traffic import PartitionTrafficRequest, TopicClientsRequest
 
 from ..security.audit import Audited
-from . import handlers, skipped_jobs
+from . import handlers, skipped_jobs, traffic
 from .handlers import ApiResponse, Call, respond, to_backups, to_groups, to_jobs, to_mirrors, to_security
 from .list_offsets import list_offsets_when_open
 from .security import audit_rules as rules, permissions as names
@@ -333,6 +334,12 @@ _ROWS: Mapping[type, Row] = {
     ),
     nodes.ListClientsRequest: Row(lambda it: it.api.clients.handle(), (_DESCRIBE_CLUSTER,), READ),
     nodes.ClientMetricsRequest: Row(handlers.client_metrics, (_DESCRIBE_CLUSTER,), READ),
+    TopicClientsRequest: Row(traffic.topic_clients, (PerName("describe", "topic", names.in_field("topics")),), READ),
+    PartitionTrafficRequest: Row(
+        traffic.partition_traffic,
+        (PerName("describe", "cluster", names.of_node), PerName("describe", "topic", names.of_topic)),
+        READ,
+    ),
     replicas.DescribeLogDirsRequest: Row(lambda it: it.api.directories.describe(), (_DESCRIBE_CLUSTER,), READ),
     replicas.AlterReplicaLogDirsRequest: Row(
         lambda it: it.api.directories.alter(it.request), (_ALTER_CLUSTER,), BY_HANDLER

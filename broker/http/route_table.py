@@ -82,7 +82,9 @@ class Route(NamedTuple):
         return re.sub(r"(?<={)\w+", lambda it: f"{it[0]}:{patterns[it[0]]}" if it[0] in patterns else it[0], self.path)
 
 
-_PATTERNS = {"name": ".+", "rest": "(?:/.*)?", "key": "[^/]*"}  # by default, aiohttp takes no braces in a key
+_PATTERNS = {"name": ".+", "rest": "(?:/.*)?", "key": "[^/]*"}
+_PATTERNS |= dict.fromkeys(("group", "id", "user", "connector", "application", "instance", "mirror"), "[^/]+")
+"""By default, aiohttp takes no braces in a part of the path."""
 _NUMBERS = {"partition": "[0-9]{1,9}", "producer": "[0-9]{1,18}"}
 SCHEMA_PATHS = tuple(
     f"/{name}{{rest}}"
@@ -189,6 +191,18 @@ OF_CLIENTS = (
     Route("POST", f"{_TOPIC}/partitions", Rest(lambda to: to.topics.add_partitions), AS_CALLER, BY_REQUESTS),
     Route("GET", f"{_TOPIC}/search", Rest(lambda to: to.search.search), AS_CALLER, READ, _OF_TOPIC),
     Route("GET", f"{_TOPIC}/losses", Rest(lambda to: to.trash.show_losses), AS_CALLER, READ),
+    Route("GET", f"{_TOPIC}/clients", Rest(lambda to: to.traffic.list_topic_clients), AS_CALLER, READ),
+    Route("GET", f"{_TOPIC}/flow", Rest(lambda to: to.traffic.show_flow), AS_CALLER, READ),
+    Route("GET", f"{_TOPIC}/traffic", Rest(lambda to: to.traffic.list_topic_traffic), AS_CALLER, READ),
+    Route(
+        "GET",
+        "/v1/topics/{topic}/partitions/{partition}/frequent-keys",
+        Rest(lambda to: to.traffic.list_frequent_keys),
+        AS_CALLER,
+        READ,
+        _OF_TOPIC,
+    ),
+    Route("GET", "/v1/nodes/{node}/traffic", Rest(lambda to: to.traffic.list_node_traffic), DESCRIBE, READ),
     Route("GET", "/v1/trash", Rest(lambda to: to.trash.list_trash), AS_CALLER, READ),
     Route("GET", "/v1/group-lags", Rest(lambda to: to.topics.list_group_lags), AS_CALLER, READ),
     Route("DELETE", "/v1/groups/{group}", Rest(lambda to: to.topics.delete_group), AS_CALLER, BY_REQUESTS),

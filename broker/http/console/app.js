@@ -7,7 +7,7 @@ import { Overview } from './overview.js';
 const LOADERS = {
   Access: () => import('./access.js'), Application: () => import('./streams.js'), Applications: () => import('./streams.js'), Clients: () => import('./clients.js'),
   Connector: () => import('./connectors.js'), Connectors: () => import('./connectors.js'), Group: () => import('./groups.js'), Groups: () => import('./groups.js'),
-  Mirrors: () => import('./mirrors.js'), Nodes: () => import('./nodes.js'), OwnPassword: () => import('./access_forms.js'), Subject: () => import('./schemas.js'), Subjects: () => import('./schemas.js'),
+  Mirrors: () => import('./mirrors.js'), Node: () => import('./nodes.js'), Nodes: () => import('./nodes.js'), OwnPassword: () => import('./access_forms.js'), Subject: () => import('./schemas.js'), Subjects: () => import('./schemas.js'),
   Topic: () => import('./topic.js'), Topics: () => import('./topics.js'), Trash: () => import('./trash.js'),
 };
 const loaded = new Map();
@@ -135,7 +135,7 @@ function App() {
     : screen === 'mirrors' ? html`<${Part} part="Mirrors" query=${query} setQuery=${setQuery} />`
     : screen === 'clients' ? html`<${Part} part="Clients" tab=${name} instance=${tab} key=${name} query=${query} setQuery=${setQuery} />`
     : screen === 'access' ? html`<${Part} part="Access" tab=${name} query=${query} setQuery=${setQuery} />`
-    : screen === 'nodes' ? html`<${Part} part="Nodes" />` : html`<${Overview} />`;
+    : screen === 'nodes' ? (name ? html`<${Part} part="Node" name=${name} key=${name} query=${query} setQuery=${setQuery} />` : html`<${Part} part="Nodes" />`) : html`<${Overview} />`;
   return html`<header><a class="brand" href=${link('overview')}>Ottla</a>
       <${Screens} current=${screen} />
       <button class="small" onClick=${() => setDialog('jump')}>Go to <kbd>Ctrl K</kbd></button>

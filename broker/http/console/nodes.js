@@ -1,4 +1,5 @@
 import { Action, Command, Dialog, Loaded, Problem, html, usePoll, useRefusal, useState } from './parts.js';
+import { NodeHistory } from './history.js';
 import { send } from './api.js';
 import { bytes, duration, whole } from './text.js';
 
@@ -62,4 +63,8 @@ export function Nodes() {
     ${changing && html`<${Drain} node=${changing} close=${() => setChanging(null)} done=${poll.refresh} />`}
     ${unanswered.map((each) => html`<p class="note" key=${each.node}>The metrics of n${each.node} are missing: ${each.problem}</p>`)}
     ${balance && html`<${Balance} balance=${balance} problems=${problems} />`}`}<//>`;
+}
+
+export function Node({ name }) {
+  return html`<h1>n${name}</h1><${NodeHistory} node=${name} />`;
 }

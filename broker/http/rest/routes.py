@@ -14,7 +14,19 @@ from ..problem import invalid_request, problem
 from ..read_options import typed_query
 from ..record_json import RecordBody
 from ..route_table import KEY_PATH, REST, Rest
-from . import applications, clients, cluster, connectors, dead_letters, mirrors, search, security, topics, trash
+from . import (
+    applications,
+    clients,
+    cluster,
+    connectors,
+    dead_letters,
+    mirrors,
+    search,
+    security,
+    topics,
+    traffic,
+    trash,
+)
 from .context import RestContext
 from .documents import (
     Problem,
@@ -40,7 +52,7 @@ class Route(NamedTuple):
 
 
 _OPENAPI = "/openapi.json"
-_MODULES = (applications, clients, cluster, connectors, dead_letters, mirrors, search, security, topics, trash)
+_MODULES = (applications, clients, cluster, connectors, dead_letters, mirrors, search, security, topics, traffic, trash)
 _HANDLERS = SimpleNamespace(
     **{each.__name__.rpartition(".")[2]: each for each in _MODULES}, document=lambda: document()
 )

@@ -49,7 +49,7 @@ _FIELDS: dict[str, Callable[[RestContext, SamplePair, Topic], Any]] = {
     "under_replicated": lambda context, samples, topic: sum(state.under_replicated for state in topic.partitions),
     "leaderless": lambda context, samples, topic: sum(state.leader is None for state in topic.partitions),
     "lag": lambda context, samples, topic: sum(
-        each.lag for each in _groups(context, samples.now.topics.get(topic.name))
+        each.lag for each in group_lags(context, samples.now.topics.get(topic.name))
     ),
 }
 """The sort keys of the list of topics. All but ``lag``, which is summed over the groups, are also fields of a row."""
@@ -98,12 +98,12 @@ def _silent(now: ClusterSample) -> list[Unanswered]:
 def _row(context: RestContext, samples: SamplePair, topic: Topic) -> TopicRow:
     return TopicRow(
         **{name: field(context, samples, topic) for name, field in _FIELDS.items() if name != "lag"},
-        groups=_groups(context, samples.now.topics.get(topic.name)),
+        groups=group_lags(context, samples.now.topics.get(topic.name)),
         application=application_of(topic.name, context.around.image().topics),
     )
 
 
-def _groups(context: RestContext, found: TopicSample | None) -> list[GroupLag]:
+def group_lags(context: RestContext, found: TopicSample | None) -> list[GroupLag]:
     lags = sorted(({} if found is None else found.groups).items(), key=lambda each: (-each[1], each[0]))
     return [GroupLag(group, lag) for group, lag in lags if context.may_see("group", group)]
 
@@ -122,7 +122,7 @@ async def show_topic(context: RestContext, query: Nothing, *, topic: str) -> Top
         settings=[
             Setting(name=entry.name, value=entry.value, source=entry.source, doc=entry.says) for entry in configs
         ],
-        groups=_groups(context, now.topics.get(topic)),
+        groups=group_lags(context, now.topics.get(topic)),
         settings_hidden=hidden,
     )
 
