@@ -510,6 +510,7 @@ class Node:
         if self.settings.remote_storage_url is not None and self.settings.remote_backup_interval_ms:
             self._spawn(components.run_remote_backups(), "remote-backups")
         self._spawn(components.groups.run(), "groups")
+        self._spawn(components.progress.run(), "group-progress")
         self._spawn(components.transactions.coordinator.run(), "transactions")
         self._spawn(components.transactions.watch.run(), "hanging-transactions")
         self._spawn(components.queues.share_coordinator.run(), "queue-progress")

@@ -13,6 +13,7 @@ from ottla.common import compiled as _compiled  # noqa: F401  # installs the imp
 if TYPE_CHECKING:
     from ottla.protocol.error_codes import ErrorCode
     from ottla.protocol.group_admin import ListedGroup
+    from ottla.protocol.progress import Progress
     from ottla.protocol.saved_offsets import OffsetsUndo
     from ottla.protocol.security.requests import AclEntry, UserDescription
 
@@ -23,6 +24,7 @@ if TYPE_CHECKING:
         GroupMember,
         GroupPartition,
         OffsetChange,
+        ProgressList,
     )
     from .administration.schemas import SchemaIncompatible, SchemaInvalid, SchemaNotFound
     from .administration.security_admin import AclDecision
@@ -105,6 +107,8 @@ __all__ = [
     "GroupConsumer",
     "GroupDescription",
     "GroupList",
+    "Progress",
+    "ProgressList",
     "GroupMember",
     "GroupOptions",
     "GroupPartition",
@@ -177,6 +181,8 @@ _MODULES = {
     "OffsetsUndo": "ottla.protocol.saved_offsets",
     "PatternConsumer": "ottla.client.pattern_consumer",
     "GroupOptions": "ottla.client.group.options",
+    "Progress": "ottla.protocol.progress",
+    "ProgressList": "ottla.client.administration.group_descriptions",
     "ListedGroup": "ottla.protocol.group_admin",
     "LogTruncated": "ottla.client.consume.options",
     "NEW": "ottla.client.keys",

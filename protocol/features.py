@@ -122,3 +122,5 @@ TRASH_LEVEL = 6
 """The metadata has the trash, and topics can be protected."""
 SITE_LEVEL = 6
 """The metadata has the cluster's role and term."""
+BACKLOGS_LEVEL = 6
+"""Leaders tell coordinators the age of a group's backlog, and when retention deletes it."""

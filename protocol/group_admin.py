@@ -7,6 +7,7 @@ from ottla.log.model import BrokerId
 from .consumer_groups import TopicPartitions
 from .error_codes import ErrorCode
 from .message import FEW, GroupId, Message
+from .progress import Progress, ProgressCoverage, ProgressQuery
 
 
 class FindCoordinatorRequest(Message, tag="find_coordinator"):
@@ -92,11 +93,13 @@ DORMANT_STATE = "Dormant"
 class ListGroupsRequest(Message, tag="list_groups"):
     """Request the groups that the receiving broker coordinates. An empty filter matches all groups.
 
-    For all groups of a cluster, query every broker.
+    For all groups of a cluster, query every broker. With ``progress``, it returns the progress instead of the groups.
+    Releases before 0.5.0 ignore that, and return no ``coverage``.
     """
 
     states: Annotated[tuple[str, ...], FEW] = ()
     types: Annotated[tuple[str, ...], FEW] = ()
+    progress: ProgressQuery | None = None
 
 
 class ListedGroup(Message):
@@ -122,6 +125,8 @@ class ListGroupsResponse(Message, tag="list_groups"):
     error: ErrorCode
     groups: tuple[ListedGroup, ...] = ()
     leaderless: tuple[tuple[int, BrokerId], ...] = ()  # partitions of __consumer_offsets, each with its first replica
+    progress: tuple[Progress, ...] = ()
+    coverage: ProgressCoverage | None = None
 
 
 class DescribeGroupsRequest(Message, tag="describe_groups"):

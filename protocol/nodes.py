@@ -11,6 +11,7 @@ from ottla.log.model import BrokerId
 from .balance import BalanceDescription
 from .health import Outlier
 from .message import Message, Name
+from .progress import Progress, ProgressCoverage
 from .remote_storage import RemoteStoreDescription
 
 
@@ -28,9 +29,14 @@ class KafkaMetricsRequest(Message, tag="kafka_metrics"):
 
 
 class KafkaMetricsResponse(Message, tag="kafka_metrics"):
-    """Response to KafkaMetricsRequest. ``families`` has the values by name and encoded labels."""
+    """Response to KafkaMetricsRequest. ``families`` has the values by name and encoded labels.
+
+    With ``sums``, ``progress`` has that of the node's groups by topic. Releases before 0.5.0 send no ``coverage``.
+    """
 
     families: dict[str, dict[str, int]]
+    progress: tuple[Progress, ...] = ()
+    coverage: ProgressCoverage | None = None
 
 
 class HistoryRequest(Message, tag="history"):

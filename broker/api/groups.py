@@ -48,6 +48,7 @@ from ottla.protocol.groups import GroupRequest, GroupResponse
 from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
 from ottla.protocol.message import CLASSIC, CONSUMER, JOIN_EPOCH
 from ottla.protocol.mirrors import MirrorOffsetsRequest, writer_error
+from ottla.protocol.progress import Progress, ProgressCoverage, ProgressQuery
 from ottla.protocol.share_groups import (
     AlterShareOffsetsRequest,
     DeleteShareOffsetsRequest,
@@ -76,9 +77,7 @@ from ..coordinator.group.consumer_state import ConsumerGroupState
 from ..coordinator.group.coordinator import (
     GroupCoordinator,
     GroupCoordinatorContext,
-    GroupProgress,
     group_id_error,
-    progress_in_pieces,
 )
 from ..coordinator.group.decision import INTERNAL_TOPIC, DirectRequest, GroupResult, leaderless, refusal
 from ..coordinator.group.group_table import GroupTable
@@ -173,6 +172,8 @@ _OF_MEMBERS = ConsumerGroupHeartbeatRequest | StreamsGroupHeartbeatRequest | Joi
 """The requests whose work grows with their group."""
 
 T = TypeVar("T")
+FromMemberT = TypeVar("FromMemberT", bound=JoinGroupRequest | _HEARTBEATS)
+ReportProgress = Callable[[ProgressQuery], Awaitable[tuple[tuple[Progress, ...], ProgressCoverage]]]
 
 
 class DelayedCommit:
@@ -229,14 +230,17 @@ class GroupsApi:
         self._join = join
         self._create_topic = create_topic
         self._queue_defaults = queue_defaults
+        self.progress: ReportProgress  # set once all components exist
         self._sdk = undo.Committer(is_admin=True)  # the SDK's consumers commit only as members
-        self.share = ShareService(coordinator, lambda: level_to_use(manager.image), self._still_coordinator)
+        self.share = ShareService(coordinator, lambda: level_to_use(manager.image), self.confirm_coordinator)
 
     async def handle(self, request: GroupRequest) -> GroupResponse:
         """Handle a group request. Errors are part of the response."""
         match request:
             case FindCoordinatorRequest():
                 return await self._find(request)
+            case ListGroupsRequest(progress=ProgressQuery() as query):
+                return await self._report_progress(query)
             case ListGroupsRequest():
                 return await self._list(request)
             case DescribeGroupsRequest():
@@ -251,7 +255,7 @@ class GroupsApi:
             case OffsetCommitRequest() if len(request.partitions) > STEP:
                 return await commit_in_steps(request, self._of_one)
             case StreamsGroupHeartbeatRequest():
-                response = await self._of_one(request)
+                response = await self._of_one(_with_host(request))
                 assert isinstance(response, StreamsGroupHeartbeatResponse)
                 return await create_missing(response, self._create_topic) if response.missing_topics else response
             case ShareGroupDescribeRequest():
@@ -266,19 +270,10 @@ class GroupsApi:
             case DeleteGroupsRequest():
                 deleted = [await self._delete(group_id, request.validate_only) for group_id in request.group_ids]
                 return DeleteGroupsResponse(tuple(deleted))
+            case JoinGroupRequest() | ConsumerGroupHeartbeatRequest():
+                return await self._of_one(_with_host(request))
             case _:
                 return await self._of_one(request)
-
-    async def progress(self, groups_max: int, offsets_max: int, of_group_max: int) -> Iterable[list[GroupProgress]]:
-        """Return the offsets and assignments of this broker's groups; see ``progress_in_pieces``. Raises ApiError.
-
-        The quorum first confirms that this broker is their coordinator. The lists are computed as the caller iterates.
-        """
-        if not any(shard.state.groups or len(shard.state.offsets) for shard in self._coordinator.shards()):
-            return []
-        await self._still_coordinator()
-        loaded = [shard.state for shard in self._coordinator.shards() if shard.loaded]
-        return progress_in_pieces(loaded, groups_max, offsets_max, of_group_max)
 
     def begin_commit(
         self,
@@ -408,9 +403,9 @@ class GroupsApi:
             group = self._coordinator.shard_of(request.group_id, may_be_empty=True).state.groups.get(request.group_id)
             if isinstance(group, ConsumerGroupState) and request.member_id in group.members:
                 return  # its log has the join, and so everything before it
-        await self._still_coordinator()
+        await self.confirm_coordinator()
 
-    async def _still_coordinator(self) -> None:
+    async def confirm_coordinator(self) -> None:
         """Apply all committed metadata, so that a deposed coordinator learns of it. Raises ApiError.
 
         A deposed coordinator must not return committed offsets, since its successor may have newer ones. Commits need
@@ -478,6 +473,13 @@ class GroupsApi:
             groups += [ListedGroup(each, "", DORMANT_STATE, CLASSIC) for each in dormant]
         error = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS if len(tables) < len(shards) else ErrorCode.NONE
         return ListGroupsResponse(error, tuple(groups), leaderless(self._manager.image, INTERNAL_TOPIC))
+
+    async def _report_progress(self, query: ProgressQuery) -> ListGroupsResponse:
+        try:
+            progress, coverage = await self.progress(query)
+        except ApiError as refused:
+            return ListGroupsResponse(refused.error)
+        return ListGroupsResponse(ErrorCode.NONE, progress=progress, coverage=coverage)
 
     async def _described(
         self,
@@ -632,7 +634,8 @@ def _only_offsets(request: DirectRequest) -> bool:
     )
 
 
-def _with_host(request: ShareGroupHeartbeatRequest) -> ShareGroupHeartbeatRequest:
+def _with_host(request: FromMemberT) -> FromMemberT:
+    """Add the address of the sender, which the SDK does not know."""
     caller = acting.get()
     return (
         request if request.client_host or caller is None else msgspec.structs.replace(request, client_host=caller.host)

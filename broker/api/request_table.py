@@ -221,7 +221,16 @@ _ROWS: Mapping[type, Row] = {
         to_groups, (_DESCRIBE_GROUP, _DESCRIBE_TOPICS, Filtered("describe", "topic", "partitions", "topic")), READ
     ),
     # administration of groups
-    ListGroupsRequest: Row(to_groups, (Filtered("describe", "group", "groups", "group_id", or_cluster=True),), READ),
+    ListGroupsRequest: Row(
+        to_groups,
+        (
+            Filtered("describe", "group", "groups", "group_id", or_cluster=True),
+            PerName("describe", "group", names.of_progress),
+            Filtered("describe", "group", "progress", "group"),
+            Filtered("describe", "topic", "progress", "topic"),
+        ),
+        READ,
+    ),
     DescribeGroupsRequest: Row(to_groups, (_DESCRIBE_GROUPS,), READ),
     ConsumerGroupDescribeRequest: Row(to_groups, (_DESCRIBE_GROUPS,), READ),
     ShareGroupDescribeRequest: Row(to_groups, (_DESCRIBE_GROUPS,), READ),

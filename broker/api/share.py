@@ -186,11 +186,13 @@ def _described(share_partition: SharePartition) -> DescribedJobs:
         error=ErrorCode.NONE,
         start=jobs.start,
         end=share_partition.replica.high_watermark,
-        waiting=jobs.count_waiting(share_partition.replica.high_watermark),
+        waiting=jobs.count_waiting(
+            share_partition.replica.log.log_start_offset, share_partition.replica.high_watermark
+        ),
         held_count=jobs.held,
         delayed=jobs.delayed,
         dying=len(jobs.archiving),
-        oldest_ms=share_partition.reader.timestamp_ms(jobs.start),
+        oldest_ms=share_partition.reader.timestamp_ms(share_partition.first_unfinished),
         held=tuple(sorted(held, key=lambda each: each.left_ms)[:HELD_SHOWN]),
         blocked=0 if jobs.order is None else jobs.order.blocked,
         is_stalled=jobs.is_look_ahead_full and jobs.end < share_partition.replica.high_watermark,

@@ -42,7 +42,7 @@ class GroupHandlers:
             if error.error is ErrorCode.GROUP_ID_NOT_FOUND:
                 return problem(404, error.code, str(error.args[0]), hint="List the groups: GET /v1/groups")
             raise
-        return json_response(group_document(described))
+        return json_response(group_document(described, (await self._client()).cluster.time.now_ms()))
 
     async def _admin(self) -> Admin:
         return (await self._client()).admin

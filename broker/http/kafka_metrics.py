@@ -12,7 +12,7 @@ from contextlib import suppress
 from ottla.common.scheduling import in_slices
 from ottla.common.system import io_counters
 from ottla.log.model import BrokerId, TopicIdPartition
-from ottla.protocol.features import NODE_REQUESTS_LEVEL
+from ottla.protocol.features import BACKLOGS_LEVEL, NODE_REQUESTS_LEVEL
 from ottla.protocol.nodes import KafkaMetricsRequest, KafkaMetricsResponse
 from ottla.protocol.requests import ErrorResponse
 from ottla.raft.metadata.feature_levels import level_to_use
@@ -25,14 +25,14 @@ from ..metrics.kafka_names import (
     Steps,
     add_cluster,
     add_disk,
-    add_groups,
+    add_group,
     add_node,
     add_partitions,
     add_sums,
 )
 from ..metrics.request_metrics import RequestMetrics
+from ..progress.monitor import ProgressMonitor
 from ..replication.replica_manager import ReplicaManager
-from .group_metrics import GroupMetrics
 from .sdk_handlers import SdkHandlers
 
 REQUEST_TIMEOUT_S = 5.0
@@ -49,7 +49,7 @@ class KafkaMetrics:
     def __init__(
         self,
         manager: ReplicaManager,
-        groups: GroupMetrics,
+        groups: ProgressMonitor,
         quorum: Callable[[], tuple[QuorumGauges, int]],
         sdk: SdkHandlers,
         requests: RequestMetrics,
@@ -67,19 +67,19 @@ class KafkaMetrics:
             await _do(_merge(page, await self._query_others(KafkaMetricsRequest())))
         return _encoded(page)
 
-    async def of_cluster(self) -> tuple[dict[str, dict[str, int]], dict[int, str]]:
-        """Collect the per-topic sums of all nodes, for the console.
-
-        Returns the values by metric name and encoded labels, and the error of each node that did not respond.
-        """
-        page = await self._built(self._sums)
-        responses = await self._query_others(KafkaMetricsRequest(sums=True))
-        await _do(_merge(page, responses))
-        return page.families, {broker: response for broker, response in responses.items() if isinstance(response, str)}
+    async def of_cluster(self) -> dict[int, KafkaMetricsResponse | str]:
+        """Collect the sums by topic for the console: each node's response, or the reason why there is none."""
+        own, others = await asyncio.gather(self.handle(sums=True), self._query_others(KafkaMetricsRequest(sums=True)))
+        return {self._manager.local: own, **others}
 
     async def handle(self, sums: bool) -> KafkaMetricsResponse:
         """Return this node's metrics to another node. With ``sums``, only the sums by topic."""
-        return KafkaMetricsResponse((await self._built(self._sums if sums else self._own)).families)
+        if not sums:
+            return KafkaMetricsResponse((await self._built(self._own)).families)
+        await self._groups.renew()
+        progress, coverage = await self._groups.sums()
+        await _do(self._sums(page := MetricsPage()))
+        return KafkaMetricsResponse(page.families, progress, coverage)
 
     async def _built(self, add: Callable[[MetricsPage], Steps]) -> MetricsPage:
         await self._groups.renew()
@@ -105,19 +105,19 @@ class KafkaMetrics:
 
     def _sums(self, page: MetricsPage) -> Steps:
         """Add only the per-topic sums, for the console. A full page is too slow with thousands of partitions."""
-        node, logs = str(self._manager.local), defaultdict[str, list[int]](lambda: [0, 0, 0])
+        node, logs = str(self._manager.local), defaultdict[str, list[int]](lambda: [0, 0, 0, 0])
         for replica in list(self._manager.replicas.values()):
             yield
             sums, log = logs[replica.name.topic], replica.log
             sums[0] += log.size_bytes
-            if replica.leader is not None:
+            if replica.leader is not None and replica.leader.latest_is_known:
                 sums[1] += replica.high_watermark
                 sums[2] += log.log_start_offset
+                sums[3] += 1
         yield from add_sums(page, node, logs, dict(self._manager.traffic))
-        for group, found in self._groups.offsets():
-            for topic, lag in found.lags.items():
-                yield
-                page.add("kafka_consumergroup_lag_sum", lag, consumergroup=group, topic=topic)
+        if level_to_use(self._manager.image) < BACKLOGS_LEVEL:  # an older node's console reads the lag from here
+            for group, found in self._groups.groups():
+                yield from add_group(page, group, found.members, (), found.topics)
 
     def _own(self, page: MetricsPage) -> Steps:
         manager, image = self._manager, self._manager.image
@@ -136,8 +136,8 @@ class KafkaMetrics:
         if quorum.is_leader:
             yield from add_cluster(page, image, unclean_elections)
         partitions = yield from add_partitions(page, image, manager.local, log_of, leads_quorum=quorum.is_leader)
-        for group, found in self._groups.offsets():
-            yield from add_groups(page, {group: found})
+        for group, found in self._groups.groups():
+            yield from add_group(page, group, *found)
         yield from add_node(page, image, manager.local, quorum, partitions, dict(manager.traffic), sizes())
         yield from self._requests.add(page, manager.local)
         with suppress(OSError):  # only Linux has these counters

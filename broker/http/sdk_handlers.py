@@ -9,14 +9,14 @@ name. The nodes then check them as if the user had sent them.
 
 import asyncio
 from collections import OrderedDict
-from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass
 from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.common.clock import Clock
 from ottla.common.errors import OttlaError
-from ottla.log.model import BrokerId, Offset, TopicPartitionKey
+from ottla.log.model import BrokerId, Offset
 from ottla.protocol.addresses import Address
 from ottla.protocol.connectors import ConnectRecordsRequest, ConnectResponse
 from ottla.protocol.requests import Request, Response
@@ -28,6 +28,7 @@ from ..security.access import Caller, own_transactions
 from ..security.accounts import NO_ROLES
 
 if TYPE_CHECKING:
+    from ottla.client.client import Client
     from ottla.client.producer import Producer
 
     from ..share.share_partition import SharePartition
@@ -149,18 +150,11 @@ class SdkHandlers:
 
         return await handle(client, request)
 
+    async def client(self) -> "Client":
+        return await (await self._opened(NODE)).records.client()
+
     async def producer(self) -> "Producer":
         return await (await self._opened(NODE)).records.producer()
-
-    async def repartition_lags(self, unread: Mapping[TopicPartitionKey, range]) -> Mapping[TopicPartitionKey, int]:
-        """Return the lag in repartition topics: the ``unread`` offsets, less the watermark records at their start."""
-        try:
-            client = await (await self._opened(NODE)).records.client()
-        except OttlaError:
-            return {}
-        from ottla.client.administration.repartition_lag import repartition_lags
-
-        return await repartition_lags(client.cluster, unread)
 
     async def ask(self, broker: BrokerId, request: Request, timeout_s: float) -> Response | None:
         """Send a request to another node, and return its response, or None if the request fails or times out."""

@@ -10,7 +10,8 @@ from itertools import islice, repeat
 from operator import add, sub
 from typing import NamedTuple
 
-from ottla.log.model import BrokerId, Offset, TopicPartitionKey
+from ottla.log.model import BrokerId
+from ottla.protocol.progress import Progress
 from ottla.raft.metadata.image import Broker, MetadataImage, Partition, Topic
 
 from .request_metrics import RequestMetrics
@@ -132,32 +133,6 @@ class LogOffsetGauges(NamedTuple):
     end: int
 
 
-class GroupLagSample(NamedTuple):
-    """The number of a group's members, its committed offsets, and the lag of each partition as far as it is known.
-
-    ``uncommitted`` has the partitions that are assigned to a member and have no commit.
-    """
-
-    members: int
-    committed: Mapping[TopicPartitionKey, Offset]
-    lag_of: Mapping[TopicPartitionKey, int]
-    uncommitted: frozenset[TopicPartitionKey] = frozenset()
-
-    @property
-    def lags(self) -> dict[str, int]:
-        """The lag by topic. Topics with a partition whose lag is not known are missing."""
-        unknown = {
-            topic_partition[0]
-            for topic_partition in (*self.committed, *self.uncommitted)
-            if topic_partition not in self.lag_of
-        }
-        sums: dict[str, int] = {}
-        for (topic, _), lag in self.lag_of.items():
-            if topic not in unknown:
-                sums[topic] = sums.get(topic, 0) + lag
-        return sums
-
-
 class PartitionGauges(NamedTuple):
     """The number of partitions that the node leads, and how many of these are under-replicated (``behind``)."""
 
@@ -250,14 +225,16 @@ def add_sums(
 ) -> Steps:
     """Add a node's sizes, offsets and traffic to ``page``, summed by topic.
 
-    ``logs`` maps a topic to three sums: its replicas' bytes, and its leaders' high watermarks and log start offsets.
+    ``logs`` maps a topic to four sums: its replicas' bytes, its leaders' high watermarks and log start offsets, and the
+    number of these leaders.
     """
-    for topic, (size, end, start) in logs.items():
+    for topic, (size, end, start, led) in logs.items():
         yield
         values = {
             "kafka_log_log_size": size,
             "kafka_topic_partition_current_offset": end,
             "kafka_topic_partition_oldest_offset": start,
+            "kafka_server_replicamanager_leadercount": led,
         }
         page.add_lines(f'topic="{topic}",node="{node}"', values)
     for topic, counted in traffic.items():
@@ -291,20 +268,29 @@ def _add_partition(
     page.add_lines(f'topic="{topic.name}",partition="{number}"', values)  # a topic's name has no character to escape
 
 
-def add_groups(page: MetricsPage, groups: Mapping[str, GroupLagSample]) -> Steps:
-    """Add groups with their offsets and lag. A topic has no lag sum if the lag of one of its partitions is unknown."""
-    for group, found in groups.items():
+def add_group(
+    page: MetricsPage, group: str, members: int, partitions: Iterable[Progress], topics: Iterable[Progress]
+) -> Steps:
+    """Add a group with its offsets and lag. A topic has no lag sum if the lag of one of its partitions is unknown."""
+    yield
+    page.add("kafka_consumergroup_members", members, consumergroup=group)
+    sums: dict[str, int] = {}
+    for each in partitions:
         yield
-        page.add("kafka_consumergroup_members", found.members, consumergroup=group)
-        for name, values in (("current_offset", found.committed), ("lag", found.lag_of)):
-            sums: dict[str, int] = {}
-            for (topic, number), value in values.items():
-                yield
-                page.add(f"kafka_consumergroup_{name}", value, consumergroup=group, topic=topic, partition=number)
-                sums[topic] = sums.get(topic, 0) + value
-            for topic, total in (found.lags if name == "lag" else sums).items():
-                yield
-                page.add(f"kafka_consumergroup_{name}_sum", total, consumergroup=group, topic=topic)
+        topic, number = each.topic, each.partition or 0
+        if each.committed is not None:
+            page.add(
+                "kafka_consumergroup_current_offset", each.committed, consumergroup=group, topic=topic, partition=number
+            )
+            sums[topic] = sums.get(topic, 0) + each.committed
+        if not each.unknown:
+            page.add("kafka_consumergroup_lag", each.lag, consumergroup=group, topic=topic, partition=number)
+    for each in topics:
+        yield
+        if each.topic in sums:
+            page.add("kafka_consumergroup_current_offset_sum", sums[each.topic], consumergroup=group, topic=each.topic)
+        if not each.unknown:
+            page.add("kafka_consumergroup_lag_sum", each.lag, consumergroup=group, topic=each.topic)
 
 
 def add_node(

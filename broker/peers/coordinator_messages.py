@@ -3,7 +3,8 @@
 A leader has the transaction coordinator add or verify a partition of a transaction, and queries all coordinators about
 a transaction that does not end. The coordinator has the leaders write the markers that end a transaction.
 
-The same stream carries the share coordinator's messages and the probes, although its route is `/internal/transaction`.
+The same stream carries the share coordinator's messages, the probes and the queries for backlogs, although its
+route is `/internal/transaction`.
 """
 
 from collections.abc import Iterable
@@ -316,10 +317,64 @@ class ProbeResponse(msgspec.Struct, frozen=True, tag="probed"):
     ended: tuple[int, ...] = ()
 
 
+# --- backlogs ---------------------------------------------------------------------------------------------------------
+# From feature level 6 on; see broker/progress.
+
+
+class BacklogQuery(NamedTuple):
+    """Asks about a reader's records from ``offset`` on. ``oldest_ms`` is that record's timestamp, if it is known.
+
+    ``queue`` is the group if it is a queue, which has ``finished`` jobs above the offset.
+    """
+
+    topic_id: TopicId
+    partition: int
+    offset: Offset
+    oldest_ms: int | None = None
+    queue: str = ""
+    finished: int = 0
+
+
+class Backlog(NamedTuple):
+    """A reader's unread records: from ``first`` to ``end``, the high watermark. ``start`` is the log start offset.
+
+    The first record has the timestamp ``oldest_ms``, and ``is_blocked`` if it is behind an open transaction.
+    ``retention_ms`` counts for it from ``aged_from_ms``. ``is_large`` means that ``retention.bytes`` is near. ``jobs``
+    has a queue's unfinished and expired jobs, if the leader has its state; ``first`` is then the first job that is due.
+    """
+
+    start: Offset
+    end: Offset
+    first: Offset
+    oldest_ms: int | None = None
+    is_blocked: bool = False
+    aged_from_ms: int | None = None
+    retention_ms: int | None = None
+    is_large: bool = False
+    jobs: tuple[int, int] | None = None
+
+
+class BacklogsRequest(msgspec.Struct, frozen=True, tag="find_backlogs"):
+    """Asks a leader for the backlogs of a coordinator's groups."""
+
+    queries: Annotated[tuple[BacklogQuery, ...], msgspec.Meta(max_length=OPERATIONS_MAX)]
+
+
+class BacklogsResponse(msgspec.Struct, frozen=True, tag="backlogs_found"):
+    """The backlog for each query, or None if this broker cannot tell."""
+
+    backlogs: tuple[Backlog | None, ...]
+
+
 TransactionPeerRequest = WriteMarkersRequest | AddPartitionsRequest | FindTransactionsRequest
-CoordinatorRequest = TransactionPeerRequest | SharePeerRequest | ProbeRequest
+CoordinatorRequest = TransactionPeerRequest | SharePeerRequest | ProbeRequest | BacklogsRequest
 CoordinatorResponse = (
-    WriteMarkersResponse | AddPartitionsResponse | FindTransactionsResponse | SharePeerResponse | ProbeResponse
+    WriteMarkersResponse
+    | AddPartitionsResponse
+    | FindTransactionsResponse
+    | SharePeerResponse
+    | ProbeResponse
+    | BacklogsResponse
 )
 
 _encoder = msgspec.msgpack.Encoder()

@@ -1,7 +1,7 @@
 """Creates a node's components and connects them, once the node belongs to a cluster."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
@@ -17,7 +17,6 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import REPLACED_LOGS_LEVEL, REPLICA_PUSH_LEVEL
 from ottla.protocol.message import AUDIT_TOPIC
 from ottla.protocol.nodes import DescribeNodeResponse
-from ottla.protocol.offsets import ListOffsetsRequest, ListOffsetsResponse, OffsetResult
 from ottla.protocol.requests import Request, Response
 from ottla.raft.controller.log_elections import LogEnd
 from ottla.raft.membership.bootstrap import BootstrapResult
@@ -38,7 +37,6 @@ from ..api.dispatch import Api
 from ..api.feature_levels import FeatureLevelsApi
 from ..api.groups import GroupsApi
 from ..api.keys import KeysApi
-from ..api.list_offsets import list_offsets
 from ..api.log_directories import LogDirectoriesApi
 from ..api.metadata import MetadataApi
 from ..api.mirrors import MirrorApi
@@ -50,30 +48,23 @@ from ..api.security.handlers import SecurityApi
 from ..api.topics import ReplicaLimit, TopicsApi
 from ..api.transactions import ProducerIdManager
 from ..api.trash import TrashApi
-from ..coordinator.group.coordinator import GroupCoordinator
 from ..coordinator.runtime import BackupHold
 from ..errors import ApiError
 from ..health.disk_work import DiskWork
 from ..health.monitor import HealthMonitor
 from ..health.stale_metadata import handle_probe
 from ..http.audit_writer import AuditWriter
-from ..http.group_metrics import (
-    GROUP_OFFSETS_MAX,
-    GROUPS_MAX,
-    OFFSETS_MAX,
-    GroupMetrics,
-    metrics_of_pieces,
-)
 from ..http.kafka_metrics import KafkaMetrics
 from ..http.sdk_handlers import Dial, LocalNode, Principal, SdkHandlers
 from ..keys.key_indexes import KeyIndexes
-from ..metrics.kafka_names import GroupLagSample, QuorumGauges
+from ..metrics.kafka_names import QuorumGauges
 from ..metrics.logs import LogLevel
 from ..metrics.node_metrics import Metrics
 from ..metrics.topic_traffic import MetricsHistory, is_user_topic
 from ..network.node_connections import InternalStreams
 from ..peers.controller_channel import ControllerUnavailable, LinkLost
 from ..peers.coordinator_messages import (
+    BacklogsRequest,
     CoordinatorRequest,
     CoordinatorResponse,
     ProbeRequest,
@@ -82,6 +73,9 @@ from ..peers.coordinator_messages import (
     encode,
 )
 from ..peers.node_streams import CoordinatorClient, RpcChannel
+from ..progress.backlog import Backlogs
+from ..progress.metrics import GroupMetrics
+from ..progress.monitor import LeaderBacklogs, ProgressMonitor
 from ..replication.alter_partition_manager import AlterPartitionManager, OfflineReporter
 from ..replication.damaged_replicas import DamagedReplicas, log_ends
 from ..replication.directory_balance import DirectoryBalancer
@@ -110,32 +104,6 @@ if TYPE_CHECKING:
     from ..http.rest.cluster_metrics import ClusterMetrics
     from ..http.rest.context import NodeContext
     from ..remote.manager import RemoteLogManager
-
-
-# --- group metrics ----------------------------------------------------------------------------------------------------
-
-REQUEST_TIMEOUT_S = 3.0
-
-
-def make_group_metrics(
-    manager: ReplicaManager, groups: GroupsApi, coordinator: GroupCoordinator, sdk: SdkHandlers
-) -> GroupMetrics:
-    """Create the collector of consumer group lag. It asks each partition's leader for the end offset."""
-
-    async def request_offsets(leader: BrokerId, request: ListOffsetsRequest) -> Sequence[OffsetResult]:
-        if leader == manager.local:
-            return (await list_offsets(manager, request)).partitions
-        response = await sdk.ask(leader, request, REQUEST_TIMEOUT_S)
-        return response.partitions if isinstance(response, ListOffsetsResponse) else ()
-
-    async def measure() -> Mapping[str, GroupLagSample] | None:
-        try:
-            found = await groups.progress(GROUPS_MAX, OFFSETS_MAX, GROUP_OFFSETS_MAX)
-        except ApiError:  # another node may be the coordinator
-            return None
-        return await metrics_of_pieces(found, manager.image, request_offsets, sdk.repartition_lags)
-
-    return GroupMetrics(measure, coordinator.coordinates, manager.clock)
 
 
 # --- components -------------------------------------------------------------------------------------------------------
@@ -271,17 +239,28 @@ class Components(QuorumComponents):
         metrics.registry.register(self.health)
         self.mirror_lag = MirrorLag(self.manager)
         metrics.registry.register(self.mirror_lag)
-        self.group_metrics = make_group_metrics(self.manager, self._groups_api, self.groups, self.sdk_handlers)
+        self._backlogs = Backlogs(self.manager, self.queues.queues)
+        leaders = LeaderBacklogs(self.manager, self._backlogs, send, self.sdk_handlers.ask)
+        self.progress = ProgressMonitor(
+            self.groups,
+            self.queues.states,
+            lambda: self.manager.image,
+            self._groups_api.confirm_coordinator,
+            leaders.ask,
+            self.manager.clock,
+        )
+        self._groups_api.progress = self.progress.report
+        self.group_metrics = GroupMetrics(self.progress, self.manager.clock)
         metrics.registry.register(self.group_metrics)
         self.kafka_metrics = KafkaMetrics(
-            self.manager, self.group_metrics, self._quorum_metrics, self.sdk_handlers, metrics.by_request
+            self.manager, self.progress, self._quorum_metrics, self.sdk_handlers, metrics.by_request
         )
         self.api.kafka_metrics = self.kafka_metrics.handle
         self.history = self.api.history = MetricsHistory(
             self.manager.traffic,
             metrics,
             lambda: self.machine.replicas.under_replicated,
-            self.group_metrics.lag,
+            lambda: None,
             lambda topic: is_user_topic(topic, self.manager.image.topics),
         )
 
@@ -614,6 +593,8 @@ class Components(QuorumComponents):
     async def _handle_coordinator_request(self, request: CoordinatorRequest) -> CoordinatorResponse:
         if isinstance(request, ProbeRequest):
             return handle_probe(self.manager.image, request)
+        if isinstance(request, BacklogsRequest):
+            return await self._backlogs.handle(request)
         if isinstance(request, SharePeerRequest):
             return await self.queues.handle_broker_request(request)
         return await self.transactions.api.handle_broker_request(request)
@@ -770,7 +751,7 @@ class Components(QuorumComponents):
         await self.api.mirrors.expiry.stop()
         await self.disk_monitor.stop()
         await self.directory_balancer.stop()
-        await self.group_metrics.stop()
+        await self.progress.stop()
         await self.groups.stop()
         await self.queues.stop()
         await self.keys.stop()

@@ -33,6 +33,7 @@ Invariants:
 from collections import Counter
 from collections.abc import Callable, Iterator, Sequence
 from heapq import heappop, heappush
+from itertools import chain, islice
 from math import inf
 
 from ottla.common.backoff import exponential_s
@@ -422,9 +423,27 @@ class InFlightRecords:
         self._advance()
         return expired
 
-    def count_waiting(self, log_end: Offset) -> int:
-        """Estimate how many jobs below ``log_end`` wait for a worker. Offset gaps not yet scanned count as jobs."""
-        return max(0, log_end - self.start - len(self._finished) - self.held - self.delayed - len(self.archiving))
+    def count_waiting(self, log_start: Offset, log_end: Offset) -> int:
+        """Estimate how many jobs of the log wait for a worker. Offset gaps not yet scanned count as jobs."""
+        return max(0, self.backlog(log_start, log_end)[0] - self.held - self.delayed - len(self.archiving))
+
+    def backlog(self, log_start: Offset, log_end: Offset) -> tuple[int, int]:
+        """Return the number of unfinished jobs in the log, and of those that were deleted and await ``trim``."""
+        expired = log_start - self.start - self._finished.count_below(log_start) if log_start > self.start else 0
+        return max(0, log_end - self.start - len(self._finished) - expired), expired
+
+    def first_due(self) -> Offset:
+        """Return the first job that is held or may be acquired, or else the first one that is not scanned yet."""
+        heap = self._available
+        while heap and not self._is_available(heap[0]):
+            heappop(heap)
+        held = (offset for offset, job in self._jobs.items() if job.stage is RecordState.HELD) if self.held else ()
+        firsts = [
+            *heap[:1],
+            *islice((run.first for run in self._runs), 1),
+            *islice(self.new.next if self.new else (), 1),
+        ]
+        return Offset(min(chain(held, firsts), default=self._finished.end_of(self.end)))
 
     # --- acquisition --------------------------------------------------------------------------------------------------
 

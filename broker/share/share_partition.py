@@ -147,6 +147,12 @@ class SharePartition:
         return self.closed is None and self.replica.leader is not None and self.replica.leader_epoch == self.epoch
 
     @property
+    def first_unfinished(self) -> Offset:
+        """The offset from which the log has unfinished jobs. Only for a loaded share partition."""
+        assert self.in_flight is not None
+        return max(self.in_flight.start, self.replica.log.log_start_offset)
+
+    @property
     def is_idle(self) -> bool:
         """Whether this share partition can be unloaded, and loaded again later, without any loss."""
         return not (self._waiters or self._commit_waiters or self._writing or self._dead_lettering) and (

@@ -33,6 +33,7 @@ from ..peers.coordinator_messages import (
 from ..replication.replica_manager import ReplicaManager
 from ..resources.background_tasks import BackgroundTasks
 from .delivery_rate import Permits, RateSchedule, ReserveSlot
+from .in_flight_state import InFlightRecords
 from .limits import ShareLimits
 from .log_reader import DELAYS_AT_ONCE
 from .record_states import AcknowledgeType
@@ -312,7 +313,8 @@ class QueueMetrics:
             in_flight, name = share_partition.in_flight, (share_partition.replica.name.topic, share_partition.key.group)
             if in_flight is None or (name not in waiting and len(waiting) >= QUEUES_MAX):
                 continue
-            waiting[name] += in_flight.count_waiting(share_partition.replica.high_watermark)
+            replica = share_partition.replica
+            waiting[name] += in_flight.count_waiting(replica.log.log_start_offset, replica.high_watermark)
             held[name] += in_flight.held
             delayed[name] += in_flight.delayed
             oldest_s[name] = max(oldest_s.get(name, 0.0), self._age_s(share_partition))
@@ -330,7 +332,7 @@ class QueueMetrics:
     def _age_s(self, share_partition: SharePartition) -> float:
         assert share_partition.in_flight is not None
         try:
-            written_ms = share_partition.reader.sample_timestamp_ms(share_partition.in_flight.start)
+            written_ms = share_partition.reader.sample_timestamp_ms(share_partition.first_unfinished)
         except ApiError:  # the next worker reports it
             return 0.0
         return 0.0 if written_ms is None else max(0.0, (self._clock.now_ms() - written_ms) / 1000)
@@ -418,6 +420,11 @@ class SharePartitionManager:
                 partial(self._counts, replica.name.topic, key),
             )
         return found
+
+    def in_flight(self, key: SharePartitionKey) -> InFlightRecords | None:
+        """Return the state of a share partition if it is loaded. This neither loads it nor counts as a use."""
+        found = self._share_partitions.get(key)
+        return found.in_flight if found is not None and found.leads else None
 
     def take_deleted(self, keys: Iterable[SharePartitionKey]) -> int:
         """Return how many unfinished offsets of these share partitions were deleted since the last call."""

@@ -21,18 +21,20 @@ from ottla.common.compiled import remedy_for
 from ottla.common.dead_letters import PER_TOPIC, configured_topic
 from ottla.common.messages import counted, some_of, visible
 from ottla.protocol.addresses import Address
-from ottla.protocol.features import RETIRE_NODE_LEVEL
+from ottla.protocol.features import BACKLOGS_LEVEL, RETIRE_NODE_LEVEL
 from ottla.protocol.jobs import BLOCKED_MAX, DELAYED_MAX
 from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS, SHARE
 from ottla.protocol.mirrors import STATE_PREFIX, mirror_in
 from ottla.protocol.nodes import SECURE_REMEDY, describe_unprotected
+from ottla.protocol.progress import Progress, loss_warning, most_urgent_first, risk_warning
 from ottla.protocol.remote_storage import remote_problems
 from ottla.protocol.security.hosts import host_error
 from ottla.protocol.transactions import OPEN_STATES
 
 from ..output import Output, show_document
 from ..problems import EXIT_DONE, EXIT_FAILED
+from ..progress import state_text
 from ..sdk import advise, missing_permission, with_client
 from .kafka_probe import is_for_this_network, kafka_addresses, probe_kafka
 from .status import (
@@ -114,7 +116,7 @@ GROUPS_MAX = 100
 """Further groups are not examined."""
 DYING_PAUSES_S = (0.1,) * 20
 """For all queues together: the pauses in which dead letters that are being written may arrive."""
-IDLE_S, DAY_S = 3_600, 86_400
+IDLE_S = 3_600
 RETENTION, RETENTION_GROUPS = "retention.ms", "retention.groups"
 
 QueueProblem = tuple[bool, str, str]
@@ -148,13 +150,12 @@ async def queue_problems(client: "Client", mirrored: Collection[str] = ()) -> li
                 while queue.dying and pauses_s:
                     await asyncio.sleep(pauses_s.pop())
                     queue = await client.admin.describe_queue(topic, group.group_id)
-                configs = {entry.name: entry.value for entry in await client.admin.topic_config(topic)}
             except NotAuthorized as error:
                 problems.append(_not_examined(f"{visible(topic)} for {visible(group.group_id)} was", error))
                 continue
             except OttlaError:
                 continue
-            problems += _problems(queue, configs, now_ms)
+            problems += _problems(queue, now_ms)
     return problems
 
 
@@ -181,7 +182,7 @@ def _not_examined(subject: str, error: NotAuthorized) -> QueueProblem:
     return True, f"{subject} not examined: {visible(str(error.args[0])).rstrip('.')}.", advise(error, "") or ""
 
 
-def _problems(queue: "QueueDescription", configs: Mapping[str, str], now_ms: int) -> Iterator[QueueProblem]:
+def _problems(queue: "QueueDescription", now_ms: int) -> Iterator[QueueProblem]:
     name = f"{visible(queue.topic)} for {visible(queue.group)}"
     show = f"ottla queue show {visible(quote(queue.topic))} -g {visible(quote(queue.group))}"
     age_s = 0.0 if queue.oldest_ms is None else (now_ms - queue.oldest_ms) / 1000
@@ -193,19 +194,63 @@ def _problems(queue: "QueueDescription", configs: Mapping[str, str], now_ms: int
     if queue.dying:
         what = f"{counted(queue.dying, 'dead job')} of {name} cannot be written to the dead-letter topic."
         yield True, what, f"Find out if that topic can be written: {show}"
-    keeps_s = int(configs.get(RETENTION, "-1")) / 1000
-    if 0 < keeps_s < age_s + DAY_S and not configs.get(RETENTION_GROUPS) and queue.waiting + queue.delayed:
-        what = f"Unfinished jobs of {name} are {age_s / 3600:.0f} hours old, and are deleted within a day."
-        keep = f"ottla topic set {visible(queue.topic)} retention.ms=-1"
-        if mirror_in(configs):
-            keep = "set retention.ms=-1 in the source of the mirror."
-        yield True, what, f"Start more workers, or keep the jobs: {keep}"
     if queue.waiting > queue.blocked and not (queue.held or is_stalled) and age_s > IDLE_S:
         what = f"No worker consumes {name}: {counted(queue.waiting, 'job')} wait, one for {age_s / 3600:.0f} hours."
         group = visible(quote(queue.group))
         yield False, what, f"Start a worker. If nobody needs the jobs, delete the progress: ottla group rm {group}"
     if any(each.delayed >= DELAYED_MAX for each in queue.partitions):
         yield True, f"{name} has so many delayed jobs that later ones wait behind them.", "Use more partitions."
+
+
+# --- The progress of readers ------------------------------------------------------------------------------------------
+
+LOADING_PAUSES_S = (0.5,) * 6
+"""The pauses in which coordinators may load their groups."""
+READERS_MAX = 20
+"""Further findings about readers are only counted."""
+
+
+async def _readers(
+    client: "Client", cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]"
+) -> list[DoctorFinding]:
+    mirrored = {topic.name for topic in topics if mirror_in(topic.configs)}
+    # Otherwise the findings about nodes have the reason why groups are missing.
+    expects_all = all(node.details and node.details.open_level >= BACKLOGS_LEVEL for node in cluster.nodes)
+    pauses_s = list(LOADING_PAUSES_S) if expects_all and cluster.quorum_leader is not None else []
+    measured = await client.admin.list_progress()
+    while pauses_s and not measured.has_all_groups:
+        await asyncio.sleep(pauses_s.pop())
+        measured = await client.admin.list_progress()
+    now_ms = client.cluster.time.now_ms()
+    own = (each for each in measured.progress if each.members or each.topic not in mirrored)  # others read the source
+    findings = [finding for each in sorted(own, key=most_urgent_first) for finding in reader_problems(each, now_ms)]
+    if len(findings) > READERS_MAX:
+        severity = WARNING if any(each.severity == WARNING for each in findings[READERS_MAX:]) else ADVICE
+        what = f"Groups have {counted(len(findings) - READERS_MAX, 'more problem')}."
+        findings[READERS_MAX:] = [DoctorFinding(severity, what, "List all: ottla group ls")]
+    if expects_all and not measured.has_all_groups:
+        findings.append(DoctorFinding(ADVICE, "The progress of some groups is unknown.", "List all: ottla group ls"))
+    return findings
+
+
+def reader_problems(progress: Progress, now_ms: int) -> Iterator[DoctorFinding]:
+    """Yield what a group has lost or may lose in a topic, and whether it makes no progress."""
+    group, topic = visible(quote(progress.group)), visible(progress.topic)
+    name, show = f"{visible(progress.group)} in {topic}", f"ottla group show {group}"
+    if (loss := loss_warning(progress)) is not None:
+        then = f"The warning ends when the group reads on, or when it is removed. To see the partitions: {show}"
+        yield DoctorFinding(WARNING, f"{name}: {loss}", then)
+    if (risk := risk_warning(progress, now_ms)) is not None:
+        keep = f"ottla topic set {topic} retention.{'bytes' if progress.risk == 'size' else 'ms'}=-1"
+        yield DoctorFinding(WARNING, f"{name}: {risk}", f"Let the group catch up, or keep the records: {keep}")
+    what = f"{name}: {visible(state_text(progress))}."
+    if progress.status == "stuck":
+        where = "" if progress.host is None else f" {visible(progress.client or '')} on {visible(progress.host)}"
+        yield DoctorFinding(WARNING, what, f"Read the log of its consumer{where}. To see the offset: {show}")
+    elif progress.status == "blocked":
+        yield DoctorFinding(WARNING, what, "Find the transaction: ottla txn ls")
+    elif progress.status == "stopped" and progress.kind != "queue" and (progress.behind_s or 0) > IDLE_S:
+        yield DoctorFinding(ADVICE, what, f"Start its consumers. If nobody needs the group: ottla group rm {group}")
 
 
 # --- Collecting and printing findings ---------------------------------------------------------------------------------
@@ -263,6 +308,7 @@ async def _examine_reachable(client: "Client", cluster: "ClusterDescription") ->
         *_overdue(transactions.transactions, now_ms),
         *_hanging(hanging.transactions),
         *await _applications(client, topics),
+        *await _readers(client, cluster, topics),
         *_role_problems(cluster),
         *await _mirrors(client, topics),
     ]
@@ -344,6 +390,7 @@ async def _hidden(client: "Client") -> list[DoctorFinding]:
     """Report what was not examined because the user may not see it."""
     refusals = (
         (ERROR, "topics", await missing_permission(client, "describe", "topic")),
+        (WARNING, "groups", await missing_permission(client, "describe", "group")),
         (WARNING, "transactions", await missing_permission(client, "describe", "transactional-id")),
         (WARNING, "hanging transactions", await missing_permission(client, "read", "topic")),
     )

@@ -46,10 +46,12 @@ from ottla.connect.workers.properties import (
     type_of,
     use_of,
 )
+from ottla.protocol.progress import Progress
 
 from ..cluster.status import updates
 from ..options import confirm
 from ..output import Output, show_document, show_rows, show_table
+from ..progress import lag_text, print_progress, progress_json
 from ..sdk import advised, run_async, with_client
 from .hints import in_group
 
@@ -135,14 +137,14 @@ def _row(each: ConnectorOverview) -> dict[str, Any]:
 def show(name: str, servers: str, group: str, output: Output, watch: bool) -> None:
     """Print a connector with a row for each task. With ``watch``, repeat this every second. Raises NotFound."""
 
-    async def fetch(client: Client) -> tuple[ConnectorOverview, int | None]:
+    async def fetch(client: Client) -> tuple[ConnectorOverview, Progress | None]:
         found = await overview(client, group_of(group))
         if (known := found.connectors.get(name)) is None:
             raise no_connector(name, group)
-        return known, await _lag(client, name) if is_sink(known.properties) else None
+        return known, await _progress(client, name) if is_sink(known.properties) else None
 
-    for connector, lag in updates(lambda: with_client(servers, fetch), watch):
-        _print(connector, lag, output)
+    for connector, progress in updates(lambda: with_client(servers, fetch), watch):
+        _print(connector, progress, output)
         report_retained(name, connector.properties, servers, group_of(group).offsets)
 
 
@@ -152,16 +154,16 @@ def no_connector(name: str, group: str) -> NotFound:
     return NotFound(f"the workers have no connector {name}.", hint=hint)
 
 
-async def _lag(client: Client, name: str) -> int | None:
+async def _progress(client: Client, name: str) -> Progress | None:
     try:
-        return (await client.admin.describe_group(f"connect-{name}")).lag
+        return (await client.admin.describe_group(f"connect-{name}")).progress
     except OttlaError as error:
         if error.code != "OTTLA-GROUP-ID-NOT-FOUND":  # otherwise the sink has not started yet
             eprint(f"The lag is unknown: {error}")
         return None
 
 
-def _print(each: ConnectorOverview, lag: int | None, output: Output) -> None:
+def _print(each: ConnectorOverview, progress: Progress | None, output: Output) -> None:
     tasks = [
         {
             "task": number,
@@ -177,15 +179,17 @@ def _print(each: ConnectorOverview, lag: int | None, output: Output) -> None:
         about = {
             **_row(each),
             "topics": each.topics,
-            "lag": lag,
+            "lag": None if progress is None else progress.known_lag,
+            "progress": progress_json(progress),
             "config": shown_settings(each.properties),
             "tasks": traces,
         }
         show_document(about, output)
         return
-    behind = "" if lag is None else f"  lag {lag}"
+    behind = "" if progress is None else f"  lag {lag_text(progress)}"
     topics = f"  topics {', '.join(each.topics)}" if each.topics else ""
     print(visible(f"{each.name}  {use_of(each.properties)}  {each.state}{behind}{topics}"))
+    print_progress(progress)
     if tasks:
         show_table(tasks, ("task", "state", "worker", "error"))
     for number, task in each.tasks.items():

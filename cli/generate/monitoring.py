@@ -123,6 +123,21 @@ groups:
       - alert: OttlaLagGrows
         expr: kafka_consumergroup_lag_sum > 10000 and deriv(kafka_consumergroup_lag_sum[30m]) > 0
         for: 30m
+      - alert: OttlaGroupBehind
+        expr: max by (consumergroup, topic) (ottla_group_lag_seconds) > 3600
+        for: 15m
+      - alert: OttlaGroupStuck
+        expr: max by (consumergroup, topic) (ottla_group_stuck_seconds) > 900
+      - alert: OttlaUnreadRecordsAtRisk
+        expr: max by (consumergroup, topic) (ottla_group_retention_risk) > 0
+        for: 1m
+      - alert: OttlaUnreadRecordsDeleted
+        expr: max by (consumergroup, topic) (max_over_time(ottla_group_expired_records[1h])) > 0
+      - alert: OttlaUnfinishedJobsDeleted
+        expr: increase(ottla_queue_expired_total[1h]) > 0
+      - alert: OttlaLagUnknown
+        expr: max by (consumergroup, topic) (ottla_group_unknown_partitions) > 0
+        for: 10m
       - alert: OttlaCertificateExpires
         expr: ottla_tls_expires_seconds < 21 * 86400
         for: 10m
@@ -266,6 +281,12 @@ ROWS: dict[str, tuple[Panel, ...]] = {
             "Lag",
             f"sum(kafka_consumergroup_lag{{{OF_GROUPS}}}) by (consumergroup, topic)",
             "{{consumergroup}} {{topic}}",
+        ),
+        Panel(
+            "Age of the oldest unread record",
+            f"max(ottla_group_lag_seconds{{{OF_GROUPS}}}) by (consumergroup, topic)",
+            "{{consumergroup}} {{topic}}",
+            "s",
         ),
         Panel(
             "Records consumed",

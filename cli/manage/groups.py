@@ -1,5 +1,6 @@
 """`ottla group`: shows consumer groups with their lag, and changes or deletes their committed offsets."""
 
+import asyncio
 import re
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
@@ -15,19 +16,24 @@ from ..cluster.status import updates
 from ..incomplete import leaderless_partitions
 from ..options import confirm
 from ..output import Output, show_document, show_rows, show_table, time_cell
+from ..progress import age_cell, lag_text, now_ms, print_progress, progress_json
 from ..records.positions import parse_targets
 from ..sdk import with_client
 from .queues import count_dead_letters, dead_letters_text
 
 if TYPE_CHECKING:
-    from ottla.client.administration.group_descriptions import GroupDescription, GroupList, OffsetChange
+    from ottla.client.administration.group_descriptions import GroupDescription, GroupList, OffsetChange, ProgressList
     from ottla.client.client import Client
     from ottla.log.model import TopicPartitionKey
+    from ottla.protocol.group_admin import ListedGroup
+    from ottla.protocol.progress import Progress
 
 T = TypeVar("T")
 
-LIST_COLUMNS = ("group", "type", "state", "members")
+LIST_COLUMNS = ("group", "type", "state", "members", "lag", "behind")
 PARTITION_COLUMNS = ("topic", "partition", "committed", "end", "lag", "member")
+OPTIONAL_COLUMNS = ("pending", "behind", "expired", "status")
+"""Shown only if a partition has a value."""
 MEMBER_COLUMNS = ("member", "client", "host", "partitions")
 SPARE_COLUMNS = ("committed", "end")
 NO_OFFSETS = "Its next consumers then skip or repeat records."
@@ -39,12 +45,27 @@ _WHAT = re.compile(r"(?P<topic>[a-zA-Z0-9._-]{1,249})(:(?P<partition>[0-9]{1,9})
 def list_all(servers: str, output: Output) -> None:
     """Print a row for each group. Then raise OttlaError if a coordinator was unavailable, so the list is incomplete."""
     from ottla.client.administration.group_descriptions import listed_document
+    from ottla.protocol.progress import totals_by_group
 
-    async def find(client: "Client") -> "tuple[GroupList, list[str]]":
-        return await client.admin.list_groups(), await leaderless_partitions(client, "__consumer_offsets")
+    async def find(client: "Client") -> "tuple[GroupList, ProgressList, list[str]]":
+        groups, progress = await asyncio.gather(client.admin.list_groups(), client.admin.list_progress())
+        return groups, progress, await leaderless_partitions(client, "__consumer_offsets")
 
-    found, leaderless = with_client(servers, find)
-    show_rows([listed_document(group) for group in found.groups], LIST_COLUMNS, output)
+    def row(group: "ListedGroup") -> dict[str, Any]:
+        progress = totals.get(group.group_id)
+        if output is not Output.table:
+            lag = None if progress is None else progress.known_lag
+            return {**listed_document(group), "lag": lag, "progress": progress_json(progress)}
+        if progress is None:
+            return {**listed_document(group), "lag": None if measured.has_all_groups else "unknown", "behind": None}
+        lag_cell = lag_text(progress) if progress.unknown else progress.lag
+        return {**listed_document(group), "lag": lag_cell, "behind": age_cell(progress)}
+
+    found, measured, leaderless = with_client(servers, find)
+    totals = {each.group: each for each in totals_by_group(measured.progress)}
+    show_rows([row(group) for group in found.groups], LIST_COLUMNS, output)
+    if lost := [visible(each.group) for each in totals.values() if each.expired]:
+        eprint(f"Warning: records were deleted before these groups read them: {some_of(lost)}")
     check_complete(found.unanswered, "groups", leaderless)
 
 
@@ -79,11 +100,19 @@ def seek(
         hint="Name its topics with -t TOPIC, or use --to TOPIC:PARTITION:OFFSET.",
         needs=to_consume(topics if isinstance(target, str) else [topic for topic, _ in target], name),
     )
+    if all(change.before is None for change in plan) and not _exists(servers, name):
+        eprint(f"Warning: there is no group {name}, so this creates it. To list the groups: ottla group ls")
     if not dry_run:
         confirm(f"Change the offsets of {name} for {counted(len(plan), 'partition')}?{_effect(plan)}", yes)
         exact = {(change.topic, change.partition): change.after for change in plan}
         plan = _of_group(servers, name, lambda client: client.admin.set_offsets(name, exact))
     show_rows([_change(change) for change in plan], SEEK_COLUMNS, output)
+
+
+def _exists(servers: str, name: str) -> bool:
+    from ottla.client.administration.group_admin import group_if_any
+
+    return with_client(servers, lambda client: group_if_any(client.admin, name)) is not None
 
 
 def undo_seek(servers: str, name: str, *, dry_run: bool, yes: bool, output: Output) -> None:
@@ -182,19 +211,24 @@ def show_description(
     """Print a group's total lag, its partitions and its members. ``dead_letters`` has a queue's counts by topic."""
     from ottla.client.administration.group_descriptions import classic_members, group_document
 
-    document = group_document(group)
+    document = group_document(group, now_ms())
     if output is not Output.table:
         show_document(document if dead_letters is None else {**document, "dead_letters": dead_letters}, output)
         return
     mixed = classic_members(group)
     print(
-        f"{visible(group.group_id)}  lag {group.lag}  {group.state}  {counted(len(group.members), 'member')}"
+        f"{visible(group.group_id)}  lag {lag_text(group.progress)}  {group.state}  "
+        f"{counted(len(group.members), 'member')}"
         f"{f' ({mixed} classic)' if mixed else ''}  {group.group_type}  epoch {group.epoch}"
     )
+    print_progress(group.progress)
     if document["partitions"]:
-        rows = document["partitions"]
-        pending = ("pending",) if any(row["pending"] is not None for row in rows) else ()
-        show_table(rows, (*PARTITION_COLUMNS, *pending), SPARE_COLUMNS)
+        rows = [
+            row | _progress_cells(each.progress)
+            for row, each in zip(document["partitions"], group.partitions, strict=True)
+        ]
+        optional = [name for name in OPTIONAL_COLUMNS if any(row[name] is not None for row in rows)]
+        show_table(rows, (*PARTITION_COLUMNS, *optional), SPARE_COLUMNS)
     if dead_letters:
         print()
         rows = [{"topic": topic, "dead_letters": dead_letters_text(count)} for topic, count in dead_letters.items()]
@@ -204,6 +238,17 @@ def show_description(
         counts = (None if member.partitions is None else len(member.partitions) for member in group.members)
         members = [{**row, "partitions": count} for row, count in zip(document["members"], counts, strict=True)]
         show_table(members, MEMBER_COLUMNS, ("host",))
+
+
+def _progress_cells(progress: "Progress | None") -> dict[str, Any]:
+    if progress is None:
+        return dict.fromkeys(("behind", "expired", "status"))
+    is_usual = progress.status in ("caught-up", "behind")
+    return {
+        "behind": age_cell(progress),
+        "expired": progress.expired or None,
+        "status": None if is_usual else progress.status,
+    }
 
 
 def _of_group(

@@ -22,6 +22,7 @@ from ..incomplete import check_partitions, leaderless_partitions
 from ..options import confirm, seconds
 from ..output import Output, plain, show_document, show_rows, show_table
 from ..problems import as_not_found
+from ..progress import progress_json
 from ..sdk import with_client
 
 if TYPE_CHECKING:
@@ -34,6 +35,7 @@ WORKER_COLUMNS = ("worker", "client", "host")
 COLUMNS = ("partition", "waiting", "held", "delayed", "dying", "blocked", "oldest_s", "problem")
 KEY_COLUMNS = ("key", "blocked", "partition", "offset")
 JOB_COLUMNS = ("partition", "offset", "attempt", "lock_s", "worker")
+PROGRESS_TIMEOUT_S = 5.0
 LIST_HINT = "List all queues: ottla queue ls"
 
 
@@ -87,10 +89,21 @@ def show(servers: str, topic: str, group: str, watch: bool, output: Output) -> N
 
 
 async def _describe(client: "Client", topic: str, group: str) -> dict[str, Any]:
+    from ottla.client.administration.group_requests import measured_progress
     from ottla.client.administration.queues import queue_document
+    from ottla.protocol.progress import total
 
     document = queue_document(await client.admin.describe_queue(topic, group), int(time.time() * 1000))
-    return {**document, "dead_letters": await count_dead_letters(client, topic, group)}
+    progress = None
+    with suppress(OttlaError, TimeoutError):  # the leaders' figures do not need the coordinator
+        async with asyncio.timeout(PROGRESS_TIMEOUT_S):
+            parts = [each for key, each in (await measured_progress(client.cluster, group)).items() if key[0] == topic]
+        progress = total(parts) if parts else None
+    return {
+        **document,
+        "progress": progress_json(progress),
+        "dead_letters": await count_dead_letters(client, topic, group),
+    }
 
 
 def _show_table(document: dict[str, Any]) -> None:
@@ -98,6 +111,8 @@ def _show_table(document: dict[str, Any]) -> None:
         print(f"{field:<8} {plain(document[field])}")
     print(f"{'dead':<8} {dead_letters_text(document['dead_letters'])}")
     print(f"{'workers':<8} {plain(None if document['workers'] is None else len(document['workers']))}")
+    for warning in (document["progress"] or {}).get("warnings", ()):
+        print(f"Warning: {warning}")
     print()
     columns = [
         name

@@ -16,6 +16,7 @@ from ..incomplete import leaderless_partitions
 from ..options import confirm
 from ..output import Output, show_document, show_rows, show_table
 from ..problems import EXIT_DONE, EXIT_FAILED
+from ..progress import lag_text, print_progress, progress_json
 from ..sdk import with_client
 from .run import load_app
 
@@ -44,7 +45,11 @@ def list_all(servers: str, output: Output) -> None:
 
 def _row(found: Application) -> dict[str, Any]:
     tasks = sum(task.state != STANDBY for worker in found.workers for task in worker.tasks)
-    return {"application": found.name, "workers": len(found.workers), "tasks": tasks, "lag": found.lag}
+    return {"application": found.name, "workers": len(found.workers), "tasks": tasks, "lag": _known_lag(found)}
+
+
+def _known_lag(found: Application) -> int | None:
+    return found.lag if found.progress is None else found.progress.known_lag
 
 
 def top(servers: str, name: str, watch: bool, output: Output) -> None:
@@ -65,9 +70,18 @@ def top(servers: str, name: str, watch: bool, output: Output) -> None:
 def _show(found: Application, output: Output) -> None:
     if output is not Output.table:
         workers = [msgspec.to_builtins(worker) for worker in found.workers]
-        show_document({"application": found.name, "lag": found.lag, "workers": workers}, output)
+        show_document(
+            {
+                "application": found.name,
+                "lag": _known_lag(found),
+                "progress": progress_json(found.progress),
+                "workers": workers,
+            },
+            output,
+        )
         return
-    print(f"{visible(found.name)}  lag {found.lag}  {counted(len(found.workers), 'worker')}")
+    print(f"{visible(found.name)}  lag {lag_text(found.progress)}  {counted(len(found.workers), 'worker')}")
+    print_progress(found.progress)
     rows = [
         {"worker": worker.address or worker.worker, "host": worker.host, **msgspec.to_builtins(task)}
         for worker in found.workers

@@ -5,6 +5,8 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
 
+from msgspec import structs
+
 from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.log.model import BrokerId, Offset, TopicId, TopicIdPartition, TopicPartitionKey
 from ottla.protocol.committed_offsets import (
@@ -35,6 +37,7 @@ from ottla.protocol.group_admin import (
 from ottla.protocol.message import CONSUMER, PIECE, SHARE, STREAMS, pieces
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.protocol.offsets import EARLIEST, LATEST, OffsetResult
+from ottla.protocol.progress import Kind, Progress, ProgressQuery, is_complete, of_lag
 from ottla.protocol.requests import ErrorResponse
 from ottla.protocol.saved_offsets import DescribeUndoRequest, OffsetsUndo, UndoDescribed, UndoOffsetsRequest
 from ottla.protocol.streams_groups import StreamsGroupDescribeRequest, StreamsGroupDescribeResponse
@@ -50,11 +53,12 @@ from .group_descriptions import (
     GroupMember,
     GroupPartition,
     OffsetChange,
+    ProgressList,
+    with_progress,
     without_coordinator,
 )
-from .group_requests import check_group, check_response, send_to_coordinator
+from .group_requests import check_group, check_response, measured_progress, send_to_coordinator
 from .offset_targets import OffsetTarget, SetTo, changes, check_to, check_topic_partition, partitions_of
-from .repartition_lag import repartition_lags
 from .requests import ask_broker, on_live_brokers
 from .share_groups import describe_share_group, remove_progress, reset_share_offsets, share_progress
 
@@ -62,21 +66,6 @@ LIST_TIMEOUT_S = 15.0
 LIST_ATTEMPT_S = 3.0
 ENDS_TIMEOUT_S = 8.0
 NAMES_TIMEOUT_S = 15.0
-
-
-def _is_behind(
-    committed: Mapping[TopicPartitionKey, FetchedOffset],
-    ends: Mapping[TopicPartitionKey, Offset | None],
-    topic_partition: TopicPartitionKey,
-) -> bool:
-    found, end = committed.get(topic_partition), ends.get(topic_partition)
-    return end is not None and (0 if found is None else found.offset or 0) < end
-
-
-def _lag(committed: Offset | None, start: Offset | None, end: Offset | None) -> int | None:
-    if end is None or (committed is None and start is None and end > 0):
-        return None
-    return max(0, end - max(committed or 0, start or 0))
 
 
 def _assigned(assignment: bytes, sizes: Mapping[str, int]) -> tuple[TopicPartitionKey, ...] | None:
@@ -143,43 +132,73 @@ class GroupAdmin:
         )
         if described is None:
             raise no_group(group)
+        # Before the offsets are read, so that these are never older than a lag of 0.
+        measured = await measured_progress(self._cluster, group)
         if described.group_type == SHARE:
-            return described
-        owners = {
-            topic_partition: member.member_id
-            for member in described.members
-            for topic_partition in member.partitions or ()
-        }
-        fetched = await self._fetched(group, with_pending=True)
+            partitions = {(each.topic, each.partition): each for each in described.partitions}
+        else:
+            partitions = await self._committed_partitions(described)
+        for key in measured.keys() - partitions.keys():
+            partitions[key] = GroupPartition(*key, measured[key].committed, None, None, None)
+        kind = next((each.kind for each in measured.values()), "queue" if described.group_type == SHARE else "group")
+        rest = [each for key, each in partitions.items() if key not in measured or measured[key].unknown]
+        measured |= await self._by_offsets(described, kind, rest, measured)
+        found = await map_in_turns(lambda key: with_progress(partitions[key], measured[key]), sorted(partitions), PIECE)
+        return replace(described, partitions=tuple(found))  # in turns, since a node runs this for its REST API
+
+    async def _committed_partitions(self, described: GroupDescription) -> dict[TopicPartitionKey, GroupPartition]:
+        owners = {key: member.member_id for member in described.members for key in member.partitions or ()}
+        fetched = await self._fetched(described.group_id, with_pending=True)
         committed = {(found.topic, found.partition): found for found in fetched.partitions}
-        topic_partitions = sorted({*committed, *owners})
-        ends = await self._offsets(topic_partitions, LATEST)
-        starts = await self._offsets(
-            (topic_partition for topic_partition in topic_partitions if _is_behind(committed, ends, topic_partition)),
-            EARLIEST,
-        )
 
-        def describe(topic_partition: TopicPartitionKey) -> GroupPartition:
-            found, end = committed.get(topic_partition), ends.get(topic_partition)
-            offset = None if found is None else found.offset
-            lag = _lag(offset, starts.get(topic_partition), end)
-            text, pending = ("", None) if found is None else (found.metadata, found.pending)
-            return GroupPartition(*topic_partition, offset, end, lag, owners.get(topic_partition), text, pending)
+        def describe(key: TopicPartitionKey) -> GroupPartition:
+            found = committed.get(key) or FetchedOffset(*key)
+            return GroupPartition(*key, found.offset, None, None, owners.get(key), found.metadata, found.pending)
 
-        partitions = await map_in_turns(describe, topic_partitions, PIECE)  # a node runs this for its REST API
-        return replace(described, partitions=await self._without_watermarks(partitions))
+        keys = list({*committed, *owners})
+        return dict(zip(keys, await map_in_turns(describe, keys, PIECE), strict=True))
 
-    async def _without_watermarks(self, partitions: Sequence[GroupPartition]) -> tuple[GroupPartition, ...]:
-        unread = {
-            (each.topic, each.partition): range(each.end - each.lag, each.end)
-            for each in partitions
-            if each.lag and each.end is not None
-        }
-        lags = await repartition_lags(self._cluster, unread)
-        return tuple(
-            replace(each, lag=lags[key]) if (key := (each.topic, each.partition)) in lags else each
-            for each in partitions
-        )
+    async def _by_offsets(
+        self,
+        described: GroupDescription,
+        kind: Kind,
+        partitions: Sequence[GroupPartition],
+        measured: Mapping[TopicPartitionKey, Progress],
+    ) -> dict[TopicPartitionKey, Progress]:
+        """Return the lag where the coordinator has none: it is of an older release, or a leader was missing."""
+        keys = [(each.topic, each.partition) for each in partitions if kind != "queue"]
+        ends, starts = await asyncio.gather(self._offsets(keys, LATEST), self._offsets(keys, EARLIEST))
+
+        def progress(partition: GroupPartition) -> Progress:
+            key, lag, expired = (partition.topic, partition.partition), partition.lag, 0
+            end, start = ends.get(key, partition.end), starts.get(key)
+            if end is not None and start is not None:
+                position = start if partition.committed is None else partition.committed
+                lag, expired = max(0, end - max(position, start)), max(0, start - position)
+            if lag is None and key in measured:
+                return measured[key]
+            found = of_lag(described.group_id, *key, kind, lag, expired)
+            return structs.replace(found, members=len(described.members), committed=partition.committed, end=end)
+
+        return {(each.topic, each.partition or 0): each for each in await map_in_turns(progress, partitions, PIECE)}
+
+    async def list_progress(self, topic: str | None = None) -> ProgressList:
+        """Return the progress of all groups and queues by topic, or of those that read ``topic``.
+
+        Above 2,000 partitions of groups on a node, the figures are up to a minute old. Raises ConnectFailed.
+        """
+        request = ListGroupsRequest(types=(SHARE,), progress=ProgressQuery(None, topic or ""))
+
+        async def ask(broker: BrokerId) -> ListGroupsResponse | None:
+            with suppress(OttlaError):
+                response = await ask_broker(self._cluster, broker, request, ENDS_TIMEOUT_S)
+                return response if isinstance(response, ListGroupsResponse) else None
+            return None
+
+        responses = list(filter(None, (await on_live_brokers(self._cluster, ask)).values()))
+        rows = {(each.group, each.topic): each for response in responses for each in response.progress}
+        coverages = [each.coverage for each in responses if each.coverage is not None]
+        return ProgressList(tuple(rows[key] for key in sorted(rows)), is_complete(coverages))
 
     async def _describe_consumer(self, group: str) -> GroupDescription | None:
         request = ConsumerGroupDescribeRequest((group,))
@@ -290,6 +309,8 @@ class GroupAdmin:
         topics: dict[str, list[int]] = {}
         for topic, number in topic_partitions:
             topics.setdefault(topic, []).append(number)
+        if not topics:
+            return {}
         with suppress(OttlaError):  # the cached metadata may suffice
             await self._cluster.refresh(topics)  # a cached topic may have been recreated
         keys: dict[TopicIdPartition, TopicPartitionKey] = {}

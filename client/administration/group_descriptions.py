@@ -1,12 +1,13 @@
 """Descriptions of consumer groups, as objects and as JSON documents. The command line and HTTP share the documents."""
 
 from collections.abc import Iterable, Mapping
-from dataclasses import dataclass
+from dataclasses import dataclass, field, replace
 from typing import Any
 
 from ottla.log.model import BrokerId, Offset, TopicPartitionKey
 from ottla.protocol.group_admin import ListedGroup
 from ottla.protocol.message import CONSUMER
+from ottla.protocol.progress import Progress, json_of, total
 
 
 @dataclass(frozen=True, slots=True)
@@ -28,10 +29,11 @@ class GroupPartition:
       unfinished record.
     * ``end``: the high watermark, or None if the leader did not respond.
     * ``lag``: the number of retained offsets from ``committed`` to ``end``; without a commit, all retained offsets.
-      None if the leader did not respond. In a share group, finished records do not count. In a repartition topic of
-      Streams, the count begins at the first record that is not a watermark.
+      None if the leader did not respond. In a share group, finished records do not count. The count begins at the
+      first record that a consumer would get, so not at a transaction marker or a watermark of Streams.
     * ``member``: the id of the member that the partition is assigned to, or None. Always None in a share group.
     * ``pending``: a newer offset that counts once its transaction is committed, or None.
+    * ``progress``: how old the backlog is, how fast it is read, and what has expired.
     """
 
     topic: str
@@ -42,6 +44,7 @@ class GroupPartition:
     member: str | None
     metadata: str = ""
     pending: Offset | None = None
+    progress: Progress | None = field(default=None, compare=False, repr=False)
 
 
 @dataclass(frozen=True, slots=True)
@@ -88,6 +91,28 @@ class GroupDescription:
         """The total lag of the partitions whose lag is known."""
         return sum(partition.lag or 0 for partition in self.partitions)
 
+    @property
+    def known_lag(self) -> int | None:
+        """The total lag, or None if that of a partition is unknown."""
+        return None if any(partition.lag is None for partition in self.partitions) else self.lag
+
+    @property
+    def progress(self) -> Progress | None:
+        """The sum of the partitions' progress, or None if the group has no partitions."""
+        parts = [partition.progress for partition in self.partitions if partition.progress is not None]
+        return total(parts) if parts else None
+
+
+@dataclass(frozen=True, slots=True)
+class ProgressList:
+    """The progress of groups, summed by group and topic.
+
+    Unless ``has_all_groups``, some are missing because their coordinators have not reported them.
+    """
+
+    progress: tuple[Progress, ...]
+    has_all_groups: bool
+
 
 @dataclass(frozen=True, slots=True)
 class OffsetChange:
@@ -110,6 +135,11 @@ class OffsetChange:
         return self.end - self.after
 
 
+def with_progress(partition: GroupPartition, progress: Progress) -> GroupPartition:
+    """Return a partition with the figures of its progress record."""
+    return replace(partition, end=progress.end, lag=progress.known_lag, progress=progress)
+
+
 def listed_document(group: ListedGroup) -> dict[str, Any]:
     """Return a listed group as a JSON document."""
     return {
@@ -121,7 +151,7 @@ def listed_document(group: ListedGroup) -> dict[str, Any]:
     }
 
 
-def group_document(group: GroupDescription) -> dict[str, Any]:
+def group_document(group: GroupDescription, now_ms: int) -> dict[str, Any]:
     """Return a group's full description as a JSON document."""
     return {
         "group": group.group_id,
@@ -130,8 +160,9 @@ def group_document(group: GroupDescription) -> dict[str, Any]:
         "epoch": group.epoch,
         "assignor": group.assignor,
         "lag": group.lag,
+        "progress": json_of(group.progress, now_ms),
         "members": [_member_document(member) for member in group.members],
-        "partitions": [_partition_document(partition) for partition in group.partitions],
+        "partitions": [_partition_document(partition, now_ms) for partition in group.partitions],
     }
 
 
@@ -153,7 +184,7 @@ def _member_document(member: GroupMember) -> dict[str, Any]:
     }
 
 
-def _partition_document(partition: GroupPartition) -> dict[str, Any]:
+def _partition_document(partition: GroupPartition, now_ms: int) -> dict[str, Any]:
     return {
         "topic": partition.topic,
         "partition": partition.partition,
@@ -163,6 +194,7 @@ def _partition_document(partition: GroupPartition) -> dict[str, Any]:
         "member": partition.member,
         "metadata": partition.metadata,
         "pending": partition.pending,
+        "progress": json_of(partition.progress, now_ms),
     }
 
 

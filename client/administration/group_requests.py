@@ -3,11 +3,19 @@
 import asyncio
 from typing import TypeVar
 
+from ottla.log.model import TopicPartitionKey
 from ottla.protocol.backups import QueueRestored
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
+from ottla.protocol.group_admin import (
+    FindCoordinatorRequest,
+    FindCoordinatorResponse,
+    ListGroupsRequest,
+    ListGroupsResponse,
+)
 from ottla.protocol.groups import GroupRequest, GroupResponse
+from ottla.protocol.message import SHARE
 from ottla.protocol.mirrors import MirrorQueueRequest
+from ottla.protocol.progress import Progress, ProgressQuery
 from ottla.protocol.requests import ErrorResponse
 from ottla.protocol.saved_offsets import DescribeUndoRequest, UndoDescribed, UndoOffsetsRequest
 
@@ -59,6 +67,13 @@ async def send_to_coordinator(cluster: Cluster, group: str, request: Coordinator
             raise problem
         await asyncio.sleep(pause_s)
         attempt += 1
+
+
+async def measured_progress(cluster: Cluster, group: str) -> dict[TopicPartitionKey, Progress]:
+    """Have a group's coordinator measure its progress. One of an older release returns none. Raises OttlaError."""
+    request = ListGroupsRequest(types=(SHARE,), progress=ProgressQuery(group))  # an older one then lists few groups
+    response = await send_to_coordinator(cluster, group, request, ListGroupsResponse)
+    return {(each.topic, each.partition or 0): each for each in response.progress}
 
 
 async def _send_once(cluster: Cluster, group: str, request: CoordinatorRequest) -> GroupResponse:

@@ -24,8 +24,8 @@ from ottla.protocol.share_groups import (
 
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError, RequestFailed
-from .group_descriptions import GroupDescription, GroupMember, GroupPartition, OffsetChange
-from .group_requests import check_response, send_to_coordinator
+from .group_descriptions import GroupDescription, GroupMember, GroupPartition, OffsetChange, with_progress
+from .group_requests import check_response, measured_progress, send_to_coordinator
 
 AT_ONCE = 16
 
@@ -72,7 +72,12 @@ async def describe_share_groups(cluster: Cluster, groups: Iterable[str]) -> list
 
     async def describe(group: str) -> GroupDescription | None:
         try:
-            return await describe_share_group(cluster, group)
+            found, measured = await describe_share_group(cluster, group), await measured_progress(cluster, group)
+            partitions = [
+                with_progress(GroupPartition(*key, each.committed, None, None, None), each)
+                for key, each in measured.items()
+            ]
+            return replace(found, partitions=tuple(partitions)) if partitions else found
         except RequestFailed as error:
             if error.error is not ErrorCode.GROUP_ID_NOT_FOUND:
                 raise

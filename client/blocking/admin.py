@@ -26,6 +26,7 @@ class Admin(BlockingWrapper):
     offsets_for_time = blocking(_admin.Admin.offsets_for_time)
     list_groups = blocking(_admin.Admin.list_groups)
     describe_group = blocking(_admin.Admin.describe_group)
+    list_progress = blocking(_admin.Admin.list_progress)
     delete_group = blocking(_admin.Admin.delete_group)
     set_offsets = blocking(_admin.Admin.set_offsets)
     undo_offsets = blocking(_admin.Admin.undo_offsets)

@@ -393,6 +393,10 @@ class PartitionLog:
         segments = self._segments.from_offset(offset)
         return sum(segment.size_bytes - segment.position_of(max(offset, segment.base_offset)) for segment in segments)
 
+    def age_timestamp_ms_of(self, offset: Offset) -> int | None:
+        """Return the time from which ``retention.ms`` counts for the local segment with ``offset``."""
+        return self._segments.containing(offset).age_timestamp_ms
+
     def loading(self, offset: Offset, max_bytes: int) -> Callable[[], None]:
         """Return a function that prefetches ``max_bytes`` from ``offset`` into the page cache, for a later ``read``.
 

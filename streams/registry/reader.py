@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ottla.client import Client, ConsumerRecord, GroupDescription, OttlaError
+from ottla.client import Client, ConsumerRecord, GroupDescription, OttlaError, Progress
 from ottla.client.spi.cluster import check_permission
 
 from ..runtime.watermarks import InputProgress, MaxEventTime
@@ -141,6 +141,7 @@ class Application(NamedTuple):
     name: str
     workers: tuple[WorkerEntry, ...]
     lag: int
+    progress: Progress | None = None
 
 
 async def applications(client: Client) -> list[Application]:
@@ -162,4 +163,4 @@ async def _application(client: Client, name: str) -> Application:
     entries = await read_registry(client, name)
     group: GroupDescription = await client.admin.describe_group(name)
     members = {member.member_id for member in group.members}  # a killed worker has left its entry
-    return Application(name, tuple(entry for entry in entries if entry.member in members), group.lag)
+    return Application(name, tuple(entry for entry in entries if entry.member in members), group.lag, group.progress)

@@ -113,6 +113,11 @@ def of_topic(request: Any, image: MetadataImage) -> Iterable[str]:
     return (request.topic,) if request.topic else ()
 
 
+def of_progress(request: Any, image: MetadataImage) -> Iterable[str]:
+    """Return the group whose progress the request asks for, if it names one."""
+    return () if request.progress is None or request.progress.group is None else (request.progress.group,)
+
+
 def if_keys(request: Any, image: MetadataImage) -> Iterable[str | None]:
     """Return the topic to authorize if any lookup has a key. A lookup without one only checks that the index works."""
     has_keys = any(lookup.key is not None for lookup in request.lookups)

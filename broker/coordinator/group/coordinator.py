@@ -2,13 +2,12 @@
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping, Sequence, Set
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import suppress
 from functools import partial
-from heapq import nsmallest
 from itertools import chain
 from math import inf
-from typing import Any, NamedTuple
+from typing import Any
 
 import structlog
 from msgspec.structs import replace
@@ -21,14 +20,13 @@ from ottla.common.tasks import cancel_and_wait
 from ottla.log.batch.batch_format import HEADER_SIZE, MAGIC
 from ottla.log.batch.markers import Marker, read_marker
 from ottla.log.batch.records import RecordBatch, batches_in
-from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicIdPartition, TopicPartitionKey
+from ottla.log.model import LeaderEpoch, Offset, TopicId
 from ottla.protocol.committed_offsets import OffsetFetchRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.groups import GroupResponse
 from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
 from ottla.protocol.message import GROUP_ID_BYTES_MAX, pieces
 from ottla.protocol.primitives import Malformed
-from ottla.protocol.subscriptions import decode_assignment_by_topic
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.image import NO_SECURITY, Topic
 from ottla.raft.metadata.image_changes import changed_topics, replaced_topics
@@ -45,18 +43,16 @@ from ..state_machine import CoordinatorBatch, EncodedRecord, TransactionalProduc
 from . import migration, undo
 from .assigned_partitions import NO_PARTITIONS
 from .classic import SESSION
-from .classic_state import CONSUMERS, ClassicGroup
+from .classic_state import ClassicGroup
 from .consumer_state import ConsumerGroupState
 from .decision import INTERNAL_TOPIC, GroupLimits, GroupResult, OneGroupRequest, coordinator_error, refusal
-from .group_table import GroupTable
 from .matched_topics import MatchedTopics
-from .offsets import is_of_current_topic, must_wait
+from .offsets import must_wait
 from .records import GroupRecord, OffsetCommitKey, decode_offset_commit, decode_record, encode_key, encode_value
 from .saved_offsets import TRASHED
 from .shard import GroupCoordinatorShard
 from .share.offsets import StateChanges, StateDeletion, StateInitialization
 from .share.state import ShareGroupState
-from .streams.describe import partitions_of
 from .streams.state import StreamsGroupState
 from .targets import MEMBER_SIZE
 
@@ -693,77 +689,3 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
             "Rebalances since the groups were loaded here",
             sum(s.rebalances for s in shards),
         )
-
-
-# --- committed offsets and assignments, for the metrics ---------------------------------------------------------------
-
-
-class GroupProgress(NamedTuple):
-    """A group's member count, and its committed offsets in topics that exist.
-
-    ``assigned`` has its members' partitions. A group of the consumer protocol has them in ``assigned_by_id`` instead.
-    """
-
-    group_id: str
-    members: int
-    committed: Mapping[TopicPartitionKey, Offset]
-    assigned: frozenset[TopicPartitionKey] = frozenset()
-    assigned_by_id: Set[TopicIdPartition] = frozenset()
-
-
-PIECE_OFFSETS = 4_000
-GROUP_AS_OFFSETS = 8
-"""The lag is computed for PIECE_OFFSETS offsets at once. Each group counts as GROUP_AS_OFFSETS further ones."""
-
-
-def progress_in_pieces(
-    tables: Sequence[GroupTable], groups_max: int, offsets_max: int, of_group_max: int
-) -> Iterator[list[GroupProgress]]:
-    """Yield the committed offsets and assignments of groups in short lists, between which the tables may change.
-
-    It covers the first ``groups_max`` groups by name, up to ``offsets_max`` partitions in total. A group with more than
-    ``of_group_max`` partitions is left out, since it would block the event loop for too long.
-    """
-    found: list[GroupProgress] = []
-    left, in_piece = offsets_max, 0
-    for group_id in nsmallest(groups_max, list(chain.from_iterable(table.ids() for table in tables))):
-        if (table := next((table for table in tables if group_id in table), None)) is None:
-            continue
-        group = table.groups.get(group_id)
-        assigned = _assigned(table, group)
-        by_id = group.taken if isinstance(group, ConsumerGroupState) else NO_PARTITIONS
-        size = max(len(table.offsets.of(group_id)), len(assigned), len(by_id))
-        if size > of_group_max:
-            continue
-        if (left := left - size) < 0:
-            break
-        members = 0 if group is None else len(group.members)
-        found.append(GroupProgress(group_id, members, _committed(table, group_id), assigned, by_id))
-        if (in_piece := in_piece + size + GROUP_AS_OFFSETS) >= PIECE_OFFSETS:
-            yield found
-            found, in_piece = [], 0
-    yield found
-
-
-def _assigned(table: GroupTable, group: object) -> frozenset[TopicPartitionKey]:
-    """Return the partitions of the members of a classic group or a streams group."""
-    found: set[TopicPartitionKey] = set()
-    if isinstance(group, ClassicGroup) and group.protocol_type == CONSUMERS:
-        for member in group.members.values():
-            with suppress(ValueError):  # the group's leader may send any bytes
-                found.update(
-                    (name, n) for name, numbers in decode_assignment_by_topic(member.assignment) for n in numbers
-                )
-    elif isinstance(group, StreamsGroupState) and group.topology is not None:
-        tasks = [task for member in group.members.values() for task in member.current.assigned.active]
-        for each in partitions_of(tasks, group.topology, table.find_topic):
-            found.update((each.topic, number) for number in each.partitions)
-    return frozenset(found)
-
-
-def _committed(table: GroupTable, group_id: str) -> dict[TopicPartitionKey, Offset]:
-    found: dict[TopicPartitionKey, Offset] = {}
-    for topic_partition, value in table.offsets.of(group_id).items():
-        if value.offset >= 0 and is_of_current_topic(topic_partition, value, table.find_topic):
-            found[topic_partition] = value.offset
-    return found

@@ -1,5 +1,6 @@
 // The connectors of the workers: what they copy, and whether they do.
 import { Action, Command, Confirm, Dialog, Loaded, Problem, Sort, go, html, link, useEffect, usePages, usePoll, useRefusal, useState } from './parts.js';
+import { GroupHeadline } from './readers.js';
 import { send } from './api.js';
 import { Dead, DeadLetters, Topics } from './programs.js';
 import { whole } from './text.js';
@@ -81,7 +82,7 @@ export function Connector({ name, query }) {
   const verbs = isIdle ? ['resume', 'stop'].slice(0, poll.data.state === 'PAUSED' ? 2 : 1) : ['pause', 'stop', 'restart'];
   return html`<div class="head"><h1>${name}</h1>${poll.data && verbs.map((each) => html`<${Action} refusal=${refusal} key=${each} onClick=${() => setVerb(each)}>${CHANGES[each][0]}<//>`)}
       ${poll.data && html`<${Action} refusal=${refusal} class="danger" onClick=${() => setVerb('rm')}>Remove<//>`}</div>
-    <${Loaded} of=${poll}>${(found) => html`<dl class="facts"><div><dt>State</dt><dd><${State} state=${found.state} /></dd></div>
+    <${Loaded} of=${poll}>${(found) => html`${found.type === 'sink' && html`<${GroupHeadline} group=${`connect-${name}`} />`}<dl class="facts"><div><dt>State</dt><dd><${State} state=${found.state} /></dd></div>
         <div><dt>${found.type === 'sink' ? 'Sink' : 'Source'}</dt><dd class="wrap">${found.use}</dd></div>
         ${found.type === 'sink' && html`<div><dt>Lag</dt><dd><a href=${link('groups', `connect-${name}`)}>${whole(found.lag)}</a></dd></div>`}
         <${Dead} count=${found.dead_letters} topic=${`dlq.connect-${name}`} /></dl>

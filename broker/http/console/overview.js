@@ -1,27 +1,18 @@
 import { Stat, Loaded, html, link, useMetrics, usePoll } from './parts.js';
+import { UrgentGroups, atLeast } from './readers.js';
 import { byteRate, bytes, countRate, counted, fraction, rate, whole } from './text.js';
 
 const PROBLEMS_SHOWN = 5;
 
 function Busiest() {
   const busy = usePoll('v1/topics?sort=-records_per_s&limit=100');
-  const behind = usePoll('v1/topics?sort=-lag&limit=5');
   return html`<h2>Busiest topics</h2>
     <${Loaded} of=${busy}>${({ topics }) => topics.length === 0
       ? html`<p class="empty">No topics yet. Create one: <code>curl -d '{"topic": "orders"}' -H 'content-type: application/json' ${location.origin}/v1/topics</code></p>`
       : html`<table><tbody>${topics.filter((row) => !row.application).slice(0, 5).map((row) => html`<tr class="row" key=${row.topic}>
           <td><a href=${link('topics', row.topic)}>${row.topic}</a></td>
           <td class="number">${rate(row.records_per_s, counted)}</td><td class="number small">${rate(row.bytes_per_s, bytes)}</td></tr>`)}</tbody></table>`}<//>
-    <h2>Lagging groups</h2>
-    <${Loaded} of=${behind}>${({ topics }) => {
-      const rows = topics.flatMap((row) => row.groups.map((group) => ({ ...group, topic: row.topic }))).filter((row) => row.lag > 0);
-      rows.sort((a, b) => b.lag - a.lag);
-      return rows.length === 0
-        ? html`<p class="soft">No group has lag.</p>`
-        : html`<table><tbody>${rows.slice(0, 5).map((row) => html`<tr class="row" key=${`${row.group} ${row.topic}`}>
-            <td><a href=${link('groups', row.group)}>${row.group}</a></td><td class="soft wrap">in ${row.topic}</td>
-            <td class="number">${counted(row.lag)}</td></tr>`)}</tbody></table>`;
-    }}<//>`;
+    <h2>Lagging groups</h2><${UrgentGroups} />`;
 }
 
 const last = (series) => series?.at(-1)?.value ?? null;
@@ -46,7 +37,7 @@ export function Overview() {
         <${Stat} name="Bytes in" value=${rate(cluster.bytes_in_per_s ?? last(before.bytes_in), bytes)} series=${before.bytes_in || []} show=${byteRate} />
         <${Stat} name="Bytes out" value=${rate(cluster.bytes_out_per_s ?? last(before.bytes_out), bytes)} series=${before.bytes_out || []} show=${byteRate} />
         <${Stat} name="Records in" value=${rate(cluster.records_per_s ?? last(before.records_in))} series=${before.records_in || []} show=${countRate} />
-        <${Stat} name="Consumer lag" value=${whole(cluster.lag)} series=${endingWith(before.lag || [], cluster.lag)} />
+        <${Stat} name="Consumer lag" value=${atLeast(cluster.lag, cluster.has_all_lag)} series=${endingWith(before.lag || [], cluster.lag)} />
         <${Stat} name="Requests" value=${rate(last(before.requests))} series=${before.requests || []} show=${countRate} />
         <${Stat} name="Produce p99" value=${slow === null ? '–' : milliseconds(slow)} series=${before.produce_p99_ms || []} show=${milliseconds} />
         <${Stat} name="CPU" value=${last(before.cpu) === null ? '–' : percent(last(before.cpu))} series=${before.cpu || []} show=${percent} least=${0.1} />

@@ -132,19 +132,6 @@ export function useMetrics(query = '') {
   return Object.fromEntries(Object.entries(series).map(([name, values]) => [name, values.slice(begins - STEPS)]));
 }
 
-const HISTORY = 60;
-
-// The last points of a metric, since the page was opened.
-export function useHistory(value, at) {
-  const kept = useRef([]);
-  const last = useRef(0);
-  if (at !== last.current && value !== null && value !== undefined) {
-    last.current = at;
-    kept.current = [...kept.current.slice(1 - HISTORY), { at, value }];
-  }
-  return kept.current;
-}
-
 // A metric with its name, and optionally a chart of its points.
 export function Stat({ name, value, series, tone, show = whole, least }) {
   return html`<div><dt>${name}</dt><dd class=${tone || ''}>${value}${series !== undefined && html`<${Chart} points=${series} label=${name} show=${show} least=${least} />`}</dd></div>`;

@@ -1,6 +1,7 @@
 // Streams applications: their workers and tasks, and what they read, keep and write.
 import { Loaded, Sort, html, link, usePages, usePoll } from './parts.js';
 import { Dead, DeadLetters, Topics } from './programs.js';
+import { GroupHeadline } from './readers.js';
 import { whole } from './text.js';
 
 const TONES = { running: 'good', loading: 'warn', stopped: 'soft' };
@@ -30,7 +31,7 @@ export function Applications({ query, setQuery }) {
 
 export function Application({ name }) {
   const poll = usePoll(`v1/streams/${encodeURIComponent(name)}`);
-  return html`<h1>${name}</h1><${Loaded} of=${poll}>${({ state, lag, dead_letters: dead, workers, parts }) => {
+  return html`<h1>${name}</h1><${GroupHeadline} group=${name} /><${Loaded} of=${poll}>${({ state, lag, dead_letters: dead, workers, parts }) => {
     const tasks = workers.flatMap((worker) => worker.tasks.map((task) => ({ ...task, worker })));
     return html`<dl class="facts"><div><dt>State</dt><dd class=${TONES[state]}>${state}</dd></div><div><dt>Workers</dt><dd>${whole(workers.length)}</dd></div>
         <div><dt>Lag</dt><dd>${lag === null ? 'unknown' : html`<a href=${link('groups', name)}>${whole(lag)}</a>`}</dd></div><${Dead} count=${dead} topic=${`dlq.streams-${name}`} /></dl>

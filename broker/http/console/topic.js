@@ -1,4 +1,5 @@
 import { Action, Confirm, Loaded, Paged, go, html, link, usePoll, useRefusal, useState } from './parts.js';
+import { Readers } from './readers.js';
 import { Records } from './records.js';
 import { TopicHistory } from './history.js';
 import { AddPartitions, Settings, Warnings } from './topic_settings.js';
@@ -39,8 +40,7 @@ export function Topic({ name, tab = 'records', query, setQuery }) {
         <${AddPartitions} topic=${name} partitions=${topic.partitions.length} done=${poll.refresh} />`
       : tab === 'settings' && topic.settings_hidden ? html`<p class="empty">To see the settings, you need this: <code>ottla acl grant NAME describe-configs topic:${name}</code></p>`
       : tab === 'settings' ? html`<${Settings} topic=${name} settings=${topic.settings} done=${poll.refresh} />`
-      : tab === 'groups' ? (topic.groups.length === 0 ? html`<p class="empty">No group reads this topic.</p>`
-        : html`<${Paged} rows=${topic.groups} noun="groups">${(page) => html`<table><tbody>${page.map((each) => html`<tr class="row" key=${each.group}><td><a href=${link('groups', each.group)}>${each.group}</a></td><td class="number">lag ${whole(each.lag)}</td></tr>`)}</tbody></table>`}<//>`)
+      : tab === 'groups' ? html`<${Readers} topic=${topic} />`
       : html`<${Records} topic=${name} partitions=${topic.partitions.length} key=${name} query=${query} setQuery=${setQuery} />`}<//>
     ${deleting && html`<${Delete} topic=${name} close=${() => setDeleting(false)} />`}`;
 }

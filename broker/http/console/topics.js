@@ -1,5 +1,6 @@
 import { Action, Command, Dialog, Loaded, Problem, Sort, go, html, link, usePages, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
+import { atLeast } from './readers.js';
 import { bytes, counted, rate, whole } from './text.js';
 
 function NewTopic({ close, mayCreateAll }) {
@@ -35,9 +36,9 @@ export function Topics({ query, setQuery }) {
   return html`<div class="head"><h1>Topics</h1><a href=${link('trash')}>Trash</a><${Action} refusal=${refusal} class="main" onClick=${() => setCreating(true)}>New topic<//></div>
     <div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => change({ match: event.target.value })} /></label>
       <label>Internal topics<select value=${internal} onChange=${(event) => change({ internal: event.target.value })}><option value="">hidden</option><option value="1">shown</option></select></label></div>
-    <${Loaded} of=${poll}>${({ topics, total }) => total === 0
+    <${Loaded} of=${poll}>${({ topics, total, unanswered, has_all_groups: hasAllGroups }) => total === 0
       ? html`<p class="empty">${match ? 'No topic matches.' : 'No topics yet.'}</p>`
-      : html`<table><thead><tr><${Sort} by=${by} name="topic">Name<//><${Sort} by=${by} name="partitions" number small>Partitions<//><${Sort} by=${by} name="records" number small>Records<//>
+      : html`${unanswered.map((each) => html`<p class="note" key=${each.node}>The figures of n${each.node} are unknown: ${each.problem}</p>`)}<table><thead><tr><${Sort} by=${by} name="topic">Name<//><${Sort} by=${by} name="partitions" number small>Partitions<//><${Sort} by=${by} name="records" number small>Records<//>
           <${Sort} by=${by} name="records_per_s" number>Records in<//><${Sort} by=${by} name="bytes" number small>Size<//><${Sort} by=${by} name="lag" number>Lag<//></tr></thead>
         <tbody>${topics.map((row) => html`<tr class="row" key=${row.topic}>
           <td><a href=${link('topics', row.topic)}>${row.topic}</a>
@@ -45,8 +46,9 @@ export function Topics({ query, setQuery }) {
             ${row.leaderless > 0 && html` <span class="bad">${row.leaderless} offline</span>`}
             ${row.leaderless === 0 && row.under_replicated > 0 && html` <span class="warn">${row.under_replicated} under-replicated</span>`}</td>
           <td class="number small">${row.partitions}</td><td class="number small">${whole(row.records)}</td><td class=${`number ${row.application ? 'soft' : ''}`}>${rate(row.records_per_s)}</td>
-          <td class="number small">${bytes(row.bytes)}</td>
-          <td class="number">${row.groups.length === 0 ? html`<span class="soft">no group</span>` : whole(row.groups.reduce((sum, each) => sum + each.lag, 0))}</td></tr>`)}</tbody></table>
+          <td class="number small">${atLeast(row.bytes, row.has_all_bytes, bytes)}</td>
+          <td class="number">${row.groups.length === 0 && hasAllGroups ? html`<span class="soft">no group</span>`
+            : atLeast(row.groups.reduce((sum, each) => sum + each.lag, 0), hasAllGroups && row.groups.every((each) => !each.unknown))}</td></tr>`)}</tbody></table>
         <p class="soft">${counted(total, 'topic')} ${poll.buttons}</p>`}<//>
     ${creating && html`<${NewTopic} mayCreateAll=${ofCluster === ''} close=${() => setCreating(false)} />`}`;
 }

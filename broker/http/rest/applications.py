@@ -133,7 +133,7 @@ async def _describe(context: RestContext, name: str) -> ApplicationState | None:
     return ApplicationState(
         application=name,
         state="stopped" if not running else "loading" if is_loading else "running",
-        lag=None if group is None else group.lag,
+        lag=None if group is None else group.known_lag,
         dead_letters=await waiting_dead_letters(context, now, application_topic(name), retry_group(name)),
         workers=[_worker(entry) for entry in running],
         parts=[

@@ -66,6 +66,7 @@ async def show_cluster(context: RestContext, query: Nothing) -> ClusterState:
         bytes_out_per_s=samples.rate(old["bytes_out"], new["bytes_out"]),
         records_per_s=samples.rate(old["records_in"], new["records_in"]),
         lag=new["lag"],
+        has_all_lag=now.has_all_groups and not new["unknown"],
         problems=[*of_nodes, *of_partitions][:PROBLEMS_MAX],
         problem_count=len(of_nodes) + counts.leaderless + behind,
         unanswered=[Unanswered(node, problem) for node, problem in now.unanswered.items()],
@@ -80,7 +81,9 @@ async def _totals(sample: ClusterSample | None, image: MetadataImage) -> Counter
     async for names in in_turns(topics, AT_ONCE):
         for name in names:
             topic = topics[name]
-            totals["lag"] += sum(topic.groups.values())
+            for progress in topic.groups.values():
+                totals["lag"] += progress.lag
+                totals["unknown"] += progress.unknown
             if (topic.bytes_in or topic.bytes_out) and is_user_topic(name, image.topics):
                 totals["bytes_in"] += topic.bytes_in
                 totals["bytes_out"] += topic.bytes_out

@@ -7,42 +7,62 @@ import asyncio
 import json
 import re
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from ottla.common.clock import Clock
-from ottla.common.scheduling import in_turns
+from ottla.common.scheduling import in_turns, map_in_turns
+from ottla.protocol.nodes import KafkaMetricsResponse
+from ottla.protocol.progress import Progress, is_complete, of_lag
+from ottla.raft.metadata.image import Topic
 
 FRESH_S = 1.8
 FRESH_S_PER_TOPIC, FRESH_S_MAX = 0.000_5, 60.0
 """A sample takes about 30 microseconds of CPU for each topic. So with many topics, a sample is reused for longer."""
 LABELS_AT_ONCE = 2_000
 _QUOTED = re.compile(r'"((?:[^"\\]|\\.)*)"')
-Families = Mapping[str, Mapping[str, int]]
-"""Values by the name of the metric, and by its encoded labels."""
+Responses = Mapping[int, KafkaMetricsResponse | str]
+"""Each node's sums by topic, or the reason why it did not respond."""
 
 
 class TopicSample:
-    """One topic's size, traffic counters and lag by group, summed over all nodes."""
+    """One topic's size, traffic counters and progress by group, summed over the nodes that have responded.
 
-    __slots__ = ("bytes", "bytes_in", "bytes_out", "groups", "records", "records_in")
+    ``leaders`` counts the partitions whose records are in ``records``.
+    """
+
+    __slots__ = ("bytes", "bytes_in", "bytes_out", "groups", "leaders", "records", "records_in")
 
     def __init__(self) -> None:
-        self.records = self.bytes = self.records_in = self.bytes_in = self.bytes_out = 0
-        self.groups: dict[str, int] = {}
+        self.records = self.bytes = self.records_in = self.bytes_in = self.bytes_out = self.leaders = 0
+        self.groups: dict[str, Progress] = {}
 
 
 class ClusterSample(NamedTuple):
-    """The metrics of all topics at one time. ``unanswered`` maps each node that did not respond to its error."""
+    """The metrics of all topics at one time.
+
+    ``answered`` has the nodes that they are from, and ``unanswered`` the errors of the others that should run.
+    ``groups`` has each group's progress by topic. Unless ``has_all_groups``, whole groups may be missing.
+    """
 
     at_s: float
     topics: Mapping[str, TopicSample]
     unanswered: Mapping[int, str]
+    answered: frozenset[int]
+    groups: Mapping[str, Sequence[Progress]]
+    has_all_groups: bool
+    counts_leaders: bool  # older releases do not
 
-    def lag_of(self, group: str) -> int | None:
-        """Return a group's lag, summed over the topics for which it is known, or None if there are none."""
-        lags = [topic.groups[group] for topic in self.topics.values() if group in topic.groups]
-        return sum(lags) if lags else None
+    def records_of(self, topic: Topic) -> int | None:
+        """Return the number of a topic's records, or None unless each partition was counted once."""
+        if (found := self.topics.get(topic.name)) is None:
+            return None
+        if self.counts_leaders:
+            return found.records if found.leaders == len(topic.partitions) else None
+        return found.records if all(state.leader in self.answered for state in topic.partitions) else None
+
+    def has_all_replicas(self, topic: Topic) -> bool:
+        return all(self.answered.issuperset(state.replicas) for state in topic.partitions)
 
 
 def _labels(text: str) -> list[str]:
@@ -52,6 +72,7 @@ def _labels(text: str) -> list[str]:
 
 
 _SUMS = (
+    ("kafka_server_replicamanager_leadercount", "leaders", 1),
     ("kafka_topic_partition_current_offset", "records", 1),
     ("kafka_topic_partition_oldest_offset", "records", -1),
     ("kafka_log_log_size", "bytes", 1),
@@ -62,33 +83,50 @@ _SUMS = (
 """Each metric with the field of TopicSample that it counts for, and its sign."""
 
 
-async def build_sample(families: Families, at_s: float, unanswered: Mapping[int, str]) -> ClusterSample:
-    """Build a ClusterSample from the nodes' metrics: each topic's sums, and the lag of each of its groups."""
+async def build_sample(responses: Responses, at_s: float) -> ClusterSample:
+    """Build a ClusterSample from the nodes' responses: each topic's sums, and the progress of each of its groups."""
     topics: defaultdict[str, TopicSample] = defaultdict(TopicSample)
-    for family, field, sign in _SUMS:
-        values = families.get(family, {})
-        async for some in in_turns(values, LABELS_AT_ONCE):
-            for labels in some:
-                sample = topics[labels.split('"', 2)[1]]
-                setattr(sample, field, getattr(sample, field) + sign * values[labels])
-        await asyncio.sleep(0)
-    lags = families.get("kafka_consumergroup_lag_sum", {})
-    async for some in in_turns(lags, LABELS_AT_ONCE):
-        for labels in some:
-            group, topic = _labels(labels)
-            topics[topic].groups[group] = lags[labels]
-    return ClusterSample(at_s, dict(topics), unanswered)
+    groups: dict[str, list[Progress]] = {}
+    answered = {node: each for node, each in responses.items() if not isinstance(each, str)}
+    for response in answered.values():
+        for family, field, sign in _SUMS:
+            values = response.families.get(family, {})
+            async for some in in_turns(values, LABELS_AT_ONCE):
+                for labels in some:
+                    sample = topics[labels.split('"', 2)[1]]
+                    setattr(sample, field, getattr(sample, field) + sign * values[labels])
+            await asyncio.sleep(0)
+        async for rows in in_turns(await _progress_in(response), LABELS_AT_ONCE):
+            for row in rows:
+                if row.group not in (of_topic := topics[row.topic].groups):  # two nodes have a group while it moves
+                    of_topic[row.group] = row
+                    groups.setdefault(row.group, []).append(row)
+    unanswered = {node: each for node, each in responses.items() if isinstance(each, str)}
+    coverages = [each.coverage for each in answered.values() if each.coverage is not None]
+    are_new = len(coverages) == len(answered)
+    has_all_groups = is_complete(coverages) if are_new else not unanswered
+    return ClusterSample(at_s, dict(topics), unanswered, frozenset(answered), groups, has_all_groups, are_new)
+
+
+async def _progress_in(response: KafkaMetricsResponse) -> Sequence[Progress]:
+    """Return the progress of a node's groups. An older release reports only their lag."""
+    if response.coverage is not None:
+        return response.progress
+    lags = response.families.get("kafka_consumergroup_lag_sum", {})
+
+    def progress(labels: str) -> Progress:
+        group, topic = _labels(labels)
+        return of_lag(group, topic, None, "group", lags[labels])
+
+    return await map_in_turns(progress, lags)
 
 
 class ClusterMetrics:
-    """Caches the last two samples of the cluster's metrics.
+    """Caches the last two samples of the cluster's metrics."""
 
-    ``fetch`` returns the metrics of all nodes, and the error of each node that did not respond.
-    """
-
-    def __init__(self, fetch: Callable[[], Awaitable[tuple[Families, Mapping[int, str]]]], clock: Clock) -> None:
+    def __init__(self, fetch: Callable[[], Awaitable[Responses]], clock: Clock) -> None:
         self._fetch = fetch
-        self._clock = clock
+        self.clock = clock
         self._last: ClusterSample | None = None
         self.before: ClusterSample | None = None
         self._looking: asyncio.Task[ClusterSample] | None = None
@@ -97,7 +135,7 @@ class ClusterMetrics:
         """Return the cached sample if it is still fresh, and otherwise take a new one."""
         if (last := self._last) is not None:
             fresh_s = min(max(FRESH_S_PER_TOPIC * len(last.topics), FRESH_S), FRESH_S_MAX)
-            if self._clock.monotonic() - last.at_s < fresh_s:
+            if self.clock.monotonic() - last.at_s < fresh_s:
                 return last
         if self._looking is None:
             self._looking = asyncio.create_task(self._take_sample(), name="cluster-figures")
@@ -105,8 +143,7 @@ class ClusterMetrics:
 
     async def _take_sample(self) -> ClusterSample:
         try:
-            families, unanswered = await self._fetch()
-            sample = await build_sample(families, self._clock.monotonic(), unanswered)
+            sample = await build_sample(await self._fetch(), self.clock.monotonic())
             self.before, self._last = self._last, sample
             return sample
         finally:
@@ -125,7 +162,12 @@ class SamplePair(NamedTuple):
     now: ClusterSample
 
     def rate(self, old: int | None, new: int | None) -> float | None:
-        """Return a counter's increase per second from ``old`` to ``new``, or None if unknown or reset."""
+        """Return a counter's increase per second from ``old`` to ``new``, or None if unknown or reset.
+
+        It is unknown while a node does not respond, and just after one has left or returned with its counters.
+        """
+        if self.now.unanswered or (self.before is not None and self.before.answered != self.now.answered):
+            return None
         if self.before is None or self.now.at_s <= self.before.at_s or old is None or new is None or new < old:
             return None
         return (new - old) / (self.now.at_s - self.before.at_s)

@@ -13,6 +13,7 @@ from .cluster_metrics import ClusterSample
 from .context import PartQuery, RestContext, not_found, part_of
 from .dead_letters import waiting_dead_letters
 from .documents import Done
+from .topics import progress_of
 
 WORKERS = "connect"
 
@@ -209,10 +210,10 @@ def _workers(each: ConnectorOverview) -> list[str]:
 
 
 def _lag(context: RestContext, now: ClusterSample, each: ConnectorOverview) -> int | None:
-    group = f"connect-{each.name}"
-    return (
-        now.lag_of(group) if management.type_of(each.properties) == "sink" and context.may_see("group", group) else None
+    progress = (
+        progress_of(context, now, f"connect-{each.name}") if management.type_of(each.properties) == "sink" else None
     )
+    return None if progress is None else progress.known_lag
 
 
 async def _dead_letters(context: RestContext, now: ClusterSample, name: str) -> int:

@@ -60,7 +60,9 @@ async def waiting_dead_letters(context: RestContext, now: ClusterSample, topic: 
     For a large or unreadable topic this is an upper bound: a difference of offsets, which includes transaction markers.
     """
     found = now.topics.get(topic)
-    most = 0 if found is None else found.groups.get(retried, found.records)
+    most = 0 if found is None else found.records
+    if found is not None and retried in found.groups and not found.groups[retried].unknown:
+        most = found.groups[retried].lag
     if found is None or not most or not context.may_see("topic", topic):
         return 0
     if most > EXACT_MAX or found.bytes > EXACT_BYTES_MAX or not context.may_see("topic", topic, "read"):

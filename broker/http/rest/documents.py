@@ -4,6 +4,8 @@ from typing import Any
 
 import msgspec
 
+from ottla.protocol.progress import Kind, Status
+
 
 class Problem(msgspec.Struct, kw_only=True):
     """An error (RFC 9457)."""
@@ -103,7 +105,7 @@ class ClusterState(msgspec.Struct, kw_only=True):
     """The state of the cluster. Rates are per second, and null until there are two measurements.
 
     The rates leave out the internal topics of the cluster and of Streams applications. ``problems`` has the first 50
-    of ``problem_count``.
+    of ``problem_count``. Unless ``has_all_lag``, ``lag`` lacks groups or partitions.
     """
 
     cluster_id: str
@@ -121,27 +123,42 @@ class ClusterState(msgspec.Struct, kw_only=True):
     unanswered: list[Unanswered]
     balance: BalanceState | None = None
     problem_count: int = 0
+    has_all_lag: bool = True
 
 
 # --- Topics -----------------------------------------------------------------------------------------------------------
 
 
 class GroupLag(msgspec.Struct):
-    """The lag of one group, in records."""
+    """A group's progress in a topic, or in all of them, for lists. ``lag`` lacks that of ``unknown`` partitions."""
 
     group: str
     lag: int
+    unknown: int
+    kind: Kind
+    status: Status
+    behind_s: float | None
+    read_per_s: float | None
+    summary: str
+    since_ms: int | None
+    warnings: list[str]
 
 
 class GroupLags(msgspec.Struct):
-    """Each group's total lag over the topics that the caller may see. Groups with an unknown lag are omitted."""
+    """Each group's progress over the topics that the caller may see, the most urgent first.
+
+    Unless ``has_all_groups``, groups are missing because their coordinators have not reported them.
+    """
 
     groups: list[GroupLag]
     unanswered: list[Unanswered]
+    has_all_groups: bool = True
+    total: int = 0
 
 
 class TopicRow(msgspec.Struct, kw_only=True):
-    """A topic in the list. ``bytes`` is the size of all its replicas together.
+    """A topic in the list. ``bytes`` is the size of all its replicas together, or at least that much without
+    ``has_all_bytes``. ``records`` is null while a partition's leader does not respond.
 
     ``application`` is the Streams application whose internal topic this is, such as a changelog, or null.
     """
@@ -157,6 +174,7 @@ class TopicRow(msgspec.Struct, kw_only=True):
     leaderless: int
     groups: list[GroupLag]
     application: str | None = None
+    has_all_bytes: bool = True
 
 
 class TopicList(msgspec.Struct):
@@ -166,6 +184,7 @@ class TopicList(msgspec.Struct):
     total: int
     next: str | None
     unanswered: list[Unanswered]
+    has_all_groups: bool = True
 
 
 class RemoteOffsets(msgspec.Struct, kw_only=True):
@@ -212,6 +231,7 @@ class TopicState(msgspec.Struct, kw_only=True):
     partitions: list[PartitionRow]
     settings: list[Setting]
     groups: list[GroupLag]
+    has_all_groups: bool = True
     settings_hidden: bool = False
 
 

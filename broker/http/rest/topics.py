@@ -1,8 +1,7 @@
 """REST handlers that list, show and change topics, and that list group lags, reset offsets and delete groups."""
 
-from collections import Counter
 from collections.abc import Callable
-from typing import Any
+from typing import Annotated, Any
 
 import msgspec
 
@@ -12,6 +11,7 @@ from ottla.client.administration.offset_targets import SetTo
 from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.common.streams_topics import application_of
 from ottla.protocol.message import INTERNAL_TOPICS
+from ottla.protocol.progress import Progress, most_urgent_first, summary, total, warnings_of
 from ottla.raft.metadata.image import Topic
 
 from .cluster import Nothing
@@ -42,14 +42,14 @@ _FIELDS: dict[str, Callable[[RestContext, SamplePair, Topic], Any]] = {
     "topic": lambda context, samples, topic: topic.name,
     "partitions": lambda context, samples, topic: len(topic.partitions),
     "replicas": lambda context, samples, topic: topic.replication_factor,
-    "records": lambda context, samples, topic: getattr(samples.now.topics.get(topic.name), "records", None),
+    "records": lambda context, samples, topic: samples.now.records_of(topic),
     "bytes": lambda context, samples, topic: getattr(samples.now.topics.get(topic.name), "bytes", None),
     "records_per_s": lambda context, samples, topic: samples.topic_rate(topic.name, "records_in"),
     "bytes_per_s": lambda context, samples, topic: samples.topic_rate(topic.name, "bytes_in"),
     "under_replicated": lambda context, samples, topic: sum(state.under_replicated for state in topic.partitions),
     "leaderless": lambda context, samples, topic: sum(state.leader is None for state in topic.partitions),
     "lag": lambda context, samples, topic: sum(
-        each.lag for each in group_lags(context, samples.now.topics.get(topic.name))
+        each.lag for each in _readers(context, samples.now.topics.get(topic.name))
     ),
 }
 """The sort keys of the list of topics. All but ``lag``, which is summed over the groups, are also fields of a row."""
@@ -72,23 +72,39 @@ async def list_topics(context: RestContext, query: ListQuery) -> TopicList:
             is_wanted = match in name.casefold() and (query.internal or name not in INTERNAL_TOPICS)
             if is_wanted and context.may_see("topic", name):
                 values[name] = None if field is None else field(context, samples, topics[name])
-    page, total, following = part_of(list(values), query, str, tuple(_FIELDS), lambda name, _: values[name])
+    page, count, following = part_of(list(values), query, str, tuple(_FIELDS), lambda name, _: values[name])
     rows = await map_in_turns(lambda name: _row(context, samples, topics[name]), page, ROWS_AT_ONCE)
-    return TopicList(rows, total, following, _silent(samples.now))
+    return TopicList(rows, count, following, _silent(samples.now), samples.now.has_all_groups)
 
 
-async def list_group_lags(context: RestContext, query: Nothing) -> GroupLags:
-    """List the lag of each group, summed over its topics."""
+class LagsQuery(msgspec.Struct, forbid_unknown_fields=True):
+    """With ``limit``, only the most urgent groups are listed."""
+
+    limit: Annotated[int, msgspec.Meta(ge=1)] | None = None
+
+
+async def list_group_lags(context: RestContext, query: LagsQuery) -> GroupLags:
+    """List the progress of each group, summed over its topics."""
     now = await context.around.metrics.now()
-    lags: Counter[str] = Counter()
-    async for names in in_turns(now.topics):
-        for name in names:
-            if now.topics[name].groups and name not in INTERNAL_TOPICS and context.may_see("topic", name):
-                lags.update(now.topics[name].groups)
-    visible: list[GroupLag] = []
-    async for groups in in_turns(sorted(lags)):
-        visible += (GroupLag(group, lags[group]) for group in groups if context.may_see("group", group))
-    return GroupLags(visible, _silent(now))
+    sums = await map_in_turns(lambda group: progress_of(context, now, group), now.groups, ROWS_AT_ONCE)
+    visible = sorted(filter(None, sums), key=most_urgent_first)
+    rows = await map_in_turns(lambda each: _lag_row(context, each), visible[: query.limit], ROWS_AT_ONCE)
+    return GroupLags(rows, _silent(now), now.has_all_groups, len(visible))
+
+
+def progress_of(context: RestContext, now: ClusterSample, group: str) -> Progress | None:
+    """Return a group's progress over the topics that the caller may see, or None if it has none there."""
+    parts = now.groups.get(group, ()) if context.may_see("group", group) else ()
+    visible = [each for each in parts if each.topic not in INTERNAL_TOPICS and context.may_see("topic", each.topic)]
+    return total(visible) if len(visible) > 1 else next(iter(visible), None)
+
+
+def _lag_row(context: RestContext, progress: Progress) -> GroupLag:
+    return GroupLag(
+        *(progress.group, progress.lag, progress.unknown, progress.kind, progress.status),
+        *(progress.behind_s, progress.read_per_s, summary(progress), progress.since_ms),
+        warnings_of(progress, context.around.metrics.clock.now_ms()),
+    )
 
 
 def _silent(now: ClusterSample) -> list[Unanswered]:
@@ -100,12 +116,17 @@ def _row(context: RestContext, samples: SamplePair, topic: Topic) -> TopicRow:
         **{name: field(context, samples, topic) for name, field in _FIELDS.items() if name != "lag"},
         groups=group_lags(context, samples.now.topics.get(topic.name)),
         application=application_of(topic.name, context.around.image().topics),
+        has_all_bytes=samples.now.has_all_replicas(topic),
     )
 
 
 def group_lags(context: RestContext, found: TopicSample | None) -> list[GroupLag]:
-    lags = sorted(({} if found is None else found.groups).items(), key=lambda each: (-each[1], each[0]))
-    return [GroupLag(group, lag) for group, lag in lags if context.may_see("group", group)]
+    """Return the progress of a topic's groups that the caller may see, those with the most lag first."""
+    return [_lag_row(context, each) for each in sorted(_readers(context, found), key=lambda it: (-it.lag, it.group))]
+
+
+def _readers(context: RestContext, found: TopicSample | None) -> list[Progress]:
+    return [each for each in (found.groups.values() if found else ()) if context.may_see("group", each.group)]
 
 
 async def show_topic(context: RestContext, query: Nothing, *, topic: str) -> TopicState:
@@ -123,6 +144,7 @@ async def show_topic(context: RestContext, query: Nothing, *, topic: str) -> Top
             Setting(name=entry.name, value=entry.value, source=entry.source, doc=entry.says) for entry in configs
         ],
         groups=group_lags(context, now.topics.get(topic)),
+        has_all_groups=now.has_all_groups,
         settings_hidden=hidden,
     )
 

@@ -90,7 +90,7 @@ def test_a_worker_that_settles_all_jobs_alike_gets_each_last_attempt_alone() -> 
         ] * 8
     (poisoned,) = offsets_of(jobs.acquire("worker", 8, careful=True))
     assert jobs.acknowledge(poisoned, AcknowledgeType.RETRY, 0.0, 0, acquisition=4)
-    assert (jobs.counts["dead"], jobs.count_waiting(Offset(8))) == (1, 7)
+    assert (jobs.counts["dead"], jobs.count_waiting(Offset(0), Offset(8))) == (1, 7)
 
 
 def test_jobs_whose_locks_expire_come_with_ever_fewer_others_and_at_last_alone() -> None:
@@ -101,7 +101,7 @@ def test_jobs_whose_locks_expire_come_with_ever_fewer_others_and_at_last_alone()
         jobs.begin_locks(taken, second)
         jobs.expire(second + 5, (second + 5) * 1000)
     assert sizes == [(20, 0), (20, 0), (4, 4), (2, 2), (1, 1)]
-    assert (jobs.counts["dead"], jobs.count_waiting(Offset(20))) == (1, 19)
+    assert (jobs.counts["dead"], jobs.count_waiting(Offset(0), Offset(20))) == (1, 19)
 
 
 def test_jobs_that_fail_in_a_living_worker_still_come_together() -> None:

@@ -1,0 +1,137 @@
+"""Reads from a coordinator's state which partitions a group reads, its position in each, and who has them. No I/O."""
+
+from collections.abc import Callable, Iterator, Mapping
+from contextlib import suppress
+from typing import NamedTuple
+
+from ottla.common.dead_letters import records_retries
+from ottla.common.streams_topics import REGISTRY_SUFFIX
+from ottla.log.model import Offset, TopicId, TopicPartitionKey
+from ottla.protocol.progress import Kind
+from ottla.protocol.share_groups import DescribeShareOffsetsRequest
+from ottla.protocol.subscriptions import decode_assignment_by_topic
+
+from ..coordinator.group.classic_state import CONSUMERS, ClassicGroup
+from ..coordinator.group.consumer_state import ConsumerGroupState
+from ..coordinator.group.group_table import GroupTable
+from ..coordinator.group.offsets import is_of_current_topic
+from ..coordinator.group.share.offsets import requested_partitions
+from ..coordinator.group.share.state import ShareGroupState
+from ..coordinator.group.streams.describe import partitions_of
+from ..coordinator.group.streams.state import StreamsGroupState
+
+TopicName = Callable[[TopicId], str | None]
+
+
+class Owner(NamedTuple):
+    """The member that has a partition. ``client`` is its instance id if it is static, and otherwise its client id."""
+
+    member: str
+    client: str
+    host: str
+
+
+class Position(NamedTuple):
+    """Where a group is in a partition. ``offset`` is None without a commit, and in a queue until its state is read.
+
+    ``finished`` counts a queue's finished jobs above ``offset``.
+    """
+
+    topic: str
+    partition: int
+    topic_id: TopicId
+    offset: Offset | None
+    committed_ms: int | None
+    owner: Owner | None
+    finished: int = 0
+
+
+class Reader(NamedTuple):
+    """A group with its positions. If it ``subscribes``, it reads only through members; others assign themselves."""
+
+    group: str
+    kind: Kind
+    members: int
+    subscribes: bool
+    positions: list[Position]
+    paused: frozenset[str] = frozenset()
+    has_moved: Callable[[Position], bool] = lambda position: False  # since the positions were read
+
+
+def reader_of(table: GroupTable, group_id: str, name_of: TopicName) -> Iterator[Reader | None]:
+    """Yield None after each short step, and then the group. The table may change between the steps.
+
+    A group that subscribes reads all partitions of its topics. So those without a commit count even while nobody has
+    them, or its lag would fall when its consumer stops.
+    """
+    group = table.groups.get(group_id)
+    members = 0 if group is None else len(group.members)
+    if isinstance(group, ShareGroupState):
+        yield _queue(table, group)
+        return
+    stored = dict(table.offsets.of(group_id) if group_id in table else table.offsets.resumable(group_id))
+    owners: dict[TopicPartitionKey, Owner] = {}
+    for owner, topic, numbers in _assignments(table, group, name_of):
+        owners.update(((topic, number), owner) for number in numbers)
+        yield None
+    subscribes = group is not None and (not isinstance(group, ClassicGroup) or group.protocol_type == CONSUMERS)
+    committed, numbers_of = {}, dict[str, set[int]]()
+    for key, value in stored.items():
+        if value.offset >= 0 and is_of_current_topic(key, value, table.find_topic):
+            committed[key] = value
+        yield None
+    for topic, number in (*committed, *owners):
+        numbers_of.setdefault(topic, set()).add(number)
+    positions = []
+    for topic in sorted(numbers_of):
+        topic_id, count = table.find_topic(topic) or (TopicId(""), 0)
+        for number in range(count) if subscribes else sorted(n for n in numbers_of[topic] if 0 <= n < count):
+            found = committed.get((topic, number))
+            offset, time_ms = (None, None) if found is None else (found.offset, found.timestamp_ms)
+            positions.append(Position(topic, number, topic_id, offset, time_ms, owners.get((topic, number))))
+            yield None
+
+    def has_moved(position: Position) -> bool:
+        now = table.offsets.stored(group_id, (position.topic, position.partition))
+        return now is not None and now.offset > (position.offset or 0)
+
+    yield Reader(group_id, _kind(table, group_id, numbers_of), members, subscribes, positions, has_moved=has_moved)
+
+
+def _queue(table: GroupTable, group: ShareGroupState) -> Reader:
+    name = group.group_id
+    ids = requested_partitions(group, DescribeShareOffsetsRequest(name), table.find_topic)
+    positions = [Position(*key, topic_id, None, None, None) for key, topic_id in ids.items() if topic_id]
+    paused = frozenset(table.configs_of(name).get("share.paused.topics", "").split(","))
+    return Reader(name, "queue", len(group.members), subscribes=False, positions=positions, paused=paused)
+
+
+def _kind(table: GroupTable, group_id: str, topics: Mapping[str, object]) -> Kind:
+    if isinstance(table.groups.get(group_id), StreamsGroupState) or table.find_topic(group_id + REGISTRY_SUFFIX):
+        return "streams"
+    if topics and all(records_retries(group_id, topic) for topic in topics):
+        return "retries"
+    return "connector" if group_id.startswith("connect-") else "group"
+
+
+def _assignments(table: GroupTable, group: object, name_of: TopicName) -> Iterator[tuple[Owner, str, Iterator[int]]]:
+    """Yield each member with each of its topics, and its partition numbers there."""
+    if isinstance(group, ClassicGroup) and group.protocol_type == CONSUMERS:
+        for member in list(group.members.values()):
+            owner = Owner(member.member_id, member.instance_id or member.client_id, member.client_host)
+            with suppress(ValueError):  # the group's leader may send any bytes
+                for topic, numbers in decode_assignment_by_topic(member.assignment):
+                    yield owner, topic, iter(numbers)
+    elif isinstance(group, ConsumerGroupState):
+        for member_id, consumer in list(group.members.items()):
+            sent = consumer.subscription
+            owner = Owner(member_id, sent.instance_id or sent.client_id, sent.client_host)
+            for topic_id, held in consumer.held.topics.items():
+                if (name := name_of(topic_id)) is not None:
+                    yield owner, name, iter(held)
+    elif isinstance(group, StreamsGroupState) and (topology := group.topology) is not None:
+        for member_id, worker in list(group.members.items()):
+            about = worker.subscription
+            owner = Owner(member_id, about.instance_id or about.client_id, about.client_host)
+            for each in partitions_of(worker.current.assigned.active, topology, table.find_topic):
+                yield owner, each.topic, iter(each.partitions)

@@ -1,0 +1,259 @@
+"""Computes a group's progress from its positions, the leaders' backlogs, and its earlier measurements. No I/O.
+
+The lag and the age of the oldest record need only one measurement. Rates, and the time since which records have waited,
+need the earlier ones. These are kept in memory. A new coordinator begins with the time of the last commit instead.
+
+| status      | the partition                                                                                  |
+|-------------|------------------------------------------------------------------------------------------------|
+| unknown     | has no leader that responds                                                                    |
+| caught-up   | has no unread record                                                                           |
+| delayed     | has only jobs that are not due                                                                 |
+| paused      | belongs to a paused queue                                                                      |
+| uncommitted | has a member, but no commit and no new record: the member may have begun at the end            |
+| stopped     | has unread records, and nobody reads them                                                      |
+| blocked     | has had no progress for too long, and its first unread record is behind an open transaction    |
+| stuck       | has had no progress for too long, although the group has members                               |
+| behind      | has unread records otherwise                                                                   |
+"""
+
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass
+from itertools import groupby
+from typing import NamedTuple
+
+from ottla.log.model import Offset, TopicId
+from ottla.protocol.progress import STALLED, Progress, Risk, Status
+
+from ..peers.coordinator_messages import Backlog, BacklogQuery
+from .positions import Position, Reader
+
+STUCK_S, STUCK_S_MAX = 60.0, 3_600.0
+"""Records wait this long before a partition is stuck, or twice as long as before its last progress, since some
+readers commit rarely."""
+RATE_S, RATE_S_MIN = 30.0, 4.0
+"""A rate covers the last one to two times RATE_S, and is unknown while it would cover less than RATE_S_MIN."""
+WARNING_MS_MAX = 86_400_000
+"""The warning before retention comes this early, or at half of ``retention.ms`` if that is later."""
+
+
+class _Counts(NamedTuple):
+    """The offsets that a group has read, and that were written, until a monotonic time."""
+
+    at_s: float
+    read: int
+    written: int
+
+
+@dataclass(slots=True)
+class _Track:
+    """What the earlier measurements of a partition have shown."""
+
+    offset: Offset | None  # the position
+    first: Offset  # the first unread record at that position, which may be far above it, or since have been deleted
+    oldest_ms: int | None  # its timestamp
+    done: int  # the offsets that are read, finished or deleted
+    expired: int
+    first_end: Offset  # the high watermark when the current member was first seen
+    member: str | None
+    progress_ms: int | None
+    waiting_ms: int  # unread records have not waited since before this time
+    older: _Counts
+    newer: _Counts
+    read: int = 0
+    waited_s: float = 0.0  # how long records had waited at the last progress
+
+
+class _Lag(NamedTuple):
+    unread: int
+    expired: int
+
+
+class GroupTracker:
+    """The measurements of one group."""
+
+    def __init__(self) -> None:
+        self._tracks: dict[tuple[TopicId, int], _Track] = {}
+        # By member, its last progress in a backlog. Clients work off one partition at a time, while the others wait.
+        self._busy_ms: dict[str | None, int] = {}
+
+    def query(self, reader: Reader, position: Position, *, reads_again: bool) -> BacklogQuery:
+        """Return what to ask the partition's leader. A record that was found before is read only if ``reads_again``."""
+        topic_id, number, offset = position.topic_id, position.partition, position.offset or Offset(0)
+        queue = reader.group if reader.kind == "queue" else ""
+        track = self._tracks.get((topic_id, number))
+        if track is None or track.offset != position.offset or reads_again or track.oldest_ms is None or queue:
+            return BacklogQuery(topic_id, number, offset, None, queue, position.finished)
+        return BacklogQuery(topic_id, number, track.first, track.oldest_ms)
+
+    def measure(
+        self, reader: Reader, backlogs: Sequence[Backlog | None], now_s: float, now_ms: int
+    ) -> Iterator[Progress]:
+        """Yield the progress for each position of the reader. ``backlogs`` has None where the leader is silent."""
+        before, tracks = self._tracks, {}
+        busy_ms = self._busy_ms = {each: at for each, at in self._busy_ms.items() if now_ms - at < 1000 * STUCK_S}
+        for position, backlog in zip(reader.positions, backlogs, strict=True):
+            if position.owner is not None and _is_late(position, backlog, now_ms):
+                last = before.get((position.topic_id, position.partition))
+                if last is None or last.offset != position.offset:
+                    member = position.owner.member
+                    busy_ms[member] = max(busy_ms.get(member, 0), position.committed_ms or 0)
+        for _, of_topic in groupby(zip(reader.positions, backlogs, strict=True), lambda each: each[0].topic):
+            pairs = list(of_topic)
+            is_late = any(_is_late(position, backlog, now_ms) for position, backlog in pairs)
+            for position, backlog in pairs:
+                key = position.topic_id, position.partition
+                if backlog is None:
+                    if key in before:
+                        tracks[key] = before[key]
+                    yield _unknown(reader, position)
+                    continue
+                lag = _lag(position, backlog, before.get(key))
+                track = tracks[key] = _advance(before.get(key), reader, position, backlog, lag, now_s, now_ms)
+                if _may_be_at_end(position, backlog, track) and lag.unread:
+                    status: Status = "behind" if is_late else "uncommitted"
+                else:
+                    since_ms = max(_since_ms(backlog, track), busy_ms.get(track.member, 0))
+                    status = _status(reader, position, backlog, lag, track, (now_ms - (since_ms or now_ms)) / 1000)
+                yield _progress(reader, position, backlog, lag, track, status, now_s, now_ms)
+        self._tracks = tracks
+
+
+def _is_late(position: Position, backlog: Backlog | None, now_ms: int) -> bool:
+    """Return whether a committed partition shows that the group has a backlog, and so did not begin at the end."""
+    if position.offset is None or backlog is None or backlog.oldest_ms is None:
+        return False
+    return now_ms - backlog.oldest_ms >= 1000 * STUCK_S
+
+
+def _unknown(reader: Reader, position: Position) -> Progress:
+    member, client, host = position.owner or (None, None, None)
+    about = reader.group, position.topic, position.partition, reader.kind
+    return Progress(
+        *about, "unknown", reader.members, unknown=1, member=member, client=client, host=host, committed=position.offset
+    )
+
+
+def _lag(position: Position, backlog: Backlog, track: _Track | None) -> _Lag:
+    if backlog.jobs is not None:
+        return _Lag(*backlog.jobs)
+    if position.finished:
+        assert position.offset is not None
+        deleted = max(0, backlog.start - position.offset)
+        expired = max(min(1, deleted), deleted - position.finished)
+        return _Lag(max(0, backlog.end - position.offset - position.finished - expired), expired)
+    unread_from = backlog.start if position.offset is None else position.offset
+    if track is not None and track.offset == position.offset and not _may_be_at_end(position, backlog, track):
+        unread_from = track.first
+    return _Lag(backlog.end - backlog.first, max(0, backlog.start - unread_from))
+
+
+def _may_be_at_end(position: Position, backlog: Backlog, track: _Track) -> bool:
+    """Return whether a member without a commit may have begun at the end, and so has nothing to commit."""
+    return position.offset is None and position.owner is not None and backlog.end == track.first_end
+
+
+def _advance(
+    track: _Track | None, reader: Reader, position: Position, backlog: Backlog, lag: _Lag, now_s: float, now_ms: int
+) -> _Track:
+    """Add a measurement to a partition's track, or begin one."""
+    done, member = backlog.end - lag.unread, None if position.owner is None else position.owner.member
+    first = Offset(backlog.start - lag.expired) if lag.expired else backlog.first
+    oldest_ms = None if lag.expired else backlog.oldest_ms
+    if track is None or backlog.end < track.newer.written:  # or the log was truncated
+        counts = _Counts(now_s, 0, backlog.end)
+        waiting_ms = _first_waiting_ms(reader, position, now_ms)
+        about = position.offset, first, oldest_ms, done, lag.expired, backlog.end, member, position.committed_ms
+        return _Track(*about, waiting_ms, counts, counts)
+    gained = done - track.done - max(0, lag.expired - track.expired)
+    if gained > 0 if reader.kind == "queue" else position.offset != track.offset:
+        _note_progress(track, reader, member, max(0, gained), position.committed_ms or now_ms)
+    if position.offset is None and member is not None and track.member is None:
+        track.first_end, track.waiting_ms = backlog.end, now_ms
+    if (backlog.first >= backlog.end and not lag.expired) or position.topic in reader.paused:
+        track.waiting_ms = now_ms
+    track.offset, track.first, track.oldest_ms = position.offset, first, oldest_ms
+    track.done, track.expired, track.member = done, lag.expired, member
+    if now_s - track.newer.at_s >= RATE_S:
+        track.older, track.newer = track.newer, _Counts(now_s, track.read, backlog.end)
+    return track
+
+
+def _first_waiting_ms(reader: Reader, position: Position, now_ms: int) -> int:
+    """Return the last progress as far as a first measurement knows it. Members without a commit may just have begun."""
+    has_members = position.owner is not None or (reader.kind == "queue" and reader.members > 0)
+    return position.committed_ms or (now_ms if has_members else 0)
+
+
+def _note_progress(track: _Track, reader: Reader, member: str | None, gained: int, time_ms: int) -> None:
+    is_reset = reader.subscribes and not reader.members and track.member is None
+    is_usual = not is_reset and track.member == member and track.waiting_ms > 0
+    track.read += 0 if is_reset else gained
+    track.waited_s = max(0.0, (time_ms - max(track.waiting_ms, track.oldest_ms or 0)) / 1000) if is_usual else 0.0
+    track.progress_ms = track.waiting_ms = time_ms
+
+
+def _since_ms(backlog: Backlog, track: _Track) -> int:
+    """Return since when unread records have waited without any progress, or 0 if that is unknown."""
+    return max(track.waiting_ms, 0 if track.expired else backlog.oldest_ms or 0)
+
+
+def _progress(
+    reader: Reader,
+    position: Position,
+    backlog: Backlog,
+    lag: _Lag,
+    track: _Track,
+    status: Status,
+    now_s: float,
+    now_ms: int,
+) -> Progress:
+    seconds = now_s - track.older.at_s
+    read_per_s = round((track.read - track.older.read) / seconds, 3) if seconds >= RATE_S_MIN else None
+    written_per_s = round((backlog.end - track.older.written) / seconds, 3) if seconds >= RATE_S_MIN else None
+    since_ms = min(now_ms, _since_ms(backlog, track))
+    behind_s = None if backlog.oldest_ms is None else max(0.0, (now_ms - backlog.oldest_ms) / 1000)
+    risk, expires_ms = _risk(backlog, now_ms) if status != "uncommitted" and reader.kind != "retries" else ("", None)
+    member, client, host = position.owner or (None, None, None)
+    return Progress(
+        *(reader.group, position.topic, position.partition, reader.kind, status, reader.members),
+        lag=lag.unread,
+        expired=lag.expired if reader.kind != "retries" else 0,
+        behind_s=0.0 if backlog.first >= backlog.end else behind_s,
+        progress_ms=track.progress_ms,
+        since_ms=since_ms if status in STALLED and since_ms else None,
+        read_per_s=read_per_s,
+        written_per_s=written_per_s,
+        risk=risk,
+        expires_ms=expires_ms,
+        member=member,
+        client=client,
+        host=host or None,
+        committed=position.offset,
+        first=backlog.first if backlog.first < backlog.end else None,
+        end=backlog.end,
+    )
+
+
+def _status(reader: Reader, position: Position, backlog: Backlog, lag: _Lag, track: _Track, waited_s: float) -> Status:
+    if reader.kind == "retries":
+        return "behind" if lag.unread else "caught-up"
+    if backlog.first >= backlog.end and not lag.expired:
+        return "delayed" if lag.unread else "caught-up"
+    if position.topic in reader.paused:
+        return "paused"
+    is_overdue = waited_s >= min(STUCK_S_MAX, max(STUCK_S, 2 * track.waited_s))
+    if not reader.members:  # consumers that assign themselves and workers over HTTP are no members
+        return "stopped" if reader.subscribes or is_overdue or track.read == track.older.read else "behind"
+    if not is_overdue:
+        return "behind"
+    if reader.subscribes and position.owner is None:
+        return "stopped"  # the members read other topics
+    return "blocked" if backlog.is_blocked else "stuck"
+
+
+def _risk(backlog: Backlog, now_ms: int) -> tuple[Risk, int | None]:
+    if backlog.retention_ms is not None and backlog.aged_from_ms is not None:
+        expires_ms = backlog.aged_from_ms + backlog.retention_ms
+        if expires_ms - now_ms <= min(WARNING_MS_MAX, backlog.retention_ms // 2):
+            return "time", expires_ms
+    return "size" if backlog.is_large else "", None
