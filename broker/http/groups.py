@@ -16,7 +16,7 @@ from .problem import invalid_request, json_response, problem
 
 
 class GroupHandlers:
-    """The handlers of `GET /v1/groups`. The documents equal those of ``ottla group -o json``.
+    """The handlers of `GET /v1/groups`. The documents have the names of ``ottla group -o json``.
 
     ``client`` returns a client that sends requests in the caller's name.
     """

@@ -16,6 +16,7 @@ import msgspec
 from ottla.log.batch.markers import Marker
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import Many
 from ottla.protocol.transactions import AddToTransactionRequest, TransactionResponse
 
 # --- share state ------------------------------------------------------------------------------------------------------
@@ -357,7 +358,7 @@ class Backlog(NamedTuple):
 class BacklogsRequest(msgspec.Struct, frozen=True, tag="find_backlogs"):
     """Asks a leader for the backlogs of a coordinator's groups."""
 
-    queries: Annotated[tuple[BacklogQuery, ...], msgspec.Meta(max_length=OPERATIONS_MAX)]
+    queries: Annotated[tuple[BacklogQuery, ...], Many]
 
 
 class BacklogsResponse(msgspec.Struct, frozen=True, tag="backlogs_found"):

@@ -53,8 +53,8 @@ GROUP_OFFSETS_MAX = 20_000
 """So is a group with more partitions."""
 PERIOD_S, PERIOD_S_PER_OFFSET = 10.0, 0.004
 """The interval while nobody asks. It grows with the number of partitions, so that it costs about 1 % of a core."""
-FRESH_S = 5.0
-FRESH_S_PER_OFFSET, FRESH_S_MAX = 0.000_5, 60.0
+FRESH_S = 1.0
+FRESH_S_PER_OFFSET, FRESH_S_MAX = 0.001, 60.0
 """The shortest interval between two measurements for views, which grows likewise."""
 WAIT_S = 0.5
 """How long a view waits for a new measurement."""
@@ -128,8 +128,8 @@ class ProgressMonitor:
     async def renew(self) -> None:
         """Measure again unless that was just done, and wait for it up to WAIT_S."""
         fresh_s = max(FRESH_S, min(FRESH_S_MAX, self._last.offsets * FRESH_S_PER_OFFSET)) if FRESH_S else 0.0
-        is_covered = self._last.shards >= self._loaded().keys() or self._last.offsets > PIECE
-        if (measuring := self._begin(fresh_s if is_covered else min(fresh_s, WAIT_S))) is not None:
+        has_new_shards = not self._last.shards >= self._loaded().keys() and self._last.offsets <= AT_ONCE_MAX
+        if (measuring := self._begin(0.0 if has_new_shards and self.is_current else fresh_s)) is not None:
             await asyncio.wait({measuring}, timeout=WAIT_S)
 
     async def _renew_now(self) -> None:
@@ -241,7 +241,7 @@ class ProgressMonitor:
             reader = await self._reader(tables[shard_of[group_id]], group_id)
             if len(reader.positions) > GROUP_OFFSETS_MAX:
                 continue
-            if (offsets := offsets + len(reader.positions) + 1) > OFFSETS_MAX + GROUPS_MAX:
+            if (offsets := offsets + len(reader.positions)) > OFFSETS_MAX:
                 break
             readers.append(reader)
             if (in_piece := in_piece + len(reader.positions) + 4) >= PIECE:
@@ -251,7 +251,7 @@ class ProgressMonitor:
         for group_id in self._trackers.keys() - shard_of.keys():
             del self._trackers[group_id]
         incomplete = {shard_of[group_id] for group_id in shard_of.keys() - groups.keys()}
-        return _Measurement(groups, frozenset(tables.keys() - incomplete), offsets)
+        return _Measurement(groups, frozenset(tables.keys() - incomplete), offsets + len(groups))
 
     async def _reader(self, table: GroupTable, group_id: str) -> Reader:
         for number, reader in enumerate(reader_of(table, group_id, self._image().topic_names.get), 1):
@@ -331,7 +331,7 @@ class ProgressMonitor:
         found: dict[BacklogQuery, Backlog | None] = {}
 
         async def ask(leader: BrokerId, led: list[BacklogQuery]) -> None:
-            for some in pieces(led, PIECE):
+            for some in pieces(led, PIECE // 2):  # ListOffsets needs two queries for each
                 if leader in silent or (backlogs := await self._ask_leader(leader, some)) is None:
                     silent.add(leader)
                     return

@@ -159,17 +159,18 @@ def _advance(
     done, member = backlog.end - lag.unread, None if position.owner is None else position.owner.member
     first = Offset(backlog.start - lag.expired) if lag.expired else backlog.first
     oldest_ms = None if lag.expired else backlog.oldest_ms
+    is_idle = (backlog.first >= backlog.end and not lag.expired) or position.topic in reader.paused
     if track is None or backlog.end < track.newer.written:  # or the log was truncated
         counts = _Counts(now_s, 0, backlog.end)
-        waiting_ms = _first_waiting_ms(reader, position, now_ms)
+        waiting_ms = now_ms if is_idle else _first_waiting_ms(reader, position, now_ms)
         about = position.offset, first, oldest_ms, done, lag.expired, backlog.end, member, position.committed_ms
         return _Track(*about, waiting_ms, counts, counts)
     gained = done - track.done - max(0, lag.expired - track.expired)
     if gained > 0 if reader.kind == "queue" else position.offset != track.offset:
         _note_progress(track, reader, member, max(0, gained), position.committed_ms or now_ms)
     if position.offset is None and member is not None and track.member is None:
-        track.first_end, track.waiting_ms = backlog.end, now_ms
-    if (backlog.first >= backlog.end and not lag.expired) or position.topic in reader.paused:
+        track.first_end = backlog.end
+    if is_idle or _may_be_at_end(position, backlog, track):
         track.waiting_ms = now_ms
     track.offset, track.first, track.oldest_ms = position.offset, first, oldest_ms
     track.done, track.expired, track.member = done, lag.expired, member

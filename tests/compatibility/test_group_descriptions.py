@@ -10,8 +10,8 @@ import confluent_kafka
 import kafka
 import pytest
 
-from ottla.broker.http import group_metrics
 from ottla.broker.kafka.versions import ApiKey
+from ottla.broker.progress import monitor
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import cluster
@@ -92,8 +92,8 @@ def running(servers, group, joins):
 
 @pytest.mark.parametrize("group", MEMBERS)
 def test_members_assignments_and_lag(servers, group, capsys, monkeypatch):
-    monkeypatch.setattr(group_metrics, "FRESH_S", 0.0)
-    monkeypatch.setattr(group_metrics, "WAIT_S", TIMEOUT_S)
+    monkeypatch.setattr(monitor, "FRESH_S", 0.0)
+    monkeypatch.setattr(monitor, "WAIT_S", TIMEOUT_S)
     with running(servers, group, MEMBERS[group]) as owners, sync.connect(servers) as client:
         described = client.admin.describe_group(group)
         document = json.loads(http(servers, f"/v1/groups/{group}")[1])

@@ -8,7 +8,7 @@ from typing import Any
 import aiohttp
 import pytest
 
-from ottla.broker.http import group_metrics
+from ottla.broker.progress import monitor
 from ottla.client import connect
 from ottla.client.testing import cluster
 from ottla.common.streams_topics import WATERMARK_HEADER
@@ -48,7 +48,7 @@ async def test_watermarks_are_neither_lag_nor_traffic(tmp_path: Path, monkeypatc
     async def lags() -> tuple[int, int]:
         return (await client.admin.describe_group("sales")).lag, (await get("cluster"))["lag"]
 
-    monkeypatch.setattr(group_metrics, "FRESH_S", 0.0)
+    monkeypatch.setattr(monitor, "FRESH_S", 0.0)
     monkeypatch.setattr("ottla.broker.http.rest.cluster_metrics.FRESH_S", 0.5)
     with cluster(num_partitions=1) as servers:
         async with connect(servers) as client, aiohttp.ClientSession() as session:

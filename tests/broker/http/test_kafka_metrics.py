@@ -20,7 +20,7 @@ Samples = dict[str, dict[tuple[tuple[str, str], ...], float]]
 @pytest.fixture(scope="module")
 def servers() -> Iterator[LocalCluster]:
     """Start three nodes, and a group that has read 2 of 10 records in each of 6 partitions."""
-    patient = patch("ottla.broker.http.group_metrics.WAIT_S", 60.0)  # a busy node would show no lag
+    patient = patch("ottla.broker.progress.monitor.WAIT_S", 60.0)  # a busy node would show no lag
     with patient, cluster(nodes=3) as running:
         with sync.connect(running) as client:
             client.admin.create_topic("t", partitions=6, replication=2)

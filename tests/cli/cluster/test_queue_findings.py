@@ -10,12 +10,11 @@ from ottla.client.administration.queues import QueueDescription, QueuePartition
 pytestmark = pytest.mark.slow
 
 HOUR_MS = 3_600_000
-WEEK = {"retention.ms": str(7 * 24 * HOUR_MS)}
 
 
-def found(configs=WEEK, age_h=0, **jobs):
+def found(age_h=0, **jobs):
     queue = QueueDescription("jobs", "workers", (QueuePartition(0, oldest_ms=1000 * HOUR_MS, **jobs),))
-    return [what for _, what, _ in _problems(queue, configs, (1000 + age_h) * HOUR_MS)]
+    return [what for _, what, _ in _problems(queue, (1000 + age_h) * HOUR_MS)]
 
 
 def test_a_queue_that_is_worked_off_is_fine():
@@ -27,15 +26,9 @@ def test_a_queue_that_is_worked_off_is_fine():
 def test_what_needs_somebody_is_named():
     assert "cannot be written" in found(dying=1)[0]
     assert "No worker consumes jobs for workers: 5 jobs wait, one for 3 hours." in found(waiting=5, age_h=3)[0]
-    assert "deleted within a day" in found(waiting=5, held=1, age_h=150)[0]
     assert "delayed" in found(delayed=20_000)[0]
     [stalled] = found(waiting=30_000, blocked=20_000, is_stalled=True, age_h=3)
     assert "other keys wait behind them" in stalled
-
-
-def test_jobs_that_are_kept_until_they_are_done_are_not_deleted():
-    assert found({"retention.ms": "-1"}, waiting=5, held=1, age_h=9000) == []
-    assert found({**WEEK, "retention.groups": "workers"}, waiting=5, held=1, age_h=9000) == []
 
 
 @pytest.mark.parametrize(("counts", "expected"), [([1, 1, 0], 0), ([1] * 4, 1)])

@@ -51,7 +51,7 @@ def test_prometheus_accepts_the_files(tmp_path: Path, capfd: pytest.CaptureFixtu
 def test_the_dashboard_queries_metrics_that_exist() -> None:
     board = json.loads(dashboard())
     queries = [target["expr"] for panel in board["panels"] for target in panel.get("targets", ())]
-    assert len(queries) == 19
+    assert len(queries) == 20
     used = {name for query in queries for name in re.findall(r"\b(kafka_\w+)", query)}
     assert used <= set(FAMILIES)
     places = [(panel["gridPos"]["x"], panel["gridPos"]["y"]) for panel in board["panels"]]

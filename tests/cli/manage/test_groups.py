@@ -184,14 +184,32 @@ def get(shell: Shell, path: str) -> Any:
         return json.load(response)
 
 
+def timeless(document):
+    """Return a group's document with only the names of its progress, whose ages and rates change."""
+    partitions = [timeless(each) for each in document.get("partitions", ())]
+    return {**document, "progress": sorted(document["progress"]), "partitions": partitions}
+
+
+def test_a_seek_says_that_it_creates_a_mistyped_group(shell: Shell) -> None:
+    assert "there is no group biling, so this creates it" in shell("group seek biling --to start -t orders -y")[2]
+    assert "creates" not in shell("group seek biling --to end -t orders -y")[2]
+
+
+def test_a_name_with_braces_is_found_over_http(shell: Shell) -> None:
+    with sync.connect(shell.servers) as client:
+        client.admin.set_offsets("a{b}/c", "earliest", topics="orders")
+    assert get(shell, "/v1/groups/a%7Bb%7D%2Fc")["group"] == "a{b}/c"
+
+
 def test_http_has_the_names_of_the_command_line(shell: Shell) -> None:
     assert shell(f"group seek {GROUP} --to start -t orders -y")[0] == EXIT_DONE
     with sync.connect(shell.servers) as client, client.consumer("orders", group=GROUP) as member:
         next(member)
-        assert get(shell, f"/v1/groups/{GROUP}") == (shown := shell.json(f"group show {GROUP}"))
+        assert timeless(get(shell, f"/v1/groups/{GROUP}")) == timeless(shown := shell.json(f"group show {GROUP}"))
         assert (shown["group"], shown["type"]) == (GROUP, "consumer")
         assert shown["members"][0]["partitions"] == ["orders-0", "orders-1"]
-        assert get(shell, "/v1/groups") == {"groups": shell.json("group ls"), "unanswered": []}
+        listed = [{name: row[name] for name in row.keys() - {"lag", "progress"}} for row in shell.json("group ls")]
+        assert get(shell, "/v1/groups") == {"groups": listed, "unanswered": []}
     for path, status, code in (
         ("/v1/groups?limit=5", 400, "OTTLA-INVALID-REQUEST"),
         (f"/v1/groups/{GROUP}?from=start", 400, "OTTLA-INVALID-REQUEST"),

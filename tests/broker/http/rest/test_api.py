@@ -19,7 +19,7 @@ pytestmark = pytest.mark.slow
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[LocalCluster]:
-    patient = patch("ottla.broker.http.group_metrics.WAIT_S", 60.0)  # a busy node would show no lag
+    patient = patch("ottla.broker.progress.monitor.WAIT_S", 60.0)  # a busy node would show no lag
     with patient, cluster(nodes=3) as running:
         with sync.connect(running) as client:
             for name, partitions in (("orders", 3), ("logs-a", 1), ("logs-b", 2)):
@@ -43,7 +43,7 @@ def test_the_cluster_with_its_nodes(servers: LocalCluster) -> None:
 def test_topics_have_their_metrics_and_come_in_pages(servers: LocalCluster) -> None:
     found = ask(servers, "/v1/topics?sort=-records&limit=2")
     assert [(row["topic"], row["records"]) for row in found["topics"]] == [("orders", 30), ("logs-a", 0)]
-    assert found["topics"][0]["groups"] == [{"group": "billing", "lag": 18}]
+    assert [(each["group"], each["lag"]) for each in found["topics"][0]["groups"]] == [("billing", 18)]
     assert found["topics"][0]["bytes"] > 0
     assert (found["total"], found["next"]) == (3, "logs-a")
     rest = ask(servers, f"/v1/topics?sort=-records&limit=2&after={found['next']}")

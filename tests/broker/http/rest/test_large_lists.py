@@ -11,6 +11,7 @@ from ottla.broker.http.rest.cluster_metrics import ClusterSample, SamplePair, bu
 from ottla.broker.http.rest.context import ListQuery, PartQuery, part_of
 from ottla.broker.http.rest.topics import list_topics
 from ottla.broker.metrics.kafka_names import encode_labels
+from ottla.protocol.nodes import KafkaMetricsResponse
 from tests.helpers.calls import counted_calls, counted_lines
 
 pytestmark = pytest.mark.slow
@@ -20,7 +21,8 @@ OFFLINE = SimpleNamespace(leader=None, under_replicated=True, replicas=(1,))
 IMAGE: Any = SimpleNamespace(
     topics={name: SimpleNamespace(name=name, partitions=(OFFLINE,), replication_factor=1) for name in NAMES}
 )
-FAMILIES = {"kafka_log_log_size": {f'topic="{name}"': number for number, name in enumerate(NAMES)}}
+SIZES = {f'topic="{name}"': number for number, name in enumerate(NAMES)}
+RESPONSES = {1: KafkaMetricsResponse({"kafka_log_log_size": SIZES})}
 
 
 def in_short_steps(work: Coroutine[Any, Any, Any]) -> Any:
@@ -51,13 +53,13 @@ def context_with(sample: ClusterSample) -> Any:
 
 
 def test_the_largest_topics_are_found_in_short_steps() -> None:
-    context = context_with(in_short_steps(build_sample(FAMILIES, 0.0, {})))
+    context = context_with(in_short_steps(build_sample(RESPONSES, 0.0)))
     listed = in_short_steps(list_topics(context, ListQuery(sort="-lag", limit=2)))
     assert (listed.total, len(listed.topics)) == (len(NAMES), 2)
 
 
 async def test_only_the_rows_of_the_page_are_built() -> None:
-    context = context_with(await build_sample(FAMILIES, 0.0, {}))
+    context = context_with(await build_sample(RESPONSES, 0.0))
     with counted_calls() as calls:
         listed = await list_topics(context, ListQuery(sort="-bytes", limit=2))
     assert [row.topic for row in listed.topics] == NAMES[:-3:-1]
@@ -77,4 +79,5 @@ def test_a_list_continues_after_a_row_that_was_deleted(after: str, page: list[st
 @pytest.mark.parametrize("group", ["corp\\new", 'a",topic="b', "two\nlines\\"])
 async def test_a_group_keeps_its_name_in_a_sample(group):
     lags = {encode_labels({"consumergroup": group, "topic": "t"}): 7}
-    assert (await build_sample({"kafka_consumergroup_lag_sum": lags}, 0.0, {})).lag_of(group) == 7
+    sample = await build_sample({1: KafkaMetricsResponse({"kafka_consumergroup_lag_sum": lags})}, 0.0)  # as of 0.4.0
+    assert [each.lag for each in sample.groups[group]] == [7]

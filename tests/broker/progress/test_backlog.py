@@ -1,0 +1,112 @@
+"""What a leader finds in its log for a reader: the first record that it would get, and when retention deletes it."""
+
+import asyncio
+import time
+
+import pytest
+
+from ottla.client import connect
+from ottla.client.testing import cluster
+from tests.helpers.polling import until
+
+pytestmark = pytest.mark.slow
+
+HOUR_MS = 3_600_000
+
+
+@pytest.fixture(scope="module")
+def servers():
+    with cluster(num_partitions=1, offsets_topic_num_partitions=1, log_retention_check_interval_ms=200) as running:
+        yield running
+
+
+@pytest.fixture
+async def client(servers):
+    async with connect(servers) as connected:
+        yield connected
+
+
+async def write(client, topic, *ages_h, **options):
+    now_ms = int(time.time() * 1000)
+    async with client.producer(linger_ms=200, **options) as producer:
+        await asyncio.gather(*(producer.send(topic, b"x", timestamp_ms=now_ms - age * HOUR_MS) for age in ages_h))
+
+
+async def progress(client, group, topic=None, offset=None):
+    if topic is not None:
+        await client.admin.set_offsets(group, {(topic, 0): offset})
+    return (await client.admin.describe_group(group)).partitions[0].progress
+
+
+@pytest.mark.parametrize("compression", ["none", "zstd"])
+async def test_the_age_is_that_of_the_record_and_not_of_its_batch(client, compression):
+    topic = f"aged-{compression}"
+    await write(client, topic, 30, 20, 10, compression=compression)
+    assert [round((await progress(client, topic, topic, at)).behind_s / 3600) for at in range(4)] == [30, 20, 10, 0]
+
+
+async def test_markers_and_aborted_records_are_no_backlog_and_an_open_transaction_is(client):
+    async with client.transaction("a") as transaction:
+        await transaction.send("paid", b"kept")
+    with pytest.raises(KeyError):  # noqa: PT012
+        async with client.transaction("a") as transaction:
+            await transaction.send("paid", b"aborted")
+            raise KeyError
+    await until(lambda: progress(client, "books", "paid", 1), accept=lambda found: found.end == 4)
+    assert (await progress(client, "books")).status == "caught-up"
+    async with client.transaction("a") as transaction:
+        await transaction.send("paid", b"open")
+        found = await progress(client, "books")
+        assert (found.first, found.lag) == (4, 1)
+
+
+@pytest.mark.parametrize(
+    ("config", "risk"),
+    [
+        ({}, "time"),
+        ({"retention.ms": -1}, ""),
+        ({"cleanup.policy": "compact"}, ""),
+        ({"retention.ms": -1, "retention.bytes": 11_000}, "size"),
+        ({"retention.ms": -1, "retention.bytes": 20_000}, ""),
+    ],
+)
+async def test_the_risk_follows_the_settings_of_the_topic(client, config, risk):
+    topic = "risk-" + "-".join(map(str, config.values()))
+    await client.admin.create_topic(topic, config=config)
+    async with client.producer() as producer:
+        for _ in range(10):
+            await producer.send(topic, b"x" * 1000, key=b"k", timestamp_ms=int(time.time() * 1000) - 150 * HOUR_MS)
+    assert (await progress(client, topic, topic, 0)).risk == risk
+    assert (await progress(client, topic, topic, 10)).risk == ""
+
+
+async def test_a_newer_record_in_the_segment_postpones_the_warning(client):
+    await write(client, "mixed", 150, 1)
+    found = await progress(client, "mixed", "mixed", 0)
+    assert (round(found.behind_s / 3600), found.risk) == (150, "")
+
+
+async def test_a_delayed_job_is_not_behind_and_finished_jobs_do_not_expire(client):
+    await client.admin.create_topic("mails")
+    async with client.producer() as producer, client.queue("mails", group="senders") as queue:
+        await producer.send("mails", b"later", delay_s=3600)
+        for _ in range(3):
+            await producer.send("mails", b"now")
+            await (await queue.take()).ack()
+        found = await until(lambda: progress(client, "senders"), accept=lambda found: found.lag == 1)
+        assert (found.status, found.behind_s) == ("delayed", 0)
+    await write(client, "mails", 5, 4)
+    found = await progress(client, "senders")
+    assert (found.status, found.lag, round(found.behind_s / 3600)) == ("stopped", 3, 5)
+    await client.admin.delete_records("mails", {0: 5})
+    found = await progress(client, "senders")
+    assert (found.lag, found.expired, round(found.behind_s / 3600)) == (1, 2, 4)
+    assert (await client.admin.describe_queue("mails", "senders")).waiting <= 1
+
+
+@pytest.mark.parametrize("protocol", ["consumer", "classic"])
+async def test_a_member_of_the_sdk_has_a_host(client, protocol):
+    await write(client, protocol, 0)
+    async with client.consumer(protocol, group=protocol, start="earliest", protocol=protocol) as consumer:
+        await anext(consumer)
+        assert (await progress(client, protocol)).host == "127.0.0.1"

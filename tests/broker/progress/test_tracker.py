@@ -1,0 +1,187 @@
+"""The status, rates and warnings that follow from a series of measurements, and their sums and wording."""
+
+import pytest
+
+from ottla.broker.peers.coordinator_messages import Backlog
+from ottla.broker.progress.positions import Owner, Position, Reader
+from ottla.broker.progress.tracker import GroupTracker
+from ottla.protocol.progress import summary, total, totals_by_group, warnings_of
+
+START_S, HOUR_S, DAY_S = 1_800_000_000, 3_600, 86_400
+ANN = Owner("m1", "ann", "10.0.0.7")
+
+
+class Story:
+    """A group in the partitions of one topic. Each partition is a list of its records' times, in seconds."""
+
+    def __init__(self, *partitions, kind="group", owner=ANN, subscribes=True):
+        self.logs = [[START_S + at for at in times] for times in partitions]
+        self.kind, self.owner, self.subscribes = kind, owner, subscribes
+        self.now_s, self.commits, self.starts, self.silent = START_S, {}, {}, set()
+        self.retention_s = self.open_from = None
+        self.tracker = GroupTracker()
+
+    def commit(self, partition, offset, ago_s=0):
+        self.commits[partition] = offset, 1000 * (self.now_s - ago_s)
+
+    def write(self, partition, count, ago_s=0):
+        self.logs[partition] += [self.now_s - ago_s] * count
+
+    def _backlog(self, query):
+        log, start = self.logs[query.partition], self.starts.get(query.partition, 0)
+        first = max(start, query.offset)
+        if first >= len(log):
+            return Backlog(start, len(log), len(log))
+        is_blocked = self.open_from is not None and first >= self.open_from
+        retention_ms = self.retention_s and 1000 * self.retention_s
+        return Backlog(start, len(log), first, 1000 * log[first], is_blocked, 1000 * log[first], retention_ms)
+
+    def after(self, seconds):
+        self.now_s += seconds
+        positions = [
+            Position("t", n, "id", *self.commits.get(n, (None, None)), self.owner) for n in range(len(self.logs))
+        ]
+        reader = Reader("g", self.kind, int(self.owner is not None), self.subscribes, positions)
+        queries = [self.tracker.query(reader, each, reads_again=False) for each in positions]
+        backlogs = [None if each.partition in self.silent else self._backlog(each) for each in queries]
+        self.partitions = list(self.tracker.measure(reader, backlogs, self.now_s, 1000 * self.now_s))
+        return total(self.partitions)
+
+    def warnings(self):
+        return warnings_of(total(self.partitions), 1000 * self.now_s)
+
+
+def test_a_stuck_partition_is_named_with_its_beginning_although_the_same_offset_is_committed_again():
+    story = Story([-3 * DAY_S] * 10, [-3 * DAY_S] * 10)
+    story.commit(0, 10)
+    story.commit(1, 4)
+    assert story.after(0).status == "behind"
+    for _ in range(7):
+        story.commit(1, 4)
+        found = story.after(10)
+    assert summary(found) == "3 days behind, stuck on partition 1"
+    assert (found.since_ms, found.progress_ms, found.client, found.host) == (1000 * START_S, 1000 * START_S, *ANN[1:])
+    story.commit(1, 10)
+    assert summary(story.after(10)) == "caught up"
+
+
+def test_a_new_coordinator_knows_the_beginning_from_the_last_commit():
+    story = Story([-DAY_S] * 10)
+    story.commit(0, 4, ago_s=HOUR_S)
+    found = story.after(0)
+    assert (found.status, found.since_ms) == ("stuck", 1000 * (START_S - HOUR_S))
+
+
+@pytest.mark.parametrize("age_s", [0, DAY_S])
+def test_an_idle_group_is_not_stuck_when_a_record_arrives(age_s):
+    story = Story([-DAY_S])
+    story.commit(0, 1, ago_s=DAY_S)
+    story.after(0)
+    story.write(0, 1, age_s)
+    assert story.after(10).status == "behind"
+
+
+def test_a_partition_that_waits_for_its_turn_in_a_backlog_is_not_stuck():
+    story = Story([-DAY_S] * 1000, [-DAY_S] * 1000)
+    story.commit(1, 1, ago_s=HOUR_S)
+    for offset in range(10, 200, 10):
+        story.commit(0, offset)
+        found = story.after(10)
+        assert found.status == "behind"
+    assert (found.read_per_s, found.written_per_s) == (1.0, 0.0)
+    assert found.time_to_catch_up_s() == found.lag == 1809
+    assert summary(found) == "24 hours behind, catches up in about 30 minutes"
+
+
+def test_a_group_that_is_slower_than_its_producers_does_not_catch_up():
+    story = Story([-HOUR_S] * 100)
+    for offset in range(1, 4):
+        story.commit(0, offset)
+        story.write(0, 20)
+        found = story.after(10)
+    assert (found.time_to_catch_up_s(), summary(found)) == (None, "60 minutes behind, and not catching up")
+
+
+def test_a_sink_that_commits_every_ten_minutes_is_stuck_only_in_its_first_interval():
+    story, statuses = Story([]), []
+    story.commit(0, 0)
+    for step in range(180):
+        story.write(0, 1)
+        if step % 60 == 59:
+            story.commit(0, len(story.logs[0]))
+        statuses.append(story.after(10).status)
+    assert "stuck" in statuses[:60]
+    assert "stuck" not in statuses[60:]
+
+
+def test_an_open_transaction_is_told_from_a_stuck_consumer():
+    story = Story([-HOUR_S] * 3)
+    story.commit(0, 1, ago_s=HOUR_S)
+    story.open_from = 1
+    assert summary(story.after(0)) == "60 minutes behind, waiting for an open transaction in partition 0"
+
+
+def test_a_member_that_may_have_begun_at_the_end_raises_no_alarm_until_a_new_record_stays_unread():
+    story = Story([-7 * DAY_S] * 5)
+    story.retention_s = 7 * DAY_S + 60
+    story.after(0)
+    story.starts[0] = 2
+    found = story.after(HOUR_S)
+    assert (found.status, found.lag, found.behind_s, story.warnings()) == ("uncommitted", 3, 0, [])
+    story.write(0, 1)
+    assert story.after(10).status == "behind"
+    assert story.after(70).status == "stuck"
+
+
+def test_a_warning_comes_before_retention_and_the_loss_is_counted_after_it():
+    story = Story([-5 * DAY_S] * 10, [-5 * DAY_S] * 10, owner=None)
+    story.retention_s = 7 * DAY_S
+    story.commit(0, 4)
+    assert (summary(story.after(0)), story.warnings()) == ("5 days behind, no consumer and no progress", [])
+    story.after(DAY_S + HOUR_S)
+    assert story.warnings() == ["Retention deletes unread records in 23 hours."]
+    story.starts = {0: 10, 1: 10}
+    for _ in range(2):
+        found = story.after(DAY_S)
+        assert (found.lag, found.expired, story.warnings()) == (0, 16, ["16 records were deleted unread."])
+        assert summary(found).startswith("its backlog of 16 records has expired")
+
+
+def test_neither_a_reset_nor_a_deletion_counts_as_reading():
+    story = Story([-DAY_S] * 100, owner=None)
+    story.commit(0, 1)
+    story.after(0)
+    story.starts[0] = 20
+    assert story.after(10).read_per_s == 0
+    story.commit(0, 90)
+    assert story.after(10).read_per_s == 0
+
+
+def test_a_consumer_that_assigns_itself_is_not_stopped_while_it_commits():
+    story = Story([-HOUR_S] * 100, owner=None, subscribes=False)
+    for offset in (1, 2):
+        story.commit(0, offset)
+        found = story.after(10)
+    assert found.status == "behind"
+    assert story.after(70).status == "stopped"
+
+
+def test_a_sum_with_an_unknown_part_says_so():
+    story = Story([-DAY_S] * 3, [-3 * DAY_S] * 5, owner=None)
+    story.silent = {1}
+    found = story.after(0)
+    assert (found.lag, found.known_lag, found.read_per_s) == (3, None, None)
+    assert summary(found).startswith("at least 24 hours behind")
+    story.commit(0, 3)
+    assert summary(story.after(10)) == "unknown"
+    assert story.warnings() == ["The lag in 1 partition is unknown, because a node does not respond."]
+
+
+def test_a_sum_of_sums_equals_the_sum_of_the_partitions():
+    story = Story(*([-n * HOUR_S] * n for n in range(1, 8)))
+    for number in range(7):
+        story.commit(number, number % 2, ago_s=100 + number * 100)
+    story.silent = {2}
+    whole = story.after(0)
+    assert totals_by_group([total(story.partitions[:3]), total(story.partitions[3:])]) == [whole]
+    assert summary(whole) == "at least 7 hours behind, stuck on partitions 3, 4, 5, 6 and 2 more"
