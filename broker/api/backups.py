@@ -47,6 +47,7 @@ from ..coordinator.share.persister import RemotePersister, snapshot_in, write_pr
 from ..coordinator.transaction.coordinator import TransactionCoordinator
 from ..coordinator.transaction.records import TransactionState
 from ..errors import ApiError
+from ..metrics.client_traffic import acting_client
 from ..peers.coordinator_messages import SharePartitionKey
 from ..replication.replica_manager import ReplicaManager
 from .controller_client import ControllerClient
@@ -160,7 +161,7 @@ async def read_log(manager: ReplicaManager, request: ReadLogRequest) -> tuple[Lo
         raise ApiError(ErrorCode.named(error.code), str(error)) from error
     except OSError as error:
         raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"{replica.name} cannot be read: {error}") from error
-    replica.traffic.bytes_out += len(data)
+    manager.note_read(replica, acting_client(), len(data))
     return LogRead(end), [data]
 
 
@@ -213,6 +214,9 @@ class BackupApi:
             case RestoreLogRequest():
                 replica = self._manager.require(request.topic_id, request.partition)
                 end = replica.restore(Offset(request.offset), Offset(request.start), request.batches)
+                if request.batches:
+                    records = end - max(request.offset, replica.log.log_start_offset)
+                    self._manager.meters.wrote(replica.name, acting_client(), records, len(request.batches))
                 return LogRestored(end), []
             case RestoreQueueRequest():
                 return await self._restore_queue(request), []

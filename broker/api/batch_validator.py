@@ -34,6 +34,7 @@ from ottla.protocol.key_hash import misplaced_keys
 from ottla.raft.metadata.image import Operation, ResourceType
 
 from ..errors import ApiError
+from ..metrics.client_traffic import ClientName
 from ..replication.replica import Replica
 from ..resources.memory_budget import MemoryBudget
 from .schema_validator import SchemaIdentifier, SchemaValidator, named_in
@@ -68,7 +69,7 @@ FAULTY_CLIENTS_MAX = 10_000
 class BatchSource:
     """A connection that sends batches. ``permits`` checks the client's permissions; None allows everything."""
 
-    __slots__ = ("_permits", "batches", "client_id", "has_dropped", "host")
+    __slots__ = ("_permits", "batches", "client_id", "has_dropped", "host", "name")
 
     def __init__(
         self,
@@ -79,6 +80,7 @@ class BatchSource:
         self._permits = permits
         self.host = host
         self.client_id = client_id
+        self.name: ClientName | None = None  # in the lists of a topic's clients; None for a node
         self.batches = 0  # the number that the sampler has seen
         self.has_dropped = False  # a batch with acks=0 was refused
 

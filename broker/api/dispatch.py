@@ -16,6 +16,7 @@ from ottla.protocol.nodes import (
 from ottla.protocol.produce import ProduceRequest, ProduceResponse
 from ottla.protocol.requests import ErrorResponse, Request, Response
 
+from ..metrics.client_traffic import ClientName
 from ..metrics.clients import ConnectedClients
 from ..metrics.node_metrics import Metrics
 from ..replication.replica_manager import ReplicaManager
@@ -176,9 +177,10 @@ class Api(Handlers):
         sessions: dict[int, FetchSession] | None = None,
         authorize: Authorize | None = None,
         admit: Callable[[int], bool] | None = None,
+        client: ClientName | None = None,
     ) -> Awaitable[FetchOutput]:
         """Handle a Fetch request of the SDK. ``sessions`` has the fetch sessions of the client's connection."""
-        return fetch(self.reads, request, self.polls, sessions, authorize, admit)
+        return fetch(self.reads, request, self.polls, sessions, authorize, admit, client)
 
     def begin_commit(
         self, request: OffsetCommitRequest, on_response: Callable[[OffsetCommitResponse], None], sender: TrialSender

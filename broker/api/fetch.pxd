@@ -1,6 +1,7 @@
 cimport cython
 
 from ottla.broker.api.fetch_session cimport FetchSession, FetchSessionCache, SessionPartition
+from ottla.broker.metrics.client_traffic cimport TrafficMeters
 from ottla.broker.replication.replica cimport Replica, read
 from ottla.broker.replication.replica_roles cimport PartitionLeader
 from ottla.log.primitives cimport i64
@@ -22,6 +23,7 @@ cdef class FetchPacer:
 cdef class ConsumerReads:
     cdef public FetchPacer pacer
     cdef public FetchSessionCache sessions
+    cdef TrafficMeters meters
     cdef public object manager, metrics, now_s, new_partitions
 
     @cython.locals(replica=Replica)
@@ -49,7 +51,7 @@ cdef class LongPolls:
 cdef class LongPoll:
     cdef public bint is_done
     cdef public double local_s, queue_s
-    cdef public object on_done
+    cdef public object on_done, client
     cdef ConsumerReads _reader
     cdef LongPolls _polls
     cdef FetchSession _session

@@ -50,6 +50,7 @@ from ottla.raft.metadata.image import MetadataImage
 from ottla.wire.deadlines import Deadlines
 
 from ..errors import ApiError
+from ..metrics.client_traffic import ClientName
 from ..metrics.node_metrics import Metrics
 from ..metrics.request_timing import current_timing
 from ..replication.replica import PartitionRead, Replica, read, read_as_follower, read_replica
@@ -121,6 +122,7 @@ class ConsumerReads:
     def __init__(self, manager: ReplicaManager, memory: MemoryBudget, metrics: Metrics) -> None:
         self.manager = manager
         self.metrics = metrics
+        self.meters = manager.meters
         self.now_s = metrics.by_request.now_s
         self.pacer = FetchPacer(memory)
         self.new_partitions = NewPartitionWaiter(manager)
@@ -296,7 +298,7 @@ class LongPoll:
     __slots__ = (
         *("_authorize", "_budget", "_deadline", "_failure", "_has_awaited_logs", "_image", "_order", "_outcome"),
         *("_polls", "_progress", "_reader", "_reads", "_request", "_session", "_size", "_wait"),
-        *("_unread", "_waiting_for", "is_done", "local_s", "on_done", "queue_s"),
+        *("_unread", "_waiting_for", "client", "is_done", "local_s", "on_done", "queue_s"),
     )
 
     def __init__(
@@ -306,6 +308,7 @@ class LongPoll:
         self._polls = polls
         self._session = session
         self._authorize = authorize
+        self.client: ClientName | None = None  # in the lists of a topic's readers; None for a node
         self._image: MetadataImage | None = None  # by which this fetch was authorized
         self._reads: dict[SessionPartition, PartitionRead] = {}  # the last one of each partition
         self._unread: list[SessionPartition] = []  # the rest of the current read
@@ -564,9 +567,10 @@ class LongPoll:
         for entry, partition_read in self._reads.items():
             result = partition_read[0]
             sent = None if result.error else (result.high_watermark, result.last_stable_offset, result.log_start_offset)
+            if sent is not None and entry.replica is not None:  # without one, its topic was deleted after the read
+                entry.replica.traffic.bytes_out += result.size
+                self._reader.meters.served(entry.replica.name, self.client, result.size)
             if result.size:
-                if entry.replica is not None:  # otherwise its topic was deleted after the read
-                    entry.replica.traffic.bytes_out += result.size
                 sent_bytes += result.size
                 session.dirty[entry] = session.dirty.pop(entry, None)  # others come first next time
             elif changed_only and sent == entry.sent and not result.error and not _is_urgent(result):
@@ -595,6 +599,7 @@ async def fetch(
     sessions: dict[int, FetchSession] | None = None,
     authorize: Authorize | None = None,
     admit: Callable[[int], bool] | None = None,
+    client: ClientName | None = None,
 ) -> FetchOutput:
     """Handle a fetch of the SDK. ``sessions`` has its connection's fetch sessions; with None, no session is kept.
 
@@ -622,6 +627,7 @@ async def fetch(
     elif sessions is not None and request.session_epoch == INITIAL_EPOCH and reader.sessions.retain(session):
         reader.sessions.assign_id(session, sessions)
     poll = LongPoll(reader, polls, session, authorize)
+    poll.client = client
     poll.begin(request)
     await poll.wait()
     poll.apply_quota(admit)

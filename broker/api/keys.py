@@ -39,6 +39,7 @@ from ..errors import ApiError
 from ..keys.key_index import BATCH_COST, RECORDS_PER_TURN, KeyIndex
 from ..keys.key_indexes import KeyIndexes
 from ..keys.lookups import IsDecided, KeyFinder, size_of
+from ..metrics.client_traffic import acting_client
 from ..replication.replica import Replica, check_epoch
 from ..replication.replica_manager import ReplicaManager
 from ..replication.replica_roles import PartitionLeader
@@ -232,6 +233,8 @@ class KeysApi:
         elif (newest := await self._finder(served, lookup.key, until_s).newest()) is not None:
             result, size = KeyResult(records=(newest,)), size_of(newest)
         self._check(served)
+        if lookup.key is not None:
+            self._manager.note_read(served.replica, acting_client(), size)
         return _Pending(served, result.records[-1].offset + 1 if result.records else 0, result, size)
 
     async def _poll(self, topic_id: TopicId, lookup: KeyLookup, wait_s: float) -> _Pending:
@@ -287,6 +290,8 @@ class KeysApi:
         end = replica.log.log_end_offset
         stored = replica.append(batch, need_all=True, allow_unknown_producer=True)
         replica.traffic.batches += 1
+        if records := replica.log.log_end_offset - end:
+            self._manager.meters.wrote(replica.name, acting_client(), records, batch.size_bytes)
         if replica.log.log_end_offset == end + 1:
             served.index.add_appended(finder.digest, IndexEntry(end, flags), batch.size_bytes)
         result = KeyResult(offset=stored.base_offset, log_append_time_ms=stored.log_append_time_ms)

@@ -16,6 +16,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.mirrors import MirrorAppended, MirrorAppendRequest, MirroredAppend, MirroredLog
 
 from ..errors import ApiError
+from ..metrics.client_traffic import acting_client
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 from .partitions import WAIT_S_MAX
@@ -98,8 +99,10 @@ class _Append:
                     self._replica = self._manager.require(target.topic_id, target.partition)
                     self._epoch = self._replica.leader_epoch
                 replica = self._led()
-                cuts = replica.log.cuts
+                cuts, before = replica.log.cuts, replica.traffic.messages_in
                 expected = self._end = replica.append_mirrored(expected, Offset(target.start), piece)
+                if records := replica.traffic.messages_in - before:
+                    self._manager.meters.wrote(replica.name, acting_client(), records, len(piece))
                 if replica.log.cuts != cuts:  # it has begun at a higher offset, which waits for a sync
                     step.use_up()
         except LogError as error:

@@ -1,6 +1,7 @@
 cimport cython
 
 from ottla.broker.api.batch_validator cimport BatchValidator
+from ottla.broker.metrics.client_traffic cimport TrafficMeters
 from ottla.broker.replication.replica cimport Replica
 from ottla.log.batch.records cimport RecordBatch
 from ottla.log.primitives cimport i64
@@ -11,6 +12,7 @@ from ottla.wire.deadlines cimport Deadlines
 cdef class ProduceContext:
     cdef public BatchValidator validator
     cdef public Deadlines deadlines
+    cdef TrafficMeters meters
     cdef dict replicas
     cdef public object now_ms, manager, metrics, transactions
 
@@ -30,7 +32,7 @@ cdef class DelayedProduce:
     @cython.locals(replica=Replica)
     cdef Replica _replica_for(self, topic_id, partition, index)
 
-    @cython.locals(need_all=bint)
+    @cython.locals(need_all=bint, end_before=i64, records=i64)
     cdef _store(self, Py_ssize_t index, Replica replica, RecordBatch batch)
 
     @cython.locals(wait_s=double)

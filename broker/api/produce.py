@@ -78,6 +78,7 @@ class ProduceContext:
     ) -> None:
         self.manager = manager
         self.replicas: dict[Any, Replica] = manager.replicas  # a plain tuple is the cheaper key
+        self.meters = manager.meters
         self.now_ms = manager.clock.now_ms
         self.validator = validator
         self.metrics = metrics
@@ -187,6 +188,7 @@ class DelayedProduce:
 
     def _store(self, index: int, replica: Replica, batch: RecordBatch) -> None:
         """Append a validated batch, and register for a callback once it is acknowledged. Does not block."""
+        end_before = replica.log.log_end_offset
         try:
             if self._has_waited:
                 self._now_ms = self.context.now_ms()
@@ -199,6 +201,8 @@ class DelayedProduce:
             self._refuse_batch(index, replica, reason, batch)
             return
         replica.traffic.batches += 1
+        if records := replica.log.log_end_offset - end_before:  # a duplicate has none
+            self.context.meters.wrote(replica.name, self._source.name, records, batch.size_bytes)
         first, log_start = stored.base_offset, replica.log.log_start_offset
         result = self.results[index] = ProduceResult(replica.topic_id, replica.partition, _NO_ERROR, first, log_start)
         if stored.log_append_time_ms is not None:

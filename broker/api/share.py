@@ -29,6 +29,7 @@ from ottla.protocol.jobs import (
 from ottla.raft.metadata.feature_levels import level_to_use
 
 from ..errors import ApiError, level_too_low
+from ..metrics.client_traffic import ClientName, acting_client
 from ..peers.coordinator_messages import SharePartitionKey
 from ..replication.replica_manager import ReplicaManager
 from ..share.record_states import AcknowledgeType
@@ -81,6 +82,7 @@ class ShareApi:
             request.wait_id,
         )
         fetched = await self.queues.acquire(fetch, _acknowledgements(request))
+        self.note_delivered(fetched, acting_client())
         results = [self._refusal(request, key.partition, refused) for key, refused in fetched.refused.items()]
         results += [TakeResult(key.partition, ErrorCode.NONE) for key in fetched.available]
         batches: list[bytes] = []
@@ -96,6 +98,11 @@ class ShareApi:
             tuple(results), _lock_ms(fetched), fetched.acknowledged, fetched.is_throttled, deleted
         )
         return response, batches
+
+    def note_delivered(self, fetched: ShareFetchResult, client: ClientName | None) -> None:
+        """Count the batches of a share fetch as read by ``client``."""
+        for share_partition, _, parts in fetched.acquired_records:
+            self._manager.note_read(share_partition.replica, client, sum(map(len, parts)))
 
     def _refusal(self, request: TakeJobsRequest, partition: int, refused: ApiError) -> TakeResult:
         leader, epoch = self._manager.leader_of(request.topic_id, partition)

@@ -11,6 +11,7 @@ from prometheus_client.core import GaugeMetricFamily, Metric
 
 from ottla.log.model import BrokerId
 from ottla.protocol.health import Outlier
+from ottla.protocol.traffic import RATE_WINDOW_S
 from ottla.raft.controller.demotions import FRESH_S, marked_outliers
 from ottla.raft.controller.evidence import WINDOW_SAMPLES, HealthReport, Window, to_report
 from ottla.raft.controller.outliers import cut_off
@@ -99,6 +100,7 @@ class HealthMonitor:
         self._sample_followers()
         followers = {number: delay for number, each in self._followers.items() if (delay := each.summary()).worst_s}
         self._totals.append(self._total())
+        self._note_cpu()
         span_s, cpu_s, disk_bytes, network_bytes = (
             b - a for a, b in zip(self._totals[0], self._totals[-1], strict=True)
         )
@@ -117,6 +119,12 @@ class HealthMonitor:
             network_rate=network_bytes / span_s,
             network_rate_peak=max(network_bytes / span_s, self._report.network_rate_peak * PEAK_DECAY),
         )
+
+    def _note_cpu(self) -> None:
+        """Give the traffic meters the CPU use of the time that their rates cover."""
+        now, before = self._totals[-1], self._totals[max(-len(self._totals), -1 - round(RATE_WINDOW_S / SAMPLE_S))]
+        if now.time_s > before.time_s:
+            self._manager.meters.cpu = (now.cpu_s - before.cpu_s) / (now.time_s - before.time_s)
 
     def _sample_followers(self) -> None:
         timers, brokers = self._manager.health.timers, self._manager.image.brokers

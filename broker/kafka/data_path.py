@@ -64,7 +64,13 @@ class DataPath:
         ``wait_for_quota`` for a Produce, and run any other request in a task.
         """
         key = header.key
-        caller.client_id = header.client_id or caller.client_id
+        if header.client_id and header.client_id != caller.client_id:
+            caller.client_id, caller.name = header.client_id, None
+        if key is _PRODUCE or key is _FETCH:
+            if caller.name is None:
+                caller.identify()
+        elif key in OF_LOGINS:
+            caller.name = None
         if (not self.is_open or caller.sasl is not None) and self._logins is not None and key not in OF_LOGINS:
             self._logins.check(caller, key)
         started_s = time.thread_time() if self._meter.counts_time else None

@@ -20,6 +20,7 @@ from ..api.dispatch import Api
 from ..api.security.audit_rules import CommitCounts
 from ..coordinator.group.undo import Committer
 from ..errors import ApiError
+from ..metrics.client_traffic import ClientName, client_name
 from ..peers.coordinator_messages import SharePartitionKey
 from ..security.access import ANONYMOUS, AccessControl
 from ..security.accounts import NO_ROLES, Authentication
@@ -105,6 +106,11 @@ class KafkaClient(BatchSource):
         if self._committer is None:
             self._committer = Committer(is_admin=self.client_id.startswith("adminclient"))  # Java's default id
         return self._committer
+
+    def identify(self) -> ClientName:
+        """Set and return ``name``, which depends on the login, the client id and the software."""
+        self.name = client_name(self.principal, self.client_id, self.software, self.host, self.port)
+        return self.name
 
     @property
     def program(self) -> str:

@@ -58,7 +58,7 @@ FAMILIES: Mapping[str, tuple[str, str]] = {
     "kafka_consumergroup_lag": (GAUGE, "Lag of a consumer group, in records"),
     "kafka_consumergroup_lag_sum": (GAUGE, "Lag of a consumer group in a topic, in records"),
     "kafka_server_brokertopicmetrics_bytesin_total": (COUNTER, "Bytes produced by clients"),
-    "kafka_server_brokertopicmetrics_bytesout_total": (COUNTER, "Bytes to consumers, replicas, backups; not queues"),
+    "kafka_server_brokertopicmetrics_bytesout_total": (COUNTER, "Bytes to clients, without replication"),
     "kafka_server_brokertopicmetrics_messagesin_total": (COUNTER, "Records produced by clients"),
     "kafka_server_brokertopicmetrics_totalproducerequests_total": (COUNTER, "Produce requests, counted per partition"),
     "kafka_server_brokertopicmetrics_failedproducerequests_total": (

@@ -63,6 +63,7 @@ from ..api.fetch_session import FetchSession
 from ..api.handlers import ApiResponse
 from ..api.produce import DelayedProduce
 from ..api.security.authorization import RequestAuthorizer
+from ..metrics.client_traffic import sdk_client
 from ..metrics.request_metrics import errors_in
 from ..metrics.request_timing import RequestTiming
 from ..replication.replica_session import RESPONSE_BYTES_MAX
@@ -178,6 +179,7 @@ class SdkConnection:
         permits = None if checks is None else checks.caller.is_permitted
         self._source = BatchSource(str(peer[0]) if peer else "", "ottla", permits)
         self._caller = caller = None if checks is None else checks.caller
+        self._source.name = sdk_client(caller)
         self._quota = ClientQuota(api, caller)
         is_node = caller is not None and caller.is_from_node
         self._metrics = api.request_metrics.node if is_node else api.request_metrics.sdk
@@ -488,11 +490,11 @@ class SdkConnection:
         self._respond_later(correlation_id, response, timing, size, expected)
 
     def _fetch(self, request: FetchRequest, authorize: Authorize | None) -> Awaitable[ApiResponse]:
-        fetch, sessions = self._api.fetch, self._fetch_sessions
+        fetch, sessions, client = self._api.fetch, self._fetch_sessions, self._source.name
         if not self._quota.applies:
-            return fetch(request, sessions, authorize)
+            return fetch(request, sessions, authorize, None, client)
         admit = self._quota.gate(FetchRequest).admit
-        return self._quota.handle(request, lambda allowed: fetch(allowed, sessions, authorize, admit))
+        return self._quota.handle(request, lambda allowed: fetch(allowed, sessions, authorize, admit, client))
 
     def _respond_later(
         self, correlation_id: int, response: Awaitable[ApiResponse], timing: RequestTiming, size: int, expected: int = 0

@@ -360,7 +360,6 @@ class PushSender:
                 results.append((NO_PARTITION, 0, size, Offset(0), Offset(0)))
                 continue
             results.append(backlog.entry.result(size))
-            backlog.entry.replica.traffic.bytes_out += size
             backlog.offset, backlog.is_staged = end, False
             backlog.reads.append((end, size))
             backlog.unacknowledged_bytes += size

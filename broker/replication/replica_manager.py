@@ -65,6 +65,7 @@ from ottla.raft.metadata.image import MetadataImage, Partition, Topic, empty_ima
 from ottla.raft.metadata.image_changes import changed_partitions, changed_topics, replaced_topics
 
 from ..errors import ApiError
+from ..metrics.client_traffic import ClientName, TrafficMeters
 from ..metrics.topic_traffic import TopicStats
 from ..resources.background_tasks import BackgroundTasks, OnBug
 from .absent_replicas import AbsentReplicas
@@ -203,6 +204,7 @@ class ReplicaManager:
         self._confirmed: set[PartitionLeader] = set()  # by this image; see ``is_current``
         self.replicas: dict[TopicIdPartition, Replica] = {}
         self.traffic: dict[str, TopicStats] = {}  # by topic
+        self.meters = TrafficMeters(clock.monotonic, lambda name: name in self.image.topics)
         self.offline: dict[TopicIdPartition, LogError] = {}  # replicas whose logs could not be opened, or failed later
         self.incomplete: dict[Replica, None] = {}  # their first segments were missing; see damaged_replicas.py
         self.mirror_states: dict[Replica, None] = {}  # those of the partitions with the states of mirrors
@@ -240,6 +242,11 @@ class ReplicaManager:
         self._group_sync = GroupSync(run_for_syncs or run_blocking, logs.wake_flusher, lambda error: self.on_bug(error))
 
     # --- lookups -----------------------------------------------------------------------------------------------------
+
+    def note_read(self, replica: Replica, client: ClientName | None, size: int) -> None:
+        """Count bytes that a client gets by another request than Fetch. ``client`` is None for a node."""
+        replica.traffic.bytes_out += size
+        self.meters.served(replica.name, client, size)
 
     def find(self, key: TopicIdPartition) -> Replica | None:
         return self.replicas.get(key)
@@ -751,6 +758,7 @@ class ReplicaManager:
 
     def _remove_topic(self, topic: Topic) -> None:
         self.traffic.pop(topic.name, None)
+        self.meters.forget(topic.name)
         for number in range(len(topic.partitions)):
             key = TopicIdPartition(topic.topic_id, number)
             self._remove_offline(key, topic)

@@ -305,7 +305,6 @@ class ReplicaSession:
             data = self._read(entry, budget, not parts)
             if size := len(data):
                 entry.sent = True
-                entry.replica.traffic.bytes_out += size
                 results.append(entry.result(size))
                 parts.append(data)
                 budget -= size

@@ -1,4 +1,4 @@
-"""`ottla top`: shows the load of nodes, topics and groups at regular intervals."""
+"""`ottla top`: shows the load of nodes, topics, groups, partitions and clients at regular intervals."""
 
 import asyncio
 import contextlib
@@ -9,14 +9,18 @@ from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, 
 from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
+import msgspec
+
 from ottla.client.errors import OttlaError
-from ottla.common.messages import show_bytes
+from ottla.common.messages import visible
 from ottla.common.streams_topics import application_of
 from ottla.protocol.addresses import Address
 
 from ..output import Output, fitting, plain, show_document, show_table, size_cell
+from ..progress import progress_json
 from ..sdk import describe_cluster, missing_permission, require_permission, with_client
 from .status import describe_all, with_machine
+from .traffic import client_cells, missing_nodes, partition_cells, rate_cell, speed_cell, unless_unknown
 
 if TYPE_CHECKING:
     import aiohttp
@@ -24,7 +28,9 @@ if TYPE_CHECKING:
 
     from ottla.client.admin import Admin, ClusterDescription
     from ottla.client.client import Client
+    from ottla.protocol.group_admin import ListedGroup
     from ottla.protocol.metadata import TopicMetadata
+    from ottla.protocol.progress import Progress
 
 
 # --- Samples and rates ------------------------------------------------------------------------------------------------
@@ -68,11 +74,25 @@ class TopicCounters(NamedTuple):
 
 
 class GroupCounters(NamedTuple):
-    """The metrics of a consumer group. ``lag`` is None if it is unknown."""
+    """The metrics of a consumer group. ``lag`` is None if any part of it is unknown."""
 
     state: str
     members: int
     lag: int | None
+    progress: "Progress | None" = None
+
+
+class TrafficSample(NamedTuple):
+    """The rates that the nodes have measured: by topic, of the busiest partitions, and of the active clients.
+
+    None means unknown, and ``unknown`` has the reasons. Without the ``unanswered`` nodes, rates are lower bounds.
+    """
+
+    topics: Mapping[str, Mapping[str, Any]] = {}
+    partitions: list[dict[str, Any]] | None = None
+    clients: list[dict[str, Any]] | None = None
+    unanswered: Sequence[int] = ()
+    unknown: Sequence[str] = ()
 
 
 class TopSample(NamedTuple):
@@ -89,6 +109,7 @@ class TopSample(NamedTuple):
     groups: Mapping[str, GroupCounters]
     unseen: int = 0
     is_whole: bool = True
+    traffic: TrafficSample = TrafficSample()
 
 
 def read_metrics(exposition: str) -> NodeCounters:
@@ -121,31 +142,40 @@ def compare(before: TopSample | None, now: TopSample) -> dict[str, Any]:
     nodes = [_node(row, before, now, seconds) for row in now.status["nodes"]]
     topics = [_topic(name, before, now, seconds) for name in now.topics]
     groups = [_group(name, before, now, seconds) for name in now.groups]
-    total = _sum(topic["records_per_s"] for topic in topics if not topic["application"])
+    sums = {
+        "records_per_s": [topic["records_per_s"] for topic in topics if not topic["application"]]
+        + [None] * (not now.is_whole),
+        "in_bytes_per_s": _of_nodes("bytes_in", before, now, seconds),
+        "out_bytes_per_s": _of_nodes("bytes_out", before, now, seconds),
+    }
     return {
         **{name: now.status[name] for name in ("cluster_id", "quorum_leader", "quorum_term", "problems")},
         **{name: now.status[name] for name in ("partitions", "under_replicated", "leaderless")},
         "seconds": None if seconds is None else round(seconds, 3),
-        "records_per_s": total if now.is_whole else None,
-        "in_bytes_per_s": _total("bytes_in", before, now, seconds),
-        "out_bytes_per_s": _total("bytes_out", before, now, seconds),
+        **{name: None if None in rates else _sum(rates) for name, rates in sums.items()},
+        "at_least": {name: _sum(rates) for name, rates in sums.items()},
         "nodes": nodes,
         "topics": sorted(
             topics, key=lambda row: (bool(row["application"]), -(row["records_per_s"] or 0), row["topic"])
         ),
         "groups": sorted(groups, key=lambda row: (-(row["lag"] or 0), row["group"])),
         "unseen": now.unseen,
+        "busiest_partitions": now.traffic.partitions,
+        "clients": now.traffic.clients,
+        "unanswered": list(now.traffic.unanswered),
+        "unknown": list(now.traffic.unknown),
     }
 
 
-def _total(counter: str, before: TopSample | None, now: TopSample, seconds: float | None) -> float | None:
-    """Return a byte counter's rate, summed over nodes. Prefers its ``user_`` variant, which omits internal topics."""
+def _of_nodes(counter: str, before: TopSample | None, now: TopSample, seconds: float | None) -> list[float | None]:
+    """Return a byte counter's rate on each node. Prefers its ``user_`` variant, which omits internal topics."""
     rates = []
-    for node, metrics in now.metrics.items():
+    for node in (row["node"] for row in now.status["nodes"]):
+        metrics = now.metrics.get(node, NodeCounters())
         earlier = NodeCounters() if before is None else before.metrics.get(node, NodeCounters())
         field = counter if None in (earlier.user_bytes_in, metrics.user_bytes_in) else f"user_{counter}"
         rates.append(_rate(getattr(earlier, field), getattr(metrics, field), seconds))
-    return _sum(rates)
+    return rates
 
 
 def _node(row: Mapping[str, Any], before: TopSample | None, now: TopSample, seconds: float | None) -> dict[str, Any]:
@@ -172,6 +202,8 @@ def _topic(name: str, before: TopSample | None, now: TopSample, seconds: float |
         "topic": name,
         "partitions": metrics.partitions,
         "records_per_s": _rate(earlier, metrics.ends, seconds),
+        "in_bytes_per_s": now.traffic.topics.get(name, {}).get("bytes_in_per_s"),
+        "out_bytes_per_s": now.traffic.topics.get(name, {}).get("bytes_out_per_s"),
         "ends": metrics.ends,
         "application": application_of(name, now.topics),
     }
@@ -180,10 +212,12 @@ def _topic(name: str, before: TopSample | None, now: TopSample, seconds: float |
 def _group(name: str, before: TopSample | None, now: TopSample, seconds: float | None) -> dict[str, Any]:
     metrics = now.groups[name]
     earlier = None if before is None or name not in before.groups else before.groups[name].lag
-    change = None
-    if seconds is not None and earlier is not None and metrics.lag is not None:
+    change, progress = None, metrics.progress
+    if progress is not None and progress.read_per_s is not None and progress.written_per_s is not None:
+        change = round(progress.written_per_s - progress.read_per_s, 1)  # the lag may be measured less often than this
+    elif seconds is not None and earlier is not None and metrics.lag is not None:
         change = round((metrics.lag - earlier) / seconds, 1)
-    return {"group": name, **metrics._asdict(), "lag_change_per_s": change}
+    return {"group": name, **metrics._asdict(), "lag_change_per_s": change, "progress": progress_json(progress)}
 
 
 def _rate(earlier: float | None, now: float | None, seconds: float | None, scale: float = 1.0) -> float | None:
@@ -203,10 +237,13 @@ def _sum(rates: Any) -> float | None:
 
 NODES = ("node", "address", "state", "quorum", "leads", "holds", "cpu", "memory", "log", "in", "out", "requests/s")
 SPARE = ("holds", "log", "quorum", "requests/s", "memory", "leads", "state")
-TOPICS = ("topic", "partitions", "records/s", "ends")
-GROUPS = ("group", "state", "members", "lag", "change/s")
-LINES_BESIDE = 9
-"""Lines of the screen that headings and empty lines need."""
+TOPICS = ("topic", "partitions", "records/s", "in", "out", "ends")
+GROUPS = ("group", "state", "members", "lag", "change/s", "progress")
+PARTITIONS = ("partition", "node", "records/s", "in", "out")
+CLIENTS = ("client", "role", "topic", "user", "host", "records/s", "bytes/s")
+TEXT_COLUMNS = ("address", "machine", "state", "quorum", "topic", "group", "progress", "partition", *CLIENTS[:-2])
+LINES_OF_TABLE, LINES_BELOW = 2, 2
+"""Lines of the screen that a table's heading needs, and that the last lines need."""
 
 
 def heading(document: Mapping[str, Any]) -> list[str]:
@@ -214,25 +251,30 @@ def heading(document: Mapping[str, Any]) -> list[str]:
     leader = document["quorum_leader"]
     quorum = "no quorum leader" if leader is None else f"quorum leader n{leader}, term {document['quorum_term']}"
     trouble = f"under-replicated {document['under_replicated']}, leaderless {document['leaderless']}"
+
+    def total(name: str, cell: Callable[[float | None, str], str]) -> str:
+        return cell(document["at_least"][name], "at least " * (document[name] is None))
+
     return [
         f"cluster {document['cluster_id']}   {quorum}   partitions {document['partitions']}, {trouble}",
-        f"in {_speed(document['in_bytes_per_s'])}, {_number(document['records_per_s'])} records/s   "
-        f"out {_speed(document['out_bytes_per_s'])}",
+        f"in {total('in_bytes_per_s', speed_cell)}, {total('records_per_s', rate_cell)} records/s   "
+        f"out {total('out_bytes_per_s', speed_cell)}",
         *(f"problem: {problem}" for problem in document["problems"]),
+        *map(visible, document["unknown"]),
     ]
 
 
 def parts(document: Mapping[str, Any]) -> list[tuple[Sequence[str], list[dict[str, Any]]]]:
-    """Return columns and rows of the three tables: nodes, topics and groups."""
+    """Return columns and rows of the tables: nodes, topics, groups, the busiest partitions, and clients."""
     nodes = [
         {
             **node,
             "cpu": None if node["cpu_percent"] is None else f"{node['cpu_percent']:.1f} %",
             "memory": size_cell(node["memory_bytes"]),
             "log": size_cell(node["log_bytes"]),
-            "in": _speed(node["in_bytes_per_s"]),
-            "out": _speed(node["out_bytes_per_s"]),
-            "requests/s": _number(node["requests_per_s"]),
+            "in": speed_cell(node["in_bytes_per_s"]),
+            "out": speed_cell(node["out_bytes_per_s"]),
+            "requests/s": rate_cell(node["requests_per_s"]),
         }
         for node in document["nodes"]
     ]
@@ -240,12 +282,41 @@ def parts(document: Mapping[str, Any]) -> list[tuple[Sequence[str], list[dict[st
         {
             **topic,
             "topic": topic["topic"] + (" (internal)" if topic["application"] else ""),
-            "records/s": _number(topic["records_per_s"]),
+            "records/s": rate_cell(topic["records_per_s"]),
+            "in": speed_cell(topic["in_bytes_per_s"]),
+            "out": speed_cell(topic["out_bytes_per_s"]),
         }
         for topic in document["topics"]
     ]
-    groups = [{**group, "change/s": group["lag_change_per_s"]} for group in document["groups"]]
-    return [(with_machine(NODES, nodes), nodes), (TOPICS, topics), (GROUPS, groups)]
+    groups = [
+        {**group, "change/s": group["lag_change_per_s"], **_progress_cells(group)} for group in document["groups"]
+    ]
+    partitions = [
+        {**row, **partition_cells(row), "partition": f"{row['topic']}-{row['partition']}"}
+        for row in document["busiest_partitions"] or ()
+    ]
+    clients = [
+        {**row, **client_cells(row, is_partial=bool(document["unanswered"]))} for row in document["clients"] or ()
+    ]
+    return [
+        (with_machine(NODES, nodes), nodes),
+        (TOPICS, topics),
+        (GROUPS, groups),
+        (PARTITIONS, partitions),
+        (CLIENTS, clients),
+    ]
+
+
+def _progress_cells(group: Mapping[str, Any]) -> dict[str, Any]:
+    progress = group["progress"]
+    lag = group["lag"]
+    if lag is None:
+        lag = f"at least {progress['lag']}" if progress and progress["lag"] else "unknown"
+    return {
+        "lag": lag,
+        "progress": progress
+        and " ".join([progress["summary"] + "." * bool(progress["warnings"]), *progress["warnings"]]),
+    }
 
 
 def show_plain(document: Mapping[str, Any]) -> None:
@@ -262,21 +333,18 @@ def show_plain(document: Mapping[str, Any]) -> None:
 
 
 def paint(document: Mapping[str, Any], height: int, width: int) -> "RenderableType":
-    """Return as much of the document as fits on the screen: all nodes, then topics and groups in equal parts."""
+    """Return as much of the document as fits on the screen: all nodes, then the other tables in equal parts."""
     from rich.console import Group
     from rich.text import Text
 
     lines: list[RenderableType] = [Text(line, no_wrap=True, overflow="ellipsis") for line in heading(document)]
-    (node_columns, nodes), (topic_columns, topics), (group_columns, groups) = parts(document)
-    free_lines = max(2, height - len(nodes) - len(lines) - LINES_BESIDE)
-    group_rows = min(len(groups), max(free_lines // 2, free_lines - len(topics)))
-    topic_rows = free_lines - group_rows
-    hidden = document["unseen"] + max(0, len(topics) - topic_rows) + len(groups) - group_rows
-    for columns, rows in (
-        (fitting(nodes, node_columns, SPARE, width), nodes),
-        (topic_columns, topics[:topic_rows]),
-        (group_columns, groups[:group_rows]),
-    ):
+    (node_columns, nodes), *others = parts(document)
+    tables = sum(bool(rows) for _, rows in others) + 1
+    free_lines = height - len(nodes) - len(lines) - tables * LINES_OF_TABLE - LINES_BELOW
+    counts = _shares([len(rows) for _, rows in others], max(2, free_lines))
+    hidden = document["unseen"] + len(document["topics"]) + len(document["groups"]) - sum(counts[:2])
+    cut = [(columns, rows[:count]) for (columns, rows), count in zip(others, counts, strict=True)]
+    for columns, rows in ((fitting(nodes, node_columns, SPARE, width), nodes), *cut):
         if rows:
             lines += [Text(), _table(columns, rows)]
     if hidden:
@@ -284,31 +352,33 @@ def paint(document: Mapping[str, Any], height: int, width: int) -> "RenderableTy
     return Group(*lines, Text("Ctrl-C ends", style="dim"))
 
 
+def _shares(wanted: Sequence[int], lines: int) -> list[int]:
+    """Divide lines equally among tables. Those that a short table does not need go to the others."""
+    shares = [0] * len(wanted)
+    for left, at in zip(range(len(wanted), 0, -1), sorted(range(len(wanted)), key=wanted.__getitem__), strict=True):
+        shares[at] = min(wanted[at], lines // left)
+        lines -= shares[at]
+    return shares
+
+
 def _table(columns: Sequence[str], rows: Sequence[Mapping[str, Any]]) -> "RenderableType":
     from rich.table import Table
 
     table = Table(box=None, pad_edge=False, header_style="bold")
     for column in columns:
-        left = column in ("address", "machine", "state", "quorum", "topic", "group")
-        table.add_column(column.upper(), justify="left" if left else "right", no_wrap=True)
+        table.add_column(column.upper(), justify="left" if column in TEXT_COLUMNS else "right", no_wrap=True)
     for row in rows:
         table.add_row(*(plain(row[column]) for column in columns))
     return table
-
-
-def _speed(rate: float | None) -> str:
-    return "-" if rate is None else f"{show_bytes(rate)}/s"
-
-
-def _number(rate: float | None) -> str:
-    return "-" if rate is None else f"{rate:,.0f}"
 
 
 # --- The command ------------------------------------------------------------------------------------------------------
 
 TOPICS_MAX = 200
 GROUPS_MAX = 50
-"""So many are sampled at each update: the busiest topics, and the groups with the most lag."""
+"""So many are sampled at each update: the busiest topics, and the groups that need attention most."""
+PARTITIONS_MAX, CLIENTS_MAX = 20, 50
+"""So many of the busiest are shown."""
 AT_ONCE = 8
 SCRAPE_TIMEOUT_S = 2.0
 OFFSETS_TIMEOUT_S = 2.0
@@ -385,8 +455,12 @@ async def _take_sample(client: "Client", session: "aiohttp.ClientSession") -> To
     internal = {name for name in names if application_of(name, names)}
     get = partial(_get, client, session, cluster)
     sampled = named if len(named) <= TOPICS_MAX else await _busiest(get, named)
-    metrics, ends, (groups, unseen) = await asyncio.gather(
-        _scrape_all(client, session, cluster, internal), _ends(client, sampled), _groups(client.admin, get)
+    unknown: list[str] = []
+    metrics, ends, (groups, unseen), traffic = await asyncio.gather(
+        _scrape_all(client, session, cluster, internal),
+        _ends(client, sampled),
+        _groups(client.admin, get, unknown),
+        _traffic(client, sampled),
     )
     return TopSample(
         client.cluster.clock.monotonic(),
@@ -396,6 +470,31 @@ async def _take_sample(client: "Client", session: "aiohttp.ClientSession") -> To
         groups,
         unseen + len(named) - len(sampled),
         is_whole=len(named) == len(sampled),
+        traffic=traffic._replace(unknown=[*traffic.unknown, *unknown]),
+    )
+
+
+async def _traffic(client: "Client", topics: "list[TopicMetadata]") -> TrafficSample:
+    """Ask the nodes for the rates and the active clients of these topics, and for the busiest partitions."""
+    from ottla.client.administration.traffic import busiest_partitions, topic_clients
+
+    unknown: list[str] = []
+    asked = topic_clients(client.cluster, topics, only_active=True)
+    if (report := await unless_unknown("rates of clients and partitions", asked, unknown)) is None:
+        return TrafficSample(unknown=unknown)
+    busiest = await unless_unknown("busiest partitions", busiest_partitions(client.cluster), unknown)
+    clients = [
+        {"topic": name, "role": role, **msgspec.to_builtins(each)}
+        for name, found in report.topics.items()
+        for role, rows in (("producer", found.producers), ("reader", found.readers))
+        for each in rows
+    ]
+    return TrafficSample(
+        {name: msgspec.to_builtins(found.rates) for name, found in report.topics.items()},
+        None if busiest is None else msgspec.to_builtins(busiest.partitions[:PARTITIONS_MAX]),
+        sorted(clients, key=lambda row: -row["bytes_per_s"])[:CLIENTS_MAX],
+        sorted(report.unanswered),
+        unknown + missing_nodes(report.unanswered),
     )
 
 
@@ -467,27 +566,34 @@ async def _ends(client: "Client", topics: "list[TopicMetadata]") -> dict[str, To
     return dict(zip([topic.name for topic in topics], await _few_at_once(topics, sample_topic), strict=True))
 
 
-async def _groups(admin: "Admin", get: Callable[[str], Awaitable[Any]]) -> tuple[dict[str, GroupCounters], int]:
-    """Return the metrics of up to GROUPS_MAX groups by name, and how many groups were left out."""
-    try:
-        listed = (await admin.list_groups()).groups
-    except OttlaError:
+async def _groups(
+    admin: "Admin", get: Callable[[str], Awaitable[Any]], unknown: list[str]
+) -> tuple[dict[str, GroupCounters], int]:
+    """Return the progress of up to GROUPS_MAX groups by name, and how many groups were left out."""
+    from ottla.protocol.progress import totals_by_group
+
+    both = await unless_unknown("groups", asyncio.gather(admin.list_groups(), admin.list_progress()), unknown)
+    if both is None:
         return {}, 0
+    listed, reported = both[0].groups, {each.group: each for each in totals_by_group(both[1].progress)}
+    if both[0].unanswered:
+        unknown.append("Groups may be missing, because not all coordinators have responded.")
+    order = list(reported)
+    if not reported and len(listed) > GROUPS_MAX:  # an earlier release reports no progress
+        rows = (await get("/v1/group-lags")).get("groups", ())
+        order = [row["group"] for row in sorted(rows, key=lambda row: -row["lag"])]
+    ranks = {name: rank for rank, name in enumerate(order)}
 
-    async def lag_of(group: str) -> int | None:
+    async def counters(group: "ListedGroup") -> GroupCounters:
         try:
-            return (await admin.describe_group(group)).lag
+            progress = reported.get(group.group_id) or (await admin.describe_group(group.group_id)).progress
         except OttlaError:
-            return None
+            return GroupCounters(group.state, group.members, None)
+        return GroupCounters(group.state, group.members, 0 if progress is None else progress.known_lag, progress)
 
-    rows = (await get("/v1/group-lags")).get("groups", ()) if len(listed) > GROUPS_MAX else ()
-    known = {row["group"]: row["lag"] for row in rows}
-    sampled = sorted(listed, key=lambda group: -known.get(group.group_id, 0))[:GROUPS_MAX]
-    lags = await _few_at_once([group.group_id for group in sampled], lag_of)
-    metrics = {
-        group.group_id: GroupCounters(group.state, group.members, lag) for group, lag in zip(sampled, lags, strict=True)
-    }
-    return metrics, len(listed) - len(sampled)
+    sampled = sorted(listed, key=lambda group: ranks.get(group.group_id, len(ranks)))[:GROUPS_MAX]
+    found = await _few_at_once(sampled, counters)
+    return {group.group_id: each for group, each in zip(sampled, found, strict=True)}, len(listed) - len(sampled)
 
 
 async def _few_at_once(of: Iterable[T], ask: "Callable[[T], Awaitable[R]]") -> list[R]:

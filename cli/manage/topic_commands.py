@@ -39,8 +39,8 @@ def topic_app() -> typer.Typer:
     app.command("ls", help="List all topics.", epilog=examples("ottla topic ls"))(_ls)
     app.command(
         "show",
-        help="Show a topic's settings, and the leader, replicas, offsets and size of each partition.",
-        epilog=examples("ottla topic show orders", "ottla topic show orders -a"),
+        help="Show a topic's settings, its partitions with their rates, and who writes and reads it.",
+        epilog=examples("ottla topic show orders", "ottla topic show orders -a", "ottla topic show orders --keys 3"),
     )(_show)
     app.command(
         "set",
@@ -114,12 +114,27 @@ def _show(
     everything: Annotated[
         bool, typer.Option("-a", "--all", help="Also list all settings, with their meaning.")
     ] = False,
+    flow: Annotated[
+        bool, typer.Option("--flow", help="Instead, show the flow through applications and connectors.")
+    ] = False,
+    keys: Annotated[
+        int | None,
+        typer.Option("--keys", metavar="PARTITION", min=0, help="Instead, sample a partition's most frequent keys."),
+    ] = None,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
 ) -> None:
+    from .topic_traffic import show_flow, show_keys
     from .topics import show
 
-    show(servers, name, everything, output)
+    if everything + flow + (keys is not None) > 1:
+        raise typer.BadParameter("give only one of --all, --flow and --keys")
+    if keys is not None:
+        show_keys(servers, name, keys, output)
+    elif flow:
+        show_flow(servers, name, output)
+    else:
+        show(servers, name, everything, output)
 
 
 def _set(

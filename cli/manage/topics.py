@@ -23,6 +23,7 @@ if TYPE_CHECKING:
     from ottla.client.client import Client
     from ottla.protocol.admin import ConfigEntry
     from ottla.protocol.metadata import TopicMetadata
+    from ottla.protocol.progress import Progress
 
 LIST_COLUMNS = ("name", "partitions", "replication", "under_replicated", "leaderless")
 ALWAYS_SHOWN = ("max.message.bytes", "min.insync.replicas", "retention.ms")
@@ -115,22 +116,27 @@ def list_all(servers: str, output: Output, everything: bool = False) -> None:
 
 
 def show(servers: str, name: str, everything: bool, output: Output) -> None:
-    """Print a topic's settings, and a row for each partition. With ``everything``, a table of all settings follows."""
+    """Print a topic's settings, partitions and clients. With ``everything``, a table of all settings follows."""
     from ottla.protocol.mirrors import is_state_topic, mirror_in
 
-    async def fetch(client: "Client") -> "tuple[TopicDescription, tuple[ConfigEntry, ...]]":
+    from .topic_traffic import add_traffic, show_traffic
+
+    async def fetch(
+        client: "Client",
+    ) -> "tuple[TopicDescription, tuple[ConfigEntry, ...], dict[str, Any], list[Progress]]":
         topic = await client.admin.describe_topic(name)
+        configs: tuple[ConfigEntry, ...] = ()
         try:
-            return topic, await client.admin.topic_config(name)
+            configs = await client.admin.topic_config(name)
         except NotAuthorized as error:
             if everything:
                 raise
             eprint(f"The settings are left out: {str(error.args[0]).rstrip('.')}.")
-            return topic, ()
+        document = describe(topic, configs)
+        return topic, configs, document, await add_traffic(client, document)
 
     needs = [Need("describe", "topic", name), Need("describe-configs", "topic", name, is_optional=not everything)]
-    topic, configs = with_client(servers, fetch, needs=needs)
-    document = describe(topic, configs)
+    topic, configs, document, groups = with_client(servers, fetch, needs=needs)
     if output is not Output.table:
         show_document(document, output)
         _check_offsets(topic)
@@ -148,6 +154,7 @@ def show(servers: str, name: str, everything: bool, output: Output) -> None:
     for row in document["partitions"]:
         if row["problem"]:
             eprint(f"partition {row['partition']}: {row['problem']}")
+    show_traffic(document, groups)
     if everything:
         print()
         show_table([config_row(entry) for entry in configs], (*CONFIG_COLUMNS, "about"), ("about",))

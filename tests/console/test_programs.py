@@ -1,11 +1,8 @@
 """The screens of connectors and streams applications, with a real worker and a real application."""
 
-import asyncio
 import json
 import re
 from collections.abc import Iterator
-from concurrent.futures import ThreadPoolExecutor
-from contextlib import contextmanager
 from pathlib import Path
 from typing import Any
 
@@ -13,7 +10,7 @@ import pytest
 
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App
-from tests.connect.workers.beating import configuration, ottla
+from tests.connect.workers.beating import configuration
 from tests.connect.workers.running import workers
 
 playwright = pytest.importorskip("playwright.sync_api", reason="playwright is not installed")
@@ -22,6 +19,7 @@ from playwright.sync_api import Browser, Locator, Page, expect  # noqa: E402
 from .browser import CHROMIUM, open_page  # noqa: E402
 from .looks import check_looks  # noqa: E402
 from .pages import browser, by_sdk, url  # noqa: E402, F401
+from .programs import command, running  # noqa: E402
 
 pytestmark = [
     pytest.mark.real_system,
@@ -47,12 +45,6 @@ def page(browser: Browser) -> Iterator[Page]:  # noqa: F811
 
 def fact(page: Page, name: str) -> Locator:
     return page.locator(".facts > div").filter(has_text=re.compile(f"^{name}")).locator("dd")
-
-
-def command(servers: LocalCluster, *arguments: str) -> int:
-    """Run a command of `ottla connect` in another thread, since playwright's event loop runs in this one."""
-    with ThreadPoolExecutor(1) as threads:
-        return threads.submit(ottla, servers, *arguments).result()
 
 
 def shown(capsys: pytest.CaptureFixture[str], servers: LocalCluster, *arguments: str) -> Any:
@@ -106,21 +98,6 @@ def test_a_connector_is_seen_paused_and_removed(
     expect(page.get_by_text("No worker runs")).to_be_visible()
     missing = page.request.post(f"http://{next(iter(servers))}/v1/connectors/logs/restart")
     assert (missing.status, missing.json()["detail"]) == (404, "the workers have no connector logs")
-
-
-@contextmanager
-def running(app: App, servers: LocalCluster, directory: Path) -> Iterator[None]:
-    """Run a worker of an application in another thread."""
-    loop = asyncio.new_event_loop()
-    worker = loop.create_task(app.serve(",".join(servers), data=str(directory)))
-    with ThreadPoolExecutor(1) as threads:
-        end = threads.submit(loop.run_until_complete, asyncio.wait([worker]))
-        try:
-            yield
-        finally:
-            loop.call_soon_threadsafe(worker.cancel)
-            end.result()
-            loop.close()
 
 
 def test_an_application_is_seen_with_its_tasks(page: Page, servers: LocalCluster, tmp_path: Path) -> None:

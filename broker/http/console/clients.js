@@ -1,12 +1,11 @@
 // The clients that are connected to any node, their traffic, and the metrics that Kafka clients report about themselves.
 import { Loaded, Sort, html, link, usePages, usePoll } from './parts.js';
+import { shortened } from './traffic.js';
 import { bytes, duration, rate, whole } from './text.js';
 
 const Tabs = ({ tab }) => html`<h1>Clients</h1><nav class="tabs" aria-label="Client sections"><a href=${link('clients')} aria-current=${tab ? null : 'page'}>Connected</a>
   <a href=${link('clients', 'metrics')} aria-current=${tab ? 'page' : null}>Client metrics</a></nav>`;
 const Filter = ({ query, setQuery }) => html`<div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${query.match || ''} onInput=${(event) => setQuery({ ...query, match: event.target.value })} /></label></div>`;
-
-const shortened = (name) => (name.length > 60 ? `${name.slice(0, 59)}…` : name);
 
 // All names and values here are the client's own text.
 function Metrics({ instance, query, setQuery }) {

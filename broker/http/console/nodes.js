@@ -1,7 +1,8 @@
-import { Action, Command, Dialog, Loaded, Problem, html, usePoll, useRefusal, useState } from './parts.js';
+import { Action, Command, Dialog, Loaded, Paged, Problem, Stat, html, link, usePoll, useRefusal, useState } from './parts.js';
 import { NodeHistory } from './history.js';
+import { FrequentKeys, KeysButton, Missing, rateOf } from './traffic.js';
 import { send } from './api.js';
-import { bytes, duration, whole } from './text.js';
+import { bytes, countRate, duration, whole } from './text.js';
 
 const DRAIN_EFFECT = 'Other nodes take over the partitions that it leads, if they have a replica in sync. '
   + 'It keeps its replicas: they are not rebuilt automatically, even if it is lost.';
@@ -45,16 +46,50 @@ function Balance({ balance, problems }) {
     ${balance.has_more && html`<p class="soft">More moves will be planned.</p>`}`;
 }
 
+const HOT_RATIO = 2;
+const HOT_BYTES_PER_S = 10000;
+const HOT_CPU_PERCENT = 80;
+const load = (row) => row.bytes_in_per_s + row.bytes_out_per_s;
+const percent = (value) => rateOf(value, (known) => (known === undefined ? '–' : `${Math.round(known)} %`));
+
+// A node is hot if its event loop is nearly always busy, or if it serves much more than the average of the others.
+function isHot(row, all) {
+  if (row.cpu_percent >= HOT_CPU_PERCENT) return true;
+  const others = all.filter((each) => each !== row && each.bytes_in_per_s !== null);
+  return others.length > 0 && load(row) >= Math.max(HOT_BYTES_PER_S, HOT_RATIO * others.reduce((sum, each) => sum + load(each), 0) / others.length);
+}
+
+function Busiest({ report, withNode }) {
+  const [keysOf, setKeysOf] = useState(null);
+  const active = report.nodes.reduce((sum, each) => sum + each.active_partitions, 0);
+  const totals = Object.fromEntries(report.nodes.map((each) => [each.node, load(each)]));
+  return html`<h2>Busiest partitions</h2>${report.partitions.length === 0 ? html`<p class="soft">${report.unanswered.length > 0 ? 'None is known.' : `No client has written or read in the last ${report.window_s} s.`}</p>`
+    : html`<${Paged} rows=${report.partitions} size=${withNode ? 10 : 25} noun="partitions">${(page) => html`<table class="words" aria-label="Busiest partitions">
+      <thead><tr><th>Partition</th>${withNode && html`<th class="small">Node</th>`}<th class="number small">Share of its node</th><th class="number small">Records in</th><th class="number">Bytes in</th><th class="number">Bytes out</th><td></td></tr></thead>
+      <tbody>${page.map((row) => html`<tr class="row" key=${`${row.node} ${row.topic} ${row.partition}`}><td><a href=${link('topics', row.topic, 'clients')}>${row.topic}-${row.partition}</a></td>
+        ${withNode && html`<td class="small"><a href=${link('nodes', row.node)}>n${row.node}</a></td>`}<td class="number small">${percent(100 * load(row) / totals[row.node] || 0)}</td>
+        <td class="number small">${countRate(row.records_in_per_s)}</td><td class="number">${rateOf(row.bytes_in_per_s)}</td><td class="number">${rateOf(row.bytes_out_per_s)}</td>
+        <td class="number"><${KeysButton} topic=${row.topic} partition=${row.partition} open=${() => setKeysOf(row)} /></td></tr>`)}</tbody></table>`}<//>`}
+    ${active > report.partitions.length && html`<p class="soft">${whole(active - report.partitions.length)} more partitions have traffic.</p>`}
+    ${keysOf && html`<${FrequentKeys} topic=${keysOf.topic} partition=${keysOf.partition} close=${() => setKeysOf(null)} />`}`;
+}
+
+const UNKNOWN = { bytes_in_per_s: null, bytes_out_per_s: null, cpu_percent: null };
+
 export function Nodes() {
+  const traffic = usePoll('v1/nodes/all/traffic');
+  const report = traffic.error ? null : traffic.data;
+  const trafficOf = (node) => report?.nodes.find((each) => each.node === node.node) ?? (report || traffic.error ? UNKNOWN : {});
   const poll = usePoll('v1/cluster');
   const refusal = useRefusal('alter', 'cluster');
   const [changing, setChanging] = useState(null);
   return html`<h1>Nodes</h1><${Loaded} of=${poll}>${({ nodes, unanswered, balance, problems }) => html`<table>
-    <thead><tr><th>Node</th><th>State</th><th>Quorum</th><th class="number small">Leaders</th><th class="number small">Replicas</th><th class="number small">Log size</th><th class="number">Free disk</th><th class="number small">Uptime</th><td></td></tr></thead>
+    <thead><tr><th>Node</th><th>State</th><th class="small">Quorum</th><th class="number">CPU</th><th class="number small">Bytes in</th><th class="number small">Bytes out</th><th class="number small">Leaders</th><th class="number small">Replicas</th><th class="number small">Log size</th><th class="number">Free disk</th><th class="number small">Uptime</th><td></td></tr></thead>
     <tbody>${nodes.map((node) => html`<tr class="row" key=${node.node}>
-      <td>n${node.node} <span class="soft mono small">${node.address}</span>${node.rack && html` <span class="soft small">${node.rack}</span>`}${nodes.some((other) => other !== node && node.machine && other.machine === node.machine) && html` <span class="soft small">on ${node.machine}</span>`}</td>
+      <td><a class="inline" href=${link('nodes', node.node)}>n${node.node}</a> ${report && isHot(trafficOf(node), report.nodes) && html`<strong class="hot warn">hot</strong> `}<span class="soft mono small">${node.address}</span>${node.rack && html` <span class="soft small">${node.rack}</span>`}${nodes.some((other) => other !== node && node.machine && other.machine === node.machine) && html` <span class="soft small">on ${node.machine}</span>`}</td>
       <td class=${node.replaced_by ? 'soft' : node.state === 'ready' ? (node.drained || !node.settled ? 'warn' : 'good') : 'bad'}>${stateOf(node)}</td>
-      <td>${node.leads_quorum ? 'leader' : node.voter ? 'voter' : 'observer'}${node.quorum_lag > 10 && html` <span class="warn">${whole(node.quorum_lag)} behind</span>`}</td>
+      <td class="small">${node.leads_quorum ? 'leader' : node.voter ? 'voter' : 'observer'}${node.quorum_lag > 10 && html` <span class="warn">${whole(node.quorum_lag)} behind</span>`}</td>
+      <td class="number">${percent(trafficOf(node).cpu_percent)}</td><td class="number small">${rateOf(trafficOf(node).bytes_in_per_s)}</td><td class="number small">${rateOf(trafficOf(node).bytes_out_per_s)}</td>
       <td class="number small">${whole(node.leads)}</td><td class="number small">${whole(node.holds)}</td>
       <td class="number small">${bytes(node.log_bytes)}</td><td class="number">${bytes(node.free_bytes)}</td><td class="number small">${duration(node.uptime_s)}</td>
       <td class="number"><${Action} refusal=${refusal} onClick=${() => setChanging(node)} aria-label=${`${node.drained ? 'Undrain' : 'Drain'} n${node.node}`}>${node.drained ? 'Undrain' : 'Drain'}<//></td></tr>`)}</tbody></table>
@@ -62,9 +97,15 @@ export function Nodes() {
     <p class="soft">To remove a node permanently: <code>ottla node decommission N</code></p>
     ${changing && html`<${Drain} node=${changing} close=${() => setChanging(null)} done=${poll.refresh} />`}
     ${unanswered.map((each) => html`<p class="note" key=${each.node}>The metrics of n${each.node} are missing: ${each.problem}</p>`)}
+    ${traffic.error && html`<p class="note">The rates of the nodes are unknown: ${traffic.error.message}</p>`}${report && html`<${Busiest} report=${report} withNode />`}
     ${balance && html`<${Balance} balance=${balance} problems=${problems} />`}`}<//>`;
 }
 
 export function Node({ name }) {
-  return html`<h1>n${name}</h1><${NodeHistory} node=${name} />`;
+  const traffic = usePoll(`v1/nodes/${encodeURIComponent(name)}/traffic`);
+  return html`<h1>n${name}</h1><${Loaded} of=${traffic}>${(report) => html`<${Missing} what="rates" unanswered=${report.unanswered} />
+      ${report.nodes.length === 1 && html`<dl class="facts"><${Stat} name="CPU" value=${percent(report.nodes[0].cpu_percent)} /><${Stat} name="Records in" value=${rateOf(report.nodes[0].records_in_per_s, countRate)} />
+        <${Stat} name="Bytes in" value=${rateOf(report.nodes[0].bytes_in_per_s)} /><${Stat} name="Bytes out" value=${rateOf(report.nodes[0].bytes_out_per_s)} /></dl>`}
+      <${Busiest} report=${report} />`}<//>
+    <${NodeHistory} node=${name} />`;
 }

@@ -105,6 +105,15 @@ CONCURRENCY = 8
 
 async def all_applications(context: RestContext) -> list[ApplicationState]:
     """Describe all streams applications that the caller may see. Their worker registry topics identify them."""
+    return await _describe_visible(context, None)
+
+
+async def applications_of_topic(context: RestContext, topic: str) -> list[ApplicationState]:
+    """Describe the streams applications that read or write a topic, as far as the caller may see them."""
+    return await _describe_visible(context, topic)
+
+
+async def _describe_visible(context: RestContext, topic: str | None) -> list[ApplicationState]:
     names = application_names(context.around.image().topics)
     visible = [
         name
@@ -115,15 +124,17 @@ async def all_applications(context: RestContext) -> list[ApplicationState]:
 
     async def describe(name: str) -> ApplicationState | None:
         async with slots:
-            return await _describe(context, name)
+            return await _describe(context, name, topic)
 
     found = await asyncio.gather(*map(describe, visible))
     return [each for each in found if each is not None]
 
 
-async def _describe(context: RestContext, name: str) -> ApplicationState | None:
+async def _describe(context: RestContext, name: str, topic: str | None = None) -> ApplicationState | None:
     registry = await context.follow(registry_topic(name), WorkerRegistry, WorkerRegistry.take)
     if not registry.program and not registry.entries:
+        return None
+    if topic is not None and not any(topic in (*part.topics, *part.outputs) for part in registry.program):
         return None
     group, now = await _group(context, name), await context.around.metrics.now()
     members = set() if group is None else {member.member_id for member in group.members}

@@ -1,6 +1,7 @@
 """REST handlers that show the state, tasks, lag and positions of connectors, and run actions such as pause."""
 
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Container
+from typing import NamedTuple
 
 import msgspec
 
@@ -173,6 +174,30 @@ async def rows_of(context: RestContext, group: str) -> tuple[list[ConnectorRow],
         for each in found.connectors.values()
     ]
     return rows, found.workers
+
+
+class ConnectorOfTopic(NamedTuple):
+    """A connector of the worker group ``workers`` that writes or reads a topic. ``group`` is that of a sink."""
+
+    name: str
+    workers: str
+    use: str
+    state: str
+    is_sink: bool
+    group: str
+
+
+async def connectors_of_topic(context: RestContext, topic: str, groups: Container[str]) -> list[ConnectorOfTopic]:
+    """Return the visible connectors that have used a topic, or whose groups are among its ``groups``."""
+    found = []
+    for workers in groups_of(context):
+        if all(context.may_see("topic", f"{workers}-{each}", "read") for each in ("configs", "status")):
+            for each in (await _read_overview(context, workers)).connectors.values():
+                is_sink, group = management.type_of(each.properties) == "sink", f"connect-{each.name}"
+                if topic in each.topics or (is_sink and group in groups):
+                    use = management.class_of(each)
+                    found.append(ConnectorOfTopic(each.name, workers, use, str(each.state), is_sink, group))
+    return found
 
 
 async def state_of(context: RestContext, group: str, name: str) -> ConnectorState:

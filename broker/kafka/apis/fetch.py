@@ -324,6 +324,7 @@ class KafkaFetchSession(FetchSession):
             request = replace(request, max_bytes=gate.fetch_bytes_max(request.max_bytes))
         assert self.poll is not None
         self._caller.subject = self
+        self.poll.client = self._caller.name
         self.poll.begin(request, order)
         return self.response(self.poll) if self.poll.is_done else None
 

@@ -77,6 +77,7 @@ async def share_fetch(
         if refused.error is not ErrorCode.TOPIC_AUTHORIZATION_FAILED:
             return _refusal(refused)
         fetched = ShareFetchResult([], _denied(view, caller, fetch.keys), [], (refused.error,) * len(acknowledgements))
+    view.api.jobs.note_delivered(fetched, caller.name or caller.identify())
     records = {
         each.share_partition.key: (each.acquired_ranges, b"".join(each.batches)) for each in fetched.acquired_records
     }

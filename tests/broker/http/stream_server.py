@@ -55,7 +55,7 @@ class FakeApi:
         split_batches(body, ())
         return self._begun(request)
 
-    def fetch(self, request, sessions, authorize):
+    def fetch(self, request, sessions, authorize, admit, client):
         return self._begun(request)
 
     def begin_produce(self, request, batches, source, by_node):

@@ -26,7 +26,6 @@ class Leader:
         self.keeps_recent = keeps_recent
         self.counts: Counter[str] = Counter()
         self.output: list[object] = []
-        self.sent = 0
 
     async def start(self) -> None:
         quorum = SmallQuorum(A, B, C)
@@ -79,9 +78,8 @@ class Leader:
             message = b"".join([encode_short_response(news), *batches])
             numbers = [each[0] for each in news]
         traffic = self.replicas[0].traffic
-        self.output.append((message, [entry.number for entry in self.session.ready], traffic.reads, traffic.bytes_out))
-        self.sent += sum(len(data) for data in batches)
-        assert traffic.bytes_out == self.sent, "batches that were read but left out do not count"
+        self.output.append((message, [entry.number for entry in self.session.ready], traffic.reads))
+        assert traffic.bytes_out == 0, "replication is not the traffic of clients"
         got = [(number, list(batches_in(data))) for number, data in zip(numbers, batches, strict=False) if data]
         self.session.receive_short([(number, each[-1].next_offset) for number, each in got])
 

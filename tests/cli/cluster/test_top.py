@@ -84,7 +84,7 @@ def test_rates_are_computed_from_two_samples() -> None:
     assert (node["out_bytes_per_s"], node["requests_per_s"]) == (25.0, 2.0)
     assert [(row["topic"], row["records_per_s"]) for row in document["topics"]] == [("busy", 100.0), ("quiet", 0.0)]
     assert document["groups"] == [
-        {"group": "g", "state": "Stable", "members": 1, "lag": 1, "lag_change_per_s": -3.0},
+        {"group": "g", "state": "Stable", "members": 1, "lag": 1, "lag_change_per_s": -3.0, "progress": None},
     ]
     assert (document["records_per_s"], document["in_bytes_per_s"]) == (100.0, 100.0)
 
