@@ -16,7 +16,7 @@ from ottla.common.messages import visible
 from ottla.common.streams_topics import application_of
 from ottla.protocol.addresses import Address
 
-from ..output import Output, fitting, plain, show_document, show_table, size_cell
+from ..output import Output, fitting, plain, show_document, show_table, size_cell, time_cell
 from ..progress import progress_json
 from ..sdk import describe_cluster, missing_permission, require_permission, with_client
 from .status import describe_all, with_machine
@@ -308,15 +308,13 @@ def parts(document: Mapping[str, Any]) -> list[tuple[Sequence[str], list[dict[st
 
 
 def _progress_cells(group: Mapping[str, Any]) -> dict[str, Any]:
-    progress = group["progress"]
-    lag = group["lag"]
+    lag, progress = group["lag"], group["progress"]
     if lag is None:
         lag = f"at least {progress['lag']}" if progress and progress["lag"] else "unknown"
-    return {
-        "lag": lag,
-        "progress": progress
-        and " ".join([progress["summary"] + "." * bool(progress["warnings"]), *progress["warnings"]]),
-    }
+    if progress is None:
+        return {"lag": lag}
+    since = "" if progress["since_ms"] is None else f" since {time_cell(progress['since_ms'])}"
+    return {"lag": lag, "progress": " ".join([f"{progress['summary']}{since}.", *progress["warnings"]]).rstrip(".")}
 
 
 def show_plain(document: Mapping[str, Any]) -> None:

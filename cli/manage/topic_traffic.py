@@ -99,13 +99,11 @@ def show_traffic(document: Row, groups: "list[Progress]") -> None:
 
 def show_keys(servers: str, name: str, partition: int, output: Output) -> None:
     """Print the most frequent keys among a partition's newest records."""
-    from ottla.client.administration.frequent_keys import frequent_keys
-    from ottla.client.schemas.codec import SchemaCache
-    from ottla.client.schemas.readable import ReadableCodec
+    from ottla.client.frequent_keys import frequent_keys
 
     sample = with_client(
         servers,
-        lambda client: frequent_keys(client, ReadableCodec(SchemaCache(client.cluster)), name, partition),
+        lambda client: frequent_keys(client, name, partition),
         needs=[Need("read", "topic", name)],
     )
     if output is not Output.table:

@@ -6,7 +6,8 @@ from typing import Annotated
 import msgspec
 
 from ottla.client.administration import traffic
-from ottla.client.administration.frequent_keys import (
+from ottla.client.administration.traffic import NodeTraffic, PartitionTraffic, TrafficRates
+from ottla.client.frequent_keys import (
     BYTES_MAX,
     FETCH_BYTES,
     RECORDS_DEFAULT,
@@ -14,9 +15,6 @@ from ottla.client.administration.frequent_keys import (
     KeySample,
     frequent_keys,
 )
-from ottla.client.administration.traffic import NodeTraffic, PartitionTraffic, TrafficRates
-from ottla.client.schemas.codec import SchemaCache
-from ottla.client.schemas.readable import ReadableCodec
 from ottla.log.model import BrokerId
 from ottla.protocol.traffic import RATE_WINDOW_S
 
@@ -113,7 +111,6 @@ async def list_frequent_keys(context: RestContext, query: SampleQuery, *, topic:
     """Sample a partition's newest records, and list their most frequent keys."""
     number = whole(partition, "the partition", PARTITION_MAX)
     client = await context.client()
-    codec = ReadableCodec(SchemaCache(client.cluster))
     with DecodedBatches() as batches:  # at worst, all sampled bytes are keys
-        sample = partial(frequent_keys, client, codec, topic, number, query.records, batches)
+        sample = partial(frequent_keys, client, topic, number, query.records, batches)
         return await request_memory().read(BYTES_MAX + 2 * FETCH_BYTES, sample)

@@ -7,17 +7,17 @@ partition's end, whichever limit stops it.
 import asyncio
 from collections import Counter
 from contextlib import aclosing
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 
 from ottla.protocol.schemas import id_in
 
-if TYPE_CHECKING:
-    from ..client import Client
-    from ..consume.fetcher import BatchMemory
-    from ..consumer import Consumer
-    from ..schemas.readable import ReadableCodec
+from .client import Client
+from .consume.fetcher import BatchMemory
+from .consumer import Consumer
+from .schemas.codec import SchemaCache
+from .schemas.readable import ReadableCodec
 
 RECORDS_DEFAULT, RECORDS_MAX = 5_000, 20_000
 BYTES_MAX = 16 << 20
@@ -82,14 +82,9 @@ class _Counts:
 
 
 async def frequent_keys(
-    client: "Client",
-    codec: "ReadableCodec",
-    topic: str,
-    partition: int,
-    records: int = RECORDS_DEFAULT,
-    memory: "BatchMemory | None" = None,
+    client: Client, topic: str, partition: int, records: int = RECORDS_DEFAULT, memory: BatchMemory | None = None
 ) -> KeySample:
-    """Sample up to ``records`` of a partition's newest committed records. ``codec`` decodes keys. Raises OttlaError."""
+    """Sample up to ``records`` of a partition's newest committed records. Raises OttlaError."""
     loop, counts, limited_by = asyncio.get_running_loop(), _Counts(), None
     until_s = loop.time() + SECONDS_MAX
     options: dict[str, Any] = {"isolation": "read_committed", "fetch_bytes": FETCH_BYTES, "prefetch_bytes": FETCH_BYTES}
@@ -122,11 +117,11 @@ async def frequent_keys(
         first_ms=min(counts.times, default=None),
         last_ms=max(counts.times, default=None),
         limited_by=limited_by,
-        keys=await _shown(codec, topic, counts),
+        keys=await _shown(ReadableCodec(SchemaCache(client.cluster)), topic, counts),
     )
 
 
-async def _count_range(consumer: "Consumer[bytes, bytes]", partition: int, offsets: range, bytes_max: int) -> _Counts:
+async def _count_range(consumer: Consumer[bytes, bytes], partition: int, offsets: range, bytes_max: int) -> _Counts:
     """Count the records at these offsets. Stops at the one with which they exceed ``bytes_max``."""
     found, total = _Counts(), 0
     await consumer.seek(consumer.topic, partition, offsets.start)
@@ -143,7 +138,7 @@ async def _count_range(consumer: "Consumer[bytes, bytes]", partition: int, offse
     return found
 
 
-async def _shown(codec: "ReadableCodec", topic: str, counts: _Counts) -> list[FrequentKey]:
+async def _shown(codec: ReadableCodec, topic: str, counts: _Counts) -> list[FrequentKey]:
     frequent = counts.records.most_common(KEYS_SHOWN)
     await codec.learn([key for key, _ in frequent], topic)
     rows = []
