@@ -25,6 +25,7 @@ from .http.event_format import retry_reconnects
 from .http.external import external_response, is_external, mark_external
 from .http.memory import within_budget
 from .http.middleware import measuring, refuse_conditions, within_quota
+from .http.own_metrics import own_series, sees_all_metrics
 from .http.problem import invalid_request, json_response, problem, problems
 from .http.route_table import OF_CLIENTS, OF_NODES, OF_REGISTRY, REST, Peer, Rest, Route, Server
 from .http.worker_certificates import WorkerCertificates
@@ -332,20 +333,26 @@ class HttpServer:
         return web.Response(body=ca, content_type="application/x-pem-file")
 
     async def scrape(self, request: web.Request) -> web.Response:
+        sees_all = sees_all_metrics(current_caller())
         if (components := self._ready_components()) is not None:
             await components.group_metrics.renew()
         if self._node.report is not None:
             await self._node.report.renew()
-        return web.Response(body=await self._metrics.exposition_in_turns(), headers={"Content-Type": CONTENT_TYPE})
+        page = await self._metrics.exposition_in_turns()
+        body = page if sees_all else own_series(page, current_caller())
+        return web.Response(body=body, headers={"Content-Type": CONTENT_TYPE})
 
     async def scrape_kafka(self, request: web.Request) -> web.Response:
         """Respond with the metrics that Kafka dashboards use. `?scope=cluster` queries all nodes."""
+        sees_all = sees_all_metrics(current_caller())
         components, scope = self._ready_components(), request.query.get("scope", "node")
         if request.query.keys() - {"scope"} or scope not in ("node", "cluster"):
             return invalid_request("the only parameter is scope=node or scope=cluster", hint="")
         if components is None:
             return self._not_ready()
         page = await components.kafka_metrics.page(of_cluster=scope == "cluster")
+        if not sees_all:
+            page = own_series(b"".join([piece async for piece in page]), current_caller())
         return web.Response(body=page, headers={"Content-Type": CONTENT_TYPE})
 
     async def scrape_clients(self, request: web.Request) -> web.Response:

@@ -138,8 +138,8 @@ OF_CLIENTS = (
     Route("GET", "/health/live", Server(lambda to: to.live), PUBLIC, READ),
     Route("GET", "/health/ready", Server(lambda to: to.ready), PUBLIC, READ),
     Route("GET", "/health/settled", Server(lambda to: to.settled), PUBLIC, READ),
-    Route("GET", "/metrics", Server(lambda to: to.scrape), DESCRIBE, READ),
-    Route("GET", "/metrics/kafka", Server(lambda to: to.scrape_kafka), DESCRIBE, READ),
+    Route("GET", "/metrics", Server(lambda to: to.scrape), AS_CALLER, READ),
+    Route("GET", "/metrics/kafka", Server(lambda to: to.scrape_kafka), AS_CALLER, READ),
     Route("GET", "/metrics/clients", Server(lambda to: to.scrape_clients), DESCRIBE, READ),
     Route("GET", "/v1/node", Server(lambda to: to.describe), DESCRIBE, READ),
     # programs
