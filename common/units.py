@@ -1,7 +1,7 @@
 """Durations and sizes with units, such as 7d and 1GiB, as people write them in place of Kafka's plain numbers."""
 
 import re
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import NamedTuple
 
 _AMOUNT = re.compile(r"(-?)([0-9]{1,19})(?:\.([0-9]{1,9}))?\s*([A-Za-z]+)")
@@ -68,3 +68,29 @@ def plain_setting(name: str, value: str) -> str:
     if number is None and value.strip()[:1].isdigit() and not _PLAIN.fullmatch(value.strip()):
         raise ValueError(f"{value[:50]!r} is neither a plain number nor one with a unit, such as {example}")
     return value if number is None else str(number)
+
+
+def readable_setting(name: str, value: str) -> str:
+    """Return a config value with the largest unit that divides it, if any. ``plain_setting`` reverses this."""
+    if not (value.isascii() and value.isdigit()):
+        return value
+    if name.endswith(".ms"):
+        return str(as_duration(int(value)))
+    return str(as_size(int(value))) if "bytes" in name.split(".") else value
+
+
+def as_duration(number: int) -> int | str:
+    """Return a number of milliseconds with the largest unit that divides it, if any."""
+    return _with_unit(number, ("d", "h", "m", "s"), DURATION.units)
+
+
+def as_size(number: int) -> int | str:
+    """Return a number of bytes with the largest unit that divides it, if any."""
+    return _with_unit(number, ("GiB", "GB", "MiB", "MB", "KiB"), SIZE.units)
+
+
+def _with_unit(number: int, names: Sequence[str], units: Mapping[str, int]) -> int | str:
+    for name in names:
+        if number > 0 and not number % units[name.lower()]:
+            return f"{number // units[name.lower()]}{name}"
+    return number

@@ -6,7 +6,7 @@ from typing import Any
 from ottla.client.administration.configs import text_of
 from ottla.client.administration.queues import PAUSED
 from ottla.common.command_errors import UsageProblem
-from ottla.common.units import DURATION, SIZE, plain_setting
+from ottla.common.units import as_duration, as_size, plain_setting
 from ottla.raft.metadata.config_rules import ConfigRule, canonical
 from ottla.raft.metadata.config_tables import NOT_RESTORED, RESTORE_BACKUP
 from ottla.raft.metadata.group_configs import AUTOMATIC
@@ -62,17 +62,5 @@ def _typed(name: str, value: str, rule: ConfigRule) -> object:
     if rule.kind not in ("int", "long"):
         return float(value) if rule.kind == "double" else {"true": True, "false": False}.get(value, value)
     if name.endswith(".ms"):
-        return _with_unit(int(value), ("d", "h", "m", "s"), DURATION.units)
+        return as_duration(int(value))
     return as_size(int(value)) if name.endswith(".bytes") else int(value)
-
-
-def as_size(number: int) -> int | str:
-    """Return a number of bytes with the largest unit that divides it, if any."""
-    return _with_unit(number, ("GiB", "GB", "MiB", "MB", "KiB"), SIZE.units)
-
-
-def _with_unit(number: int, names: Sequence[str], units: Mapping[str, int]) -> int | str:
-    for name in names:
-        if number > 0 and not number % units[name.lower()]:
-            return f"{number // units[name.lower()]}{name}"
-    return number

@@ -12,10 +12,10 @@ from ottla.client.administration.security_admin import EACH, NAMES, change_of
 from ottla.client.client import Client
 from ottla.client.errors import error_for
 from ottla.common.command_errors import UsageProblem
+from ottla.common.units import as_size
 from ottla.protocol.security.requests import QuotasAltered
 
 from ..security.quotas import IN_BYTES, QuotaTarget, parse_limit
-from .configs import as_size
 from .document import Table, Tables
 from .plan import Plan, difference, sign
 

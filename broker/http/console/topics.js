@@ -3,15 +3,31 @@ import { send } from './api.js';
 import { atLeast } from './readers.js';
 import { bytes, counted, rate, whole } from './text.js';
 
+const linesOf = (text) => text.split('\n').map((line) => line.trim()).filter(Boolean);
+
+// The node reads the values, so that they mean the same as in a command.
+function configsOf(text) {
+  const configs = new Map();
+  for (const line of linesOf(text)) {
+    const [, name, value] = /^([^=\s]+)\s*=\s*(.*)$/.exec(line) ?? [];
+    if (!name) throw new Error(`The setting "${line}" is not NAME=VALUE.`);
+    if (configs.has(name)) throw new Error(`${name} is set twice.`);
+    configs.set(name, value);
+  }
+  return Object.fromEntries(configs);
+}
+
 function NewTopic({ close, mayCreateAll }) {
   const [topic, setTopic] = useState('');
   const ofName = useRefusal('create', mayCreateAll || !topic ? 'topic' : `topic:${topic}`);
   const [partitions, setPartitions] = useState('');
+  const [replicas, setReplicas] = useState('');
+  const [settings, setSettings] = useState('');
   const [error, setError] = useState(null);
   const submit = async (event) => {
     event.preventDefault();
     try {
-      await send('POST', 'v1/topics', { topic, partitions: partitions === '' ? null : Number(partitions) });
+      await send('POST', 'v1/topics', { topic, partitions: partitions === '' ? null : Number(partitions), replicas: replicas === '' ? null : Number(replicas), configs: configsOf(settings) });
       close();
       go('topics', topic);
     } catch (failed) { setError(failed); }
@@ -20,7 +36,9 @@ function NewTopic({ close, mayCreateAll }) {
     <${Problem} error=${error} />
     <label>Name<input value=${topic} onInput=${(event) => setTopic(event.target.value)} required autocomplete="off" /></label>
     <label>Partitions (empty: the cluster's default)<input type="number" min="1" value=${partitions} onInput=${(event) => setPartitions(event.target.value)} /></label>
-    <${Command}>ottla topic create ${topic || 'NAME'}${partitions && ` -p ${partitions}`}<//>
+    <label>Replicas (empty: the cluster's default)<input type="number" min="1" value=${replicas} onInput=${(event) => setReplicas(event.target.value)} /></label>
+    <label>Settings (one NAME=VALUE in each line)<textarea value=${settings} onInput=${(event) => setSettings(event.target.value)} spellcheck=${false} placeholder=${'retention.ms=30d\nretention.bytes=1GiB'} style=${{ minHeight: '88px' }} /></label>
+    <${Command}>ottla topic create ${topic || 'NAME'}${partitions && ` -p ${partitions}`}${replicas && ` -r ${replicas}`}${linesOf(settings).map((line) => ` -c ${line.replace(/\s*=\s*/, '=')}`).join('')}<//>
     <menu><button type="button" onClick=${close}>Cancel</button><${Action} class="main" refusal=${(!mayCreateAll && ofName) || ''}>Create<//></menu></form><//>`;
 }
 

@@ -215,10 +215,14 @@ class PartitionRow(msgspec.Struct, kw_only=True):
 
 
 class Setting(msgspec.Struct, kw_only=True):
-    """A setting with its current value. ``source`` is where it was set, or "default"."""
+    """A setting with its current value. ``source`` is where it was set, or "default".
+
+    ``readable`` is the value with a unit where one fits, such as ``7d``. Requests accept that form too.
+    """
 
     name: str
     value: str
+    readable: str
     source: str
     doc: str
 
@@ -312,11 +316,16 @@ class RecordPosition(msgspec.Struct):
 
 
 class ShownRecord(RecordPosition):
-    """A record. Its key, its value and the values of its headers have a ``type`` and ``data``."""
+    """A record. Its key, its value and the values of its headers have a ``type`` and ``data``.
+
+    ``key_schema`` and ``value_schema`` are absent in a topic without schemas, and null if the record lacks the schema.
+    """
 
     key: dict[str, Any]
     value: dict[str, Any]
     headers: list[dict[str, Any]]
+    key_schema: dict[str, Any] | None = None
+    value_schema: dict[str, Any] | None = None
 
 
 # --- Groups -----------------------------------------------------------------------------------------------------------

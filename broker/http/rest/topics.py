@@ -10,6 +10,7 @@ from ottla.client.administration.configs import new_index_warning
 from ottla.client.administration.offset_targets import SetTo
 from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.common.streams_topics import application_of
+from ottla.common.units import plain_setting, readable_setting
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.progress import Progress, most_urgent_first, summary, total, warnings_of
 from ottla.raft.metadata.image import Topic
@@ -141,7 +142,14 @@ async def show_topic(context: RestContext, query: Nothing, *, topic: str) -> Top
         topic_id=described.topic_id,
         partitions=await map_in_turns(_partition, described.partitions),
         settings=[
-            Setting(name=entry.name, value=entry.value, source=entry.source, doc=entry.says) for entry in configs
+            Setting(
+                name=entry.name,
+                value=entry.value,
+                readable=readable_setting(entry.name, entry.value),
+                source=entry.source,
+                doc=entry.says,
+            )
+            for entry in configs
         ],
         groups=group_lags(context, now.topics.get(topic)),
         has_all_groups=now.has_all_groups,
@@ -173,7 +181,8 @@ def _partition(described: PartitionDescription) -> PartitionRow:
 
 async def create_topic(context: RestContext, query: Nothing, body: NewTopic) -> TopicState:
     """Create a topic, and return it."""
-    await (await context.admin()).create_topic(body.topic, body.partitions, body.replicas, body.configs)
+    configs = {name: plain_setting(name, value) for name, value in body.configs.items()}
+    await (await context.admin()).create_topic(body.topic, body.partitions, body.replicas, configs)
     return await show_topic(context, query, topic=body.topic)
 
 
@@ -185,8 +194,9 @@ async def delete_topic(context: RestContext, query: DryRun, *, topic: str) -> Do
 
 async def change_settings(context: RestContext, query: DryRun, body: SettingChanges, *, topic: str) -> SettingsChanged:
     """Change settings of a topic."""
-    await (await context.admin()).alter_topic_config(topic, body.configs, validate_only=query.dry_run)
-    warning = await new_index_warning((await context.client()).cluster, topic, body.configs)
+    configs = {name: value and plain_setting(name, value) for name, value in body.configs.items()}
+    await (await context.admin()).alter_topic_config(topic, configs, validate_only=query.dry_run)
+    warning = await new_index_warning((await context.client()).cluster, topic, configs)
     return SettingsChanged(not query.dry_run, warning)
 
 
