@@ -43,6 +43,7 @@ class CheckPermissionRequest(Message, tag="check_permission"):
     operation: Operation
     resource_type: ResourceType
     name: Name
+    quietly: bool = False  # the client can do without the permission, so its absence is not audited
 
 
 class PermissionGranted(Message, tag="permission_granted"):

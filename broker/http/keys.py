@@ -19,17 +19,21 @@ from ottla.client.errors import Conflict, OttlaError
 from ottla.client.keys import NEW, After, conditional_batch
 from ottla.client.producer import Producer, RecordMetadata
 from ottla.client.records import ConsumerRecord
-from ottla.client.schemas.readable import Readable
+from ottla.client.schemas.labelled import Labelled
+from ottla.client.serializers import UnencodableRecord
 from ottla.log.model import TopicId
 from ottla.protocol.key_hash import key_partition
 from ottla.protocol.keys import HISTORY_PAGE_MAX
+from ottla.protocol.schemas import id_in
 
 from .memory import request_memory
 from .problem import SEE_REFERENCE, json_response, problem
-from .produce import position, read_outgoing
+from .produce import position, read_outgoing, with_warning
 from .read_options import OFFSET_MAX, data_type, typed_query
-from .record_json import Outgoing, show_record
-from .records import LARGE_READ_BYTES, READ_LIMIT_DEFAULT, SMALL_READ_BYTES
+from .record_encoding import encode_records, formats_of
+from .record_json import Outgoing, Posted, kind_of, show_record
+from .record_pages import LARGE_READ_BYTES, SMALL_READ_BYTES
+from .records import READ_LIMIT_DEFAULT
 
 TIMEOUT_S, WAIT_S_MAX = 30.0, 60
 _TAG = r'(?:W/)?"[^"\x00-\x20\x7f]*"'
@@ -123,15 +127,15 @@ class KeyHandlers:
         records = await read_outgoing(request)
         if isinstance(records, web.Response):
             return records
-        if len(records) > 1 or records[0].value is None:
+        if len(records) > 1 or records[0].record.value is None:
             raise _invalid("the body must be one record with a value; for a tombstone, use DELETE")
         return await self._write(request, records[0])
 
     async def delete_key(self, request: web.Request) -> web.Response:
         """Append a tombstone to a key, if the condition in If-Match holds."""
-        return await self._write(request, Outgoing(None, None, [], None, None))
+        return await self._write(request, None)
 
-    async def _write(self, request: web.Request, record: Outgoing) -> web.Response:
+    async def _write(self, request: web.Request, given: Posted | None) -> web.Response:
         try:
             key, _, match, none_match = _key(request), typed_query(request, KeyWriteQuery), *_conditions(request)
         except ValueError as error:
@@ -141,6 +145,7 @@ class KeyHandlers:
         client = await self._client()
         topic = await client.cluster.current_topic(request.match_info["topic"])
         assert topic.topic_id is not None
+        record, warning = await _encoded(client, topic.name, key, given)
         if record.key not in (None, key) or record.partition not in (None, key_partition(key, len(topic.partitions))):
             raise _invalid("the body has another key or partition than the path; leave them out")
         record = record._replace(key=key, partition=None)
@@ -155,12 +160,25 @@ class KeyHandlers:
             refusal = problem(412, conflict.code, f"the key has {found}; nothing was written", offset=conflict.offset)
             return refusal if conflict.offset is None else _tagged(refusal, _tag(topic.topic_id, conflict.offset))
         assert stored.offset is not None  # the producer waits for all in-sync replicas
-        return _tagged(json_response(position(stored)), _tag(topic.topic_id, stored.offset))
+        return _tagged(json_response(with_warning(position(stored), warning)), _tag(topic.topic_id, stored.offset))
+
+
+async def _encoded(client: Client, topic: str, key: bytes, given: Posted | None) -> tuple[Outgoing, str]:
+    """Return the record to write, or a tombstone, and a warning. Raises UnencodableRecord."""
+    if given is None:
+        return Outgoing(None, None, [], None, None), ""
+    is_raw = any(each is not None and kind_of(each) == "BINARY" for each in (given.body.key, given.body.value))
+    if not is_raw and not id_in(key) and (await formats_of(client).of(topic)).key.is_encoded:
+        hint = f"Put its stored bytes into the path, or send the record as JSON: POST /v1/topics/{topic}/records"
+        raise UnencodableRecord(f"the keys of {topic} have a schema, and the key in the path has none.", hint=hint)
+    [record], warning = await encode_records(client, topic, [given])
+    return record, warning
 
 
 async def _read(client: Client, name: str, key: bytes, start: int | None, limit: int, *, is_raw: bool) -> _Page:
     cluster = client.cluster
-    decoding = Decoding() if is_raw else Decoding(Readable().bound(cluster, "key"), Readable().bound(cluster, "value"))
+    codec = Labelled(formats_of(client), is_raw=is_raw)
+    decoding = Decoding(codec.bound(cluster, "key"), codec.bound(cluster, "value"))
     while True:
         topic_id = (await cluster.topic(name)).topic_id
         records, next_offset = await client.key_calls.page(name, key, decoding, start, limit, TIMEOUT_S)

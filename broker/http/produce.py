@@ -15,14 +15,15 @@ from ottla.client.expiry import expiry_reason
 from ottla.client.producer import Producer, RecordMetadata
 from ottla.common.text_files import read_text
 from ottla.protocol.json_text import documents
-from ottla.protocol.message import INTERNAL_TOPICS
+from ottla.protocol.message import INTERNAL_TOPICS, pieces
 from ottla.raft.metadata.topic_decisions import topic_name_error
 
 from .authentication import current_caller
 from .memory import parse_body
 from .middleware import count_errors
 from .problem import document_for, invalid_request, json_response, problem, problem_for, status_for
-from .record_json import RECORDS_MAX, Outgoing, RecordBody, decode_json, outgoing, read_records
+from .record_encoding import encode_records
+from .record_json import RECORDS_MAX, Outgoing, Posted, RecordBody, decode_json, posted, read_records
 
 JSON = "application/json"
 JSON_TYPES = (JSON, "application/x-ndjson", "application/jsonl", "application/jsonlines", "application/json-lines")
@@ -60,10 +61,10 @@ class RecordWriter:
         records = await read_outgoing(request)
         if isinstance(records, web.Response):
             return records
-        results = await self._send(request.match_info["topic"], records)
+        results, warning = await self._send(request.match_info["topic"], records)
         if len(results) == 1 and isinstance(results[0], OttlaError):
             raise results[0]
-        shown = await self._with_warning([self._result(result) for result in results], results)
+        shown = await self._with_warning([self._result(result) for result in results], results, warning)
         return web.Response(body=b"\n".join(map(msgspec.json.encode, shown)), content_type=JSON)
 
     def _result(self, result: SendResult) -> dict[str, Any]:
@@ -83,15 +84,17 @@ class RecordWriter:
         records = await read_outgoing(request)
         if isinstance(records, web.Response):
             return records
-        results = await self._send(request.match_info["topic"], records)
-        shown = await self._with_warning([position(result) for result in results], results)
+        results, warning = await self._send(request.match_info["topic"], records)
+        shown = await self._with_warning([position(result) for result in results], results, warning)
         errors = [result for result in results if isinstance(result, OttlaError)]
         if errors:
             return problem_for(errors[0], failed=len(errors), records=shown)
         return json_response(shown)
 
-    async def _with_warning(self, shown: list[dict[str, Any]], results: Sequence[SendResult]) -> list[dict[str, Any]]:
-        """Return the results ``shown``, with a warning on the oldest record if retention will soon delete it."""
+    async def _with_warning(
+        self, shown: list[dict[str, Any]], results: Sequence[SendResult], of_schema: str
+    ) -> list[dict[str, Any]]:
+        """Return the results ``shown``, with warnings on the oldest record: ``of_schema``, and that it expires soon."""
         stored = [
             (result.timestamp_ms, index) for index, result in enumerate(results) if not isinstance(result, OttlaError)
         ]
@@ -99,11 +102,12 @@ class RecordWriter:
             oldest_ms, index = min(stored)
             topic = shown[index].get("topic") or shown[index]["topic_name"]
             client = await self._get_client()
-            if warning := await expiry_reason(client.cluster, topic, oldest_ms):
-                shown[index]["warning"] = warning
+            shown[index] = with_warning(shown[index], of_schema, await expiry_reason(client.cluster, topic, oldest_ms))
         return shown
 
-    async def _send(self, topic: str, records: Sequence[Outgoing]) -> list[SendResult]:
+    async def _send(self, topic: str, given: Sequence[Posted]) -> tuple[list[SendResult], str]:
+        """Return the result of each record, and a warning about a schema that was not applied."""
+        records, warning = await encode_records(await self._get_client(), topic, given)
         producer = await self._get_producer()
         sending = (producer.send(topic, *record) for record in records)
         results = await asyncio.gather(*sending, return_exceptions=True)
@@ -113,7 +117,12 @@ class RecordWriter:
             if isinstance(result, OttlaError):
                 current_caller().note_refusal(result)
         count_errors(result.code for result in results if isinstance(result, OttlaError))
-        return [result for result in results if isinstance(result, RecordMetadata | OttlaError)]
+        return [result for result in results if isinstance(result, RecordMetadata | OttlaError)], warning
+
+
+def with_warning(document: dict[str, Any], *warnings: str | None) -> dict[str, Any]:
+    """Add the field ``warning`` to a JSON object, if there are any."""
+    return {**document, "warning": " ".join(filter(None, warnings))} if any(warnings) else document
 
 
 def position(result: SendResult) -> dict[str, Any]:
@@ -140,7 +149,7 @@ def refuse_other_types(request: web.Request) -> web.Response | None:
     )
 
 
-async def read_outgoing(request: web.Request) -> list[Outgoing] | web.Response:
+async def read_outgoing(request: web.Request) -> list[Posted] | web.Response:
     """Return the records in the request's body, or an error response if it is invalid."""
     if (refused := refuse_other_types(request)) is not None:
         return refused
@@ -171,7 +180,7 @@ class TopicRecord(NamedTuple):
     record: Outgoing
 
 
-def read_transaction(body: bytes) -> list[TopicRecord]:
+def read_transaction(body: bytes) -> list[Posted]:
     """Parse the records in the body of a transaction request. Raises ValueError with the first mistake's location."""
     found = list(islice(documents(read_text(body)), 2))
     if len(found) != 1:
@@ -180,14 +189,14 @@ def read_transaction(body: bytes) -> list[TopicRecord]:
     return [_topic_record(f"records[{number}]", record) for number, record in enumerate(records)]
 
 
-def _topic_record(index: str, body: RecordBody) -> TopicRecord:
+def _topic_record(index: str, body: RecordBody) -> Posted:
     reason = "topic is missing" if body.topic is None else topic_name_error(body.topic)
     if body.topic in INTERNAL_TOPICS:
         reason = f"{body.topic} is an internal topic"
     if reason is not None or body.topic is None:
         raise ValueError(f"{index}: {reason}")
     try:
-        return TopicRecord(index, body.topic, outgoing(body, f"{index}: "))
+        return posted(body, f"{index}: ")
     except OttlaError as error:  # of its timestamp
         raise ValueError(str(error.args[0])) from error
 
@@ -199,6 +208,8 @@ HINT = 'Send {"records": [{"topic": "orders", "value": {"data": 1}}]}. See docs/
 CONCURRENCY = 16
 """Transactions that a node writes at the same time. Each needs a transactional id of its own, and others wait."""
 TIMEOUT_S = 30.0
+TOPICS_AT_ONCE = 16
+"""The topics of a transaction whose schemas are looked up at the same time."""
 
 
 class TransactionWriter:
@@ -219,17 +230,18 @@ class TransactionWriter:
         if (refused := refuse_other_types(request)) is not None:
             return refused
         try:
-            records = await parse_body(request, read_transaction)
+            given = await parse_body(request, read_transaction)
         except ValueError as error:
             return invalid_request(f"the body is not a transaction: {error}", hint=HINT)
         client = await self._client()
+        records, warnings = await _encode_by_topic(client, given)
         if (missing := await _missing_partition(client, records)) is not None:
             return problem(404, "OTTLA-UNKNOWN-TOPIC-OR-PARTITION", missing, hint="Nothing was written.")
         async with self._slots:
             stored = await self._send(client, records)
         if isinstance(stored, web.Response):
             return stored
-        return json_response([position(each) for each in stored])
+        return json_response([with_warning(position(each), warnings.get(at)) for at, each in enumerate(stored)])
 
     async def _send(self, client: Client, records: Sequence[TopicRecord]) -> list[RecordMetadata] | web.Response:
         """Write the records in one transaction. Returns their RecordMetadata, or an error response if it fails."""
@@ -258,6 +270,24 @@ class TransactionWriter:
         finally:
             if not is_fenced:  # by an operator who aborted the transaction; this client cannot use the id any more
                 self._free.append(name)
+
+
+async def _encode_by_topic(client: Client, given: Sequence[Posted]) -> tuple[list[TopicRecord], dict[int, str]]:
+    """Return the encoded records in their order, and the warning of each topic by the index of its first record."""
+    indexes: dict[str, list[int]] = {}
+    for at, each in enumerate(given):
+        indexes.setdefault(each.body.topic or "", []).append(at)
+    records: dict[int, TopicRecord] = {}
+    warnings: dict[int, str] = {}
+
+    async def encode(topic: str, own: list[int]) -> None:
+        encoded, warnings[own[0]] = await encode_records(client, topic, [given[at] for at in own])
+        records.update((at, TopicRecord(f"records[{at}]", topic, it)) for at, it in zip(own, encoded, strict=True))
+
+    for some in pieces(list(indexes.items()), TOPICS_AT_ONCE):
+        for error in filter(None, await asyncio.gather(*(encode(*each) for each in some), return_exceptions=True)):
+            raise error
+    return [records[at] for at in range(len(given))], warnings
 
 
 def _first_failure(results: Sequence[RecordMetadata | BaseException]) -> tuple[int, BaseException] | None:

@@ -11,22 +11,26 @@ from aiohttp import web
 from ottla.client.administration.queues import queue_document
 from ottla.client.client import Client
 from ottla.client.cluster.delays import delay_warning, due_ms_of
+from ottla.client.consume.reader import Decoding, decoded
 from ottla.client.produce.options import with_delivery
 from ottla.client.producer import Producer
 from ottla.client.queue.job import AcquiredJob, Lock, check_postponing
 from ottla.client.queue.leasing import LeaseAcknowledgement, LeaseManager
+from ottla.client.schemas.labelled import Labelled
 from ottla.common.clock import Clock
 from ottla.common.text_files import read_text
 from ottla.protocol.jobs import ACK, GIVE_BACK, POSTPONE, REJECT, RENEW, RETRY
 from ottla.protocol.json_text import documents
+from ottla.protocol.schemas import id_in
 
 from .authentication import current_caller
 from .groups import takes_no_parameters
 from .memory import parse_body, read_body
 from .middleware import count_errors
 from .problem import invalid_request, json_response, problem_for
-from .produce import position, refuse_other_types
-from .record_json import RECORDS_MAX, Outgoing, RecordBody, decode_json, outgoing, show_record
+from .produce import position, refuse_other_types, with_warning
+from .record_encoding import encode_records, formats_of
+from .record_json import RECORDS_MAX, Posted, RecordBody, decode_json, posted, show_record
 
 LEASES_MAX = 1_000
 WAIT_S_MAX = 60.0
@@ -104,10 +108,11 @@ class QueueHandlers:
         if (refused := refuse_other_types(request)) is not None:
             return refused
         try:
-            jobs, records = await parse_body(request, _read_jobs)
+            jobs, given = await parse_body(request, _read_jobs)
         except ValueError as error:
             return invalid_request(f"the body is not a job: {error}")
         producer, topic = await self._producer(), request.match_info["topic"]
+        records, of_schema = await encode_records(await self._client(), topic, given)
         sending, dues_ms = [], []
         for job, record in zip(jobs, records, strict=True):
             headers: Any = record.headers
@@ -118,11 +123,12 @@ class QueueHandlers:
                 producer.send(topic, record.value, record.key, headers, record.partition, record.timestamp_ms)
             )
         results = await asyncio.gather(*sending, return_exceptions=True)
-        cluster, shown = (await self._client()).cluster, []
+        cluster, shown = (await self._client()).cluster, list[dict[str, Any]]()
         for result, due_ms in zip(results, dues_ms, strict=True):
             if isinstance(result, BaseException):
                 raise result
-            shown.append(_with_warning(position(result), delay_warning(cluster, topic, due_ms - result.timestamp_ms)))
+            of_delay = delay_warning(cluster, topic, due_ms - result.timestamp_ms)
+            shown.append(with_warning(position(result), None if shown else of_schema, of_delay))
         return json_response(shown)
 
     async def lease(self, request: web.Request) -> web.Response:
@@ -140,8 +146,9 @@ class QueueHandlers:
         found = await leases.take(topic, group, body.limit, body.wait_s, current_caller().host, warnings.append)
         if found and (request.transport is None or request.transport.is_closing()):
             await leases.settle(topic, group, [LeaseAcknowledgement(job.lock, GIVE_BACK) for job in found])
+        found = await _with_schemas(await self._client(), topic, found)
         now_s = self._clock.monotonic()
-        return json_response(_with_warning({"jobs": [_show(job, now_s) for job in found]}, " ".join(warnings)))
+        return json_response(with_warning({"jobs": [_show(job, now_s) for job in found]}, " ".join(warnings)))
 
     async def acknowledge(self, request: web.Request) -> web.Response:
         """Apply a worker's acknowledgements, and return the leases that had already ended."""
@@ -162,7 +169,7 @@ class QueueHandlers:
         count_errors(["INVALID_RECORD_STATE"] * len(lost))
         delay_ms = max((each.delay_ms or -1 for each in acknowledgements), default=-1)  # a lease does not show the age
         warning = delay_warning((await self._client()).cluster, request.match_info["topic"], delay_ms)
-        return json_response(_with_warning({"lost": [str(lock) for lock in lost]}, warning))
+        return json_response(with_warning({"lost": [str(lock) for lock in lost]}, warning))
 
     async def show(self, request: web.Request) -> web.Response:
         """Return the job counts of a queue."""
@@ -173,16 +180,25 @@ class QueueHandlers:
         return json_response(queue_document(found, self._clock.now_ms()))
 
 
-def _with_warning(document: dict[str, Any], warning: str | None) -> dict[str, Any]:
-    return {**document, "warning": warning} if warning else document
+async def _with_schemas(client: Client, topic: str, jobs: list[AcquiredJob]) -> list[AcquiredJob]:
+    """Label the keys and values with their schemas. Jobs without a schema id need no lookup, which would delay them."""
+    keys, values = [job.record.key for job in jobs], [job.record.value for job in jobs]
+    if not any(map(id_in, filter(None, keys + values))):
+        return jobs
+    codec = Labelled(formats_of(client), is_raw=True)
+    decoding = Decoding(codec.bound(client.cluster, "key"), codec.bound(client.cluster, "value"))
+    await decoding.learn(keys, values, topic)
+    return [job._replace(record=decoded(decoding, job.record) or job.record) for job in jobs]
 
 
-def _read_jobs(body: bytes) -> tuple[list[JobBody], list[Outgoing]]:
+def _read_jobs(body: bytes) -> tuple[list[JobBody], list[Posted]]:
     found = list(islice(documents(read_text(body)), RECORDS_MAX + 1))
     if not 0 < len(found) <= RECORDS_MAX:
         raise ValueError("it is empty" if not found else f"it has more than {RECORDS_MAX} jobs")
     jobs = [decode_json(document.text, JobBody, f"line {document.line}: ") for document in found]
-    return jobs, [outgoing(job, "") for job in jobs]
+    return jobs, [
+        posted(job, f"line {it.line}: " if len(jobs) > 1 else "") for job, it in zip(jobs, found, strict=True)
+    ]
 
 
 def _acknowledgements(body: SettleBody) -> list[LeaseAcknowledgement]:

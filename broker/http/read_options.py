@@ -13,12 +13,13 @@ from aiohttp import web
 from ottla.client.client import Client
 from ottla.client.consume.times import parse_time
 from ottla.client.consumer import Consumer
-from ottla.client.schemas.readable import Readable
+from ottla.client.schemas.labelled import Labelled
 from ottla.log.batch.checksum import crc32c
 from ottla.protocol.log_ends import with_plain_end
 from ottla.protocol.offsets import EARLIEST, LATEST
 
 from .memory import DecodedBatches
+from .record_encoding import formats_of
 from .record_json import DataType
 
 T = TypeVar("T")
@@ -29,7 +30,8 @@ DIGITS_MAX = 20
 OFFSET_MAX = 1 << 62
 CUT_MAX = 1 << 30
 PARTITION_MAX = 1 << 30
-PARAMETERS = ("cut", "from", "group", "isolation", "limit", "partition", "skip_unreadable", "type")
+PARAMETERS = ("cut", "from", "group", "isolation", "limit", "page", "partition", "skip_unreadable", "type")
+FIRST_PAGE = "first"
 ISOLATIONS = ("read_committed", "read_uncommitted")
 
 
@@ -56,6 +58,7 @@ class ReadOptions(NamedTuple):
     isolation: str = ISOLATIONS[0]
     cut: int | None = None  # the bytes of each key, value and header that are shown
     skip_unreadable: bool = False
+    page: str | None = None  # FIRST_PAGE, or a cursor
 
 
 def read_options(request: web.Request, now_ms: int) -> ReadOptions:
@@ -66,6 +69,8 @@ def read_options(request: web.Request, now_ms: int) -> ReadOptions:
             raise ValueError(f"unknown parameter {name!r}; use {', '.join(PARAMETERS[:-1])} or {PARAMETERS[-1]}")
         if len(query.getall(name)) > 1:
             raise ValueError(f"the parameter {name} is given twice")
+    if "page" in query and "group" in query:
+        raise ValueError("page and group cannot be combined")
     return ReadOptions(
         start=_start(query.get("from", "start"), now_ms),
         group=_group(query),
@@ -75,6 +80,7 @@ def read_options(request: web.Request, now_ms: int) -> ReadOptions:
         isolation=_isolation(query.get("isolation", ISOLATIONS[0])),
         cut=whole(query["cut"], "cut", CUT_MAX, smallest=1) if "cut" in query else None,
         skip_unreadable=_flag(query.get("skip_unreadable", "false"), "skip_unreadable"),
+        page=query.get("page"),
     )
 
 
@@ -279,6 +285,12 @@ class OpenConsumer(NamedTuple):
     gaps: list[Gap]
 
 
+def reading_options(client: Client, options: ReadOptions) -> dict[str, Any]:
+    """Return the options of the consumer for a request."""
+    codec = Labelled(formats_of(client), is_raw=options.kind == "BINARY")
+    return {"isolation": options.isolation, "skip_unreadable": options.skip_unreadable, "key": codec, "value": codec}
+
+
 @asynccontextmanager
 async def open_consumer(
     client: Client,
@@ -294,8 +306,7 @@ async def open_consumer(
     committed = {} if group is None else await _committed(client, group, topic)
     first = EARLIEST if isinstance(start, StartTimestamp | LastRecords | int) else start
     partitions = None if options.partition is None else [options.partition]
-    codecs = {} if options.kind == "BINARY" else {"key": Readable(), "value": Readable()}
-    reading = {"isolation": options.isolation, "skip_unreadable": options.skip_unreadable, **codecs, **reading}
+    reading = reading_options(client, options) | reading
     async with client.consumer(topic, start=first, partitions=partitions, **reading) as consumer:
         consumer.limit_memory(memory)
         positions = await _seek_to_start(consumer, topic, start)

@@ -2,13 +2,14 @@
 
 import base64
 from itertools import islice
-from typing import Annotated, Any, Literal, NamedTuple, TypeVar, get_args
+from typing import Annotated, Any, Literal, NamedTuple, Self, TypeVar, get_args
 
 import msgspec
 
 from ottla.client.consumer import ConsumerRecord
 from ottla.client.errors import RequestFailed
 from ottla.client.records import to_timestamp_ms
+from ottla.client.schemas.labelled import HasLabel, schema_fields
 from ottla.common.text_files import read_text
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.json_text import (
@@ -31,12 +32,16 @@ class TruncatedBytes(bytes):
     size: int
 
     @classmethod
-    def of(cls, data: bytes, length: int) -> "TruncatedBytes":
+    def of(cls, data: bytes, length: int) -> Self:
         """Truncate ``data``, without splitting a UTF-8 character."""
         end = next((at for at in range(length, max(length - 4, 0), -1) if data[at] & 0xC0 != 0x80), length)
         found = cls(data[:end])
         found.size = len(data)
         return found
+
+
+class _TruncatedWithLabel(TruncatedBytes, HasLabel):
+    pass
 
 
 def shorten(record: ConsumerRecord, cut: int | None) -> ConsumerRecord:
@@ -45,7 +50,13 @@ def shorten(record: ConsumerRecord, cut: int | None) -> ConsumerRecord:
         return record
 
     def short(data: bytes | None) -> bytes | None:
-        return data if data is None or len(data) <= cut else TruncatedBytes.of(data, cut)
+        if data is None or len(data) <= cut:
+            return data
+        if not isinstance(data, HasLabel):
+            return TruncatedBytes.of(data, cut)
+        found = _TruncatedWithLabel.of(data, cut)
+        found.label = data.label
+        return found
 
     return record._replace(
         key=short(record.key),
@@ -59,13 +70,26 @@ def shorten(record: ConsumerRecord, cut: int | None) -> ConsumerRecord:
 RECORDS_MAX = 10_000
 """The most records in one request. Each waits for its acknowledgement in the node's memory."""
 DataType = Literal["JSON", "STRING", "BINARY"]
+SchemaId = Annotated[int, msgspec.Meta(ge=1, lt=1 << 32)]
 
 
 class Data(msgspec.Struct, forbid_unknown_fields=True):
-    """A key or value. ``data`` is any JSON value (type JSON), a string (STRING), or base64 (BINARY)."""
+    """A key or value. ``data`` is any JSON value (type JSON), a string (STRING), or base64 (BINARY).
+
+    ``schema_id`` names the schema that encodes JSON, and ``message`` its Protobuf message type.
+    """
 
     data: msgspec.Raw
     type: str = "JSON"
+    schema_id: SchemaId | None = None
+    message: str | None = None
+
+
+class SchemaReference(msgspec.Struct):
+    """The schema that a key or value had when it was read."""
+
+    id: SchemaId
+    message: str | None = None
 
 
 class HeaderBody(msgspec.Struct, forbid_unknown_fields=True):
@@ -89,6 +113,12 @@ class RecordBody(msgspec.Struct, forbid_unknown_fields=True):
     timestamp: int | float | str | None = None  # milliseconds, or RFC 3339
     topic: str | None = None
     offset: msgspec.Raw = msgspec.field(default_factory=msgspec.Raw)
+    key_schema: SchemaReference | None = None
+    value_schema: SchemaReference | None = None
+
+    @property
+    def requires_schema(self) -> bool:
+        return any(each is not None and each.schema_id is not None for each in (self.key, self.value))
 
 
 class Outgoing(NamedTuple):
@@ -101,7 +131,15 @@ class Outgoing(NamedTuple):
     timestamp_ms: int | None
 
 
-def read_records(body: bytes) -> list[Outgoing]:
+class Posted(NamedTuple):
+    """A record of a request, before it is encoded by a schema. ``location`` begins the messages of its errors."""
+
+    record: Outgoing
+    body: RecordBody
+    location: str
+
+
+def read_records(body: bytes) -> list[Posted]:
     """Parse a request body with one JSON record, several concatenated ones, or an array of them.
 
     Raises ValueError, which names the line, and RequestFailed for a wrong timestamp.
@@ -110,7 +148,7 @@ def read_records(body: bytes) -> list[Outgoing]:
     if len(found) > RECORDS_MAX:
         raise ValueError(f"it has more than {RECORDS_MAX} records; send several requests")
     located = ((document.text, f"line {document.line}: " if len(found) > 1 else "") for document in found)
-    return [outgoing(decode_json(text, RecordBody, location), location) for text, location in located]
+    return [posted(decode_json(text, RecordBody, location), location) for text, location in located]
 
 
 def decode_json(text: bytes | str, kind: type[T], location: str = "") -> T:
@@ -121,10 +159,10 @@ def decode_json(text: bytes | str, kind: type[T], location: str = "") -> T:
         raise ValueError(f"{location}{describe_decode_error(error)}") from error
 
 
-def outgoing(body: RecordBody, location: str) -> Outgoing:
+def posted(body: RecordBody, location: str) -> Posted:
     """Convert a JSON record to arguments of ``send``. Raises ValueError, or RequestFailed for a bad timestamp."""
     try:
-        return Outgoing(
+        record = Outgoing(
             value=value_bytes(body.value),
             key=key_bytes(body.key),
             headers=[(header.name, _header_bytes(header)) for header in body.headers],
@@ -133,6 +171,7 @@ def outgoing(body: RecordBody, location: str) -> Outgoing:
         )
     except (msgspec.MsgspecError, RecursionError, ValueError) as error:
         raise ValueError(f"{location}{error}") from error
+    return Posted(record, body, location)
 
 
 def _read_timestamp(given: int | float | str, location: str) -> int:
@@ -157,7 +196,7 @@ def value_bytes(data: Data | None) -> bytes | None:
     """Return the bytes of a value, or None for a tombstone. JSON keeps its text, on one line. Raises ValueError."""
     if data is None or (raw := bytes(data.data)) == b"null":
         return None
-    kind = _kind(data)
+    kind = kind_of(data)
     if kind == "JSON":
         return on_one_line(raw)
     text = msgspec.json.decode(raw)
@@ -166,7 +205,8 @@ def value_bytes(data: Data | None) -> bytes | None:
     return text.encode() if kind == "STRING" else decode_base64(text)
 
 
-def _kind(data: Data) -> str:
+def kind_of(data: Data) -> str:
+    """Return the type of a key or value in capitals. Raises ValueError."""
     kind = data.type.strip().upper()
     if kind not in get_args(DataType):
         raise ValueError(f"type is {data.type[:50]!r}, not JSON, STRING or BINARY")
@@ -176,7 +216,7 @@ def _kind(data: Data) -> str:
 def key_bytes(data: Data | None) -> bytes | None:
     """Return the bytes of a key. JSON is compacted, so that its spacing does not affect the key's partition."""
     key = value_bytes(data)
-    return key if key is None or data is None or _kind(data) != "JSON" else compact(key)
+    return key if key is None or data is None or kind_of(data) != "JSON" else compact(key)
 
 
 def show_record(record: ConsumerRecord, kind: DataType | None = None) -> dict[str, Any]:
@@ -194,6 +234,7 @@ def show_record(record: ConsumerRecord, kind: DataType | None = None) -> dict[st
         "key": _show(record.key, kind),
         "value": _show(record.value, kind),
         "headers": [{"name": name, "value": _show(value, kind)} for name, value in record.headers],
+        **schema_fields(record),
     }
 
 

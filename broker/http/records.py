@@ -6,14 +6,17 @@ The node uses the SDK as a client of its own cluster. The SDK finds the leaders,
 import asyncio
 from collections.abc import Callable
 from functools import partial
+from typing import Any
 
 import msgspec
 from aiohttp import web
 
 from ottla.client.client import Client
+from ottla.client.consumer import Consumer
 from ottla.client.last_records import in_time_order
 from ottla.client.producer import Producer, report_failures_elsewhere
 from ottla.client.records import ConsumerRecord
+from ottla.client.schemas.topic_formats import PARTS, PartFormat
 from ottla.common.clock import Clock
 from ottla.protocol.features import EVENT_ID_STATES_LEVEL
 from ottla.protocol.offsets import EARLIEST
@@ -36,7 +39,17 @@ from .read_options import (
     read_options,
     whole,
 )
+from .record_encoding import formats_of
 from .record_json import shorten, show_record
+from .record_pages import (
+    READ_AHEAD_BYTES,
+    READ_BYTES_MAX,
+    SMALL_READ_BYTES,
+    read_merged,
+    read_page,
+    reserve_for,
+    size_of,
+)
 
 # --- Downloading one value --------------------------------------------------------------------------------------------
 
@@ -61,7 +74,7 @@ async def send_value(client: Client, request: web.Request, isolation: str) -> we
         "Content-Disposition": f'attachment; filename="{topic}-{partition}-{offset}"',
         "X-Content-Type-Options": "nosniff",
     }
-    return web.Response(body=found.value or b"", content_type="application/octet-stream", headers=headers)
+    return web.Response(body=bytes(found.value or b""), content_type="application/octet-stream", headers=headers)
 
 
 async def _first_record(client: Client, topic: str, options: ReadOptions) -> ConsumerRecord | None:
@@ -76,13 +89,6 @@ async def _first_record(client: Client, topic: str, options: ReadOptions) -> Con
 # --- The handlers -----------------------------------------------------------------------------------------------------
 
 READ_LIMIT_DEFAULT = 100
-READ_BYTES_MAX = 8 << 20
-SMALL_READ_BYTES = 1 << 20
-"""A read reserves memory for this many bytes of records, and for READ_BYTES_MAX only when it finds more."""
-READ_AHEAD_BYTES = 1 << 20
-LARGE_READ_BYTES = READ_AHEAD_BYTES + READ_BYTES_MAX * 3 // 2
-RECORD_OBJECT_BYTES = 300
-HEADER_OBJECT_BYTES = 100
 SSE_STREAMS_MAX = 200
 """For each user on a node. In the security mode open, all callers count as one user."""
 LAST_FLUSH_S = 1.0
@@ -140,8 +146,10 @@ class RecordHandlers:
         topic = request.match_info["topic"]
         client = await self.client()
         if SSE in request.headers.get("accept", ""):
+            if options.page is not None:
+                return invalid_request("a stream of events has no pages")
             return await self._stream(request, client, topic, options)
-        read = partial(_read_page, client, topic, options)
+        read = partial(_read_list if options.page is None else _read_page, client, topic, options)
         return await request_memory().read(READ_AHEAD_BYTES + SMALL_READ_BYTES, read)
 
     async def value(self, request: web.Request) -> web.StreamResponse:
@@ -184,22 +192,55 @@ class RecordHandlers:
             self._sse -= 1
 
 
-async def _read_page(client: Client, topic: str, options: ReadOptions) -> web.Response:
-    records: list[ConsumerRecord] = []
-    size, memory = 0, request_memory()
-    limit = options.limit or (options.start.records if isinstance(options.start, LastRecords) else READ_LIMIT_DEFAULT)
+def _limit(options: ReadOptions) -> int:
+    return options.limit or (options.start.records if isinstance(options.start, LastRecords) else READ_LIMIT_DEFAULT)
+
+
+async def _read_list(client: Client, topic: str, options: ReadOptions) -> web.Response:
     with DecodedBatches() as batches:
         async with open_consumer(client, topic, options, batches, prefetch_bytes=READ_AHEAD_BYTES) as source:
-            async for record in source.consumer.read_to_end():
-                record = shorten(record, options.cut)
-                records.append(record)
-                size += len(record.value or b"") + len(record.key or b"")
-                size += sum(HEADER_OBJECT_BYTES + len(name) + len(value or b"") for name, value in record.headers)
-                if size + RECORD_OBJECT_BYTES * len(records) > SMALL_READ_BYTES:
-                    memory.grow(max(LARGE_READ_BYTES, size))
-                if len(records) >= limit or size >= READ_BYTES_MAX:
-                    break
-    shown = in_time_order(records) if isinstance(options.start, LastRecords) else records
-    body = msgspec.json.encode([show_record(record, options.kind) for record in shown])
-    memory.grow(len(body))
+            consumer = source.consumer
+            if len(consumer.partitions) == 1 or isinstance(options.start, LastRecords):
+                records = in_time_order(await _next_records(consumer, options))
+            else:
+                starts = await consumer.beginning_offsets() | {at: it.offset for at, it in source.positions.items()}
+                ranges = {number: range(starts[number], end) for number, end in (await consumer.end_offsets()).items()}
+                records, _ = await read_merged(consumer, ranges, _limit(options), options.cut)
+    return _response([show_record(record, options.kind) for record in records])
+
+
+async def _next_records(consumer: Consumer, options: ReadOptions) -> list[ConsumerRecord]:
+    records: list[ConsumerRecord] = []
+    size, limit = 0, _limit(options)
+    async for record in consumer.read_to_end():
+        records.append(record := shorten(record, options.cut))
+        size += size_of(record)
+        reserve_for(size, len(records))
+        if len(records) >= limit or size >= READ_BYTES_MAX:
+            break
+    return records
+
+
+async def _read_page(client: Client, topic: str, options: ReadOptions) -> web.Response:
+    page = await read_page(client, topic, options, _limit(options))
+    found = await formats_of(client).for_display(topic)
+    return _response(
+        {
+            "records": [show_record(record, options.kind) for record in page.records],
+            "next": page.next,
+            "unavailable": [{"partition": number, "problem": reason} for number, reason in page.unavailable.items()],
+            "gaps": page.gaps,
+            "formats": {part: _show_format(found.of(part)) for part in PARTS},
+        }
+    )
+
+
+def _show_format(found: PartFormat) -> dict[str, Any]:
+    schemas = [each.document() for each in found.defaults]
+    return {"encoded": found.is_encoded, "has_plain": found.has_plain, "schemas": schemas}
+
+
+def _response(document: object) -> web.Response:
+    body = msgspec.json.encode(document)
+    request_memory().grow(len(body))
     return web.Response(body=body, content_type="application/json")

@@ -7,6 +7,7 @@ import typer
 from ..help import command_group
 from ..options import DEFAULT_SERVERS, OutputOption, Servers, Topic, Watch, Yes, examples, seconds
 from ..output import Output
+from ..records.commands import RawInputOption
 
 Group = Annotated[str, typer.Option("-g", "--group", help="Name of the group that consumes the queue.")]
 
@@ -88,11 +89,12 @@ def _put(
     separator: Annotated[
         str | None, typer.Option("-k", "--key-separator", metavar="TEXT", help="Each line is KEY, TEXT and the value.")
     ] = None,
+    raw: RawInputOption = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from ..records.queue_jobs import put
 
-    put(servers, topic, delay, separator)
+    put(servers, topic, delay, separator, raw=raw)
 
 
 def _work(

@@ -54,6 +54,9 @@ ShapeOption = Annotated[
         "%p partition, %t topic, %T timestamp, %h headers.",
     ),
 ]
+RawInputOption = Annotated[
+    bool, typer.Option("--raw", help="Store the input unchanged, even if the topic's records have a schema.")
+]
 RawOption = Annotated[bool, typer.Option("--raw", help="Print records with a schema as they are stored, not as JSON.")]
 
 
@@ -98,15 +101,21 @@ def produce_command(
     ] = None,
     by_schema: Annotated[
         bool,
-        typer.Option("--schema", help="Values are JSON. Encode them with the topic's latest schema, such as Avro."),
+        typer.Option(
+            "--schema", help="Encode JSON values with the topic's latest schema, even if its records are plain."
+        ),
     ] = False,
+    raw: RawInputOption = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     """`ottla produce`: send the lines of standard input, or whole files, as records."""
     from .produce import ProduceOptions, produce
+    from .record_text import warn_of_word
 
     sent = ProduceOptions(topic, separator, headers or [], partition, acks.value, compression.value, as_json)
-    options = sent._replace(key=key, files=files or [], transaction=transaction, by_schema=by_schema)
+    options = sent._replace(key=key, files=files or [], transaction=transaction, by_schema=by_schema, raw=raw)
+    if key is None:
+        warn_of_word(separator, "To give all records one key, use --key.")
     produce(servers, options)
 
 

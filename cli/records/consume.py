@@ -18,7 +18,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ..problems import show_problem
 from ..sdk import with_client
 from .positions import LastPosition, StartPosition, TimestampPosition, parse_position, parse_start
-from .record_text import record_formatter
+from .record_text import codec_for, record_formatter
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
@@ -182,11 +182,8 @@ class ConsumeOptions(NamedTuple):
     raw: bool = False
     skip_unreadable: bool = False
 
-    @property
-    def reading(self) -> dict[str, Any]:
-        from ottla.client.schemas.readable import Readable
-
-        codecs = {} if self.raw else {"key": Readable(), "value": Readable()}
+    def reading(self, client: "Client") -> dict[str, Any]:
+        codecs = dict.fromkeys(("key", "value"), codec_for(client, self.shape, raw=self.raw))
         return {"rack": self.rack, "isolation": self.isolation, "skip_unreadable": self.skip_unreadable, **codecs}
 
 
@@ -290,7 +287,7 @@ def _readers(
     printer: "_Printer",
 ) -> "list[Coroutine[Any, Any, None]]":
     if options.group is None and options.pattern is not None and options.follow:
-        return [_follow_pattern(client, options.pattern, str(start), options.reading, printer)]
+        return [_follow_pattern(client, options.pattern, str(start), options.reading(client), printer)]
     if options.group is None:
         unread = iter(options.topics)
 
@@ -311,7 +308,11 @@ def _readers(
         return [read_next_topics() for _ in range(at_once)]
 
     wanted = options.topics if options.pattern is None else options.pattern
-    return [read_as_member(client, options.group, wanted, str(start), options.reading, printer, follow=options.follow)]
+    return [
+        read_as_member(
+            client, options.group, wanted, str(start), options.reading(client), printer, follow=options.follow
+        )
+    ]
 
 
 async def _follow_pattern(
@@ -364,7 +365,7 @@ async def _read(
 ) -> None:
     partitions = tuple(options.partitions) or None
     begin = start if isinstance(start, str) else "earliest"
-    async with client.consumer(topic, start=begin, partitions=partitions, **options.reading) as consumer:
+    async with client.consumer(topic, start=begin, partitions=partitions, **options.reading(client)) as consumer:
         if isinstance(start, TimestampPosition):
             await consumer.seek_to_time(start.timestamp_ms)
         if isinstance(start, int):

@@ -1,13 +1,13 @@
 """`ottla get`: prints the newest record of one key, or its history."""
 
 import sys
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING
 
 from ottla.client.grants import to_consume
 from ottla.common.command_errors import NotFound
 
 from ..sdk import with_client
-from .record_text import record_formatter, typed_bytes
+from .record_text import codec_for, record_formatter, typed_bytes
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
@@ -17,18 +17,15 @@ PAGE_RECORDS = 200
 
 def get(servers: str, topic: str, key: str, shape: str, *, history: bool, raw: bool) -> None:
     """Print a key's newest record, or with ``history`` all its records. Raises NotFound if there are none."""
-    from ottla.client.schemas.readable import Readable
-
     show, wanted = record_formatter(shape), typed_bytes(key)
-    kind: Any = bytes if raw else Readable()
 
     async def print_newest(client: "Client") -> bool:
-        if (record := await client.get(topic, wanted, value=kind)) is not None:
+        if (record := await client.get(topic, wanted, value=codec_for(client, shape, raw=raw))) is not None:
             sys.stdout.buffer.write(show(record))
         return record is not None
 
     async def print_history(client: "Client") -> bool:
-        start = 0
+        start, kind = 0, codec_for(client, shape, raw=raw)
         while records := await client.history(topic, wanted, start=start, limit=PAGE_RECORDS, value=kind):
             sys.stdout.buffer.write(b"".join(map(show, records)))
             start = records[-1].offset + 1

@@ -8,9 +8,10 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Callable, Iterable, Iterator, Sequence
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass
+from functools import partial
 from itertools import compress
 from operator import itemgetter
-from typing import NamedTuple, Protocol
+from typing import TYPE_CHECKING, Annotated, NamedTuple, Protocol
 
 import msgspec
 
@@ -29,6 +30,9 @@ from ottla.protocol.json_text import (
 
 from .record_text import BadInputRecord, Headers, TextRecord, split_keys
 
+if TYPE_CHECKING:
+    from ottla.client.schemas.topic_encoder import SchemaChoice
+
 # --- JSON records -----------------------------------------------------------------------------------------------------
 # Reads records from JSON: the lines that `ottla consume -o json` prints, and documents such as an array of them.
 
@@ -37,6 +41,13 @@ HINT = f"Write an object with any of {', '.join(FIELDS)}."
 ONE_LINE = "Write each record on one line."
 QUOTED = 60
 NULL = msgspec.Raw(b"null")
+
+
+class _Schema(msgspec.Struct):
+    """The schema that a key or value had when it was read."""
+
+    id: Annotated[int, msgspec.Meta(ge=1, lt=1 << 32)]
+    message: str | None = None
 
 
 class _Fields(msgspec.Struct, forbid_unknown_fields=True):
@@ -49,6 +60,8 @@ class _Fields(msgspec.Struct, forbid_unknown_fields=True):
     timestamp: int | float | str | None = None
     topic: msgspec.Raw = NULL
     offset: msgspec.Raw = NULL
+    key_schema: _Schema | None = None
+    value_schema: _Schema | None = None
 
 
 _FIELDS = msgspec.json.Decoder(_Fields)
@@ -70,6 +83,8 @@ def parse_json_record(line: bytes) -> TextRecord:
             headers=_read_headers(bytes(fields.headers)),
             partition=None if fields.partition is None else partition_number(fields.partition),
             timestamp_ms=None if fields.timestamp is None else _read_timestamp(fields.timestamp),
+            key_schema=None if fields.key_schema is None else _choice(fields.key_schema),
+            value_schema=None if fields.value_schema is None else _choice(fields.value_schema),
         )
     except UnicodeDecodeError as error:
         raise BadInputRecord(f"{_quote(line)} is not UTF-8.", hint="Save the text as UTF-8.") from error
@@ -79,6 +94,12 @@ def parse_json_record(line: bytes) -> TextRecord:
         raise BadInputRecord(f"{_quote(line)} is not JSON: {_json_error(line, error)}.", hint=ONE_LINE) from error
     except ValueError as error:
         raise BadInputRecord(f"{error}.") from error
+
+
+def _choice(given: _Schema) -> "SchemaChoice":
+    from ottla.client.schemas.topic_encoder import SchemaChoice
+
+    return SchemaChoice(given.id, given.message)
 
 
 def _json_error(line: bytes, error: Exception) -> str:
@@ -300,13 +321,6 @@ def _are_objects(values: Sequence[bytes]) -> bool:
     return all(values) and set(map(itemgetter(0), values)) == {*b"{"} and set(map(itemgetter(-1), values)) == {*b"}"}
 
 
-class FilledLineReader(TextReader):
-    """Reads each line as a record, and skips empty lines."""
-
-    def _without_blanks(self, part: InputLines) -> InputLines:
-        return part.only(part.lines)
-
-
 class JsonReader(LineReader):
     """Reads each line as a JSON object, and skips empty lines.
 
@@ -443,19 +457,23 @@ def open_inputs(files: Sequence[str]) -> Iterator[list[int]]:
 
 
 def check_file(descriptor: int, reader: RecordParser) -> None:
-    """Validate a whole file and rewind it, so that nothing is sent if a line is invalid. Raises BadInputRecord.
+    """Validate a whole file and rewind it, so that nothing is sent if a line is invalid. Raises BadInputRecord."""
+    for read in file_parts(descriptor, reader):
+        read()
 
-    A pipe or terminal can be read only once, so it is not validated.
+
+def file_parts(descriptor: int, reader: RecordParser) -> Iterator[Callable[[], Iterable[InputRecord]]]:
+    """Yield a function that parses each chunk of a file, without moving the file's position.
+
+    A pipe or terminal can be read only once, so it has no parts.
     """
     if not stat.S_ISREG(os.fstat(descriptor).st_mode):
         return
-    begin = os.lseek(descriptor, 0, os.SEEK_CUR)
-    try:
-        while chunk := os.read(descriptor, CHUNK_BYTES):
-            reader.receive(chunk)
-        reader.end()
-    finally:
-        os.lseek(descriptor, begin, os.SEEK_SET)
+    position = os.lseek(descriptor, 0, os.SEEK_CUR)
+    while chunk := os.pread(descriptor, CHUNK_BYTES, position):
+        position += len(chunk)
+        yield partial(reader.receive, chunk)
+    yield reader.end
 
 
 def is_utf16(descriptor: int) -> bool:

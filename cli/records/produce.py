@@ -24,25 +24,24 @@ from .input_records import (
     STANDARD_INPUT,
     BadPart,
     FileReader,
-    FilledLineReader,
     InputLines,
     InputRecord,
     JsonReader,
     RecordParser,
     TextReader,
     check_file,
+    file_parts,
     is_utf16,
     name_of,
     open_inputs,
     read_chunks,
 )
 from .record_text import TextRecord, key_separator, merge_headers, parse_header, typed_bytes
-from .schema_records import SchemaReader
+from .schema_records import InputEncoder, input_encoder
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
     from ottla.client.producer import Producer, RecordFuture
-    from ottla.client.schemas.from_json import JsonWriter
     from ottla.client.transaction import Transaction
     from ottla.common.clock import Clock
 
@@ -86,11 +85,13 @@ class _Sender(Generic[TargetT]):
         fixed: tuple[tuple[str, bytes], ...],
         clock: "Clock",
         bar: Bar | None = None,
+        encoder: InputEncoder | None = None,
     ) -> None:
         self._target = target
         self._options = options
         self._fixed = fixed
-        self._key = None if options.key is None else typed_bytes(options.key)
+        self._encoder = encoder  # which also sets the key
+        self._key = None if options.key is None or encoder is not None else typed_bytes(options.key)
         self._clock = clock
         self._bar = bar or Bar()
         self._read = 0
@@ -114,7 +115,7 @@ class _Sender(Generic[TargetT]):
         If sending has already begun, the records before a bad one are still sent, so that the user can resume there.
         """
         try:
-            records = read()
+            records = read() if self._encoder is None else await self._encoder.read(read, reader)
         except BadPart as error:
             if self.sends_parts and (self._waiting or self.stored):
                 await self._send(error.before, reader)
@@ -136,7 +137,7 @@ class _Sender(Generic[TargetT]):
                     raise
 
     def _send_nowait(self, record: TextRecord) -> "RecordFuture":
-        value, key, headers, partition, timestamp_ms = record
+        value, key, headers, partition, timestamp_ms, _, _ = record
         if timestamp_ms is not None and (self.oldest_ms is None or timestamp_ms < self.oldest_ms):
             self.oldest_ms = timestamp_ms
         return self._target.send_nowait(
@@ -262,8 +263,8 @@ class ProduceOptions(NamedTuple):
 
     ``separator`` splits a line into key and value; ``key`` is a fixed key for all records. ``headers`` are NAME=VALUE.
     With ``as_json`` each line is a JSON object. ``files`` are sent instead of standard input, one record each.
-    ``transaction`` is a transactional id, with which readers get all records or none. With ``by_schema``, values are
-    read as JSON and encoded with the topic's newest schema.
+    ``transaction`` is a transactional id, with which readers get all records or none. Unless ``raw``, JSON is encoded
+    if the topic's records have a schema. With ``by_schema``, values are encoded in any case.
     """
 
     topic: str
@@ -278,6 +279,7 @@ class ProduceOptions(NamedTuple):
     transaction: str | None = None
     by_schema: bool = False
     delay_s: float | None = None  # of jobs
+    raw: bool = False
 
 
 def produce(servers: str, options: ProduceOptions) -> None:
@@ -285,19 +287,19 @@ def produce(servers: str, options: ProduceOptions) -> None:
     began_ms = time.time_ns() // 1_000_000
     _check(options)
     fixed = tuple(parse_header(header) for header in options.headers)
-    writer = _newest_writer(servers, options) if options.by_schema else None
     with open_inputs(options.files) as descriptors:
-        inputs = [
-            ProduceInput(descriptor, _reader_for(options, name_of(descriptor), writer)) for descriptor in descriptors
-        ]
-        if options.as_json or options.by_schema or (not options.files and is_utf16(STANDARD_INPUT)):
+        inputs = [ProduceInput(descriptor, _reader_for(options, name_of(descriptor))) for descriptor in descriptors]
+        if options.as_json or (not options.files and is_utf16(STANDARD_INPUT)):
             for each in inputs:
                 check_file(each.descriptor, each.make_reader())
 
         async def work(client: "Client") -> None:
+            encoder = await _encoder(client, options, inputs)
             headers = (*fixed, *_delay_header(client, options.delay_s))
             with _bar(descriptors) as bar:
-                sending = await _send(client, options, headers, bar, inputs)
+                sending = await _send(client, options, headers, bar, inputs, encoder)
+            if encoder is not None:
+                encoder.report(names_schemas=not options.by_schema)
             _warn_of_delay(client, options.topic, headers, began_ms)
             if sending.oldest_ms is not None:
                 await _warn(client, options.topic, sending.oldest_ms)
@@ -310,12 +312,18 @@ def _needs(options: ProduceOptions) -> list[Need]:
     return [*to_produce(options.topic), *transaction]
 
 
-def _newest_writer(servers: str, options: ProduceOptions) -> "JsonWriter":
-    from ottla.client.schemas.from_json import newest_writer
-
-    return with_client(
-        servers, lambda client: newest_writer(client.cluster, options.topic), needs=_needs(options), follows=True
-    )
+async def _encoder(client: "Client", options: ProduceOptions, inputs: Sequence[ProduceInput]) -> InputEncoder | None:
+    """Return the encoder that the topic needs, if any, once it has accepted all records of the input files."""
+    key = None if options.key is None else typed_bytes(options.key)
+    encoder = None if options.raw else await input_encoder(client, options.topic, key, by_schema=options.by_schema)
+    if encoder is None:
+        return None
+    for each in inputs:
+        reader = each.make_reader()
+        for read in file_parts(each.descriptor, reader):
+            await encoder.read(read, reader)
+            await asyncio.sleep(0)
+    return encoder
 
 
 async def _send(
@@ -324,18 +332,19 @@ async def _send(
     fixed: tuple[tuple[str, bytes], ...],
     bar: Bar,
     inputs: Sequence[ProduceInput],
+    encoder: InputEncoder | None,
 ) -> InputSender | TransactionalInputSender:
     from ottla.client.producer import report_failures_elsewhere
 
     if options.transaction is None:
         async with client.producer(acks=options.acks, compression=options.compression) as producer:
             report_failures_elsewhere(producer)
-            sending = InputSender(producer, options, fixed, client.cluster.clock, bar)
+            sending = InputSender(producer, options, fixed, client.cluster.clock, bar, encoder)
             await sending.send_all(inputs)
             return sending
     timeout_s = await _longest_transaction_s(client, options.transaction)  # it is open until the input ends
     transaction = client.transaction(options.transaction, timeout_s=timeout_s, compression=options.compression)
-    together = TransactionalInputSender(transaction, options, fixed, client.cluster.clock, bar)
+    together = TransactionalInputSender(transaction, options, fixed, client.cluster.clock, bar, encoder)
     await together.send_all(inputs)
     return together
 
@@ -384,6 +393,8 @@ def _check(options: ProduceOptions) -> None:
         raise UsageProblem(
             "--file sends whole files, and -k and --json read lines", hint="Leave -k and --json out, or use < FILE."
         )
+    if options.raw and options.by_schema:
+        raise UsageProblem("--schema encodes the input, and --raw does not", hint="Use only one of them.")
     if options.transaction is not None and options.acks != "all":
         raise UsageProblem("a transaction needs all in-sync replicas", hint="Leave --acks out.")
     if options.key is not None and options.separator is not None:
@@ -392,15 +403,10 @@ def _check(options: ProduceOptions) -> None:
         )
 
 
-def _reader_for(options: ProduceOptions, name: str, writer: "JsonWriter | None") -> Callable[[], RecordParser]:
-    make: Callable[[], RecordParser]
+def _reader_for(options: ProduceOptions, name: str) -> Callable[[], RecordParser]:
     if options.files:
-        make = partial(FileReader, name)
-    elif options.as_json:
-        make = partial(JsonReader, name)
-    else:
-        make = partial(TextReader if writer is None else FilledLineReader, key_separator(options.separator), name)
-    return make if writer is None else lambda: SchemaReader(make(), writer)
+        return partial(FileReader, name)
+    return partial(JsonReader, name) if options.as_json else partial(TextReader, key_separator(options.separator), name)
 
 
 def _bar(descriptors: Sequence[int]) -> "AbstractContextManager[Bar]":

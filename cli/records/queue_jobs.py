@@ -19,6 +19,7 @@ from ottla.common.tasks import wait_at_most
 
 from ..sdk import with_client
 from .produce import ProduceOptions, produce
+from .record_text import warn_of_word
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
@@ -49,9 +50,10 @@ class WorkOptions(NamedTuple):
     around: str = ""
 
 
-def put(servers: str, topic: str, delay_s: float | None, separator: str | None) -> None:
+def put(servers: str, topic: str, delay_s: float | None, separator: str | None, *, raw: bool = False) -> None:
     """Send each line of standard input as a job."""
-    produce(servers, ProduceOptions(topic, separator, (), None, "all", "none", as_json=False, delay_s=delay_s))
+    warn_of_word(separator, "To give all jobs one key, use ottla produce --key.")
+    produce(servers, ProduceOptions(topic, separator, (), None, "all", "none", as_json=False, delay_s=delay_s, raw=raw))
 
 
 def work(servers: str, options: WorkOptions) -> int:

@@ -3,28 +3,36 @@
 import base64
 import json
 import re
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from itertools import repeat
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import UsageProblem
+from ottla.common.messages import eprint
 
 if TYPE_CHECKING:
+    from ottla.client.client import Client
     from ottla.client.consumer import ConsumerRecord
+    from ottla.client.schemas.topic_encoder import SchemaChoice
 
 Headers = tuple[tuple[str, bytes | None], ...]
 _ESCAPES = {"t": "\t", "n": "\n", "r": "\r", "0": "\0", "\\": "\\"}
 
 
 class TextRecord(NamedTuple):
-    """A record to produce. Fields that the input does not set are None."""
+    """A record to produce. Fields that the input does not set are None.
+
+    ``key_schema`` and ``value_schema`` are the schemas that the input names.
+    """
 
     value: bytes | None
     key: bytes | None = None
     headers: Headers = ()
     partition: int | None = None
     timestamp_ms: int | None = None
+    key_schema: "SchemaChoice | None" = None
+    value_schema: "SchemaChoice | None" = None
 
 
 class BadInputRecord(OttlaError):
@@ -46,6 +54,12 @@ def key_separator(text: str | None) -> bytes | None:
     if text == "":
         raise UsageProblem("the separator of -k is empty", hint="Give it a character, such as -k :")
     return None if text is None else typed_bytes(unescape(text))
+
+
+def warn_of_word(separator: str | None, remedy: str) -> None:
+    """Warn if the argument of ``-k`` looks like a key, which it is in kcat."""
+    if separator is not None and any(each.isalnum() for each in unescape(separator)):
+        eprint(f"Warning: -k is a separator, so each line is split into key and value at {separator!r}. {remedy}")
 
 
 def split_keys(lines: Sequence[bytes], separator: bytes | None) -> tuple[Sequence[bytes | None], Sequence[bytes]]:
@@ -72,19 +86,32 @@ def parse_header(text: str) -> tuple[str, bytes]:
 # --- Records to text --------------------------------------------------------------------------------------------------
 
 
+def codec_for(client: "Client", shape: str, *, raw: bool) -> Any:
+    """Return the codec of the keys and values that are printed in this ``shape``. Only JSON shows their schemas."""
+    from ottla.client.schemas.labelled import Labelled
+    from ottla.client.schemas.readable import Readable
+    from ottla.client.schemas.topic_formats import TopicFormats
+
+    if shape == "json":
+        return Labelled(TopicFormats(client), is_raw=raw)
+    return bytes if raw else Readable()
+
+
 def record_formatter(shape: str) -> "Callable[[ConsumerRecord], bytes]":
     """Return a function that formats a record. ``shape`` is "value", "json" or a format string. Raises UsageProblem."""
     if shape == "value":
         return lambda record: (record.value or b"") + b"\n"
     if shape == "json":
-        return show_json
+        from ottla.client.schemas.labelled import schema_fields
+
+        return lambda record: show_json(record, schema_fields(record))
     if "%" not in shape:
         raise UsageProblem(f"-o {shape!r} is not value, json or a format like '%k\\t%v\\t%o'")
     return _format(shape)
 
 
-def show_json(record: "ConsumerRecord") -> bytes:
-    """Return a record as one line of JSON.
+def show_json(record: "ConsumerRecord", more: Mapping[str, object] | None = None) -> bytes:
+    """Return a record as one line of JSON, with ``more`` as further fields.
 
     Bytes that are UTF-8 become strings, others ``{"base64": ...}``. Headers are an object, or a list of pairs if a name
     occurs twice.
@@ -99,6 +126,7 @@ def show_json(record: "ConsumerRecord") -> bytes:
         "key": _show_bytes(record.key),
         "value": _show_bytes(record.value),
         "headers": dict(pairs) if unique else pairs,
+        **(more or {}),
     }
     return json.dumps(document, ensure_ascii=False).encode() + b"\n"
 

@@ -1,46 +1,80 @@
-"""Encodes the input of `ottla produce --schema` with the newest schema of its topic."""
+"""Encodes the JSON input of `ottla produce` by the schemas of its topic."""
 
 from collections.abc import Callable, Iterable, Iterator
 from typing import TYPE_CHECKING
 
 from ottla.client.errors import OttlaError
+from ottla.common.messages import eprint
 
-from .input_records import BadPart, InputRecord, RecordParser, kept
+from .input_records import BadPart, FileReader, InputRecord, RecordParser, kept
 from .record_text import BadInputRecord
 
 if TYPE_CHECKING:
-    from ottla.client.schemas.from_json import JsonWriter
+    from ottla.client.client import Client
+    from ottla.client.schemas.topic_encoder import TopicEncoder
+
+RAW_HINT = "To store the input unchanged, add --raw."
 
 
-class SchemaReader:
-    """Wraps a parser of records with JSON values, and encodes each value by the schema of ``writer``."""
+async def input_encoder(client: "Client", topic: str, key: bytes | None, *, by_schema: bool) -> "InputEncoder | None":
+    """Return the encoder for a topic, or None if the topic has no schema. Raises OttlaError.
 
-    def __init__(self, reader: RecordParser, writer: "JsonWriter") -> None:
-        self._reader = reader
-        self._writer = writer
-        self.location = reader.location
+    ``key`` is that of all records. With ``by_schema``, values are encoded whatever the topic's records are.
+    """
+    from ottla.client.schemas.from_json import no_schema
+    from ottla.client.schemas.topic_encoder import TopicEncoder
+    from ottla.client.schemas.topic_formats import TopicFormats
 
-    def receive(self, chunk: bytes) -> list[InputRecord]:
-        """Return the records that ``chunk`` completes. Raises BadInputRecord if a value does not fit the schema."""
-        return self._read(lambda: self._reader.receive(chunk))
+    formats = TopicFormats(client)
+    found = await formats.of(topic)
+    if found.warning:
+        eprint(f"Warning: {found.warning}")
+    if by_schema:
+        if not found.value.has_schema:
+            raise no_schema(f"{topic}-value")
+        found = found._replace(value=found.value._replace(is_encoded=True))
+    return InputEncoder(TopicEncoder(topic, found, formats.labels(topic), RAW_HINT), key) if found.has_schema else None
 
-    def end(self) -> list[InputRecord]:
-        return self._read(self._reader.end)
 
-    def _read(self, read: Callable[[], Iterable[InputRecord]]) -> list[InputRecord]:
+class InputEncoder:
+    """Encodes the keys and values of parsed records. ``key`` replaces their keys."""
+
+    def __init__(self, encoder: "TopicEncoder", key: bytes | None) -> None:
+        self._encoder = encoder
+        self._key = key
+
+    async def read(self, read: Callable[[], Iterable[InputRecord]], reader: RecordParser) -> list[InputRecord]:
+        """Return the encoded records of ``read``. Raises BadPart at one that is invalid or does not fit the schema."""
         try:
-            records = read()
+            records = list(read())
         except BadPart as error:
-            raise BadPart(error, kept(self._written(error.before))) from error
-        return kept(self._written(records))
+            raise BadPart(error, await self._encoded(error.before, reader)) from error
+        return await self._encoded(records, reader)
 
-    def _written(self, records: Iterable[InputRecord]) -> Iterator[InputRecord]:
+    async def _encoded(self, records: list[InputRecord], reader: RecordParser) -> list[InputRecord]:
+        await self._encoder.learn({it for each in records for it in (each.record.key_schema, each.record.value_schema)})
+        return kept(self._each(records, reader))
+
+    def _each(self, records: Iterable[InputRecord], reader: RecordParser) -> Iterator[InputRecord]:
+        encode = self._encoder.encode
+        skips_empty = self._encoder.format.value.is_encoded and not isinstance(reader, FileReader)
         for given in records:
-            value = given.record.value
-            if value is None:
-                yield given
+            if skips_empty and not given.size:
                 continue
+            record = given.record
+            key, value = record.key if self._key is None else self._key, record.value
             try:
-                yield given._replace(record=given.record._replace(value=self._writer.encode(value)))
+                key = None if key is None else encode("key", key, record.key_schema)
+                value = None if value is None else encode("value", value, record.value_schema)
             except OttlaError as error:
-                raise BadInputRecord(f"{self.location(given.line)}: {error.args[0]}") from error
+                raise BadInputRecord(f"{reader.location(given.line)}: {error.args[0]}", hint=error.hint) from error
+            yield given._replace(record=record._replace(key=key, value=value))
+
+    def report(self, *, names_schemas: bool) -> None:
+        """Print the schemas that were not applied, and with ``names_schemas`` those that were."""
+        from ottla.client.schemas.topic_encoder import described
+
+        for part, label in self._encoder.used if names_schemas else ():
+            eprint(f"The {part}s were encoded by {described(label)}.")
+        for part, warning in self._encoder.warnings.items():
+            eprint(f"Warning: {warning} {'--schema encodes it, and ' * (part == 'value')}--raw omits this warning.")

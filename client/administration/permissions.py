@@ -13,7 +13,7 @@ from ..errors import NotAuthorized, OttlaError
 from ..grants import Need, grants_hint
 from .requests import TIMEOUT_S, refusal
 
-__all__ = ["Need", "check_permission", "is_unknown_request", "require_all"]
+__all__ = ["Need", "check_permission", "has_permission", "is_unknown_request", "require_all"]
 
 CHECKS_AT_ONCE = 100
 
@@ -26,6 +26,13 @@ async def check_permission(cluster: Cluster, operation: Operation, resource: Res
     if is_unknown_request(error := refusal(response)):
         return False
     raise error
+
+
+async def has_permission(cluster: Cluster, operation: Operation, resource: ResourceType, name: str) -> bool:
+    """Return whether the ACLs give the client a permission that it can do without. No refusal is audited."""
+    request = CheckPermissionRequest(operation, resource, name, quietly=True)
+    response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S)
+    return isinstance(response, PermissionGranted)
 
 
 async def require_all(cluster: Cluster, purpose: str, needs: Iterable[Need]) -> None:

@@ -13,6 +13,8 @@ from ..cluster.metadata import Cluster
 from ..serializers import UnencodableRecord
 from .codec import KnownSchema, SchemaCache
 
+NO_SUBJECT = 40401
+
 
 class JsonWriter:
     """Converts JSON, such as ``{"number": 1}``, to the format of one schema, with the schema's id in front."""
@@ -22,7 +24,7 @@ class JsonWriter:
         self.schema = schema
         self._subject = subject
         self._prefix = prefix_of(schema_id)
-        self._write = _writer(schema)
+        self._write = writer_for(schema)
 
     def encode(self, given: object) -> bytes:
         """Encode JSON that is given as bytes, as text, or as a JSON-compatible object. Raises UnencodableRecord."""
@@ -30,9 +32,8 @@ class JsonWriter:
         try:
             return self._prefix + self._write(data if isinstance(data, bytes) else encode_json(data))
         except (TypeError, ValueError, RecursionError) as error:
-            reason = f"it is not JSON: {error}" if isinstance(error, msgspec.DecodeError) else error
             raise UnencodableRecord(
-                f"the value does not fit the newest schema of {self._subject}: {str(reason).rstrip('.')}."
+                f"the value does not fit the newest schema of {self._subject}: {mismatch(error)}."
             ) from error
 
 
@@ -42,12 +43,24 @@ async def newest_writer(cluster: Cluster, topic: str) -> JsonWriter:
     try:
         return JsonWriter(subject, *await SchemaCache(cluster).newest(subject))
     except SchemaNotFound as error:
-        hint = f"Register one: ottla schema add {subject} FILE"
-        raise SchemaNotFound(f"{subject} has no schema.", hint, error.status, error.number) from error
+        raise no_schema(subject, error.number) from error
 
 
-def _writer(schema: KnownSchema) -> Callable[[bytes], bytes]:
-    """Return a function that converts JSON to the schema's format, without the schema id. It raises ValueError."""
+def no_schema(subject: str, number: int = NO_SUBJECT) -> SchemaNotFound:
+    """Return the error for a subject that is needed and has no schema."""
+    return SchemaNotFound(f"{subject} has no schema.", f"Register one: ottla schema add {subject} FILE", 404, number)
+
+
+def mismatch(error: Exception) -> str:
+    """Return why JSON does not fit a schema, from the error of a writer."""
+    return (f"it is not JSON: {error}" if isinstance(error, msgspec.DecodeError) else str(error)).rstrip(".")
+
+
+def writer_for(schema: KnownSchema, message: str | None = None) -> Callable[[bytes], bytes]:
+    """Return a function that converts JSON to the schema's format, without the schema id. It raises ValueError.
+
+    ``message`` is the full name of a Protobuf message type. The default is the file's first one.
+    """
     if schema.kind == "AVRO":
         with needs_extra("avro"):
             from .avro_from_json import avro_writer
@@ -57,7 +70,7 @@ def _writer(schema: KnownSchema) -> Callable[[bytes], bytes]:
         with needs_extra("protobuf"):
             from .protobuf_json import protobuf_writer
 
-        return protobuf_writer(schema)
+        return protobuf_writer(schema, message)
     from .json_schema import validator
 
     return validator(schema)

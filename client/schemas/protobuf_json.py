@@ -13,6 +13,8 @@ from google.protobuf.json_format import MessageToDict, Parse, ParseError
 from google.protobuf.message import EncodeError
 from google.protobuf.message_factory import GetMessageClass
 
+from ottla.log.batch.varints import encode_varint
+
 from .codec import KnownSchema, read_message_indexes
 from .protobuf_floats import with_floats_in_range
 
@@ -57,13 +59,33 @@ def _message(content: bytes, written: KnownSchema) -> Any:
     return message_class(written, message_indexes).FromString(content[at:])
 
 
-def protobuf_writer(schema: KnownSchema) -> Callable[[bytes], bytes]:
-    """Return a function that encodes JSON as the schema's first message type. That function raises ValueError."""
-    kind = message_class(schema, (0,))
+def message_name(content: bytes, written: KnownSchema) -> str:
+    """Return the full name of a binary message's type."""
+    return str(message_class(written, read_message_indexes(content, 0)[0]).DESCRIPTOR.full_name)
+
+
+def _message_indexes(schema: KnownSchema, name: str) -> tuple[int, ...]:
+    """Return the path of a message type through the schema's nested types. Raises ValueError if it has none such."""
+    file = FileDescriptorProto.FromString(b64decode(schema.text))
+    types, indexes = file.message_type, []
+    for part in name.removeprefix(f"{file.package}.").split("."):
+        names = [each.name for each in types]
+        if part not in names:
+            raise ValueError(f"it has no message {name:.100}")
+        indexes.append(names.index(part))
+        types = types[indexes[-1]].nested_type
+    return tuple(indexes)
+
+
+def protobuf_writer(schema: KnownSchema, message: str | None = None) -> Callable[[bytes], bytes]:
+    """Return a function that encodes JSON as a message type, by default the schema's first. Both raise ValueError."""
+    indexes = (0,) if message is None else _message_indexes(schema, message)
+    kind = message_class(schema, indexes)
+    prefix = b"\0" if indexes == (0,) else b"".join(map(encode_varint, (len(indexes), *indexes)))
 
     def write(data: bytes) -> bytes:
         try:
-            return b"\0" + bytes(Parse(with_floats_in_range(data, kind.DESCRIPTOR), kind()).SerializeToString())
+            return prefix + bytes(Parse(with_floats_in_range(data, kind.DESCRIPTOR), kind()).SerializeToString())
         except (ParseError, EncodeError) as error:
             raise ValueError(str(error)) from error
 

@@ -203,7 +203,11 @@ class RequestAuthorizer:
         The error never reveals the name of a topic that is hidden from the client.
         """
         operation, resource, name = request.operation, request.resource_type, request.name
-        if (resource, name) == ("topic", ALL):
+        if request.quietly:  # in mode trial, using a missing permission would mark the client as not ready
+            is_permitted = self.caller.mode == "open" or self.caller.is_allowed(
+                operation, resource, name, self.caller.host
+            )
+        elif (resource, name) == ("topic", ALL):
             lacking = (topic for topic in self._image().topics if not self.caller.may(operation, resource, topic))
             is_permitted = not any(lacking)
         else:

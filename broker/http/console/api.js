@@ -7,6 +7,7 @@ export class Failed extends Error {
   constructor(problem) {
     super(problem.detail || problem.title || problem.message || 'The request failed.');
     this.status = problem.status;
+    this.code = problem.code;
     this.hint = problem.hint || '';
   }
 }

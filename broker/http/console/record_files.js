@@ -13,9 +13,11 @@ function isJson(text) {
 // Line breaks in JSON are always outside its strings.
 const valueJson = (value) => (value?.type === 'STRING' && isJson(value.data) ? `{"type":"JSON","data":${value.data.replace(/[\r\n]/g, '').trim()}}` : JSON.stringify(value));
 
+const schemaField = (part, schema) => (schema === undefined ? '' : `,"${part}_schema":${JSON.stringify(schema)}`);
+
 // The form that the API reads and writes. A key stays a string, since its exact bytes choose the partition.
-const jsonLine = ({ topic, partition, offset, timestamp, key, value, headers }) =>
-  `{"topic":${JSON.stringify(topic)},"partition":${partition},"offset":${offset},"timestamp":${timestamp},"key":${JSON.stringify(key)},"value":${valueJson(value)},"headers":${JSON.stringify(headers)}}\n`;
+const jsonLine = ({ topic, partition, offset, timestamp, key, value, headers, key_schema, value_schema }) =>
+  `{"topic":${JSON.stringify(topic)},"partition":${partition},"offset":${offset},"timestamp":${timestamp},"key":${JSON.stringify(key)},"value":${valueJson(value)},"headers":${JSON.stringify(headers)}${schemaField('key', key_schema)}${schemaField('value', value_schema)}}\n`;
 
 const FORMULA = /^(?:[\t\r\n]|[\s\0-\x1f]*[-=+@\uff1d\uff0b\uff0d\uff20])/;
 const NUMBER = /^-?\d+(?:\.\d+)?(?:[eE][-+]?\d+)?$/;

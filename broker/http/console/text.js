@@ -27,6 +27,15 @@ export function duration(seconds) {
 
 export const time = (ms) => new Date(ms).toLocaleTimeString([], { hour12: false }) + '.' + String(ms % 1000).padStart(3, '0');
 
+// The local date, as in 2026-12-24.
+export const date = (ms) => { const at = new Date(ms); return [at.getFullYear(), at.getMonth() + 1, at.getDate()].map((each) => String(each).padStart(2, '0')).join('-'); };
+
+const SCHEMA_TYPES = { AVRO: 'Avro', PROTOBUF: 'Protobuf', JSON: 'JSON Schema' };
+
+// The schema of a key or value, with as much as is known of it.
+export const schemaName = ({ id, type, subject, version, message }) =>
+  [subject && `${subject} version ${version}`, message, SCHEMA_TYPES[type], `id ${id}`].filter(Boolean).join(', ');
+
 // Offsets that a number would round stay text.
 export const exactOffsets = (text) => JSON.parse(text.replace(/"offset":(\d{16,})/g, '"offset":"$1"'));
 

@@ -10,7 +10,7 @@ import json
 import re
 import time
 from collections.abc import Callable, Iterable
-from contextlib import AsyncExitStack, aclosing, suppress
+from contextlib import AsyncExitStack, aclosing
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
@@ -22,11 +22,14 @@ from ottla.client.client import Client
 from ottla.client.consume.reader import Decoding
 from ottla.client.consumer import Consumer, ConsumerRecord
 from ottla.client.errors import OttlaError
+from ottla.client.schemas.labelled import labelled
+from ottla.client.schemas.topic_formats import TopicFormat
 from ottla.log.batch.batch_format import RECORD_HEADERS_MAX
 from ottla.protocol.key_hash import key_partition
 from ottla.protocol.keys import is_indexed
 
 from ..memory import DecodedBatches, request_memory
+from ..record_encoding import formats_of
 from ..record_json import shorten, show_record
 from .context import RestContext
 from .search_decoding import SearchDecoder, Undecodable, has_schema_id, unquoted_key
@@ -230,12 +233,13 @@ async def search(context: RestContext, query: SearchQuery, *, topic: str) -> Fou
     await request_memory().reserve(WINDOW_BYTES + min(query.limit * query.cut, WINDOW_BYTES))
     async with AsyncExitStack() as stack:
         client = await context.client()
+        found = await formats_of(client).for_display(topic)
         consumer = client.consumer(topic, partitions=partitions, start="latest", **reading)
         consumer.limit_memory(stack.enter_context(DecodedBatches()))
         await stack.enter_async_context(consumer)
         if len(consumer.partitions) > PARTITIONS_MAX:
             raise ValueError(f"{topic} has more than {PARTITIONS_MAX} partitions: search one with partition=0")
-        run = _Search(consumer, client, topic, terms, query.cut)
+        run = _Search(consumer, client, topic, terms, query.cut, found)
         run.begins, run.ends = await consumer.beginning_offsets(), await consumer.end_offsets()
         if query.more:
             run.ends |= _read_more(query.more, run.ends)
@@ -296,9 +300,12 @@ class _Result:
 class _Search:
     """A search in progress, from new to old. In each partition, the offsets from ``begins`` to ``ends`` are unread."""
 
-    def __init__(self, consumer: Consumer, client: Client, topic: str, terms: Terms, cut: int) -> None:
+    def __init__(
+        self, consumer: Consumer, client: Client, topic: str, terms: Terms, cut: int, found: TopicFormat
+    ) -> None:
         self._consumer = consumer
         self._keys, self._values = SearchDecoder(client.cluster, topic), SearchDecoder(client.cluster, topic)
+        self._format = found
         self._client, known = client, client.cluster.known_topic(topic)
         self._partitions = len(known.partitions) if known is not None and is_indexed(known.configs) else 0
         self._indexed_key = terms.key if self._partitions else None
@@ -398,14 +405,14 @@ class _Search:
         if not has_schema_id(keys + values):
             window.searched += len(records)
             if self._terms.may_fit(keys, values, headers):
-                window.found += [shorten(record, self._cut) for record in records if self._terms(record)]
+                window.found += [await self._shown_form(record) for record in records if self._terms(record)]
             return True
         if not self.has_used_index and has_schema_id(keys):
             self._indexed_key = None
         for record in records:
             began_s = self._work_clock()
             if self._terms(await self._searched_form(record, window)):
-                window.found.append(shorten(await self._shown_form(record), self._cut))
+                window.found.append(await self._shown_form(record))
             window.searched += 1
             window.decoding_s += self._work_clock() - began_s
             if window.decoding_s > 3 * WINDOW_DECODING_S and self._window > WINDOW_RECORDS:
@@ -432,9 +439,9 @@ class _Search:
         return record._replace(key=key, value=value)
 
     async def _shown_form(self, record: ConsumerRecord) -> ConsumerRecord:
-        key, value = record.key, record.value
-        with suppress(Undecodable):
-            key = await self._keys.decode(key)
-        with suppress(Undecodable):
-            value = await self._values.decode(value)
-        return record._replace(key=key, value=value)
+        key, value, found = record.key, record.value, self._format
+        if key is not None:
+            key = labelled(*await self._keys.shown(key, "key"), has_schema=found.key.has_schema)
+        if value is not None:
+            value = labelled(*await self._values.shown(value, "value"), has_schema=found.value.has_schema)
+        return shorten(record._replace(key=key, value=value), self._cut)

@@ -11,8 +11,9 @@ import msgspec
 
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.errors import OttlaError
-from ottla.client.schemas.codec import KnownSchema, SchemaCache
+from ottla.client.schemas.codec import KnownSchema
 from ottla.client.schemas.readable import LEARN_S, shown
+from ottla.client.schemas.topic_formats import Part, SchemaLabel, SchemaLabels, with_message
 from ottla.protocol.schemas import MAGIC, PREFIX_SIZE, id_in
 
 INLINE_BYTES = 8 << 10
@@ -35,8 +36,8 @@ class SearchDecoder:
     """Decodes keys, or values, to JSON. ``lookup_s`` is the total time that it has waited for the registry."""
 
     def __init__(self, cluster: Cluster, topic: str) -> None:
-        self._topic = topic
-        self._registry = SchemaCache(cluster)
+        self._labels = SchemaLabels(cluster, topic)
+        self._registry = self._labels.schemas
         self._unknown: set[int] = set()
         self._used: set[int] = set()
         self._registry_error: str | None = None
@@ -59,6 +60,19 @@ class SearchDecoder:
         except Exception as error:  # each format's library has its own errors
             raise Undecodable(f"cannot be decoded with schema {schema_id}: {str(error)[:200]}") from error
 
+    async def shown(self, data: bytes, part: Part) -> tuple[bytes, SchemaLabel | None]:
+        """Return the data as a response shows it, and the label of its schema."""
+        if not (schema_id := id_in(data)):
+            return data, None
+        try:
+            decoded = await self.decode(data)
+        except Undecodable as error:
+            return data, self._labels.label(schema_id, part)._replace(error=f"the data {error}")
+        schema = self._registry.schema(schema_id)
+        assert decoded is not None
+        assert schema is not None
+        return decoded, with_message(self._labels.label(schema_id, part), data, schema)
+
     async def _fetch(self, schema_id: int) -> KnownSchema:
         if schema_id not in self._unknown:
             if self._registry_error is None and len(self._unknown) < UNKNOWN_IDS_MAX:
@@ -76,7 +90,7 @@ class SearchDecoder:
         began_s = time.perf_counter()
         try:
             async with asyncio.timeout(LEARN_S):
-                await self._registry.learn([schema_id], self._topic)
+                await self._labels.learn([schema_id])
         except (OttlaError, TimeoutError) as error:
             self._registry_error = str(error) or "the registry did not respond"
         self.lookup_s += time.perf_counter() - began_s

@@ -39,7 +39,7 @@ def test_confluents_client_may_send_several_records_and_times_as_text(topic: Loc
 @pytest.mark.parametrize(
     ("body", "message"),
     [
-        (b'{"value": {"schema_id": 1, "data": 1}}', "unknown field `schema_id` - at `$.value`"),
+        (b'{"value": {"schema": 1, "data": 1}}', "unknown field `schema` - at `$.value`"),
         (b'{"value": {"data": 1}, "header": []}', "unknown field `header`"),
         (b'{"value": {"data": 1}}\n\n{"value": 2}', "line 3: "),
         (b'[{"value": {"data": 1}}', "line 1: the array has no comma or ]"),

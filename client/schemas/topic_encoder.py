@@ -1,0 +1,132 @@
+"""Encodes the JSON that a person or a script gives for a topic whose records have a schema, or refuses it."""
+
+from collections.abc import Callable, Iterable
+from contextlib import suppress
+from functools import lru_cache
+from typing import NamedTuple
+
+import msgspec
+
+from ottla.protocol.schemas import id_in, prefix_of
+
+from ..serializers import UnencodableRecord
+from .codec import KnownSchema
+from .from_json import mismatch, writer_for
+from .topic_formats import Part, SchemaLabel, SchemaLabels, TopicFormat
+
+
+class SchemaChoice(NamedTuple):
+    """The schema that the input names for a key or value. ``message`` selects a Protobuf message type.
+
+    Unless ``is_required``, it is only the schema that the record had when it was read, perhaps from another topic.
+    """
+
+    id: int
+    message: str | None = None
+    is_required: bool = False
+
+
+class TopicEncoder:
+    """Encodes the keys and values of one topic. ``raw_hint`` tells the user how to store bytes unchanged.
+
+    ``used`` has the schemas that were applied. ``warnings`` has a sentence for each subject that was not.
+    """
+
+    def __init__(self, topic: str, found: TopicFormat, labels: SchemaLabels, raw_hint: str) -> None:
+        self.format = found
+        self._topic = topic
+        self._labels = labels
+        self._raw_hint = raw_hint
+        self._defaults = {"key": found.key.defaults, "value": found.value.defaults}
+        self._chosen: dict[tuple[Part, SchemaChoice], SchemaLabel | None] = {}
+        self.used: dict[tuple[Part, SchemaLabel], None] = {}
+        self.warnings: dict[Part, str] = {}
+
+    async def learn(self, choices: Iterable[SchemaChoice | None]) -> None:
+        """Fetch the schemas that the input names, before ``encode`` gets them. Raises OttlaError."""
+        await self._labels.learn(
+            each.id for each in choices if each is not None and (each.is_required or self.format.has_schema)
+        )
+
+    def encode(self, part: Part, data: bytes, choice: SchemaChoice | None = None, *, is_text: bool = True) -> bytes:
+        """Return the bytes to store for JSON. Raises UnencodableRecord.
+
+        Data that begins with a schema id stays unchanged. With ``is_text``, it may also be a string without quotes.
+        """
+        found, chosen = self.format.of(part), None if choice is None else self._choose(part, choice)
+        if id_in(data):
+            return data
+        if chosen is None and not found.is_encoded:
+            if found.newest is not None and part not in self.warnings:
+                why = "other records of the topic have none" if found.has_plain else "it may describe plain JSON"
+                self.warnings[part] = f"The {part} was not encoded by the schema {found.newest.subject}, since {why}."
+            return data
+        if chosen is not None:
+            try:
+                return self._by_one_of([chosen], part, data, is_text)
+            except UnencodableRecord:  # an edited record may need a newer version
+                if choice is not None and choice.is_required:
+                    raise
+        return self._by_one_of(self._defaults[part], part, data, is_text)
+
+    def _choose(self, part: Part, choice: SchemaChoice) -> SchemaLabel | None:
+        """Return the label of the schema that the input names, or None if it does not apply to this topic."""
+        if (part, choice) not in self._chosen:
+            found, label = self.format.of(part), self._labels.label(choice.id, part)._replace(message=choice.message)
+            if choice.is_required and label.error:
+                raise UnencodableRecord(f"the schema {choice.id} is not in the registry, or you may not see it.")
+            is_own = any(
+                each.id == label.id or (each.subject is not None and each.subject == label.subject)
+                for each in filter(None, (found.newest, *found.in_use))
+            )
+            applies = choice.is_required or (not label.error and (is_own or (found.is_encoded and not found.newest)))
+            self._chosen[part, choice] = label if applies else None
+        return self._chosen[part, choice]
+
+    def _by_one_of(self, labels: list[SchemaLabel], part: Part, data: bytes, is_text: bool) -> bytes:
+        fitting: dict[SchemaLabel, bytes] = {}
+        reasons = []
+        for label in labels:
+            try:
+                fitting[label] = self._by(label, data, is_text and (part == "key" or label.type == "AVRO"))
+            except (TypeError, ValueError, RecursionError) as error:
+                reasons.append(f"{described(label)}: {mismatch(error)}")
+        if len(fitting) == 1:
+            [(label, encoded)] = fitting.items()
+            self.used[part, label] = None
+            return encoded
+        if fitting:
+            reason = f"fits several schemas of {self._topic}: {', '.join(map(described, fitting))}"
+            hint = f'Name one in the record\'s JSON: "{part}_schema": {{"id": ID, "message": PROTOBUF_TYPE}}.'
+            raise UnencodableRecord(f"the {part} {reason}.", hint=hint)
+        if reasons:
+            raise UnencodableRecord(f"the {part} does not fit {'; nor '.join(reasons)}.", hint=self._raw_hint)
+        ids = ", ".join(str(each.id) for each in self.format.of(part).in_use)
+        reason = (
+            f"the {part}s of {self._topic} have the schema {ids}, which is not in the registry, or hidden from you."
+        )
+        raise UnencodableRecord(reason, hint=self._raw_hint)
+
+    def _by(self, label: SchemaLabel, data: bytes, is_text: bool) -> bytes:
+        if (schema := self._labels.schemas.schema(label.id)) is None:
+            raise ValueError("the registry has not returned it")
+        write = _writer(schema, label.message)
+        try:
+            return prefix_of(label.id) + write(data)
+        except ValueError:
+            # Such as the key ann, for the schema "string". Mistyped JSON must not become a string.
+            if is_text and schema.kind != "PROTOBUF" and not data.lstrip().startswith((b"{", b"[", b'"')):
+                with suppress(ValueError):
+                    return prefix_of(label.id) + write(msgspec.json.encode(data.decode()))
+            raise
+
+
+@lru_cache(maxsize=100)
+def _writer(schema: KnownSchema, message: str | None) -> Callable[[bytes], bytes]:
+    return writer_for(schema, message)
+
+
+def described(label: SchemaLabel) -> str:
+    """Return a schema's name for a message, such as ``the schema 7 (AVRO, orders-value, version 2)``."""
+    version = None if label.version is None else f"version {label.version}"
+    return f"the schema {label.id} ({', '.join(filter(None, (label.type, label.subject, version, label.message)))})"
