@@ -453,6 +453,7 @@ class Node:
             self._remote_store,
             self._workers.run_for_uploads,
             time.process_time,
+            self._workers.run_for_history,
         )
         self.components = components = Components(
             settings=self.settings,
@@ -519,7 +520,7 @@ class Node:
         self._spawn(components.queue_defaults.run(), "queue-configs")
         self._spawn(run.watch(), "registration")
         self._spawn(components.audit.run(), "audit")
-        self._spawn(components.history.run(), "history")
+        self._spawn(components.history.run(self.version), "history")
         self._spawn(components.copies.run(), "metadata-copies")
 
     async def _until_unfenced(self, components: Components) -> None:
@@ -576,6 +577,9 @@ class Node:
             components.manager.deactivate()
             await components.fetchers.stop()
         await cancel_and_wait(*self._tasks)
+        if components is not None:
+            error = self.failed.result() if self.failed.done() and not self.failed.cancelled() else None
+            await components.history.stop(error, is_orderly=drain or error is not None)
         await self._hang_up(components)
         if components is not None:
             await wait_at_most(APPLY_WAIT_S, components.manager.wait_until_applied())

@@ -3,10 +3,11 @@
 It works through the topics of the workers, which need not be reachable from a node.
 """
 
-from collections.abc import Awaitable, Callable, Collection
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 from ottla.client import Client
+from ottla.common.connect_topics import worker_groups as worker_groups
 
 from .secrets import shown_settings
 from .tasks.dead_letters import dead_letter_topic as dead_letter_topic
@@ -25,7 +26,6 @@ from .workers.properties import CLASS, type_of as type_of
 from .workers.statuses import Statuses
 from .workers.topic_reader import replay
 
-WORK = "-work"
 TARGETS = {"pause": TargetState.PAUSED, "resume": TargetState.STARTED, "stop": TargetState.STOPPED}
 
 FollowTopic = Callable[[str, Callable[[], Any], Callable[[Any, Any], None]], Awaitable[Any]]
@@ -38,12 +38,6 @@ async def follow_overview(follow: FollowTopic, client: Callable[[], Awaitable[Cl
     configs = await follow(topics.configs, Configs, lambda state, record: replay(state.replay, record))
     statuses = await follow(topics.status, Statuses, lambda state, record: replay(state.replay, record))
     return overview_of(configs, statuses, await count_workers(await client(), topics) if configs.end else 0)
-
-
-def worker_groups(topics: Collection[str]) -> list[str]:
-    """Return the names of the worker groups that have both ``NAME-work`` and ``NAME-configs`` among ``topics``."""
-    names = (name.removesuffix(WORK) for name in topics if name.endswith(WORK))
-    return sorted(name for name in names if f"{name}-configs" in topics)
 
 
 def class_of(connector: ConnectorOverview) -> str:

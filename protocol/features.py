@@ -124,3 +124,5 @@ SITE_LEVEL = 6
 """The metadata has the cluster's role and term."""
 BACKLOGS_LEVEL = 6
 """Leaders tell coordinators the age of a group's backlog, and when retention deletes it."""
+HISTORY_LEVEL = 6
+"""Nodes copy their history to each other, and query each other's."""

@@ -21,7 +21,6 @@ from ottla.protocol.mirrors import MirrorAppendRequest
 from ottla.protocol.nodes import (
     ClientMetricsResponse,
     DescribeNodeResponse,
-    HistoryResponse,
     KafkaMetricsResponse,
 )
 from ottla.protocol.replicas import (
@@ -31,8 +30,8 @@ from ottla.protocol.requests import Response
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.protocol.scrub import ScrubRequest, ScrubResponse
 
+from ..history.queries import HistoryQueries
 from ..metrics.clients import ConnectedClients
-from ..metrics.topic_traffic import STEP_S, MetricsHistory
 from ..replication.replica_manager import ReplicaManager
 from ..resources.memory_budget import MemoryBudget
 from ..security.access import Caller
@@ -94,7 +93,7 @@ class Handlers:
     schemas: Callable[[SchemasRequest], Awaitable[SchemasResponse]]
     scrub: Callable[[ScrubRequest], Awaitable[ScrubResponse]]
     connect_records: Callable[[ConnectRecordsRequest], Awaitable[ConnectResponse]]
-    history: MetricsHistory
+    history: HistoryQueries
 
 
 class Call(NamedTuple):
@@ -189,7 +188,7 @@ async def connect_access(call: Call) -> Response:
 
 async def history(call: Call) -> Response:
     """Return the recent traffic of this node or of a topic."""
-    return HistoryResponse(STEP_S, call.api.history.series(call.request.topic, call.request.steps))
+    return await call.api.history.recent(call.request)
 
 
 async def client_metrics(call: Call) -> Response:

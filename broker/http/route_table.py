@@ -181,6 +181,8 @@ OF_CLIENTS = (
     Route("GET", "/openapi.json", Rest(lambda to: to.document), AS_CALLER, READ),
     Route("GET", "/v1/cluster", Rest(lambda to: to.cluster.show_cluster), DESCRIBE, READ),
     Route("GET", "/v1/history", Rest(lambda to: to.cluster.show_history), AS_CALLER, READ),
+    Route("GET", "/v1/history/series", Rest(lambda to: to.history.show_series), AS_CALLER, READ),
+    Route("GET", "/v1/history/events", Rest(lambda to: to.history.list_events), AS_CALLER, READ),
     Route("POST", "/v1/nodes/{node}/drain", Rest(lambda to: to.cluster.drain), AS_CALLER, BY_REQUESTS),
     Route("POST", "/v1/nodes/{node}/undrain", Rest(lambda to: to.cluster.undrain), AS_CALLER, BY_REQUESTS),
     Route("GET", "/v1/topics", Rest(lambda to: to.topics.list_topics), AS_CALLER, READ),

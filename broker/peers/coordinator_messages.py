@@ -3,8 +3,8 @@
 A leader has the transaction coordinator add or verify a partition of a transaction, and queries all coordinators about
 a transaction that does not end. The coordinator has the leaders write the markers that end a transaction.
 
-The same stream carries the share coordinator's messages, the probes and the queries for backlogs, although its
-route is `/internal/transaction`.
+The same stream carries the share coordinator's messages, the probes, the queries for backlogs and the history,
+although its route is `/internal/transaction`.
 """
 
 from collections.abc import Iterable
@@ -16,6 +16,7 @@ import msgspec
 from ottla.log.batch.markers import Marker
 from ottla.log.model import LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.history import HistoryPeerRequest, HistoryPeerResponse
 from ottla.protocol.message import Many
 from ottla.protocol.transactions import AddToTransactionRequest, TransactionResponse
 
@@ -368,7 +369,7 @@ class BacklogsResponse(msgspec.Struct, frozen=True, tag="backlogs_found"):
 
 
 TransactionPeerRequest = WriteMarkersRequest | AddPartitionsRequest | FindTransactionsRequest
-CoordinatorRequest = TransactionPeerRequest | SharePeerRequest | ProbeRequest | BacklogsRequest
+CoordinatorRequest = TransactionPeerRequest | SharePeerRequest | ProbeRequest | BacklogsRequest | HistoryPeerRequest
 CoordinatorResponse = (
     WriteMarkersResponse
     | AddPartitionsResponse
@@ -376,6 +377,7 @@ CoordinatorResponse = (
     | SharePeerResponse
     | ProbeResponse
     | BacklogsResponse
+    | HistoryPeerResponse
 )
 
 _encoder = msgspec.msgpack.Encoder()

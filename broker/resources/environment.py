@@ -39,6 +39,7 @@ class Environment:
     remote_store: "RemoteStore | None" = None
     run_for_remote: RunBlocking | None = None  # reads the segments that are uploaded; None: ``run_for_logs``
     cpu_s: Callable[[], float] = lambda: 0.0  # the CPU time that the process has used
+    run_for_history: RunBlocking | None = None  # one call at a time; None: ``run_for_logs``
 
 
 # --- Thread pools -----------------------------------------------------------------------------------------------------
@@ -55,7 +56,7 @@ UPLOAD_WORKERS = 2
 
 
 class Executors:
-    """A node's threads for blocking work: one for the Raft log, and pools for logs, reads, schemas and uploads."""
+    """A node's threads for blocking work: one each for the Raft log and the history, and pools for the rest."""
 
     def __init__(self) -> None:
         self._raft = ThreadPoolExecutor(1, "raft-wal")
@@ -63,6 +64,7 @@ class Executors:
         self._reads = ThreadPoolExecutor(READ_WORKERS, "read", initializer=lower_priority)
         self._schemas = ThreadPoolExecutor(SCHEMA_WORKERS, "schemas")
         self._uploads = ThreadPoolExecutor(UPLOAD_WORKERS, "upload", initializer=schedule_as_batch)
+        self._history = ThreadPoolExecutor(1, "history")
 
     def run_for_raft(self, call: Callable[[], T]) -> Awaitable[T]:
         return asyncio.get_running_loop().run_in_executor(self._raft, call)
@@ -81,8 +83,12 @@ class Executors:
         """Run ``call`` in one of the threads that read segments for the remote store."""
         return asyncio.get_running_loop().run_in_executor(self._uploads, call)
 
+    def run_for_history(self, call: Callable[[], T]) -> Awaitable[T]:
+        return asyncio.get_running_loop().run_in_executor(self._history, call)
+
     def stop(self) -> None:
         """Wait for the running calls, then end all threads. Blocks."""
+        self._history.shutdown(wait=True, cancel_futures=True)
         self._schemas.shutdown(wait=True, cancel_futures=True)
         self._uploads.shutdown(wait=True, cancel_futures=True)
         self._reads.shutdown(wait=True, cancel_futures=True)

@@ -83,6 +83,7 @@ class Audit:
         self._day_ends_ms = 0
         self.with_data = False
         self.dropped = 0
+        self.on_line: Callable[[AuditLine], None] = lambda line: None
 
     def refused(self, sender: TrialSender, lack: MissingPermission, reason: Callable[[], str]) -> None:
         """Audit a refusal, at most once per AGAIN_MS. ``reason`` returns the deciding ACL entry, or ""."""
@@ -132,16 +133,16 @@ class Audit:
     def add(self, sender: TrialSender | None, outcome: str, change: AuditedChange) -> None:
         """Add a line in the name of ``sender``, or of the node itself."""
         operation, resource, detail, old, new = change
-        if len(self._waiting) >= WAITING_MAX:
-            self.dropped += 1
-            return
         if sender is None:
             principal, host, program, port = "Node", "", "", ""
         else:
             principal, host, program, port = sender.principal, sender.host, sender.program[:TEXT_MAX], sender.port
-        self._waiting.append(
-            AuditLine(self._now_ms(), principal, host, program, port, operation, resource, outcome, detail, old, new)
-        )
+        line = AuditLine(self._now_ms(), principal, host, program, port, operation, resource, outcome, detail, old, new)
+        self.on_line(line)
+        if len(self._waiting) >= WAITING_MAX:
+            self.dropped += 1
+            return
+        self._waiting.append(line)
         self._arrived.set()
 
     async def take(self, count: int) -> list[AuditLine]:

@@ -15,6 +15,7 @@ from ottla.protocol.addresses import Address
 from ottla.protocol.admin import CreateTopicRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import REPLACED_LOGS_LEVEL, REPLICA_PUSH_LEVEL
+from ottla.protocol.history import HistoryPeerRequest
 from ottla.protocol.message import AUDIT_TOPIC
 from ottla.protocol.nodes import DescribeNodeResponse
 from ottla.protocol.requests import Request, Response
@@ -53,6 +54,8 @@ from ..errors import ApiError
 from ..health.disk_work import DiskWork
 from ..health.monitor import HealthMonitor
 from ..health.stale_metadata import handle_probe
+from ..history.rebalances import RebalanceEvents
+from ..history.timeline import Timeline
 from ..http.audit_writer import AuditWriter
 from ..http.kafka_metrics import KafkaMetrics
 from ..http.sdk_handlers import Dial, LocalNode, Principal, SdkHandlers
@@ -60,7 +63,6 @@ from ..keys.key_indexes import KeyIndexes
 from ..metrics.kafka_names import QuorumGauges
 from ..metrics.logs import LogLevel
 from ..metrics.node_metrics import Metrics
-from ..metrics.topic_traffic import MetricsHistory, is_user_topic
 from ..network.node_connections import InternalStreams
 from ..peers.controller_channel import ControllerUnavailable, LinkLost
 from ..peers.coordinator_messages import (
@@ -97,6 +99,7 @@ from ..settings import Settings
 from ..trash.keeper import TrashManager
 from ..trash.undelete import TrashCluster
 from .coordinators import SchemaComponents, ShareComponents, TransactionComponents, make_coordinator
+from .history_parts import make_recorder
 from .quorum import QuorumComponents, grown_topics
 from .readiness import Readiness
 
@@ -137,6 +140,8 @@ class Components(QuorumComponents):
         super().__init__(settings, environment, formed, local, secret, on_fatal, downgrade_guard)
         self._security_log, self.disk_work = security_log, disk_work
         security_log.audit.with_data = settings.audit_data
+        self.timeline = Timeline(self.node_id, environment.clock)
+        security_log.audit.on_line = self.timeline.add_change
         self.on_directory_failed: Callable[[], None] = lambda: None
         self.on_security: list[Callable[[], None]] = []  # called when users, ACLs, tokens or the mode have changed
         self._log_level = LogLevel(self.node_id, settings.log_level, environment.set_log_level)
@@ -256,13 +261,21 @@ class Components(QuorumComponents):
             self.manager, self.progress, self._quorum_metrics, self.sdk_handlers, metrics.by_request
         )
         self.api.kafka_metrics = self.kafka_metrics.handle
-        self.history = self.api.history = MetricsHistory(
-            self.manager.traffic,
-            metrics,
-            lambda: self.machine.replicas.under_replicated,
-            lambda: None,
-            lambda topic: is_user_topic(topic, self.manager.image.topics),
+        self.history = make_recorder(
+            settings=self._settings,
+            environment=self._environment,
+            manager=self.manager,
+            logs=self.logs,
+            machine=self.machine,
+            quorum=self.quorum,
+            health=self.health,
+            metrics=metrics,
+            timeline=self.timeline,
+            send=send,
+            sdk=self.sdk_handlers,
         )
+        self.api.history = self.history.queries
+        self.groups.on_member_change = RebalanceEvents(self.timeline, self._environment.clock).note
 
     def _surroundings(self, cluster_id: str) -> "NodeContext":
         from ..http.rest.cluster_metrics import ClusterMetrics
@@ -276,6 +289,7 @@ class Components(QuorumComponents):
             lambda: frozenset(dict(self.voters.items())),
             self._metrics,
             self._try_catch_up,
+            self.history.queries,
         )
 
     async def _read_barrier(self) -> None:
@@ -595,6 +609,8 @@ class Components(QuorumComponents):
             return handle_probe(self.manager.image, request)
         if isinstance(request, BacklogsRequest):
             return await self._backlogs.handle(request)
+        if isinstance(request, HistoryPeerRequest):
+            return await self.history.queries.handle(request)
         if isinstance(request, SharePeerRequest):
             return await self.queues.handle_broker_request(request)
         return await self.transactions.api.handle_broker_request(request)
@@ -704,6 +720,7 @@ class Components(QuorumComponents):
         """Take the replicas of one failed log directory out of service. The node's other directories continue."""
         assert failed.failed is not None
         self.manager.fail_directory(failed.path, failed.failed)
+        self.history.events.directory_failed(failed.path, failed.failed)
         self.on_directory_failed()
 
     def _take(self, image: MetadataImage, changes: Sequence[PartitionChanged] | None = None) -> None:
@@ -712,6 +729,7 @@ class Components(QuorumComponents):
             self._make_remote()
         self.manager.apply_image(image, changes)
         self.readiness.follow(before, image, self.manager.offline)
+        self.history.events.follow(before, image)
         self._roles_changed()
         if image.brokers is not before.brokers or image.open_level != before.open_level:
             self.health.brokers_changed()

@@ -16,7 +16,6 @@ import subprocess
 import sys
 import tempfile
 import time
-import tracemalloc
 import urllib.request
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -25,8 +24,6 @@ from typing import Any
 from playwright.async_api import Browser, Page, async_playwright
 
 import ottla.client as ottla
-from ottla.broker.metrics.node_metrics import Metrics
-from ottla.broker.metrics.topic_traffic import STEP_S, STEPS, MetricsHistory, TopicStats
 from tests.console.browser import launch_options
 from tests.processes.harness import Cluster, NodeProcess
 
@@ -78,28 +75,7 @@ async def timed(node: NodeProcess, path: str) -> tuple[float, Any]:
 
 
 def idle() -> None:
-    """Measure the cost of the history for a node with 10,000 topics, of which 200 are busy."""
-    topics = {f"topic-{number}": TopicStats() for number in range(10_000)}
-    tracemalloc.start()
-    history = MetricsHistory(topics, Metrics(), lambda: 0, lambda: None)
-    busy = list(topics.values())[:200]
-    took: list[float] = []
-    for _ in range(STEPS):
-        for traffic in busy:
-            traffic.bytes_in += 1_000
-        began = time.process_time()
-        history.note(STEP_S)
-        took.append(time.process_time() - began)
-    size, _ = tracemalloc.get_traced_memory()
-    tracemalloc.stop()
-    for _ in range(STEPS):  # again, since tracing costs time
-        for traffic in busy:
-            traffic.bytes_in += 1_000
-        began = time.process_time()
-        history.note(STEP_S)
-        took.append(time.process_time() - began)
-    say("history of a node: memory", f"{size / 1e6:.1f} MB", "<= 3 MB")
-    say("history of a node: processor", f"{100 * sum(took[STEPS:]) / STEPS / STEP_S:.3f} %", "<= 0.1 %")
+    """Count the modules of the console that a node loads by itself. bench_history measures its recording."""
     found = subprocess.run([sys.executable, "-c", MODULES], capture_output=True, text=True, check=True)
     say("modules of the console in a node that nobody looks at", found.stdout.strip(), "0")
 

@@ -55,7 +55,6 @@ CONSTANTS = {
     "offsets of the groups in a node's `/metrics`": "broker.progress.metrics.COLLECTED_OFFSETS_MAX",
     "series of `/metrics/kafka`": "broker.metrics.kafka_names.SERIES_MAX",
     "queues with metrics on a node": "broker.share.share_partition_manager.QUEUES_MAX",
-    "topics with a chart": "broker.metrics.topic_traffic.TOPICS_MAX",
     "topics in `ottla top`": "cli.cluster.top.TOPICS_MAX",
     "groups in `ottla top`": "cli.cluster.top.GROUPS_MAX",
     "queues that `ottla doctor` examines": "cli.cluster.doctor.GROUPS_MAX",

@@ -32,7 +32,7 @@ from tests.broker.kafka.examples import example as kafka_example
 from tests.broker.kafka.kio_bytes import frame_of, request_class
 from tests.broker.security.sample_requests import example
 from tests.cli.command_names import commands_with, without_row
-from tests.helpers.polling import until
+from tests.helpers.polling import until, wait_until
 
 from .shared_cluster import Shared, shared
 
@@ -243,6 +243,10 @@ GET /v1/topics/@orders | GET /v1/topics/@orders/records?from=start | GET /v1/top
 POST /v1/topics/@orders/records {RECORD} | POST /v3/clusters/-/topics/@orders/records {RECORD}
 PUT /v1/topics/@orders/keys/k {RECORD} | GET /v1/topics/@orders/keys/k | GET /v1/topics/@orders/keys/k/history
 DELETE /v1/topics/@orders/keys/k | GET /v1/topics/@orders/search?find=e | GET /v1/history?topic=@orders
+GET /v1/history/series?topic=@orders | GET /v1/history/series?group=@readers
+GET /v1/history/series?topic=@orders&node=1
+GET /v1/topics/@orders/clients | GET /v1/topics/@orders/flow | GET /v1/topics/@orders/traffic
+GET /v1/topics/@orders/partitions/0/frequent-keys
 POST /v1/topics {{"topic": "@new"}} | PATCH /v1/topics/@new/configs {{"configs": {{"retention.ms": "9999999"}}}}
 POST /v1/topics/@new/partitions {{"total": 2}} | DELETE /v1/topics/@new
 GET /v1/topics/@orders/losses | GET /v1/topics/@orders/losses?setting=retention.ms&value=1
@@ -261,6 +265,8 @@ GET /v1/stream | GET /openapi.json | GET /v1/session | POST /v1/session | POST /
 GET /v1/trash | GET /v1/trash?match=b.
 GET /v1/topics | GET /v1/groups | GET /v1/group-lags | GET /v1/transactions | POST /v1/transactions/b.txn/abort
 GET /v1/hanging-transactions | POST /v1/hanging-transactions/b.orders/0/1/abort | GET /v1/history | GET /v1/cluster
+GET /v1/history/series | GET /v1/history/series?node=1 | GET /v1/nodes/1/traffic | GET /v1/history/events?limit=500
+GET /v1/history/events?resource=topic:b.orders | GET /v1/history/events?match=b.
 POST /v1/nodes/1/drain | POST /v1/nodes/1/undrain | GET /v1/mirrors | GET /v1/mirrors/main/topics | GET /v1/clients
 GET /v1/client-metrics | GET /v1/client-metrics/x | GET /v1/security | POST /v1/security {"mode": "open"}
 GET /v1/refusals | DELETE /v1/refusals | GET /v1/users | POST /v1/users {"user": "eve", "password": "a-long-password"}
@@ -320,6 +326,24 @@ def test_routes(teams: Shared) -> None:
         assert "/openapi.json" not in body or status == 200, (row, body)  # the row itself is wrong
         assert_hidden(body, row)
     assert sum(MARKERS["b"] in call(teams, "b", row)[1] for row in OTHER_ROUTES if "/ids/" in row) >= 2
+
+
+def test_a_team_sees_only_its_own_events(teams: Shared) -> None:
+    def events(user: str, query: str = "") -> list[dict[str, Any]]:
+        status, body = call(teams, user, f"GET /v1/history/events?limit=500&{query}")
+        assert status == 200
+        return json.loads(body)["events"]
+
+    assert teams.command("admin", "topic set a.orders max.message.bytes=777777")[0] == 0
+    wait_until(lambda: events("admin", "match=777777"))
+    assert {"change", "rebalance"} == {each["kind"] for each in events("admin", f"match={MARKERS['b']}")}
+    own = events("a")
+    assert_hidden(own, "events")
+    assert {(each["kind"], each["user"]) for each in own} == {("change", "User:a"), ("rebalance", None)}
+    assert all(re.match(r"[\w-]+:(dlq\.)?a\.", each["resource"]) for each in own), own
+    for query in (f"match={MARKERS['b']}&limit=1", "resource=topic:b.orders&limit=1", "kinds=node_started&limit=1"):
+        assert json.loads(call(teams, "a", f"GET /v1/history/events?{query}")[1])["next"] is None
+    assert [call(teams, "a", f"GET /v1/history/series?{it}")[0] for it in ("", "node=1", "group=b.none")] == [403] * 3
 
 
 # --- requests ---------------------------------------------------------------------------------------------------------

@@ -47,6 +47,7 @@ from .classic_state import ClassicGroup
 from .consumer_state import ConsumerGroupState
 from .decision import INTERNAL_TOPIC, GroupLimits, GroupResult, OneGroupRequest, coordinator_error, refusal
 from .matched_topics import MatchedTopics
+from .member_changes import MemberChange
 from .offsets import must_wait
 from .records import GroupRecord, OffsetCommitKey, decode_offset_commit, decode_record, encode_key, encode_value
 from .saved_offsets import TRASHED
@@ -81,6 +82,7 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
         self._assigning: dict[str, asyncio.Task[None]] = {}  # the tasks that compute targets, by group id
         self.has_trash: Callable[[], bool] = lambda: False
         self._outdated: set[str] = set()  # groups that may have changed since their task took its input
+        self._is_timeout = False  # the current decision is that of a timer
 
     @staticmethod
     def encode(record: GroupRecord) -> EncodedRecord:
@@ -159,7 +161,16 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
         if self.has_trash() and (saved := list(self.state.saved.displaced(records, self._clock.now_ms()))):
             super()._append(saved)  # separately, since ``records`` may belong to a transaction
         super()._append(records)
+        if type(records[0].key) is not OffsetCommitKey:
+            self.state.member_changes.replayed(records, is_timeout=self._is_timeout)
         self._note_change()
+
+    def _tick(self) -> None:
+        self._is_timeout = True
+        try:
+            super()._tick()
+        finally:
+            self._is_timeout = False
 
     def _note_change(self) -> None:
         if self._changed is not None:
@@ -524,6 +535,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         self._security = NO_SECURITY  # with which ``_permissions_version`` began
         self._permissions_version = 0
         self._authorizer: Authorizer | None = None  # built when a pattern needs it
+        self.on_member_change: Callable[[MemberChange], None] = lambda change: None
 
     def new_member_id(self, client_id: str = "") -> str:
         identity = new_id(self._rng)
@@ -580,7 +592,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         state = GroupCoordinatorShard(self._limits, self.find_topic, self.matching)
         state.topics_version, state.changed_names = self._version, self._changed_names
         state.permissions_version, state.visibility_of = self._permissions_version, self.visibility_of
-        state.count_all = self._count_all
+        state.count_all, state.member_changes.report = self._count_all, self.on_member_change
         state.configs_of = lambda group_id: self._manager.image.group_configs.get(group_id, {})
         context = GroupCoordinatorContext(replica, state, self.clock, self._commit_timeout_s)
         state.find_complete, state.saved.is_trashed = self._find_complete, self._is_trashed

@@ -49,6 +49,7 @@ from .classic_state import CONSUMERS, ClassicGroup
 from .consumer_state import ConsumerGroupState
 from .decision import FindTopic, GroupLimits, GroupReply, GroupResult
 from .group_table import AnyGroup, GroupTable
+from .member_changes import MemberChanges
 from .membership import unknown_member
 from .migration import MixedProtocol
 from .records import CURRENT, TARGET, UNREVOKED, GroupKey, GroupRecord, MemberKey
@@ -77,6 +78,7 @@ class GroupCoordinatorShard(GroupTable):
             self.limits_of, self.timers, self.topics, lambda: self.topics_version, lambda name: self.groups.get(name)
         )
         self.share = ShareProtocol(self, self.timers)
+        self.member_changes = MemberChanges(self.groups)
         self.rebalances = 0  # new target assignments of consumer groups
         self._assign_later: AssignLater | None = None
 
@@ -86,6 +88,7 @@ class GroupCoordinatorShard(GroupTable):
 
     def loaded(self, now_s: float, now_ms: int) -> None:
         """Start the session timeout of every member afresh, once the partition's records have been replayed."""
+        self.member_changes.loaded()
         for group in self.groups.values():
             if isinstance(group, ClassicGroup):
                 self.classic.loaded(group, now_s, now_ms)
@@ -126,6 +129,7 @@ class GroupCoordinatorShard(GroupTable):
                 group.pending |= self.mixed.take_pending(request.group_id)
                 self.groups[request.group_id] = group
             outcome.records[:0] = upgrade
+            self.member_changes.decided(group)
             return outcome
         if not isinstance(group, ClassicGroup):
             raise ApiError(ErrorCode.UNKNOWN_MEMBER_ID, f"there is no classic group {request.group_id}")
@@ -133,7 +137,9 @@ class GroupCoordinatorShard(GroupTable):
             return self.classic.sync(group, request, waiter, now_s, now_ms)
         if isinstance(request, HeartbeatRequest):
             return self.classic.heartbeat(group, request, waiter, now_s)
-        return self.classic.leave(group, request, waiter, now_s, now_ms)
+        outcome = self.classic.leave(group, request, waiter, now_s, now_ms)
+        self.member_changes.decided(group)
+        return outcome
 
     def _handle_mixed(
         self, group: ConsumerGroupState, request: CLASSIC_REQUESTS, waiter: ResponseHandle, new_id: str, now_s: float
@@ -425,6 +431,7 @@ class GroupCoordinatorShard(GroupTable):
             return GroupResult()  # another timeout that expired at the same time has set it again
         if isinstance(group, ClassicGroup):
             outcome = self.classic.expire(group, key, now_s, now_ms)
+            self.member_changes.decided(group, is_timeout=True)
             if not (group.members or group.pending or group.generation):
                 del self.groups[group_id]  # ids were given to members, but none has joined
             return outcome

@@ -263,8 +263,8 @@ class HistoryQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
 class Figures(msgspec.Struct, kw_only=True):
     """Time series. Each of ``series`` has a value for every ``step_s`` seconds, the newest last. Null means unknown.
 
-    bytes_in, records_in, bytes_out and requests are per second. cpu is in cores. Nodes know the lag only while the
-    console is open or the metrics are scraped. A topic that is not one of the 200 busiest has no series.
+    bytes_in, records_in, bytes_out and requests are per second. cpu is in cores. A topic without traffic in these
+    minutes has no series. GET /v1/history/series has a week, and includes nodes that are down.
     """
 
     step_s: float

@@ -24,6 +24,7 @@ from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage, Operation, ResourceType
 
+from ...history.queries import HistoryQueries
 from ..authentication import current_caller
 from .cluster_metrics import ClusterMetrics, TrafficSamples
 from .documents import Unanswered
@@ -104,6 +105,7 @@ class NodeContext(NamedTuple):
     voters: Callable[[], frozenset[int]]
     metrics: ClusterMetrics
     try_catch_up: Callable[[], Awaitable[None]]  # brings ``image`` up to date, if the quorum responds
+    history: HistoryQueries
 
 
 class RestContext:

@@ -20,6 +20,7 @@ from . import (
     cluster,
     connectors,
     dead_letters,
+    history,
     mirrors,
     search,
     security,
@@ -52,7 +53,20 @@ class Route(NamedTuple):
 
 
 _OPENAPI = "/openapi.json"
-_MODULES = (applications, clients, cluster, connectors, dead_letters, mirrors, search, security, topics, traffic, trash)
+_MODULES = (
+    applications,
+    clients,
+    cluster,
+    connectors,
+    dead_letters,
+    history,
+    mirrors,
+    search,
+    security,
+    topics,
+    traffic,
+    trash,
+)
 _HANDLERS = SimpleNamespace(
     **{each.__name__.rpartition(".")[2]: each for each in _MODULES}, document=lambda: document()
 )

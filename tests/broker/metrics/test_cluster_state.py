@@ -1,6 +1,5 @@
 """The metrics about voters, silent nodes, levels, certificates, disks and delays have the right values."""
 
-import asyncio
 import json
 import shutil
 import urllib.request
@@ -19,10 +18,8 @@ from ottla.broker.metrics.node_metrics import (
     ClusterView,
     ExpiryCollector,
     LatencyHistogram,
-    Metrics,
     timing_syncs,
 )
-from ottla.broker.metrics.topic_traffic import MetricsHistory
 from ottla.cli.main import run
 from ottla.client.testing import cluster
 from ottla.raft.consensus.wal import WriteAheadLog
@@ -117,23 +114,6 @@ async def test_only_syncs_count_as_syncs() -> None:
     await timed(wal.sync_file)
     expected.observe(0.2)
     assert taken.counts == expected.counts
-
-
-async def test_a_late_timer_is_lag(monkeypatch: pytest.MonkeyPatch) -> None:
-    now_s, delays = [100.0], [0.0, 0.375]
-
-    async def sleep(seconds: float) -> None:
-        if not delays:
-            raise asyncio.CancelledError
-        now_s[0] += seconds + delays.pop()
-
-    loop, metrics = SimpleNamespace(time=lambda: now_s[0]), Metrics()
-    virtual = SimpleNamespace(sleep=sleep, get_running_loop=lambda: loop)
-    monkeypatch.setattr("ottla.broker.metrics.topic_traffic.asyncio", virtual)
-    with pytest.raises(asyncio.CancelledError):
-        await MetricsHistory({}, metrics, lambda: 0, lambda: None).run()
-    found = values(metrics.collect())
-    assert (found["ottla_loop_lag_seconds_count"], found["ottla_loop_lag_seconds_sum"]) == (2, 0.375)
 
 
 def scrape(address: str) -> dict[str, float]:

@@ -4,7 +4,6 @@ from collections.abc import Iterator
 
 import pytest
 
-from ottla.broker.metrics import topic_traffic
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.connect.workers.running import until_answered
@@ -17,7 +16,6 @@ pytestmark = pytest.mark.slow
 @pytest.fixture(scope="module")
 def servers() -> Iterator[LocalCluster]:
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr(topic_traffic, "STEP_S", 0.1)
         patch.setattr("ottla.broker.http.rest.context.TIMEOUT_S", 60.0)  # a busy node would be left out
         with cluster(nodes=2) as running:
             yield running
@@ -44,6 +42,34 @@ def test_it_exists_before_the_first_request(servers: LocalCluster) -> None:
         assert len(topic["bytes_in"]) == 12
         assert ask(servers, "/v1/history?topic=quiet")["series"] == {}
     assert refused(servers, "/v1/history?minutes=16")[0] == 400
+
+
+def test_a_week_of_series_and_events_is_served(servers: LocalCluster) -> None:
+    with sync.connect(servers) as client, client.producer() as producer:
+        client.admin.create_topic("counted", partitions=4)
+        until_answered(lambda: ask(servers, "/v1/history/series?seconds=5")["partial"] == [False])
+        for number in range(40):
+            producer.send("counted", b"x", partition=number % 4)
+    until_answered(lambda: any(ask(servers, "/v1/history/series?topic=counted&seconds=900")["series"]["records_in"]))
+    until_answered(lambda: "counted" in ask(servers, "/v1/history/series?seconds=604800", node=1)["busiest_topics"])
+    found = ask(servers, "/v1/history/series?seconds=604800&node=2")
+    assert (found["step_s"], found["series"]["cpu"][0], found["unanswered"]) == (1_800, None, [])
+    assert 0 < max(filter(None, found["series"]["disk_used"])) <= 1
+    [event] = until_answered(lambda: ask(servers, "/v1/history/events?resource=topic:counted", node=1)["events"])
+    assert (event["kind"], event["user"]) == ("change", "User:ANONYMOUS")
+    assert event["text"].startswith("create by ANONYMOUS (")
+    assert event["text"].endswith("): partitions=4")
+
+
+@pytest.mark.parametrize(
+    "query",
+    [
+        *("series?seconds=0", "series?seconds=9999999", "series?group=g&topic=t", "series?node=0", "series?end_ms=-1"),
+        *(f"series?end_ms={2**49}", "events?kinds=nothing", "events?limit=0", "events?after=x"),
+    ],
+)
+def test_a_wrong_query_is_refused(servers: LocalCluster, query: str) -> None:
+    assert refused(servers, f"/v1/history/{query}")[0] == 400
 
 
 def test_what_has_not_changed_is_not_sent_again(servers: LocalCluster) -> None:
