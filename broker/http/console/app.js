@@ -8,7 +8,7 @@ const LOADERS = {
   Access: () => import('./access.js'), Application: () => import('./streams.js'), Applications: () => import('./streams.js'), Clients: () => import('./clients.js'),
   Connector: () => import('./connectors.js'), Connectors: () => import('./connectors.js'), Group: () => import('./groups.js'), Groups: () => import('./groups.js'),
   Mirrors: () => import('./mirrors.js'), Node: () => import('./nodes.js'), Nodes: () => import('./nodes.js'), OwnPassword: () => import('./access_forms.js'), Subject: () => import('./schemas.js'), Subjects: () => import('./schemas.js'),
-  Topic: () => import('./topic.js'), Topics: () => import('./topics.js'), Trash: () => import('./trash.js'),
+  Timeline: () => import('./timeline.js'), Topic: () => import('./topic.js'), Topics: () => import('./topics.js'), Trash: () => import('./trash.js'),
 };
 const loaded = new Map();
 
@@ -22,18 +22,30 @@ function Part({ part, ...rest }) {
   return found ? html`<${found} ...${rest} />` : error ? html`<${Problem} error=${error} />` : html`<p class="empty">Loading ...</p>`;
 }
 
-const SCREENS = { overview: 'Overview', topics: 'Topics', groups: 'Groups', schemas: 'Schemas', connectors: 'Connectors', streams: 'Streams', mirrors: 'Mirrors', nodes: 'Nodes', clients: 'Clients', access: 'Access' };
-const JUMPS = { o: 'overview', t: 'topics', g: 'groups', m: 'schemas', k: 'connectors', s: 'streams', n: 'nodes', c: 'clients', a: 'access' };
+const SCREENS = { overview: 'Overview', timeline: 'Timeline', topics: 'Topics', groups: 'Groups', schemas: 'Schemas', connectors: 'Connectors', streams: 'Streams', mirrors: 'Mirrors', nodes: 'Nodes', clients: 'Clients', access: 'Access' };
+const JUMPS = { o: 'overview', e: 'timeline', t: 'topics', g: 'groups', m: 'schemas', k: 'connectors', s: 'streams', n: 'nodes', c: 'clients', a: 'access' };
 const KEYS = [
   ['/', 'move to the filter'], ['Ctrl K', 'find a topic or group'], ['j, k, Enter', 'select the next or previous record, open it'], ['l', 'turn the live view on or off'], ['n', 'produce a record'],
-  ['←, →, Home, End', 'select a value of a chart'], ...Object.entries(JUMPS).map(([key, screen]) => [`g ${key}`, `go to ${SCREENS[screen]}`]), ['?', 'show this list'],
+  ['←, →, Home, End', 'select a value of a chart'], ['Enter', 'zoom into a chart'], ...Object.entries(JUMPS).map(([key, screen]) => [`g ${key}`, `go to ${SCREENS[screen]}`]), ['?', 'show this list'],
 ];
+
+const isRange = ([name]) => name === 'range' || name === 'until';
+const rangeOf = (address) => [...new URLSearchParams(address.split('?')[1])].filter(isRange);
+
+// The range of the charts stays when a link leads to another screen, so that an incident can be followed.
+function keepRange(event) {
+  const address = event.target.closest?.('a[href^="#/"]')?.getAttribute('href');
+  const range = rangeOf(location.hash);
+  if (!address || !range.length || rangeOf(address).length || event.defaultPrevented || event.ctrlKey || event.metaKey || event.shiftKey) return;
+  event.preventDefault();
+  location.hash = `${address}${address.includes('?') ? '&' : '?'}${new URLSearchParams(range)}`;
+}
 
 // The URL holds the whole view state, so that it can be shared: #/topics?match=log&sort=-lag
 function useAddress() {
   const read = () => {
     const [path, query = ''] = location.hash.slice(1).split('?');
-    return { parts: path.split('/').filter(Boolean).map(decodeURIComponent), query: Object.fromEntries(new URLSearchParams(query)) };
+    return { parts: path.split('/').filter(Boolean).map(decodeURIComponent), query: Object.fromEntries([...new URLSearchParams(query)].filter((each) => !isRange(each))) };
   };
   const [address, setAddress] = useState(read);
   useEffect(() => {
@@ -42,7 +54,7 @@ function useAddress() {
     return () => removeEventListener('hashchange', change);
   }, []);
   const setQuery = (query) => {
-    const text = new URLSearchParams(Object.entries(query).filter(([, value]) => value)).toString();
+    const text = new URLSearchParams([...Object.entries(query).filter(([, value]) => value), ...rangeOf(location.hash)]).toString();
     history.replaceState(null, '', link(...address.parts) + (text && `?${text}`));
     setAddress(read());
   };
@@ -131,6 +143,7 @@ function App() {
     : screen === 'schemas' ? (name ? html`<${Part} part="Subject" name=${name} tab=${tab} key=${name} query=${query} setQuery=${setQuery} />` : html`<${Part} part="Subjects" query=${query} setQuery=${setQuery} />`)
     : screen === 'connectors' ? (name ? html`<${Part} part="Connector" name=${name} key=${name} query=${query} />` : html`<${Part} part="Connectors" query=${query} setQuery=${setQuery} />`)
     : screen === 'streams' ? (name ? html`<${Part} part="Application" name=${name} key=${name} />` : html`<${Part} part="Applications" query=${query} setQuery=${setQuery} />`)
+    : screen === 'timeline' ? html`<${Part} part="Timeline" query=${query} setQuery=${setQuery} />`
     : screen === 'trash' ? html`<${Part} part="Trash" query=${query} setQuery=${setQuery} />`
     : screen === 'mirrors' ? html`<${Part} part="Mirrors" query=${query} setQuery=${setQuery} />`
     : screen === 'clients' ? html`<${Part} part="Clients" tab=${name} instance=${tab} key=${name} query=${query} setQuery=${setQuery} />`
@@ -147,4 +160,5 @@ function App() {
 }
 
 setTheme(localStorage.getItem('theme') || '');
+addEventListener('click', keepRange);
 render(html`<${App} />`, document.body);

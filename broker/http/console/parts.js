@@ -95,46 +95,9 @@ export function Loaded({ of, children }) {
   return html`<${Problem} error=${of.error} /><div class=${of.error ? 'stale' : ''}>${children(of.data)}</div>`;
 }
 
-const STEPS = 180;
-const SHORTEST = 24;
-
-// The nodes' metrics of the last 15 minutes, by name, as points of a chart. After the first response, only the newest values are fetched.
-export function useMetrics(query = '') {
-  const [series, setSeries] = useState({});
-  useEffect(() => {
-    let timer;
-    let cancelled = false;
-    let until = 0;
-    const poll = async () => {
-      clearTimeout(timer);
-      if (!document.hidden) {
-        try {
-          const passed = Math.max(0, Date.now() - until); // the last poll may have counted a step that has just begun
-          const found = await get(`v1/history?minutes=${Math.min(15, Math.ceil(passed / 60000) || 1)}${query}`);
-          const steps = Math.min(STEPS, Math.round(passed / 1000 / (found.step_s || 5)));
-          if (!cancelled && steps) {
-            until = steps === STEPS ? Date.now() : until + steps * found.step_s * 1000;
-            const points = (values) => values.map((value, step) => ({ at: until - (values.length - 1 - step) * found.step_s * 1000, value }));
-            const added = Object.entries(found.series).map(([name, values]) => [name, points(values.slice(-steps))]);
-            setSeries((last) => Object.fromEntries(added.map(([name, newest]) => [name, [...(last[name] || []), ...newest].slice(-STEPS)])));
-          }
-        } catch { /* the other requests of this screen report the error */ }
-      }
-      if (!cancelled) timer = setTimeout(poll, 5000);
-    };
-    setSeries({});
-    poll();
-    document.addEventListener('visibilitychange', poll);
-    return () => { cancelled = true; clearTimeout(timer); document.removeEventListener('visibilitychange', poll); };
-  }, [query]);
-  // All lines begin when the first one does, since a recently started node has a shorter history.
-  const begins = Math.min(STEPS - SHORTEST, ...Object.values(series).map((values) => values.findIndex((point) => point.value !== null)).map((at) => (at < 0 ? STEPS : at)));
-  return Object.fromEntries(Object.entries(series).map(([name, values]) => [name, values.slice(begins - STEPS)]));
-}
-
 // A metric with its name, and optionally a chart of its points.
-export function Stat({ name, value, series, tone, show = whole, least }) {
-  return html`<div><dt>${name}</dt><dd class=${tone || ''}>${value}${series !== undefined && html`<${Chart} points=${series} label=${name} show=${show} least=${least} />`}</dd></div>`;
+export function Stat({ name, value, series, tone, show = whole, label = name, ...chart }) {
+  return html`<div><dt>${name}</dt><dd class=${tone || ''}>${value}${series !== undefined && html`<${Chart} points=${series} label=${label} show=${show} ...${chart} />`}</dd></div>`;
 }
 
 // A real dialog: Escape closes it, and the focus returns.
