@@ -50,7 +50,7 @@ function usePart(name, format, from, stored) {
     if (name === 'key' ? text === '' : text.trim() === 'null') return 'null';
     const data = withLineBreaksOf(original, text);
     if (choice !== PLAIN) return JSON.stringify({ type: 'STRING', data, ...(choice === AUTOMATIC ? {} : JSON.parse(choice)) });
-    if (hasChoice) return JSON.stringify({ type: 'BINARY', data: base64(data) });
+    if (format.encoded) return JSON.stringify({ type: 'BINARY', data: base64(data) });
     return name === 'value' && isJson(data) ? `{"type":"JSON","data":${data}}` : JSON.stringify({ type: 'STRING', data });
   };
   return { name, format, original, text, setText, schemas, choice, setChoice, hasChoice, isReadOnly, isUnchanged, body };

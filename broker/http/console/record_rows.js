@@ -43,6 +43,6 @@ export function RecordRows({ records, selected, open }) {
     <tbody>${gap(begin)}${records.slice(begin, end).map((record, at) => html`<tr class="row" key=${`${record.partition}-${record.offset}`} aria-rowindex=${begin + at + 2} aria-selected=${begin + at === selected}>
       <td class="mono"><button class="plain" onClick=${() => open(record)} title=${new Date(record.timestamp).toJSON()}><${When} ms=${record.timestamp} /></button></td>
       <td class="number small">${record.partition}</td><td class="number small">${record.offset}</td>
-      ${hasSchemas && html`<td class="small soft" title=${record.value_schema && schemaName(record.value_schema)}>${record.value_schema && `id ${record.value_schema.id}`}</td>`}
+      ${hasSchemas && html`<td class="small soft mono" title=${record.value_schema && schemaName(record.value_schema)}>${record.value_schema && `id ${record.value_schema.id}`}</td>`}
       <td class="mono key"><${Fault} schema=${record.key_schema} />${(shown(record.key) ?? '–').slice(0, 40)}</td><td class="data"><${Fault} schema=${record.value_schema} />${(shown(record.value) ?? 'tombstone').slice(0, 300)}</td></tr>`)}${gap(records.length - end)}</tbody></table>`;
 }

@@ -8,9 +8,11 @@ import msgspec
 from ottla.client.admin import PartitionDescription
 from ottla.client.administration.configs import new_index_warning
 from ottla.client.administration.offset_targets import SetTo
+from ottla.client.errors import RequestFailed
 from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.common.streams_topics import application_of
 from ottla.common.units import plain_setting, readable_setting
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.progress import Progress, most_urgent_first, summary, total, warnings_of
 from ottla.raft.metadata.image import Topic
@@ -179,9 +181,17 @@ def _partition(described: PartitionDescription) -> PartitionRow:
     )
 
 
+def without_unit(name: str, value: str) -> str:
+    """Convert a setting's value as the commands do. Raises RequestFailed."""
+    try:
+        return plain_setting(name, value)
+    except ValueError as error:
+        raise RequestFailed(ErrorCode.INVALID_CONFIG, f"{name[:100]}: {error}") from error
+
+
 async def create_topic(context: RestContext, query: Nothing, body: NewTopic) -> TopicState:
     """Create a topic, and return it."""
-    configs = {name: plain_setting(name, value) for name, value in body.configs.items()}
+    configs = {name: without_unit(name, value) for name, value in body.configs.items()}
     await (await context.admin()).create_topic(body.topic, body.partitions, body.replicas, configs)
     return await show_topic(context, query, topic=body.topic)
 
@@ -194,7 +204,7 @@ async def delete_topic(context: RestContext, query: DryRun, *, topic: str) -> Do
 
 async def change_settings(context: RestContext, query: DryRun, body: SettingChanges, *, topic: str) -> SettingsChanged:
     """Change settings of a topic."""
-    configs = {name: value and plain_setting(name, value) for name, value in body.configs.items()}
+    configs = {name: value and without_unit(name, value) for name, value in body.configs.items()}
     await (await context.admin()).alter_topic_config(topic, configs, validate_only=query.dry_run)
     warning = await new_index_warning((await context.client()).cluster, topic, configs)
     return SettingsChanged(not query.dry_run, warning)

@@ -4,12 +4,12 @@ import msgspec
 
 from ottla.client.administration import losses, trash
 from ottla.client.administration.configs import alter_configs
-from ottla.common.units import plain_setting
 from ottla.protocol.trash import TrashItem
 
 from .. import setting_losses
 from .context import PartQuery, RestContext, part_of
 from .documents import Losses, TrashList, TrashRow
+from .topics import without_unit
 
 
 class LossQuery(msgspec.Struct, forbid_unknown_fields=True):
@@ -52,7 +52,7 @@ async def show_losses(context: RestContext, query: LossQuery, *, topic: str) -> 
     """Say which records the deletion of a topic, or a change of a setting, would delete. Fails if that change would."""
     client = await context.client()
     if query.setting is not None:
-        changes = {query.setting: query.value and plain_setting(query.setting, query.value)}
+        changes = {query.setting: query.value and without_unit(query.setting, query.value)}
         await alter_configs(client.cluster, topic=topic, broker=None, changes=changes, validate_only=True)
         loss = await setting_losses.of_topic(client, topic, changes)
         return Losses(context.around.cluster_id, loss.counts + loss.warnings)

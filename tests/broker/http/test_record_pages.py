@@ -23,7 +23,7 @@ KEPT = {"retention.ms": "-1"}
 
 @pytest.fixture(scope="module")
 def servers() -> Iterator[LocalCluster]:
-    with cluster(transaction_state_log_num_partitions=1) as running:
+    with cluster(transaction_state_log_num_partitions=1, log_cleaner_backoff_ms=100) as running:
         yield running
 
 
@@ -87,6 +87,23 @@ def test_each_committed_record_comes_once_whatever_its_time(servers: LocalCluste
         for number in range(4):
             offsets = [each["offset"] for each in records if each["partition"] == number]
             assert offsets == sorted(offsets)
+
+
+def test_a_compacted_topic(servers: LocalCluster) -> None:
+    config = {"cleanup.policy": "compact", "segment.ms": "10000", "min.cleanable.dirty.ratio": "0"}
+    kept = [*range(0, 2_000, 400), *range(1, 2_000, 400), 1_998, 1_999, 2_000, 2_001]
+    with sync.connect(servers) as client, client.producer() as producer:
+        client.admin.create_topic("compacted", partitions=2, config=config)
+        for number in range(2_002):
+            if number == 2_000:  # the later time closes the segments
+                producer.flush()
+            key, at_ms = b"%d" % number if number in kept[:10] or number >= 2_000 else b"same", START_MS + number
+            producer.send(
+                "compacted", b"%d" % number, key, partition=number % 2, timestamp_ms=at_ms + number // 2_000 * 60_000
+            )
+    wait_until(lambda: len(page(servers, "compacted", "limit=20")["records"]) == len(kept))
+    assert numbers(all_pages(servers, "compacted", "limit=3")) == sorted(kept)
+    assert numbers(all_pages(servers, "compacted", "from=-3")) == sorted(kept, reverse=True)
 
 
 def test_later_changes_of_the_topic(servers: LocalCluster) -> None:
