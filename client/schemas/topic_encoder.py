@@ -90,7 +90,9 @@ class TopicEncoder:
             try:
                 fitting[label] = self._by(label, data, is_text and (part == "key" or label.type == "AVRO"))
             except (TypeError, ValueError, RecursionError) as error:
-                reasons.append(f"{described(label)}: {mismatch(error)}")
+                is_newest = label._replace(message=None) == self.format.of(part).newest
+                name = f"the newest schema of {label.subject}" if is_newest else described(label)
+                reasons.append(f"{name}: {mismatch(error)}")
         if len(fitting) == 1:
             [(label, encoded)] = fitting.items()
             self.used[part, label] = None
