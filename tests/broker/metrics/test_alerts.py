@@ -22,12 +22,14 @@ FUNCTIONS = {
     "histogram_quantile",
     "increase",
     "max",
+    "max_over_time",
     "min",
     "or",
     "predict_linear",
     "rate",
 }
 FROM_PROMETHEUS = {"up", "sum", "le", "id", "version", "user", "token", "obstacle", "reason", "mirror", "cause"}
+FROM_PROMETHEUS |= {"consumergroup", "topic"}
 
 
 def rules() -> list[dict[str, Any]]:

@@ -31,6 +31,11 @@ def releases(*versions: str) -> dict[str, str]:
     return {f'ottla_build_info{{instance="{node}",version="{each}"}}': "1" for node, each in enumerate(versions)}
 
 
+def of_group(metric: str, values: str) -> dict[str, str]:
+    return {f'ottla_group_{metric}{{consumergroup="g",topic="t"}}': values}
+
+
+GROUP = {"consumergroup": "g", "topic": "t"}
 SYNCS, LAG, QUORUM = "ottla_fsync_seconds", "ottla_loop_lag_seconds", 'log="quorum",'
 CASES: list[tuple[str, int, dict[str, str], dict[str, str] | None]] = [
     # the alert, its minutes, the series, and its labels if it fires
@@ -51,6 +56,13 @@ CASES: list[tuple[str, int, dict[str, str], dict[str, str] | None]] = [
     ("OttlaRemoteBackupOld", 5, {"ottla_remote_backup_age_seconds": "4000"}, None),
     ("OttlaMirrorLags", 5, {'ottla_mirror_lag_seconds{mirror="dr"}': "61"}, {"mirror": "dr"}),
     ("OttlaMirrorLags", 5, {'ottla_mirror_lag_seconds{mirror="dr"}': "9"}, None),
+    ("OttlaGroupBehind", 15, of_group("lag_seconds", "3601"), GROUP),
+    ("OttlaGroupBehind", 15, of_group("lag_seconds", "3000"), None),
+    ("OttlaGroupStuck", 15, of_group("stuck_seconds", "0+60"), GROUP),
+    ("OttlaUnreadRecordsAtRisk", 1, of_group("retention_risk", "1"), GROUP),
+    ("OttlaUnreadRecordsDeleted", 1, of_group("expired_records", "_ 990 stale _"), GROUP),  # the group has read on
+    ("OttlaUnfinishedJobsDeleted", 1, {"ottla_queue_expired_total": "0 5"}, {}),
+    ("OttlaLagUnknown", 10, of_group("unknown_partitions", "2"), GROUP),
     ("OttlaSlowQuorumDisk", 10, histogram(SYNCS, QUORUM, "0.25"), {"log": "quorum"}),
     ("OttlaSlowQuorumDisk", 10, histogram(SYNCS, QUORUM, "0.1"), None),
     ("OttlaNodeStalls", 10, histogram(LAG, "", "0.5"), {}),
