@@ -49,6 +49,7 @@ CONSTANTS = {
     "records in a page of a key's history over HTTP": "protocol.keys.HISTORY_PAGE_MAX",
     "tasks of a connector": "connect.workers.properties.TASKS_MAX",
     "groups of a node whose lag is measured": "broker.progress.monitor.GROUPS_MAX",
+    "findings of `ottla doctor` about the progress of groups": "cli.cluster.doctor.READERS_MAX",
     "partitions of these groups together": "broker.progress.monitor.OFFSETS_MAX",
     "partitions of one such group": "broker.progress.monitor.GROUP_OFFSETS_MAX",
     "groups in a node's `/metrics`": "broker.progress.metrics.COLLECTED_GROUPS_MAX",

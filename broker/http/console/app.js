@@ -1,5 +1,5 @@
 import { render } from './vendor/preact.js';
-import { Dialog, Problem, go, html, link, useEffect, usePoll, useState } from './parts.js';
+import { Dialog, Problem, go, html, link, useEffect, usePoll, useRefusal, useState } from './parts.js';
 import { Failed, hasLogin, logIn, logOut } from './api.js';
 import { Overview } from './overview.js';
 
@@ -8,7 +8,7 @@ const LOADERS = {
   Access: () => import('./access.js'), Application: () => import('./streams.js'), Applications: () => import('./streams.js'), Clients: () => import('./clients.js'),
   Connector: () => import('./connectors.js'), Connectors: () => import('./connectors.js'), Group: () => import('./groups.js'), Groups: () => import('./groups.js'),
   Mirrors: () => import('./mirrors.js'), Node: () => import('./nodes.js'), Nodes: () => import('./nodes.js'), OwnPassword: () => import('./access_forms.js'), Subject: () => import('./schemas.js'), Subjects: () => import('./schemas.js'),
-  Timeline: () => import('./timeline.js'), Topic: () => import('./topic.js'), Topics: () => import('./topics.js'), Trash: () => import('./trash.js'),
+  TeamOverview: () => import('./team.js'), Timeline: () => import('./timeline.js'), Topic: () => import('./topic.js'), Topics: () => import('./topics.js'), Trash: () => import('./trash.js'),
 };
 const loaded = new Map();
 
@@ -125,6 +125,13 @@ function Screens({ current }) {
   return html`${role && html`<strong class=${`role ${role.role}`} title=${role.text}>${`${role.role}, term ${role.term}`}</strong>`}<nav aria-label="Screens">${shown.map(([key, title]) => html`<a key=${key} href=${link(key)} aria-current=${key === current ? 'page' : null}>${title}</a>`)}</nav>`;
 }
 
+// The permission is checked first, so that a team's visit leaves no refusal in the audit log.
+function Home(props) {
+  const refusal = useRefusal('describe', 'cluster');
+  if (refusal === null) return html`<p class="empty">Loading ...</p>`;
+  return refusal ? html`<${Part} part="TeamOverview" />` : html`<${Overview} ...${props} />`;
+}
+
 function App() {
   const { parts: [screen = 'overview', name, tab], query, setQuery } = useAddress();
   const [login, setLogin] = useState(false);
@@ -148,7 +155,7 @@ function App() {
     : screen === 'mirrors' ? html`<${Part} part="Mirrors" query=${query} setQuery=${setQuery} />`
     : screen === 'clients' ? html`<${Part} part="Clients" tab=${name} instance=${tab} key=${name} query=${query} setQuery=${setQuery} />`
     : screen === 'access' ? html`<${Part} part="Access" tab=${name} query=${query} setQuery=${setQuery} />`
-    : screen === 'nodes' ? (name ? html`<${Part} part="Node" name=${name} key=${name} query=${query} setQuery=${setQuery} />` : html`<${Part} part="Nodes" />`) : html`<${Overview} />`;
+    : screen === 'nodes' ? (name ? html`<${Part} part="Node" name=${name} key=${name} query=${query} setQuery=${setQuery} />` : html`<${Part} part="Nodes" />`) : html`<${Home} query=${query} setQuery=${setQuery} />`;
   return html`<header><a class="brand" href=${link('overview')}>Ottla</a>
       <${Screens} current=${screen} />
       <button class="small" onClick=${() => setDialog('jump')}>Go to <kbd>Ctrl K</kbd></button>

@@ -61,8 +61,8 @@ function Partitions({ group, rows, refusal, open }) {
     const { progress } = row;
     const name = `${row.topic}-${row.partition}`;
     return html`<tr class="row" key=${name}><td><a href=${link('topics', row.topic)}>${row.topic}</a>-${row.partition}
-        ${!['caught-up', 'behind'].includes(progress.status) && html` <span class=${toneOf(progress)}>${progress.status}${progress.since_ms !== null && ` since ${moment(progress.since_ms)}`}</span>`}
-        ${progress.expired > 0 && html` <span class="bad">${whole(progress.expired)} deleted unread</span>`}</td>
+        ${!['caught-up', 'behind'].includes(progress.status) && html`<div class=${toneOf(progress)}>${progress.status}${progress.since_ms !== null && ` since ${moment(progress.since_ms)}`}</div>`}
+        ${progress.expired > 0 && html`<div class="bad">${whole(progress.expired)} deleted unread</div>`}</td>
       <td class="number small">${row.committed ?? 'none'}</td><td class="number small">${row.end ?? 'unknown'}</td><td class=${`number ${row.lag > 0 ? 'warn' : ''}`}>${whole(row.lag)}</td>
       <td class="number">${progress.first === null ? age(progress) : html`<a href=${recordLink(row, progress.first)} title="Show this record">${age(progress)}</a>`}</td><td class="number small">${countRate(progress.read_per_s)}</td>
       <td class="small">${members.has(row.member) ? consumer(members.get(row.member)) : html`<span class="soft">${unowned}</span>`}</td>

@@ -61,8 +61,8 @@ export function Topics({ query, setQuery }) {
         <tbody>${topics.map((row) => html`<tr class="row" key=${row.topic}>
           <td><a href=${link('topics', row.topic)}>${row.topic}</a>
             ${row.application && html` <span class="soft">internal to ${row.application}</span>`}
-            ${row.leaderless > 0 && html` <span class="bad">${row.leaderless} offline</span>`}
-            ${row.leaderless === 0 && row.under_replicated > 0 && html` <span class="warn">${row.under_replicated} under-replicated</span>`}</td>
+            ${row.leaderless > 0 && html`<div class="bad">${row.leaderless} offline</div>`}
+            ${row.leaderless === 0 && row.under_replicated > 0 && html`<div class="warn">${row.under_replicated} under-replicated</div>`}</td>
           <td class="number small">${row.partitions}</td><td class="number small">${whole(row.records)}</td><td class=${`number ${row.application ? 'soft' : ''}`}>${rate(row.records_per_s)}</td>
           <td class="number small">${atLeast(row.bytes, row.has_all_bytes, bytes)}</td>
           <td class="number">${row.groups.length === 0 && hasAllGroups ? html`<span class="soft">no group</span>`
