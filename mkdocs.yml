@@ -89,6 +89,8 @@ nav:
       - reference/remote-store.md
       - reference/monitoring.md
       - reference/console.md
+      - reference/progress.md
+      - reference/traffic.md
       - reference/migration.md
       - reference/helm.md
       - reference/python-api.md

@@ -211,7 +211,7 @@ def summary(progress: Progress) -> str:
         return f"no commit yet in {_where(progress)}, so {counted(progress.lag, noun)} may be unread"
     amount = counted(progress.lag, noun) if progress.behind_s is None else show_duration(progress.behind_s)
     behind = f"{'at least ' if progress.unknown else ''}{amount} behind"
-    if not progress.lag:
+    if progress.expired and not progress.lag:
         behind = f"its backlog of {counted(progress.expired, noun)} has expired"
     causes = {
         "stuck": f", stuck on {_where(progress)}",

@@ -342,7 +342,8 @@ class Backlog(NamedTuple):
 
     The first record has the timestamp ``oldest_ms``, and ``is_blocked`` if it is behind an open transaction.
     ``retention_ms`` counts for it from ``aged_from_ms``. ``is_large`` means that ``retention.bytes`` is near. ``jobs``
-    has a queue's unfinished and expired jobs, if the leader has its state; ``first`` is then the first job that is due.
+    has a queue's unfinished, expired and already trimmed jobs, if the leader has its state. ``first`` is then the first
+    job that is due.
     """
 
     start: Offset
@@ -353,7 +354,7 @@ class Backlog(NamedTuple):
     aged_from_ms: int | None = None
     retention_ms: int | None = None
     is_large: bool = False
-    jobs: tuple[int, int] | None = None
+    jobs: tuple[int, int, int] | None = None
 
 
 class BacklogsRequest(msgspec.Struct, frozen=True, tag="find_backlogs"):

@@ -67,7 +67,7 @@ class Backlogs:
             return None
         jobs = await self._jobs(query, replica, until_s) if query.queue else None
         start, end = log.log_start_offset, leader.high_watermark
-        counts = None if jobs is None else jobs.backlog(start, end)
+        counts = None if jobs is None else (*jobs.backlog(start, end), jobs.trimmed)
         first = Offset(min(end, max(start, query.offset if jobs is None else jobs.first_due())))
         oldest_ms = query.oldest_ms if first == query.offset else None
         if first < end and oldest_ms is None:

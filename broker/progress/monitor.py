@@ -105,7 +105,7 @@ class ProgressMonitor:
         self._confirm = confirm
         self._ask_leader = ask_leader
         self._clock = clock
-        self.on_measured: list[Callable[[Mapping[str, MeasuredGroup]], Awaitable[None]]] = []
+        self.on_measured: Callable[[Mapping[str, MeasuredGroup]], Awaitable[None]] = lambda _: asyncio.sleep(0)
         self._trackers: dict[str, GroupTracker] = {}
         self._last = _Measurement({}, frozenset(), 0)
         self._began_s = -float("inf")  # the last attempt
@@ -154,8 +154,7 @@ class ProgressMonitor:
             self._last = await self._measure_all()
             took_s = self._clock.monotonic() - self._began_s
             self._until_s = self._clock.monotonic() + self._period_s + took_s + LATE_S
-            for on_measured in self.on_measured:
-                await on_measured(self._last.groups)
+            await self.on_measured(self._last.groups)
         except ApiError:  # another node may be the coordinator
             self._until_s = -float("inf")
         except Exception:  # a bug, which must not break the other metrics
@@ -173,6 +172,13 @@ class ProgressMonitor:
     @property
     def is_current(self) -> bool:
         return self._clock.monotonic() < self._until_s
+
+    @property
+    def has_all_groups(self) -> bool:
+        """Whether ``groups`` has every group that this node coordinates."""
+        return self.is_current and all(
+            shard.replica.partition in self._last.shards for shard in self._coordinator.shards()
+        )
 
     @property
     def measured(self) -> Mapping[str, MeasuredGroup]:

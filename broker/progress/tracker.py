@@ -32,6 +32,8 @@ STUCK_S, STUCK_S_MAX = 60.0, 3_600.0
 readers commit rarely."""
 RATE_S, RATE_S_MIN = 30.0, 4.0
 """A rate covers the last one to two times RATE_S, and is unknown while it would cover less than RATE_S_MIN."""
+LOST_MS = 3_600_000
+"""Expired records are reported for this long after the group has gone on."""
 WARNING_MS_MAX = 86_400_000
 """The warning before retention comes this early, or at half of ``retention.ms`` if that is later."""
 
@@ -60,12 +62,16 @@ class _Track:
     older: _Counts
     newer: _Counts
     read: int = 0
+    trimmed: int = 0
+    lost: int = 0  # expired records that the group has passed
+    lost_ms: int = 0
     waited_s: float = 0.0  # how long records had waited at the last progress
 
 
 class _Lag(NamedTuple):
     unread: int
-    expired: int
+    expired: int  # and the position is still below them
+    trimmed: int = 0  # the leader's count of the expired jobs that a queue has passed
 
 
 class GroupTracker:
@@ -164,8 +170,8 @@ def _advance(
         counts = _Counts(now_s, 0, backlog.end)
         waiting_ms = now_ms if is_idle else _first_waiting_ms(reader, position, now_ms)
         about = position.offset, first, oldest_ms, done, lag.expired, backlog.end, member, position.committed_ms
-        return _Track(*about, waiting_ms, counts, counts)
-    gained = done - track.done - max(0, lag.expired - track.expired)
+        return _Track(*about, waiting_ms, counts, counts, trimmed=lag.trimmed)
+    gained = done - track.done - (lag.expired - track.expired) - _note_loss(track, lag, now_ms)
     if gained > 0 if reader.kind == "queue" else position.offset != track.offset:
         _note_progress(track, reader, member, max(0, gained), position.committed_ms or now_ms)
     if position.offset is None and member is not None and track.member is None:
@@ -183,6 +189,16 @@ def _first_waiting_ms(reader: Reader, position: Position, now_ms: int) -> int:
     """Return the last progress as far as a first measurement knows it. Members without a commit may just have begun."""
     has_members = position.owner is not None or (reader.kind == "queue" and reader.members > 0)
     return position.committed_ms or (now_ms if has_members else 0)
+
+
+def _note_loss(track: _Track, lag: _Lag, now_ms: int) -> int:
+    """Keep the expired records that the group has passed for LOST_MS. Returns how many are new."""
+    passed, track.trimmed = max(0, track.expired - lag.expired, lag.trimmed - track.trimmed), lag.trimmed
+    if passed:
+        track.lost, track.lost_ms = track.lost + passed, now_ms
+    elif now_ms - track.lost_ms >= LOST_MS:
+        track.lost = 0
+    return passed
 
 
 def _note_progress(track: _Track, reader: Reader, member: str | None, gained: int, time_ms: int) -> None:
@@ -218,7 +234,7 @@ def _progress(
     return Progress(
         *(reader.group, position.topic, position.partition, reader.kind, status, reader.members),
         lag=lag.unread,
-        expired=lag.expired if reader.kind != "retries" else 0,
+        expired=lag.expired + track.lost if reader.kind != "retries" else 0,
         behind_s=0.0 if backlog.first >= backlog.end else behind_s,
         progress_ms=track.progress_ms,
         since_ms=since_ms if status in STALLED and since_ms else None,

@@ -76,6 +76,7 @@ from ..peers.coordinator_messages import (
 )
 from ..peers.node_streams import CoordinatorClient, RpcChannel
 from ..progress.backlog import Backlogs
+from ..progress.events import ProgressEvents, history_samples
 from ..progress.metrics import GroupMetrics
 from ..progress.monitor import LeaderBacklogs, ProgressMonitor
 from ..replication.alter_partition_manager import AlterPartitionManager, OfflineReporter
@@ -275,6 +276,8 @@ class Components(QuorumComponents):
             sdk=self.sdk_handlers,
         )
         self.api.history = self.history.queries
+        self.history.readers = partial(history_samples, self.progress)
+        self.progress.on_measured = ProgressEvents(self.timeline, self.manager.clock).note
         self.groups.on_member_change = RebalanceEvents(self.timeline, self._environment.clock).note
 
     def _surroundings(self, cluster_id: str) -> "NodeContext":
@@ -289,6 +292,7 @@ class Components(QuorumComponents):
             lambda: frozenset(dict(self.voters.items())),
             self._metrics,
             self._try_catch_up,
+            lambda: self.quorum.leader_id is not None and not self.readiness.is_isolated,
             self.history.queries,
         )
 

@@ -92,6 +92,7 @@ class InFlightRecords:
         # Invariant: ``held`` counts the jobs in ``_runs`` and the held ones in ``_jobs``.
         self.held = 0
         self.delayed = 0
+        self.trimmed = 0  # unfinished jobs that were deleted since this state was loaded
         # These are in ``_jobs``, too. They count against ``locks_max``, so a dead letter topic that is unavailable
         # stops the deliveries before they pile up.
         self.archiving: dict[Offset, InFlightRecord] = {}
@@ -410,6 +411,7 @@ class InFlightRecords:
         gone = [offset for offset in self._jobs if offset < log_start and offset not in self.archiving]
         expired = max(0, waiting - sum(offset < log_start for offset in self.archiving))
         self.counts["expired"] += expired
+        self.trimmed += expired
         if expired and self.order is not None:
             self.scan_again()
         for offset in gone:

@@ -238,7 +238,7 @@ def reader_problems(progress: Progress, now_ms: int) -> Iterator[DoctorFinding]:
     group, topic = visible(quote(progress.group)), visible(progress.topic)
     name, show = f"{visible(progress.group)} in {topic}", f"ottla group show {group}"
     if (loss := loss_warning(progress)) is not None:
-        then = f"The warning ends when the group reads on, or when it is removed. To see the partitions: {show}"
+        then = f"The warning ends an hour after the group has gone on. To see the partitions: {show}"
         yield DoctorFinding(WARNING, f"{name}: {loss}", then)
     if (risk := risk_warning(progress, now_ms)) is not None:
         keep = f"ottla topic set {topic} retention.{'bytes' if progress.risk == 'size' else 'ms'}=-1"

@@ -133,8 +133,6 @@ groups:
         for: 1m
       - alert: OttlaUnreadRecordsDeleted
         expr: max by (consumergroup, topic) (max_over_time(ottla_group_expired_records[1h])) > 0
-      - alert: OttlaUnfinishedJobsDeleted
-        expr: increase(ottla_queue_expired_total[1h]) > 0
       - alert: OttlaLagUnknown
         expr: max by (consumergroup, topic) (ottla_group_unknown_partitions) > 0
         for: 10m

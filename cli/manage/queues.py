@@ -108,7 +108,8 @@ async def _describe(client: "Client", topic: str, group: str) -> dict[str, Any]:
 
 def _show_table(document: dict[str, Any]) -> None:
     for field in ("waiting", "held", "delayed", "oldest_s"):
-        print(f"{field:<8} {plain(document[field])}")
+        is_partial, value = document["unknown"] > 0, document[field]
+        print(f"{field:<8} {(f'at least {value}' if value else 'unknown') if is_partial else plain(value)}")
     print(f"{'dead':<8} {dead_letters_text(document['dead_letters'])}")
     print(f"{'workers':<8} {plain(None if document['workers'] is None else len(document['workers']))}")
     for warning in (document["progress"] or {}).get("warnings", ()):

@@ -324,6 +324,7 @@ def queue_document(found: QueueDescription, now_ms: int) -> dict[str, Any]:
         "dying": found.dying,
         "blocked": found.blocked,
         "oldest_s": _age_s(found.oldest_ms, now_ms),
+        "unknown": sum(each.error is not None for each in found.partitions),  # partitions that the sums lack
         "workers": None if found.workers is None else [_worker_document(each) for each in found.workers],
         "partitions": [
             {

@@ -116,7 +116,7 @@ class Order:
         ("tombstone", b"", None, 0),
         ("binary", b"\xff\x01", b"\xfe\x00", 2),
         ("spaces", None, b'{"a":  1}\r\n', 0),
-        ("schema", b"k", Order("tea"), 1),
+        ("schema", b"k", Order("tea"), 0),
     ],
 )
 def test_a_record_that_is_sent_again_unedited_has_the_same_bytes(

@@ -119,6 +119,17 @@ def test_each_view_equals_the_ledger(scene):
             check_looks(scene.page, f"incident/{screen}")
         expire_backlog(scene.ledger)
         all_views_know(scene, "a backlog expires")
+        for group, words in EVENTS.items():
+            wait_until(lambda group=group, words=words: words in scene.open(f"groups/{group}"), f"an event of {group}")
+    assert scene.command("group seek shipping --to end -y")[1]
+    wait_until(lambda: "It makes progress in orders again" in scene.open("groups/shipping"))
+
+
+EVENTS = {
+    "shipping": "Its progress in orders ends here: 3 days behind, stuck on partition 4. Its consumer is shipping-1",
+    "billing": "Its progress in orders ends here: 4 days behind, no consumer",
+    "books": "In payments, 940 records were deleted unread.",
+}
 
 
 QUICK = ("http_cluster", "http_group_lags", "http_topics", "metrics", "kafka_metrics", "topics_page", "overview_page")
@@ -135,10 +146,11 @@ def test_no_view_is_wrong_while_nodes_fail(scene):
     no_view_is_wrong(scene, "the second node fails", QUICK)
     wait_until(lambda: VIEWS["topics_page"](scene)["orders", "records"] == UNKNOWN)
     check_looks(scene.page, "incident/outage")
-    commands = ("group_show", "group_ls", "queue_ls", "doctor")
-    with ThreadPoolExecutor(len(commands)) as threads:  # each waits for its timeouts
-        looks = [threads.submit(no_view_is_wrong, scene, "two nodes have failed", [name]) for name in commands]
-        no_view_is_wrong(scene, "two nodes have failed", [name for name in VIEWS if name not in commands])
+    pages = [name for name in VIEWS if name.endswith("_page")]
+    others = VIEWS.keys() - pages
+    with ThreadPoolExecutor(len(others)) as threads:  # most wait for their timeouts
+        looks = [threads.submit(no_view_is_wrong, scene, "two nodes have failed", [name]) for name in others]
+        no_view_is_wrong(scene, "two nodes have failed", pages)
     for look in looks:
         look.result()
 

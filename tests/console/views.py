@@ -45,8 +45,9 @@ class Scene(NamedTuple):
             with urllib.request.urlopen(f"http://{self.servers.servers[node - 1]}/{path}", timeout=100) as response:
                 body = response.read().decode()
         except urllib.error.HTTPError as refused:
-            with refused:
-                assert refused.code >= 500, refused.read()
+            refused.close()
+            if refused.code < 500:
+                raise
             return None
         return body if path.startswith("metrics") else json.loads(body)
 
@@ -65,6 +66,9 @@ class Scene(NamedTuple):
             "() => !document.querySelector('main').innerText.includes('Loading ...')", timeout=100_000
         )
         return self.page.inner_text("main")
+
+    def has_error(self) -> bool:
+        return self.page.get_by_role("alert").count() > 0
 
     def cells(self, name: str, table: str = "table") -> list[str] | None:
         rows = self.page.eval_on_selector_all(
@@ -146,6 +150,12 @@ def http_topics(scene):
 
 
 @view
+def http_queue(scene):
+    found = scene.get("v1/queues/mails/groups/senders")
+    return {("senders", "lag"): found["waiting"] if found and not found["unknown"] else UNKNOWN}
+
+
+@view
 def http_group(scene):
     found = {group: scene.get(f"v1/groups/{group}") for group in scene.ledger.readers}
     return {k: v for group, each in found.items() for k, v in of_progress(group, each and each["progress"]).items()}
@@ -211,9 +221,13 @@ def group_ls(scene):
 def queue_ls(scene):
     text, is_complete = scene.command("queue ls")
     jobs = re.search(r"^mails +senders +(\d+|-)", text, re.MULTILINE)
-    if "senders" not in scene.ledger.readers:
-        return {}
     return {("senders", "lag"): int(jobs[1]) if jobs and jobs[1] != "-" else 0 if is_complete and not jobs else UNKNOWN}
+
+
+@view
+def queue_show(scene):
+    jobs = re.search(r"^waiting +(.*)", scene.command("queue show mails -g senders")[0], re.MULTILINE)
+    return {("senders", "lag"): number(jobs[1]) if jobs else UNKNOWN}
 
 
 @view
@@ -236,9 +250,9 @@ def of_rows(scene: Scene, groups: list[str], text: str) -> Claims:
     claims: Claims = {}
     for group in groups:
         if (cells := scene.cells(group, "table.readers")) is None:
-            claims[group, "lag"] = UNKNOWN if re.search("incomplete|missing|Try again|another node", text) else 0
+            claims[group, "lag"] = UNKNOWN if re.search("incomplete|missing", text) or scene.has_error() else 0
         else:
-            claims |= {(group, "lag"): number(cells[-1].replace("–", "0")), **of_words(group, cells[1])}
+            claims |= {(group, "lag"): number(cells[-1].replace("\N{EN DASH}", "0")), **of_words(group, cells[1])}
     return claims
 
 

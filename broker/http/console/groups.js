@@ -3,8 +3,8 @@ import { send } from './api.js';
 import { GroupHistory } from './history.js';
 import { Seek, Skip, recordLink } from './offsets.js';
 import { Jobs } from './queues.js';
-import { Headline, MissingGroups, Name, State, lagOf, moment, toneOf } from './readers.js';
-import { countRate, duration, whole } from './text.js';
+import { Headline, MissingGroups, Name, State, lagOf, moment, span, toneOf } from './readers.js';
+import { countRate, whole } from './text.js';
 
 export function Groups({ query, setQuery }) {
   const poll = usePoll('v1/groups');
@@ -40,10 +40,10 @@ function assignment(partitions) {
 // If the partitions need several pages, the first one has those that need attention most.
 const isStuck = (row) => ['stuck', 'blocked'].includes(row.progress.status);
 const mostLagFirst = (partitions) => (partitions.length > PAGE_ROWS ? [...partitions].sort((a, b) => isStuck(b) - isStuck(a) || (b.lag ?? -1) - (a.lag ?? -1)) : partitions);
-const age = ({ behind_s: seconds, unknown }) => (seconds === 0 ? (unknown ? 'unknown' : 'none') : duration(seconds));
+const age = ({ behind_s: seconds, unknown }) => (seconds === 0 ? (unknown ? 'unknown' : 'none') : span(seconds));
 
 function Facts({ group: { progress, members, state } }) {
-  const catchUp = progress.catch_up_s === null ? '–' : duration(progress.catch_up_s);
+  const catchUp = progress.catch_up_s === null ? '–' : span(progress.catch_up_s);
   return html`<dl class="facts"><${Stat} name="Lag" value=${lagOf(progress)} /><${Stat} name="Oldest unread" value=${(progress.unknown && progress.behind_s ? 'at least ' : '') + age(progress)} />
     <${Stat} name="Read" value=${countRate(progress.read_per_s)} /><${Stat} name="Written" value=${countRate(progress.written_per_s)} />
     <${Stat} name="Last progress" value=${progress.progress_ms === null ? 'unknown' : moment(progress.progress_ms)} /><${Stat} name="Time to catch up" value=${catchUp} />
@@ -78,6 +78,7 @@ export function Group({ name }) {
   const [dialog, setDialog] = useState(null);
   const close = () => setDialog(null);
   return html`<div class="head"><h1>${name}</h1><${Action} refusal=${ofSeek} onClick=${() => setDialog({ kind: 'seek', row: null })}>Reset offsets<//><${Action} refusal=${ofDelete} class="danger" onClick=${() => setDialog({ kind: 'delete' })}>Delete<//></div>
+    ${poll.error?.status >= 500 && html`<p class="headline warn">Its progress is unknown, because its coordinator cannot respond.</p>`}
     <${Loaded} of=${poll}>${(group) => html`
       ${group.progress === null ? html`<p class="headline">This group has committed nothing yet.</p><dl class="facts"><${Stat} name="State" value=${group.state} /><${Stat} name="Members" value=${whole(group.members.length)} /></dl>`
     : html`<${Headline} progress=${group.progress} /><${Facts} group=${group} />

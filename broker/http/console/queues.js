@@ -1,6 +1,7 @@
 import { Action, Command, Dialog, Loaded, Paged, Problem, html, link, usePoll, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
 import { DeadLetters } from './programs.js';
+import { atLeast, span } from './readers.js';
 import { duration, whole } from './text.js';
 
 function DeadCount({ data }) {
@@ -37,11 +38,11 @@ export function Jobs({ topic, group }) {
   const dead = usePoll(`${path}/dead-letters`);
   const refusal = useRefusal('read', `group:${group}`);
   const [isRetrying, setRetrying] = useState(false);
-  return html`<h2>Jobs in <a href=${link('topics', topic)}>${topic}</a></h2><${Loaded} of=${poll}>${(queue) => html`<dl class="facts">
+  return html`<h2>Jobs in <a class="inline" href=${link('topics', topic)}>${topic}</a></h2><${Loaded} of=${poll}>${(queue) => html`<dl class="facts">
       <div><dt>Workers</dt><dd>${queue.workers ? whole(queue.workers.length) : 'unknown'}</dd></div>
-      <div><dt>Waiting</dt><dd>${whole(queue.waiting)}</dd></div><div><dt>In progress</dt><dd>${whole(queue.held)}</dd></div>
-      <div><dt>Delayed</dt><dd>${whole(queue.delayed)}</dd></div><${DeadCount} data=${dead.data} />
-      <div><dt>Oldest job</dt><dd>${queue.oldest_s === null ? '–' : duration(queue.oldest_s)}</dd></div></dl>
+      <div><dt>Waiting</dt><dd>${atLeast(queue.waiting, !queue.unknown)}</dd></div><div><dt>In progress</dt><dd>${atLeast(queue.held, !queue.unknown)}</dd></div>
+      <div><dt>Delayed</dt><dd>${atLeast(queue.delayed, !queue.unknown)}</dd></div><${DeadCount} data=${dead.data} />
+      <div><dt>Oldest job</dt><dd>${queue.oldest_s === null && !queue.unknown ? '–' : atLeast(queue.oldest_s, !queue.unknown, span)}</dd></div></dl>
     ${queue.jobs.length > 0 && html`<${Paged} rows=${queue.jobs} noun="jobs in progress">${(page) => html`<table><thead><tr><th>Job</th><th class="number">Attempt</th><th class="number">Lock expires in</th><th>Worker</th></tr></thead>
       <tbody>${page.map((job) => html`<tr class="row" key=${`${job.partition}-${job.offset}`}><td class="mono">${job.partition}-${job.offset}</td>
         <td class="number">${job.attempt}</td><td class="number">${duration(job.lock_s)}</td><td class="mono wrap">${job.worker ?? html`<span class="soft">unknown</span>`}</td></tr>`)}</tbody></table>`}<//>`}

@@ -14,6 +14,13 @@ export function moment(ms) {
   return date.toDateString() === new Date().toDateString() ? clock : `${date.toLocaleDateString('en-GB', { day: 'numeric', month: 'short' })}, ${clock}`;
 }
 
+// Rounded as in the nodes' sentences.
+export function span(seconds) {
+  if (seconds === null) return 'unknown';
+  const [size, unit] = [[86400, 'd'], [3600, 'h'], [60, 'min']].find(([each]) => seconds >= 2 * each) ?? [1, 's'];
+  return `${Math.round(seconds / size)} ${unit}`;
+}
+
 export const sentence = ({ summary, since_ms: since }) => summary[0].toUpperCase() + summary.slice(1) + (since === null ? '' : ` since ${moment(since)}`);
 export const toneOf = (progress) => TONES[progress.status] ?? (progress.behind_s >= BEHIND_S ? 'warn' : '');
 // A sum that lacks a part says so.

@@ -105,6 +105,7 @@ class NodeContext(NamedTuple):
     voters: Callable[[], frozenset[int]]
     metrics: ClusterMetrics
     try_catch_up: Callable[[], Awaitable[None]]  # brings ``image`` up to date, if the quorum responds
+    has_quorum: Callable[[], bool]
     history: HistoryQueries
 
 

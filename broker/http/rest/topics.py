@@ -135,7 +135,7 @@ def _readers(context: RestContext, found: TopicSample | None) -> list[Progress]:
 async def show_topic(context: RestContext, query: Nothing, *, topic: str) -> TopicState:
     """Return one topic with its partitions, and its settings if the caller may see them."""
     admin = await context.admin()
-    described = await admin.describe_topic(topic, current=True)
+    described = await admin.describe_topic(topic, current=context.around.has_quorum())
     hidden = not context.may_see("topic", topic, "describe-configs")
     configs = () if hidden else await admin.topic_config(topic)
     now = await context.around.metrics.now()

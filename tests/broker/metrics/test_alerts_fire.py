@@ -61,7 +61,6 @@ CASES: list[tuple[str, int, dict[str, str], dict[str, str] | None]] = [
     ("OttlaGroupStuck", 15, of_group("stuck_seconds", "0+60"), GROUP),
     ("OttlaUnreadRecordsAtRisk", 1, of_group("retention_risk", "1"), GROUP),
     ("OttlaUnreadRecordsDeleted", 1, of_group("expired_records", "_ 990 stale _"), GROUP),  # the group has read on
-    ("OttlaUnfinishedJobsDeleted", 1, {"ottla_queue_expired_total": "0 5"}, {}),
     ("OttlaLagUnknown", 10, of_group("unknown_partitions", "2"), GROUP),
     ("OttlaSlowQuorumDisk", 10, histogram(SYNCS, QUORUM, "0.25"), {"log": "quorum"}),
     ("OttlaSlowQuorumDisk", 10, histogram(SYNCS, QUORUM, "0.1"), None),

@@ -104,6 +104,18 @@ async def test_a_delayed_job_is_not_behind_and_finished_jobs_do_not_expire(clien
     assert (await client.admin.describe_queue("mails", "senders")).waiting <= 1
 
 
+async def test_a_queue_with_workers_reports_the_jobs_that_it_has_passed(client):
+    await write(client, "scans", 3, 2, 1)
+    async with client.queue("scans", group="scanners"):
+        assert (await progress(client, "scanners")).lag == 3
+    await client.admin.describe_queue("scans", "scanners")
+    await client.admin.delete_records("scans", {0: 2})
+    async with client.queue("scans", group="scanners") as queue:
+        await (await queue.take()).ack()
+        found = await until(lambda: progress(client, "scanners"), accept=lambda found: not found.lag)
+    assert (found.status, found.expired) == ("caught-up", 2)
+
+
 @pytest.mark.parametrize("protocol", ["consumer", "classic"])
 async def test_a_member_of_the_sdk_has_a_host(client, protocol):
     await write(client, protocol, 0)

@@ -145,6 +145,11 @@ def test_a_warning_comes_before_retention_and_the_loss_is_counted_after_it():
         found = story.after(DAY_S)
         assert (found.lag, found.expired, story.warnings()) == (0, 16, ["16 records were deleted unread."])
         assert summary(found).startswith("its backlog of 16 records has expired")
+    story.commit(0, 10)
+    story.commit(1, 10)
+    found = story.after(10)
+    assert (found.status, found.read_per_s, story.warnings()) == ("caught-up", 0, ["16 records were deleted unread."])
+    assert story.after(HOUR_S).expired == 0
 
 
 def test_neither_a_reset_nor_a_deletion_counts_as_reading():
