@@ -28,6 +28,7 @@ from .http.middleware import measuring, refuse_conditions, within_quota
 from .http.own_metrics import own_series, sees_all_metrics
 from .http.problem import invalid_request, json_response, problem, problems
 from .http.route_table import OF_CLIENTS, OF_NODES, OF_REGISTRY, REST, Peer, Rest, Route, Server
+from .http.traffic import meter_request
 from .http.worker_certificates import WorkerCertificates
 from .metrics.clients import OpenConnection
 from .metrics.node_metrics import CONTENT_TYPE, Metrics
@@ -287,6 +288,7 @@ class HttpServer:
             if components is None:
                 return self._not_ready()
             caller = current_caller()
+            meter_request(components.manager.meters, caller, request)
             try:
                 async with components.sdk_handlers.acting_for(caller, is_audited=is_audited) as handlers:
                     return await within_quota(components.api, caller, request, lambda: choose(handlers)(request))

@@ -22,6 +22,7 @@ from .authentication import current_caller, when_revoked
 from .event_format import HEADERS, RETRY_MS, event
 from .middleware import count_errors, may_send
 from .read_options import PARTITIONS_MAX, EventPosition, OpenConsumer, id_of_partition, id_of_positions
+from .traffic import note_read
 
 log = structlog.get_logger(__name__)
 
@@ -155,6 +156,8 @@ class EventStream:
 
     async def _send(self, records: list[ConsumerRecord]) -> None:
         block = bytearray()
+        if records:
+            note_read(records[0].topic, records)
         for record in records:
             epoch = self._consumer.leader_epoch(record.partition, record.offset)
             self._positions[record.partition] = EventPosition(record.offset + 1, epoch)

@@ -34,6 +34,7 @@ from .record_encoding import encode_records, formats_of
 from .record_json import Outgoing, Posted, kind_of, show_record
 from .record_pages import LARGE_READ_BYTES, SMALL_READ_BYTES
 from .records import READ_LIMIT_DEFAULT
+from .traffic import note_read, note_written
 
 TIMEOUT_S, WAIT_S_MAX = 30.0, 60
 _TAG = r'(?:W/)?"[^"\x00-\x20\x7f]*"'
@@ -95,6 +96,7 @@ class KeyHandlers:
 
         async def respond() -> web.Response:
             records, _, tag = await _read(client, topic, key, None, 1, is_raw=kind == "BINARY")
+            note_read(topic, records)
             if tag is None or records[0].value is None:
                 return problem(404, "OTTLA-NO-SUCH-KEY", f"this key has no value in {topic}")
             if match not in (None, _ANY) and tag not in (match or ()):
@@ -118,6 +120,7 @@ class KeyHandlers:
 
         async def respond() -> web.Response:
             records, next_offset, tag = await read(is_raw=kind == "BINARY")
+            note_read(request.match_info["topic"], records)
             return json_response(KeyHistory([show_record(record, kind) for record in records], next_offset, tag))
 
         return await request_memory().read(LARGE_READ_BYTES, respond)
@@ -159,6 +162,7 @@ class KeyHandlers:
             found = "no record" if conflict.offset is None else f"its newest record at offset {conflict.offset}"
             refusal = problem(412, conflict.code, f"the key has {found}; nothing was written", offset=conflict.offset)
             return refusal if conflict.offset is None else _tagged(refusal, _tag(topic.topic_id, conflict.offset))
+        note_written(topic.name, [record])
         assert stored.offset is not None  # the producer waits for all in-sync replicas
         return _tagged(json_response(with_warning(position(stored), warning)), _tag(topic.topic_id, stored.offset))
 

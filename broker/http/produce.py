@@ -24,6 +24,7 @@ from .middleware import count_errors
 from .problem import document_for, invalid_request, json_response, problem, problem_for, status_for
 from .record_encoding import encode_records
 from .record_json import RECORDS_MAX, Outgoing, Posted, RecordBody, decode_json, posted, read_records
+from .traffic import note_written
 
 JSON = "application/json"
 JSON_TYPES = (JSON, "application/x-ndjson", "application/jsonl", "application/jsonlines", "application/json-lines")
@@ -116,6 +117,7 @@ class RecordWriter:
                 raise result
             if isinstance(result, OttlaError):
                 current_caller().note_refusal(result)
+        note_written(topic, records, results)
         count_errors(result.code for result in results if isinstance(result, OttlaError))
         return [result for result in results if isinstance(result, RecordMetadata | OttlaError)], warning
 
@@ -241,6 +243,8 @@ class TransactionWriter:
             stored = await self._send(client, records)
         if isinstance(stored, web.Response):
             return stored
+        for topic, own in itertools.groupby(records, lambda each: each.topic):
+            note_written(topic, [each.record for each in own])
         return json_response([with_warning(position(each), warnings.get(at)) for at, each in enumerate(stored)])
 
     async def _send(self, client: Client, records: Sequence[TopicRecord]) -> list[RecordMetadata] | web.Response:

@@ -31,6 +31,7 @@ from .problem import invalid_request, json_response, problem_for
 from .produce import position, refuse_other_types, with_warning
 from .record_encoding import encode_records, formats_of
 from .record_json import RECORDS_MAX, Posted, RecordBody, decode_json, posted, show_record
+from .traffic import note_read, note_written
 
 LEASES_MAX = 1_000
 WAIT_S_MAX = 60.0
@@ -123,6 +124,7 @@ class QueueHandlers:
                 producer.send(topic, record.value, record.key, headers, record.partition, record.timestamp_ms)
             )
         results = await asyncio.gather(*sending, return_exceptions=True)
+        note_written(topic, records, results)
         cluster, shown = (await self._client()).cluster, list[dict[str, Any]]()
         for result, due_ms in zip(results, dues_ms, strict=True):
             if isinstance(result, BaseException):
@@ -144,6 +146,7 @@ class QueueHandlers:
         leases = await self._leases()
         warnings: list[str] = []
         found = await leases.take(topic, group, body.limit, body.wait_s, current_caller().host, warnings.append)
+        note_read(topic, [job.record for job in found])
         if found and (request.transport is None or request.transport.is_closing()):
             await leases.settle(topic, group, [LeaseAcknowledgement(job.lock, GIVE_BACK) for job in found])
         found = await _with_schemas(await self._client(), topic, found)

@@ -50,6 +50,7 @@ from .record_pages import (
     reserve_for,
     size_of,
 )
+from .traffic import note_read
 
 # --- Downloading one value --------------------------------------------------------------------------------------------
 
@@ -70,6 +71,7 @@ async def send_value(client: Client, request: web.Request, isolation: str) -> we
     found = await request_memory().read(BATCH_BYTES, partial(_first_record, client, topic, options))
     if found is None or found.offset != offset:
         return problem(404, "OTTLA-NO-SUCH-RECORD", f"{topic}-{partition} has no record at {offset}")
+    note_read(topic, [found])
     headers = {
         "Content-Disposition": f'attachment; filename="{topic}-{partition}-{offset}"',
         "X-Content-Type-Options": "nosniff",
@@ -182,6 +184,7 @@ class RecordHandlers:
                     states=self._level() >= EVENT_ID_STATES_LEVEL,
                     show=lambda record: show_record(shorten(record, options.cut), options.kind),
                 )
+                note_read(topic, ())
                 await stream.run(options.limit)
                 return stream.response
         except BadEventId as error:
@@ -206,7 +209,9 @@ async def _read_list(client: Client, topic: str, options: ReadOptions) -> web.Re
                 starts = await consumer.beginning_offsets() | {at: it.offset for at, it in source.positions.items()}
                 ranges = {number: range(starts[number], end) for number, end in (await consumer.end_offsets()).items()}
                 records, _ = await read_merged(consumer, ranges, _limit(options), options.cut)
-    return _response([show_record(record, options.kind) for record in records])
+    response = _response([show_record(record, options.kind) for record in records])
+    note_read(topic, records)  # only now, since a read that lacks memory is repeated
+    return response
 
 
 async def _next_records(consumer: Consumer, options: ReadOptions) -> list[ConsumerRecord]:
@@ -224,7 +229,7 @@ async def _next_records(consumer: Consumer, options: ReadOptions) -> list[Consum
 async def _read_page(client: Client, topic: str, options: ReadOptions) -> web.Response:
     page = await read_page(client, topic, options, _limit(options))
     found = await formats_of(client).for_display(topic)
-    return _response(
+    response = _response(
         {
             "records": [show_record(record, options.kind) for record in page.records],
             "next": page.next,
@@ -233,6 +238,8 @@ async def _read_page(client: Client, topic: str, options: ReadOptions) -> web.Re
             "formats": {part: _show_format(found.of(part)) for part in PARTS},
         }
     )
+    note_read(topic, page.records)
+    return response
 
 
 def _show_format(found: PartFormat) -> dict[str, Any]:

@@ -3,8 +3,9 @@
 The partitions' leaders cannot: they get a node's requests, in which the records of many callers share a batch.
 """
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Sequence
 from contextvars import ContextVar
+from itertools import zip_longest
 from typing import Protocol
 
 from aiohttp import web
@@ -34,9 +35,9 @@ def meter_request(meters: TrafficMeters, caller: Caller, request: web.Request) -
     _metered.set((meters, caller, request))
 
 
-def note_written(topic: str, records: Iterable[KeyAndValue]) -> None:
-    """Count records that were stored for the current request."""
-    sizes = [_size(record) for record in records]
+def note_written(topic: str, records: Sequence[KeyAndValue], results: Sequence[object] = ()) -> None:
+    """Count records that were sent for the current request, except those whose entry in ``results`` is an error."""
+    sizes = [_size(record) for record, result in zip_longest(records, results) if not isinstance(result, BaseException)]
     if sizes and (metered := _metered.get()) is not None:
         metered[0].forwarded(topic, _name(*metered[1:]), len(sizes), sum(sizes), is_write=True)
 

@@ -131,6 +131,10 @@ def test_a_hot_node_leads_to_a_key_and_to_its_producer(page: Page, servers: Loca
         page.get_by_role("button", name="Close").click()
 
         page.get_by_role("link", name="clicks-1").click()
+        page.get_by_role("link", name="Records").click()
+        expect(page.locator("tr.row").first).to_be_visible()
+        page.get_by_role("navigation", name="Topic sections").get_by_role("link", name="Clients").click()
+        expect(page.get_by_text("No client has read this topic recently.")).to_be_visible()
         rows = page.get_by_role("table", name="Producers").get_by_role("row")
         expect(rows).to_contain_text(["Client", MARKUP, "shop"])
         check_looks(page, "topics/clicks/clients")

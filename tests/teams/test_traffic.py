@@ -12,7 +12,7 @@ from ottla.client.administration import traffic
 from ottla.client.errors import NotAuthorized
 from tests.helpers.polling import wait_until
 
-from .shared_cluster import Shared, shared
+from .shared_cluster import PASSWORD, Shared, shared
 
 __all__ = ["shared"]
 pytestmark = pytest.mark.slow
@@ -100,6 +100,27 @@ def test_the_flow_of_a_shared_topic_has_only_the_callers_groups_and_producers(sh
     assert (groups("a"), groups("b"), groups("watcher")) == ({"a.readers"}, {"b.readers"}, set())
     assert [(row["sum_of"], row["user"], row["host"]) for row in wait_until(producers)] == [("hidden", "", "")]
     assert "a.readers" not in shared.command("b", "topic show a.events --flow")[1]
+
+
+def test_an_http_client_is_listed_as_its_user(shared: Shared) -> None:
+    assert get(shared, "a", "topics/a.private/records")[0] == 200
+    assert get(shared, "b", "topics/a.private/records")[0] == 403
+    readers = get(shared, "a", "topics/a.private/clients")[1]["readers"]
+    assert {(row["user"], row["port"]) for row in readers} == {("a", "http"), ("a", "sdk")}
+
+
+def test_a_kafka_client_is_listed_as_its_user_unless_it_is_refused(shared: Shared) -> None:
+    kafka = pytest.importorskip("confluent_kafka")
+    assert shared.command("a", "topic create a.kafka")[0] == 0
+    for user in "ab":
+        login = {"security.protocol": "SASL_PLAINTEXT", "sasl.mechanism": "PLAIN", "sasl.password": PASSWORD}
+        producer = kafka.Producer(
+            {"bootstrap.servers": shared.running.kafka_servers[0], "sasl.username": user, **login}
+        )
+        producer.produce("a.kafka", b"v")
+        assert producer.flush(120) == 0
+    producers = get(shared, "a", "topics/a.kafka/clients")[1]["producers"]
+    assert [(row["user"], row["port"], row["records"]) for row in producers] == [("a", "kafka", 1)]
 
 
 def test_keys_need_the_permission_to_read(shared: Shared) -> None:

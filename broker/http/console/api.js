@@ -36,7 +36,7 @@ export function logOut() {
 }
 
 export async function request(path, { method = 'GET', body, signal, accept, tag, after, authorization = token && `Bearer ${token}` } = {}) {
-  const headers = {};
+  const headers = { 'ottla-console': '1' }; // so that looking at records does not make the user a topic's reader
   if (tag) headers['if-none-match'] = tag;
   if (authorization) headers.authorization = authorization;
   if (body !== undefined) headers['content-type'] = 'application/json';

@@ -5,6 +5,8 @@ import struct
 import time
 from collections import Counter
 from collections.abc import Iterator
+from contextlib import closing
+from http.client import HTTPConnection
 from typing import Any
 from urllib.request import urlopen
 
@@ -214,6 +216,44 @@ def test_the_sdks_producers_queues_and_keys_are_counted(servers: LocalCluster) -
         assert (writer["records"], writer["port"], reader["port"], reader["host"]) == (1, "sdk", "sdk", "127.0.0.1")
         assert writer["software"].startswith("Ottla/")
         assert 0 < reader["bytes"] == bytes_out(servers, topic)
+
+
+def test_http_clients_are_listed_with_their_own_host(servers: LocalCluster) -> None:
+    """They share the client of the node that serves them, which is no producer or reader itself."""
+    create(servers, "web", **{"key.index": True})
+
+    def send(host: str, method: str, path: str, body: object = None, **headers: str) -> None:
+        address, _, port = next(iter(servers)).rpartition(":")
+        with closing(HTTPConnection(address, int(port), source_address=(host, 0))) as connection:
+            headers = {"Content-Type": "application/json", "User-Agent": "shop/1", **headers}
+            connection.request(method, f"/v1/{path}", None if body is None else json.dumps(body), headers)
+            response = connection.getresponse()
+            assert (response.status, bool(response.read())) == (200, True)
+
+    record = {"key": {"type": "STRING", "data": "k"}, "value": {"type": "STRING", "data": "123456789"}}
+    console = {"Ottla-Console": "1"}
+    send("127.0.0.2", "POST", "topics/web/records", [record] * 3)
+    send("127.0.0.3", "POST", "transactions", {"records": [{**record, "topic": "web"}] * 2})
+    send("127.0.0.4", "POST", "queues/web", record)
+    send("127.0.0.5", "PUT", "topics/web/keys/k", record)
+    send("127.0.0.6", "POST", "topics/web/records", record, **console)
+    wait_until(lambda: len(ask(servers, "/v1/topics/web/records")) == 8)  # after the transaction's marker
+    send("127.0.0.2", "GET", "topics/web/records")
+    send("127.0.0.3", "GET", "topics/web/records?limit=2", Accept="text/event-stream")
+    send("127.0.0.4", "POST", "queues/web/groups/workers/leases", {"limit": 1, "wait_s": 60})
+    send("127.0.0.5", "GET", "topics/web/keys/k")
+    send("127.0.0.6", "GET", "topics/web/records", **console)
+    producers, readers = clients(servers, "web", "producers"), clients(servers, "web", "readers")
+    assert {row["port"] for row in producers + readers} == {"http"}
+    assert {row["host"][-1]: (row["client"] or row["software"], row["records"], row["bytes"]) for row in producers} == {
+        "2": ("shop/1", 3, 30),
+        "3": ("shop/1", 2, 20),
+        "4": ("shop/1", 1, 10),
+        "5": ("shop/1", 1, 10),
+        "6": ("console", 1, 10),
+    }
+    read_by_host = {row["host"][-1]: row["bytes"] for row in readers if row["host"] != "127.0.0.1"}
+    assert read_by_host == {"2": 80, "3": 20, "4": 10, "5": 10}
 
 
 def test_a_new_topic_with_an_old_name_has_no_clients(servers: LocalCluster) -> None:
