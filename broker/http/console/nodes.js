@@ -1,4 +1,4 @@
-import { Action, Command, Dialog, Loaded, Paged, Problem, Stat, html, link, usePoll, useRefusal, useState } from './parts.js';
+import { Action, Command, Dialog, Loaded, Paged, Problem, html, link, usePoll, useRefusal, useState } from './parts.js';
 import { NodeHistory } from './history.js';
 import { FrequentKeys, KeysButton, Missing, rateOf } from './traffic.js';
 import { send } from './api.js';
@@ -64,7 +64,7 @@ function Busiest({ report, withNode }) {
   const active = report.nodes.reduce((sum, each) => sum + each.active_partitions, 0);
   const totals = Object.fromEntries(report.nodes.map((each) => [each.node, load(each)]));
   return html`<h2>Busiest partitions</h2>${report.partitions.length === 0 ? html`<p class="soft">${report.unanswered.length > 0 ? 'None is known.' : `No client has written or read in the last ${report.window_s} s.`}</p>`
-    : html`<${Paged} rows=${report.partitions} size=${withNode ? 10 : 25} noun="partitions">${(page) => html`<table class="words" aria-label="Busiest partitions">
+    : html`<${Paged} rows=${report.partitions} size=${10} noun="partitions">${(page) => html`<table class="words" aria-label="Busiest partitions">
       <thead><tr><th>Partition</th>${withNode && html`<th class="small">Node</th>`}<th class="number small">Share of its node</th><th class="number small">Records in</th><th class="number">Bytes in</th><th class="number">Bytes out</th><td></td></tr></thead>
       <tbody>${page.map((row) => html`<tr class="row" key=${`${row.node} ${row.topic} ${row.partition}`}><td><a href=${link('topics', row.topic, 'clients')}>${row.topic}-${row.partition}</a></td>
         ${withNode && html`<td class="small"><a href=${link('nodes', row.node)}>n${row.node}</a></td>`}<td class="number small">${percent(100 * load(row) / totals[row.node] || 0)}</td>
@@ -104,8 +104,6 @@ export function Nodes() {
 export function Node({ name }) {
   const traffic = usePoll(`v1/nodes/${encodeURIComponent(name)}/traffic`);
   return html`<h1>n${name}</h1><${Loaded} of=${traffic}>${(report) => html`<${Missing} what="rates" unanswered=${report.unanswered} />
-      ${report.nodes.length === 1 && html`<dl class="facts"><${Stat} name="CPU" value=${percent(report.nodes[0].cpu_percent)} /><${Stat} name="Records in" value=${rateOf(report.nodes[0].records_in_per_s, countRate)} />
-        <${Stat} name="Bytes in" value=${rateOf(report.nodes[0].bytes_in_per_s)} /><${Stat} name="Bytes out" value=${rateOf(report.nodes[0].bytes_out_per_s)} /></dl>`}
       <${Busiest} report=${report} />`}<//>
-    <${NodeHistory} node=${name} />`;
+    <h2>History</h2><${NodeHistory} node=${name} />`;
 }

@@ -218,6 +218,24 @@ def test_the_sdks_producers_queues_and_keys_are_counted(servers: LocalCluster) -
         assert 0 < reader["bytes"] == bytes_out(servers, topic)
 
 
+def test_a_kafka_share_consumer_is_a_reader(servers: LocalCluster) -> None:
+    if not hasattr(kafka, "ShareConsumer"):
+        pytest.skip("this librdkafka has no share consumer")
+    create(servers, "tasks")
+    write(servers, "tasks", "any", [(0, None, b"v")])
+    with sync.connect(servers) as client, client.queue("tasks", group="crew", start="earliest"):
+        pass  # so that the group begins at the start
+    settings = {"bootstrap.servers": ",".join(servers.kafka_servers), "group.id": "crew", "client.id": "worker"}
+    consumer = kafka.ShareConsumer(settings)
+    try:
+        consumer.subscribe(["tasks"])
+        wait_until(lambda: len(consumer.poll(0.2)))
+    finally:
+        consumer.close()
+    (row,) = (each for each in clients(servers, "tasks", "readers") if each["port"] == "kafka")
+    assert (row["client"], row["bytes"]) == ("worker", clients(servers, "tasks", "producers")[0]["bytes"])
+
+
 def test_http_clients_are_listed_with_their_own_host(servers: LocalCluster) -> None:
     """They share the client of the node that serves them, which is no producer or reader itself."""
     create(servers, "web", **{"key.index": True})
