@@ -95,9 +95,9 @@ export function Loaded({ of, children }) {
   return html`<${Problem} error=${of.error} /><div class=${of.error ? 'stale' : ''}>${children(of.data)}</div>`;
 }
 
-// A metric with its name, and optionally a chart of its points.
+// A metric with its name, and optionally a chart of its points. Without the span, a new type of value would move the chart, and take its focus.
 export function Stat({ name, value, series, tone, show = whole, label = name, ...chart }) {
-  return html`<div><dt>${name}</dt><dd class=${tone || ''}>${value}${series !== undefined && html`<${Chart} points=${series} label=${label} show=${show} ...${chart} />`}</dd></div>`;
+  return html`<div><dt>${name}</dt><dd class=${tone || ''}><span>${value}</span>${series !== undefined && html`<${Chart} points=${series} label=${label} show=${show} ...${chart} />`}</dd></div>`;
 }
 
 // A real dialog: Escape closes it, and the focus returns.
