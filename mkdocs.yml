@@ -89,6 +89,7 @@ nav:
       - reference/remote-store.md
       - reference/monitoring.md
       - reference/console.md
+      - reference/history.md
       - reference/progress.md
       - reference/traffic.md
       - reference/migration.md

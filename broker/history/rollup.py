@@ -47,7 +47,9 @@ def add_rankings(total: Rankings, more: Rankings) -> None:
     """Update ``total``, so that it has the names with the highest peaks of both."""
     for series, values in more.items():
         known = total.get(series, {})
-        total[series] = highest((known | {name: max(it, known.get(name, 0)) for name, it in values.items()}).items())
+        least = min(known.values()) if len(known) == RANKED else 0.0
+        if higher := {name: it for name, it in values.items() if it > least and it > known.get(name, 0)}:
+            total[series] = highest((known | higher).items())
 
 
 def rankings_in(note: bytes) -> Rankings:

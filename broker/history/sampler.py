@@ -10,7 +10,7 @@ from ..metrics.node_metrics import Metrics
 from ..metrics.request_timing import quantile_s
 from ..metrics.topic_traffic import TopicStats
 from .frames import key_of
-from .rollup import ROWS_AT_ONCE, Rows, highest
+from .rollup import RANKED, ROWS_AT_ONCE, Rows, highest
 from .tiers import UNKNOWN
 
 RANKED_NAME_MAX = 250
@@ -110,8 +110,9 @@ class Sampler:
 
     async def _topics(self, seconds: float, known: Mapping[str, bytes]) -> tuple[Rows, list[float], dict[str, float]]:
         rows, totals, busiest = dict[bytes, Sequence[float]](), [0.0, 0.0, 0.0], dict[str, float]()
+        keys, is_in_totals = self._keys, self._is_in_totals
         async for names in in_turns(self._traffic, ROWS_AT_ONCE):
-            written = list(busiest.items())
+            counted, least = list[Sequence[float]](), min(busiest.values()) if len(busiest) == RANKED else 0.0
             for name in names:
                 if (traffic := self._traffic.get(name)) is None:
                     continue
@@ -119,14 +120,14 @@ class Sampler:
                 if now == before:
                     continue
                 traffic.before = now
-                key = self._keys[name] = known.get(name) or key_of(name)
+                key = keys[name] = known.get(name) or key_of(name)
                 row = (now[0] - before[0]) / seconds, (now[1] - before[1]) / seconds, (now[2] - before[2]) / seconds
                 rows[key] = row
-                if self._is_in_totals(name):
-                    totals = [totals[0] + row[0], totals[1] + row[1], totals[2] + row[2]]
-                    if row[0]:
-                        written.append((name, row[0]))
-            busiest = highest(written)
+                if is_in_totals(name):
+                    counted.append(row)
+                    if row[0] > least:
+                        busiest[name] = row[0]
+            totals, busiest = list(map(sum, zip(totals, *counted, strict=True))), highest(busiest.items())
         return rows, totals, busiest
 
     async def _groups(

@@ -38,7 +38,7 @@ class _Points:
     def __init__(self, request: ReadSeriesRequest) -> None:
         kind = KINDS[request.kind]
         self._request, self._is_peak = request, [column in kind.peaks for column in kind.columns]
-        self._rows: dict[int, Combined] = {}
+        self._rows: dict[int, list[tuple[Sequence[float], float]]] = {}  # the values in each step, with their weights
         self._covered: dict[int, tuple[float, int]] = {}
         self._rankings: Rankings = {}
         self._resolution_s = 0
@@ -50,13 +50,21 @@ class _Points:
         for index in range(first, min(request.count, -((request.start_s - end_s) // request.step_s))):
             begin_s = request.start_s + index * request.step_s
             weight = covered_s * (min(end_s, begin_s + request.step_s) - max(start_s, begin_s)) / (end_s - start_s)
-            (self._rows.get(index) or self._rows.setdefault(index, Combined(self._is_peak))).add(values, weight)
+            self._rows.setdefault(index, []).append((values, weight))
             self._covered[index] = self._covered.get(index, (0.0, 0))[0] + weight, frame.members
         self._resolution_s = max(self._resolution_s, step_s)
         add_rankings(self._rankings, rankings_in(frame.note))
 
+    def _combined(self, rows: Sequence[tuple[Sequence[float], float]]) -> tuple[float, ...]:
+        if len(rows) == 1:
+            return tuple(rows[0][0])
+        combined = Combined(self._is_peak)
+        for values, weight in rows:
+            combined.add(values, weight)
+        return combined.values()
+
     def series(self, origin: BrokerId) -> RecordedSeries:
-        points = {index: Point(*self._covered[index], row.values()) for index, row in self._rows.items()}
+        points = {index: Point(*self._covered[index], self._combined(rows)) for index, rows in self._rows.items()}
         return RecordedSeries(origin, points, self._resolution_s, self._rankings)
 
 

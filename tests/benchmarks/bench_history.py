@@ -13,6 +13,7 @@ The second form compares the CPU time of two idle clusters of three nodes, side 
 
 import argparse
 import asyncio
+import gc
 import random
 import sys
 import tempfile
@@ -85,6 +86,7 @@ async def record(path: Path, load: Load, minutes: int) -> Samples:
             turns_s.append(time.thread_time() - began_s)
 
     copiers = [copies.Copier(SimpleNamespace(broker_id=node), store, in_thread, ask) for node in (2, 3)]
+    gc.freeze()  # as a node does after its start
     used_s, turns_s = 0.0, [0.0]
     for time_s in range(END_S - 60 * minutes, END_S, STEP_S):
         readers = load.step()

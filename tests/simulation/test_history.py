@@ -68,6 +68,7 @@ def test_the_last_node_has_the_history_of_all(seed: int) -> None:
     play(story, seed)
 
 
+@pytest.mark.nightly
 def test_history_outlives_the_replacement_of_every_disk(seed: int) -> None:
     async def story(scene: Scene) -> None:
         await asyncio.sleep(10)
@@ -109,6 +110,7 @@ def test_each_incident_of_a_node_is_one_event(seed: int) -> None:
     play(story, seed, ends_equal=False)
 
 
+@pytest.mark.nightly
 def test_a_demotion_and_its_end_are_events(seed: int) -> None:
     async def story(scene: Scene) -> None:
         victim, _, witness = sorted(scene.members, key=lambda each: parts(each).quorum.is_leader)
@@ -119,6 +121,20 @@ def test_a_demotion_and_its_end_are_events(seed: int) -> None:
         await asyncio.sleep(400)
         kinds = [event.kind for event in await events(scene, witness, "node_demoted", "node_recovered")]
         assert kinds == ["node_demoted", "node_recovered"]
+
+    play(story, seed, ends_equal=False)
+
+
+def test_a_full_disk_is_an_event_and_loses_no_history(seed: int) -> None:
+    async def story(scene: Scene) -> None:
+        victim, witness, _ = scene.members
+        await asyncio.sleep(10)
+        for capacity in (10 << 20, None):
+            victim.storage.capacity = capacity
+            await asyncio.sleep(30)
+            assert (await series(scene, witness)).partial[-6:] == [False] * 6
+        assert [it.kind for it in await events(scene, witness) if "disk" in it.kind] == ["disk_full", "disk_recovered"]
+        assert ("ottla_history_dropped", 0) in [(name, value) for name, _, value in parts(victim).history.gauges()]
 
     play(story, seed, ends_equal=False)
 

@@ -1,0 +1,30 @@
+"""A real worker's failures enter the timeline, although nobody asks for the connectors."""
+
+from pathlib import Path
+
+import pytest
+
+from ottla.client.testing import cluster
+from tests.broker.http.rest.requests import ask
+from tests.connect.workers.beating import configuration
+from tests.connect.workers.running import workers
+from tests.console.programs import command
+from tests.helpers.polling import wait_until
+
+pytestmark = [pytest.mark.slow, pytest.mark.processes]
+
+
+def test_a_failed_task_and_a_missing_worker_are_events(tmp_path: Path) -> None:
+    def failures(connector: str) -> list[str]:
+        found = ask(servers, f"/v1/history/events?kinds=connector_failed&resource=connector:{connector}")
+        return [event["text"] for event in found["events"]]
+
+    path = configuration(tmp_path, "logs", "locked")
+    path.write_text("Locked".join(path.read_text().rsplit("Beating", 1)))
+    with cluster(num_partitions=1) as servers:
+        with workers(servers, tmp_path, 1):
+            assert command(servers, "apply", str(path), "--yes") == 0
+            assert "login failed" in wait_until(lambda: failures("locked"))[0]
+            assert failures("logs") == []
+        assert wait_until(lambda: failures("logs")) == ["No worker runs."]
+        assert len(failures("locked")) == 1
