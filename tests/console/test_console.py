@@ -37,7 +37,7 @@ def stop_frames(page: Page) -> None:
 def test_the_overview_names_what_is_behind(page: Page, servers: LocalCluster) -> None:
     page.goto(f"http://{next(iter(servers))}/")
     expect(page.get_by_text("3 of 3")).to_be_visible()
-    page.get_by_role("link", name="billing").click()
+    page.get_by_role("link", name="billing", exact=True).click()
     expect(page.get_by_role("heading", name="billing")).to_be_visible()
     expect(page.get_by_role("row", name="orders-0 15 21 6")).to_be_visible()  # committed, end and lag
 
@@ -218,7 +218,7 @@ def test_a_large_value_is_cut_and_can_be_saved(page: Page, servers: LocalCluster
 def test_a_topic_is_made_changed_and_deleted(page: Page, servers: LocalCluster) -> None:
     page.goto(url(servers, "topics"))
     page.get_by_role("button", name="New topic").click()
-    page.get_by_role("dialog").get_by_label("Name").fill("trial")
+    page.get_by_role("dialog").get_by_label("Name", exact=True).fill("trial")
     page.get_by_role("dialog").get_by_role("button", name="Create").click()
     expect(page.get_by_role("heading", name="trial")).to_be_visible()
     page.get_by_role("button", name="Delete").click()
