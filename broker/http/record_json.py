@@ -118,7 +118,7 @@ class RecordBody(msgspec.Struct, forbid_unknown_fields=True):
 
     @property
     def requires_schema(self) -> bool:
-        return any(each is not None and each.schema_id is not None for each in (self.key, self.value))
+        return bool((self.value and self.value.schema_id) or (self.key and self.key.schema_id))
 
 
 class Outgoing(NamedTuple):

@@ -164,6 +164,7 @@ async def _look_at(
     found: dict[int, list[_Seen]] = {number: [] for number in windows}
     async with aclosing(consumer.stretches_to_end(ends)) as stretches:
         async for stretch in stretches:
+            await asyncio.sleep(0)  # one fetch may bring a batch of each of thousands of partitions
             for record in stretch:
                 seen = found[record.partition]
                 seen.append(_Seen(record.offset, record.timestamp_ms, size_of(shorten(record, cut))))
