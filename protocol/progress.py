@@ -132,7 +132,7 @@ def total(parts: Sequence[Progress]) -> Progress:
     worst = max(parts, key=lambda each: _URGENCY[each.status])
     alike = sorted((each for each in parts if each.status == worst.status), key=_longest_first)
     at_risk = min((each for each in parts if each.risk), key=lambda each: each.expires_ms or 0, default=worst)
-    partitions, unknown, lag, expired = map(sum, zip(*map(_COUNTS, parts), strict=True))
+    partitions, unknown, lag, expired = (int(sum(each)) for each in zip(*map(_COUNTS, parts), strict=True))
     return Progress(
         *(worst.group, worst.topic if all(each.topic == worst.topic for each in parts) else "", None),
         *(worst.kind, worst.status, worst.members, partitions, unknown, lag, expired),
