@@ -3,6 +3,8 @@
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
 from ottla.common.clock import Clock
 from ottla.common.scheduling import in_turns
 from ottla.protocol.progress import STALLED, Progress, loss_warning, summary
@@ -73,7 +75,7 @@ class ProgressEvents:
         if is_known or now_ms - since_ms < 1000 * tracker.STUCK_S:
             return reported
         holder = "" if progress.client is None else f" Its consumer is {progress.client} on {progress.host}."
-        text = f"Its progress in {topic} ends here: {summary(progress)}.{holder}"
+        text = f"It stops making progress in {topic}: {summary(replace(progress, since_ms=None))}.{holder}"
         self._timeline.add(
             "group_stopped" if progress.status == "stopped" else "group_stuck",
             *(resource, text),

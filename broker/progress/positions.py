@@ -34,7 +34,7 @@ class Owner(NamedTuple):
 class Position(NamedTuple):
     """Where a group is in a partition. ``offset`` is None without a commit, and in a queue until its state is read.
 
-    ``finished`` counts a queue's finished jobs above ``offset``.
+    ``finished`` counts a queue's finished jobs above ``offset``, and ``made_ms`` is when its state was created.
     """
 
     topic: str
@@ -44,6 +44,7 @@ class Position(NamedTuple):
     committed_ms: int | None
     owner: Owner | None
     finished: int = 0
+    made_ms: int = 0
 
 
 class Reader(NamedTuple):

@@ -188,7 +188,7 @@ def _advance(
 def _first_waiting_ms(reader: Reader, position: Position, now_ms: int) -> int:
     """Return the last progress as far as a first measurement knows it. Members without a commit may just have begun."""
     has_members = position.owner is not None or (reader.kind == "queue" and reader.members > 0)
-    return position.committed_ms or (now_ms if has_members else 0)
+    return position.committed_ms or (now_ms if has_members else position.made_ms)
 
 
 def _note_loss(track: _Track, lag: _Lag, now_ms: int) -> int:

@@ -10,6 +10,7 @@ LOOKS = {
     "dark": ({"width": 1200, "height": 800}, "dark"),
     "phone": ({"width": 390, "height": 800}, "light"),
 }
+TITLE_IS_FIRST = "document.querySelector('main').innerText.trim().startsWith(document.querySelector('main h1').innerText)"
 PICTURES = "TESTS_PICTURES"
 """The environment variable with a directory for a picture of each look."""
 
@@ -26,6 +27,7 @@ def check_looks(page: Page, name: str) -> None:
         wrong = [f"{each['id']}: {node['html']}" for each in found for node in each["nodes"]]
         assert wrong == [], f"{name}, {look}: {wrong[:5]}"
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), f"{name} is too wide: {look}"
+        assert page.evaluate(TITLE_IS_FIRST), f"{name} has something above its title"
         if PICTURES in os.environ:
             file = f"{name.replace('/', '-')}-{look}.png"
             page.screenshot(path=Path(os.environ[PICTURES]) / file, full_page=True)

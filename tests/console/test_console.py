@@ -39,7 +39,7 @@ def test_the_overview_names_what_is_behind(page: Page, servers: LocalCluster) ->
     expect(page.get_by_text("3 of 3")).to_be_visible()
     page.get_by_role("link", name="billing", exact=True).click()
     expect(page.get_by_role("heading", name="billing")).to_be_visible()
-    expect(page.get_by_role("row", name="orders-0 15 21 6")).to_be_visible()  # committed, end and lag
+    expect(page.get_by_role("row", name=re.compile(r"^orders ?-0 .* 15 21 6 "))).to_be_visible()  # committed, end and lag
 
 
 def test_a_record_is_found_and_shown_digit_for_digit(page: Page, servers: LocalCluster) -> None:
@@ -240,7 +240,7 @@ def test_a_group_seeks_after_it_was_shown_what_changes(page: Page, servers: Loca
     expect(page.get_by_role("dialog").get_by_role("row", name="1 15 0")).to_be_visible()
     page.get_by_role("dialog").get_by_role("button", name="Apply").click()
     expect(page.get_by_role("dialog")).to_have_count(0)
-    expect(page.get_by_role("row", name="orders-1 0 20 20")).to_be_visible()
+    expect(page.get_by_role("row", name=re.compile(r"^orders ?-1 .* 0 20 20 "))).to_be_visible()
     assert by_sdk(servers, lambda client: client.admin.describe_group("late")).partitions[0].committed == 0
 
 
@@ -258,7 +258,7 @@ def test_a_classic_group_has_its_members_and_the_lag_without_commits(page: Page,
             assert joined.wait(60), member.exception(0)
             page.goto(url(servers, "groups/classic"))
             expect(page.locator("#members")).to_contain_text("orders-0, orders-1, orders-2")
-            expect(page.get_by_role("row", name=re.compile(r"^orders ?-1 none 20 20 "))).to_be_visible()
+            expect(page.get_by_role("row", name=re.compile(r"^orders ?-1 .*none 20 20 "))).to_be_visible()
             expect(page.get_by_text("unassigned")).to_have_count(0)
         finally:
             seen.set()
@@ -308,7 +308,7 @@ def test_a_queue_shows_its_jobs(page: Page, servers: LocalCluster) -> None:
     assert page.request.post(f"{lease}/settle", data={"reject": [rejected]}).ok
     expect(dead_letters.get_by_role("link")).to_have_text("1")
     page.goto(url(servers, "groups"))
-    expect(page.get_by_role("row", name=re.compile("^senders share Stable 1 2$"))).to_be_visible()
+    expect(page.get_by_role("row", name=re.compile("^senders queue .* share Stable 1 2$"))).to_be_visible()
     page.goto(url(servers, "groups/senders"))
     expect(page.locator(".facts > div").filter(has_text="Workers").locator("dd")).to_have_text("1")
     expect(page.get_by_role("row", name="mails-0@0 no address")).to_be_visible()

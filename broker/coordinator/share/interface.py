@@ -16,6 +16,7 @@ class ShareSummary(NamedTuple):
     state_epoch: int
     start: Offset
     finished: int
+    made_ms: int = 0  # when the state was created or reset
 
 
 class SinceTimestamp(NamedTuple):

@@ -151,7 +151,7 @@ class RemotePersister:
         if result.error is ErrorCode.GROUP_ID_NOT_FOUND:
             return None
         _checked(result)
-        return ShareSummary(result.state_epoch, result.start, result.finished)
+        return ShareSummary(result.state_epoch, result.start, result.finished, result.made_ms)
 
     async def execute_with_retries(self, operation: StateOperation) -> StateResult:
         """Execute an operation, with a few retries in case the share coordinator is starting. Raises ApiError."""

@@ -60,7 +60,7 @@ function Partitions({ group, rows, refusal, open }) {
     <tbody>${rows.map((row) => {
     const { progress } = row;
     const name = `${row.topic}-${row.partition}`;
-    return html`<tr class="row" key=${name}><td><a href=${link('topics', row.topic)}>${row.topic}</a>-${row.partition}
+    return html`<tr class="row" key=${name}><td><a href=${link('topics', row.topic)}>${name}</a>
         ${!['caught-up', 'behind'].includes(progress.status) && html`<div class=${toneOf(progress)}>${progress.status}${progress.since_ms !== null && ` since ${moment(progress.since_ms)}`}</div>`}
         ${progress.expired > 0 && html`<div class="bad">${whole(progress.expired)} deleted unread</div>`}</td>
       <td class="number small">${row.committed ?? 'none'}</td><td class="number small">${row.end ?? 'unknown'}</td><td class=${`number ${row.lag > 0 ? 'warn' : ''}`}>${whole(row.lag)}</td>
@@ -71,27 +71,31 @@ function Partitions({ group, rows, refusal, open }) {
   })}</tbody></table>`;
 }
 
+const Details = ({ group, refusal, open }) => html`
+  ${group.partitions.length > 0 && html`<section><h2>Partitions</h2><${Paged} rows=${mostLagFirst(group.partitions)} noun="partitions, by lag">${(page) => html`<${Partitions} group=${group} rows=${page} refusal=${refusal} open=${open} />`}<//></section>`}
+  ${group.members.length > 0 && html`<section><h2>Members</h2><${Paged} rows=${group.members} noun="members">${(page) => html`<table id="members" class="words">
+    <thead><tr><th>Client</th><th class="small">Member</th><th>Host</th><th>Partitions</th></tr></thead>
+    <tbody>${page.map((each) => html`<tr key=${each.member}><td class="mono">${each.instance || each.client || each.member}</td><td class="mono soft small">${each.member}</td>
+      <td>${each.host || 'unknown'}</td><td>${assignment(each.partitions)}</td></tr>`)}</tbody></table>`}<//></section>`}
+  ${group.type === 'share' && html`<section><${Paged} rows=${[...new Set(group.partitions.map((row) => row.topic))]} noun="topics" size=${5}>${(page) => page.map((topic) => html`<${Jobs} key=${topic} topic=${topic} group=${group.group} />`)}<//></section>`}`;
+
 export function Group({ name }) {
   const poll = usePoll(`v1/groups/${encodeURIComponent(name)}`);
   const ofSeek = useRefusal('read', `group:${name}`);
   const ofDelete = useRefusal('delete', `group:${name}`);
   const [dialog, setDialog] = useState(null);
   const close = () => setDialog(null);
-  return html`<div class="head"><h1>${name}</h1><${Action} refusal=${ofSeek} onClick=${() => setDialog({ kind: 'seek', row: null })}>Reset offsets<//><${Action} refusal=${ofDelete} class="danger" onClick=${() => setDialog({ kind: 'delete' })}>Delete<//></div>
-    ${poll.error?.status >= 500 && html`<p class="headline warn">Its progress is unknown, because its coordinator cannot respond.</p>`}
-    <${Loaded} of=${poll}>${(group) => html`
-      ${group.progress === null ? html`<p class="headline">This group has committed nothing yet.</p><dl class="facts"><${Stat} name="State" value=${group.state} /><${Stat} name="Members" value=${whole(group.members.length)} /></dl>`
-    : html`<${Headline} progress=${group.progress} /><${Facts} group=${group} />
-        <h2>Partitions</h2><${Paged} rows=${mostLagFirst(group.partitions)} noun="partitions, by lag">${(page) => html`<${Partitions} group=${group} rows=${page} refusal=${ofSeek} open=${setDialog} />`}<//>`}
-      ${group.members.length > 0 && html`<h2>Members</h2><${Paged} rows=${group.members} noun="members">${(page) => html`<table id="members" class="words">
-        <thead><tr><th>Client</th><th class="small">Member</th><th>Host</th><th>Partitions</th></tr></thead>
-        <tbody>${page.map((each) => html`<tr key=${each.member}><td class="mono">${each.instance || each.client || each.member}</td><td class="mono soft small">${each.member}</td>
-          <td>${each.host || 'unknown'}</td><td>${assignment(each.partitions)}</td></tr>`)}</tbody></table>`}<//>`}
-      ${group.type === 'share' && html`<${Paged} rows=${[...new Set(group.partitions.map((row) => row.topic))]} noun="topics" size=${5}>${(page) => page.map((topic) => html`<${Jobs} key=${topic} topic=${topic} group=${name} />`)}<//>`}
-      ${dialog?.kind === 'seek' && html`<${Seek} group=${group} row=${dialog.row} close=${close} done=${poll.refresh} />`}
-      ${dialog?.kind === 'skip' && html`<${Skip} group=${group} row=${dialog.row} close=${close} done=${poll.refresh} />`}`}<//>
+  const group = poll.data;
+  return html`<div><div class="head"><h1>${name}</h1><${Action} refusal=${ofSeek} onClick=${() => setDialog({ kind: 'seek', row: null })}>Reset offsets<//><${Action} refusal=${ofDelete} class="danger" onClick=${() => setDialog({ kind: 'delete' })}>Delete<//></div>
+    <div>${poll.error?.status >= 500 && html`<p class="headline warn">Its progress is unknown, because its coordinator cannot respond.</p>`}
+      <${Loaded} of=${poll}>${() => (group.progress === null
+    ? html`<p class="headline">This group has committed nothing yet.</p><dl class="facts"><${Stat} name="State" value=${group.state} /><${Stat} name="Members" value=${whole(group.members.length)} /></dl>`
+    : html`<${Headline} progress=${group.progress} /><${Facts} group=${group} />`)}<//></div>
     <${GroupHistory} group=${name} />
+    ${group && html`<div class=${poll.error ? 'stale' : ''}><${Details} group=${group} refusal=${ofSeek} open=${setDialog} /></div>`}
+    ${group && dialog?.kind === 'seek' && html`<${Seek} group=${group} row=${dialog.row} close=${close} done=${poll.refresh} />`}
+    ${group && dialog?.kind === 'skip' && html`<${Skip} group=${group} row=${dialog.row} close=${close} done=${poll.refresh} />`}
     ${dialog?.kind === 'delete' && html`<${Confirm} title=${`Delete ${name}?`} name=${name} action="Delete the group" command=${`ottla group rm ${name}`} close=${close}
       run=${async () => { await send('DELETE', `v1/groups/${encodeURIComponent(name)}`); go('groups'); }}><p>Its committed offsets, or its progress in queues, are deleted. Its next consumers then skip or repeat records. The topics keep their records.</p>
-      <p>The progress in queues is gone for good. To bring offsets back: <code>ottla group seek ${name} --undo</code></p><//>`}`;
+      <p>The progress in queues is gone for good. To bring offsets back: <code>ottla group seek ${name} --undo</code></p><//>`}</div>`;
 }

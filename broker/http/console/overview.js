@@ -14,8 +14,7 @@ function Busiest() {
       ? html`<p class="empty">No topics yet. Create one: <code>curl -d '{"topic": "orders"}' -H 'content-type: application/json' ${location.origin}/v1/topics</code></p>`
       : html`<table><tbody>${topics.filter((row) => !row.application).slice(0, 5).map((row) => html`<tr class="row" key=${row.topic}>
           <td><a href=${link('topics', row.topic)}>${row.topic}</a></td>
-          <td class="number">${rate(row.records_per_s, counted)}</td><td class="number small">${rate(row.bytes_per_s, bytes)}</td></tr>`)}</tbody></table>`}<//>
-    <h2>Lagging groups</h2><${UrgentGroups} />`;
+          <td class="number">${rate(row.records_per_s, counted)}</td><td class="number small">${rate(row.bytes_per_s, bytes)}</td></tr>`)}</tbody></table>`}<//>`;
 }
 
 export function Overview() {
@@ -36,6 +35,7 @@ export function Overview() {
         <${Stat} name="Quorum" value=${leader === null ? 'no leader' : `n${leader}, term ${term}`} tone=${leader === null ? 'bad' : ''} />
         <${Stat} name="Version" value=${cluster.version ?? 'unknown'} />
       </dl>
+      <section class="urgent"><h2>Lagging groups</h2><${UrgentGroups} /></section>
       <${History} names=${CHARTS} titles=${TITLES} now=${now} tones=${{ under_replicated: under_replicated ? 'warn' : '', offline: leaderless ? 'bad' : '' }} />`;
   }}<//><${Busiest} />`;
 }

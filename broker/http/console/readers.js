@@ -4,7 +4,7 @@ import { countRate, whole } from './text.js';
 
 const TONES = { stuck: 'bad', blocked: 'bad', stopped: 'warn', paused: 'warn', unknown: 'warn', 'caught-up': 'good', delayed: 'good' };
 const KINDS = { queue: 'queue', streams: 'Streams', connector: 'connector', retries: 'dead letters' };
-const URGENT_SHOWN = 8;
+const URGENT_SHOWN = 6;
 const BEHIND_S = 60;
 
 // A time to the minute, with its date unless that is today.
