@@ -132,10 +132,18 @@ def total(parts: Sequence[Progress]) -> Progress:
     worst = max(parts, key=lambda each: _URGENCY[each.status])
     alike = sorted((each for each in parts if each.status == worst.status), key=_longest_first)
     at_risk = min((each for each in parts if each.risk), key=lambda each: each.expires_ms or 0, default=worst)
-    partitions, unknown, lag, expired = (int(sum(each)) for each in zip(*map(_COUNTS, parts), strict=True))
+    partitions, unknown, lag, expired = map(sum, zip(*map(_COUNTS, parts), strict=True))
     return Progress(
-        *(worst.group, worst.topic if all(each.topic == worst.topic for each in parts) else "", None),
-        *(worst.kind, worst.status, worst.members, partitions, unknown, lag, expired),
+        group=worst.group,
+        topic=worst.topic if all(each.topic == worst.topic for each in parts) else "",
+        partition=None,
+        kind=worst.kind,
+        status=worst.status,
+        members=worst.members,
+        partitions=partitions,
+        unknown=unknown,
+        lag=lag,
+        expired=expired,
         behind_s=_behind_s(parts),
         progress_ms=max((each.progress_ms for each in parts if each.progress_ms is not None), default=None),
         since_ms=_since_ms(alike),

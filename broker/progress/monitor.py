@@ -310,7 +310,11 @@ class ProgressMonitor:
                     )
             except (ApiError, TimeoutError):
                 found = None
-            return position if found is None else position._replace(offset=found.start, finished=found.finished, made_ms=found.made_ms)
+            return (
+                position
+                if found is None
+                else position._replace(offset=found.start, finished=found.finished, made_ms=found.made_ms)
+            )
 
         wanted = [(each.group, position) for each in readers if each.kind == "queue" for position in each.positions]
         found: list[Position] = []

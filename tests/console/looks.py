@@ -10,7 +10,9 @@ LOOKS = {
     "dark": ({"width": 1200, "height": 800}, "dark"),
     "phone": ({"width": 390, "height": 800}, "light"),
 }
-TITLE_IS_FIRST = "document.querySelector('main').innerText.trim().startsWith(document.querySelector('main h1').innerText)"
+TITLE_IS_FIRST = (
+    "document.querySelector('main').innerText.trim().startsWith(document.querySelector('main h1').innerText)"
+)
 PICTURES = "TESTS_PICTURES"
 """The environment variable with a directory for a picture of each look."""
 

@@ -39,7 +39,9 @@ def test_the_overview_names_what_is_behind(page: Page, servers: LocalCluster) ->
     expect(page.get_by_text("3 of 3")).to_be_visible()
     page.get_by_role("link", name="billing", exact=True).click()
     expect(page.get_by_role("heading", name="billing")).to_be_visible()
-    expect(page.get_by_role("row", name=re.compile(r"^orders ?-0 .* 15 21 6 "))).to_be_visible()  # committed, end and lag
+    expect(
+        page.get_by_role("row", name=re.compile(r"^orders ?-0 .* 15 21 6 "))
+    ).to_be_visible()  # committed, end and lag
 
 
 def test_a_record_is_found_and_shown_digit_for_digit(page: Page, servers: LocalCluster) -> None:

@@ -230,6 +230,34 @@ def queue_show(scene):
     return {("senders", "lag"): number(jobs[1]) if jobs else UNKNOWN}
 
 
+def first_document(text: str) -> Any:
+    return json.JSONDecoder().raw_decode(text)[0] if text.startswith("{") else None
+
+
+@view
+def topic_show(scene):
+    claims = {}
+    for topic in scene.ledger.times_ms:
+        found = first_document(scene.command(f"topic show {topic} -o json")[0])
+        claims |= of_list(readers_of(scene, topic), found["groups"] if found else [], found and not found["unknown"])
+    return claims
+
+
+@view
+def top(scene):
+    found = first_document(scene.command("top -n 1 -o json")[0]) or {"groups": [], "topics": [], "unknown": True}
+    claims = of_list(list(scene.ledger.readers), [], not found["unknown"])
+    for row in found["groups"]:
+        claims |= of_progress(row["group"], row["progress"])
+    rows = (row for row in found["topics"] if row["topic"] in scene.ledger.times_ms)
+    return claims | {
+        (row["topic"], "records"): UNKNOWN
+        if row["ends"] is None
+        else row["ends"] - sum(scene.ledger.deleted[row["topic"]])
+        for row in rows
+    }
+
+
 @view
 def doctor(scene):
     text, _ = scene.command("doctor")

@@ -1,0 +1,48 @@
+"""The events that the progress of a group leaves in the timeline."""
+
+from types import SimpleNamespace
+
+from ottla.broker.history.timeline import Timeline
+from ottla.broker.progress.events import ProgressEvents
+from ottla.broker.progress.monitor import MeasuredGroup
+from ottla.protocol.progress import Progress
+
+START_MS = 1_800_000_000_000
+
+
+class Watched:
+    def __init__(self):
+        self.now_ms = START_MS
+        clock = SimpleNamespace(now_ms=lambda: self.now_ms, monotonic=lambda: self.now_ms / 1000)
+        self._timeline = Timeline(1, clock)
+        self._events = ProgressEvents(self._timeline, clock)
+
+    async def after(self, seconds, status, **fields):
+        self.now_ms += 1000 * seconds
+        progress = Progress("g", "t", None, "group", status, named=(("t", 4),), **fields)
+        await self._events.note({"g": MeasuredGroup(1, [], [progress])})
+        return [(each.kind, (each.time_ms - START_MS) // 1000) for each in self._timeline.take()]
+
+
+async def test_a_crash_loop_is_one_incident_that_begins_with_the_last_progress():
+    watched, stalled = Watched(), {"lag": 3, "since_ms": START_MS}
+    assert await watched.after(10, "stopped", **stalled) == [], "a deploy is no incident"
+    assert await watched.after(60, "stuck", **stalled) == [("group_stuck", 0)]
+    for status in ("stopped", "stuck", "stopped"):
+        assert await watched.after(10, status, **stalled) == []
+    assert await watched.after(10, "unknown", unknown=1) == [], "an outage is no recovery"
+    assert await watched.after(10, "behind", lag=1) == [("group_recovered", 120)]
+    assert await watched.after(10, "caught-up") == []
+
+
+async def test_a_growing_loss_is_recorded_when_it_doubles_and_once_an_hour():
+    watched = Watched()
+    steps = ((10, 100), (10, 150), (10, 200), (10, 210), (3_600, 210), (3_600, 210))
+    assert [len(await watched.after(seconds, "behind", expired=count)) for seconds, count in steps] == [
+        1,
+        0,
+        1,
+        0,
+        1,
+        0,
+    ]
