@@ -27,6 +27,8 @@ EventKind = Literal[
     "group_stopped",
     "group_expired",
     "group_recovered",
+    "jobs_dead",
+    "produce_refused",
     "connector_failed",
     "connector_recovered",
     "change",

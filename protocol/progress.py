@@ -6,7 +6,7 @@ with ``total``, and display them. So the rules for sums, warnings and their word
 
 from collections.abc import Sequence
 from operator import attrgetter
-from typing import Any, Literal
+from typing import Any, Literal, get_args
 
 import msgspec
 
@@ -15,19 +15,29 @@ from ottla.log.model import Offset
 
 from .message import GroupId, Message, Name
 
-Status = Literal["stuck", "blocked", "stopped", "paused", "behind", "unknown", "uncommitted", "delayed", "caught-up"]
-Risk = Literal["time", "size", ""]
+Status = Literal[
+    "caught-up",
+    "delayed",
+    "unsubscribed",
+    "uncommitted",
+    "unknown",
+    "behind",
+    "paused",
+    "stopped",
+    "out-of-range",
+    "blocked",
+    "stuck",
+]
+"""In the order of their urgency."""
+Risk = Literal["time", "size", "offsets", ""]
 Kind = Literal["group", "queue", "streams", "connector", "retries"]
 
-_URGENCY = {
-    status: rank
-    for rank, status in enumerate(
-        ("caught-up", "delayed", "uncommitted", "unknown", "behind", "paused", "stopped", "blocked", "stuck")
-    )
-}
+_URGENCY = {status: rank for rank, status in enumerate(get_args(Status))}
+DOUBTFUL = frozenset({"uncommitted", "unsubscribed"})
+"""The group may not want these records. They count as lag, but have no part in its age, and raise no warning."""
 STALLED = frozenset({"stuck", "blocked", "stopped"})
 NAMED_MAX = 4
-_COUNTS = attrgetter("partitions", "unknown", "lag", "expired")
+_COUNTS = attrgetter("partitions", "unknown", "lag", "expired", "dead")
 
 
 class Progress(Message, gc=False):
@@ -35,14 +45,16 @@ class Progress(Message, gc=False):
 
     * ``topic``, ``partition``: "" and None in a sum over several.
     * ``kind``: "group", "queue", "streams", "connector", or "retries" for the position in a topic of dead letters.
-    * ``status``: "caught-up", "behind", "stuck", "blocked", "stopped", "paused", "delayed", "uncommitted" or "unknown".
-      A sum has the most urgent status of its parts, and ``named`` has the first of the ``affected`` partitions with it.
+    * ``status``: such as "caught-up", "behind", "stuck", "stopped" or "unknown". A sum has the most urgent status of
+      its parts, and ``named`` has the first of the ``affected`` partitions with it.
     * ``partitions``: how many partitions it covers. The figures of ``unknown`` ones are missing from all sums.
     * ``lag``: the unread records, or a queue's unfinished jobs. ``expired``: those that were deleted unread.
+      ``dead``: the jobs that were given up lately.
     * ``behind_s``: the age of the oldest unread record; 0 if there is none.
     * ``progress_ms``: when the group last advanced. ``since_ms``: since when records have waited without any progress.
     * ``read_per_s``, ``written_per_s``: how fast the group's position and the end of the log advance.
-    * ``risk``: "time" or "size" if that retention will soon delete unread records. ``expires_ms``: the time for it.
+    * ``risk``: "time" or "size" if that retention will soon delete unread records, or "offsets" if the group's offsets
+      expire first. ``expires_ms``: the time for it.
     * ``member``, ``client``, ``host``: who has the partition, or the first of the ``named`` ones.
     * ``committed``, ``first``, ``end``: a partition's position, its first unread record, and its high watermark.
     """
@@ -72,6 +84,7 @@ class Progress(Message, gc=False):
     end: Offset | None = None
     affected: int = 1
     named: tuple[tuple[str, int], ...] = ()
+    dead: int = 0
 
     @property
     def known_lag(self) -> int | None:
@@ -132,7 +145,7 @@ def total(parts: Sequence[Progress]) -> Progress:
     worst = max(parts, key=lambda each: _URGENCY[each.status])
     alike = sorted((each for each in parts if each.status == worst.status), key=_longest_first)
     at_risk = min((each for each in parts if each.risk), key=lambda each: each.expires_ms or 0, default=worst)
-    partitions, unknown, lag, expired = map(sum, zip(*map(_COUNTS, parts), strict=True))
+    partitions, unknown, lag, expired, dead = map(sum, zip(*map(_COUNTS, parts), strict=True))
     return Progress(
         group=worst.group,
         topic=worst.topic if all(each.topic == worst.topic for each in parts) else "",
@@ -144,6 +157,7 @@ def total(parts: Sequence[Progress]) -> Progress:
         unknown=unknown,
         lag=lag,
         expired=expired,
+        dead=dead,
         behind_s=_behind_s(parts),
         progress_ms=max((each.progress_ms for each in parts if each.progress_ms is not None), default=None),
         since_ms=_since_ms(alike),
@@ -160,9 +174,9 @@ def total(parts: Sequence[Progress]) -> Progress:
 
 
 def _behind_s(parts: Sequence[Progress]) -> float | None:
-    """Return the largest age among the known partitions. Records that a member may have skipped do not count."""
+    """Return the largest age among the known partitions."""
     known = [each for each in parts if each.unknown < each.partitions]
-    ages = [each.behind_s for each in known if each.status != "uncommitted"]
+    ages = [each.behind_s for each in known if each.status not in DOUBTFUL]
     return None if None in ages or not known else max((age or 0.0 for age in ages), default=0.0)
 
 
@@ -176,7 +190,8 @@ def totals_by_group(parts: Sequence[Progress]) -> list[Progress]:
 
 def most_urgent_first(progress: Progress) -> tuple[bool, bool, bool, float, int, str]:
     """Return a sort key: losses, then stuck groups, then by the age of the oldest unread record."""
-    is_stuck, has_loss = progress.status in ("stuck", "blocked"), bool(progress.expired or progress.risk)
+    is_stuck = progress.status in ("stuck", "blocked", "out-of-range")
+    has_loss = bool(progress.expired or progress.risk or progress.dead)
     return not has_loss, not is_stuck, not progress.unknown, -(progress.behind_s or 0), -progress.lag, progress.group
 
 
@@ -206,28 +221,37 @@ def _rate(rates: Sequence[float | None]) -> float | None:
 
 def summary(progress: Progress) -> str:
     """Return the state in a few words. If ``since_ms`` is set, a view appends "since" and that time in its own zone."""
-    noun, reader = ("job", "worker") if progress.kind == "queue" else ("record", "consumer")
-    if progress.status == "caught-up":
-        return "caught up"
-    if progress.status == "unknown":
-        return "unknown"
+    noun = _words(progress)[0]
+    if progress.status in ("caught-up", "unknown"):
+        return progress.status.replace("-", " ")
     if progress.kind == "retries":
         return f"{counted(progress.lag, 'dead letter')} not retried"
-    if progress.status == "delayed":
-        return f"caught up, with {counted(progress.lag, 'delayed job')}"
-    if progress.status == "uncommitted":
-        return f"no commit yet in {_where(progress)}, so {counted(progress.lag, noun)} may be unread"
-    amount = counted(progress.lag, noun) if progress.behind_s is None else show_duration(progress.behind_s)
+    lag, old_topics = counted(progress.lag, noun), ", ".join(dict.fromkeys(topic for topic, _ in _named(progress)))
+    without_age = {
+        "delayed": f"caught up, with {counted(progress.lag, 'delayed job')}",
+        "unsubscribed": f"no member subscribes to {old_topics} any more, so its lag there does not matter",
+        "uncommitted": f"no commit yet in {_where(progress)}, so {lag} may be unread",
+        "out-of-range": f"its offset is beyond the end of {_where(progress)}, so it will skip or repeat records",
+    }
+    if progress.status in without_age:
+        return without_age[progress.status]
+    amount = lag if progress.behind_s is None else show_duration(progress.behind_s)
     behind = f"{'at least ' if progress.unknown else ''}{amount} behind"
     if progress.expired and not progress.lag:
         behind = f"its backlog of {counted(progress.expired, noun)} has expired"
-    causes = {
-        "stuck": f", stuck on {_where(progress)}",
-        "blocked": f", waiting for an open transaction in {_where(progress)}",
-        "stopped": f", no {reader} and no progress" if progress.since_ms else f", no {reader}",
-        "paused": ", paused",
-    }
-    return behind + causes.get(progress.status, _trend(progress))
+    if (reason := cause(progress)) is None:
+        return behind + _trend(progress)
+    return f"{behind}, {reason}{' and no progress' if progress.status == 'stopped' and progress.since_ms else ''}"
+
+
+def cause(progress: Progress) -> str | None:
+    """Return why a group makes no progress, or None if it does."""
+    return {
+        "stuck": f"stuck on {_where(progress)}",
+        "blocked": f"waiting for an open transaction in {_where(progress)}",
+        "stopped": "no worker" if progress.kind == "queue" else "no consumer",
+        "paused": "paused",
+    }.get(progress.status)
 
 
 def _where(progress: Progress) -> str:
@@ -265,10 +289,17 @@ def risk_warning(progress: Progress, now_ms: int) -> str | None:
     noun, unread = _words(progress)
     if progress.expires_ms is not None:
         left_s = (progress.expires_ms - now_ms) / 1000
-        return (
-            f"Retention deletes {unread} {noun}s {f'in {show_duration(left_s)}' if left_s >= 1 else 'at any moment'}."
-        )
+        when = f"in {show_duration(left_s)}" if left_s >= 1 else "at any moment"
+        if progress.risk == "offsets":
+            return f"Its offsets expire {when}. Kafka's consumers then skip the unread records, or repeat all."
+        return f"Retention deletes {unread} {noun}s {when}."
     return f"The {unread} {noun}s are near retention.bytes, which deletes the oldest." if progress.risk else None
+
+
+def dead_warning(progress: Progress) -> str | None:
+    """Return a sentence about the jobs that were given up lately, if there are any."""
+    verb = "was" if progress.dead == 1 else "were"
+    return f"{counted(progress.dead, 'job')} {verb} given up lately." if progress.dead else None
 
 
 def _words(progress: Progress) -> tuple[str, str]:
@@ -278,9 +309,8 @@ def _words(progress: Progress) -> tuple[str, str]:
 def warnings_of(progress: Progress, now_ms: int) -> list[str]:
     """Return a sentence for what the group has lost, for what it may lose, and for figures that are missing."""
     unknown = f"The lag in {counted(progress.unknown, 'partition')} is unknown, because a node does not respond."
-    return list(
-        filter(None, (loss_warning(progress), risk_warning(progress, now_ms), unknown if progress.unknown else None))
-    )
+    found = loss_warning(progress), risk_warning(progress, now_ms), dead_warning(progress)
+    return [*filter(None, found), *[unknown] * bool(progress.unknown)]
 
 
 class ProgressDocument(Progress, array_like=False):

@@ -226,6 +226,7 @@ class DelayedProduce:
             replica.log.note_refused(batch)
         replica.traffic.batches += 1
         replica.traffic.refused_batches += 1
+        self.context.manager.on_refused(replica.name.topic, refused.error)
         self.refusals += 1
         result = self.results[index] = self._error(replica.topic_id, replica.partition, refused.error, str(refused))
         result.record_errors = tuple(refused.record_errors)

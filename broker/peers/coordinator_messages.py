@@ -337,13 +337,22 @@ class BacklogQuery(NamedTuple):
     finished: int = 0
 
 
+class JobCounts(NamedTuple):
+    """A queue's jobs in a partition. ``trimmed`` and ``dead`` count since the leader has loaded its state."""
+
+    unfinished: int
+    expired: int  # deleted, and the start offset is still below them
+    trimmed: int  # deleted, and passed
+    held: int
+    dead: int
+
+
 class Backlog(NamedTuple):
     """A reader's unread records: from ``first`` to ``end``, the high watermark. ``start`` is the log start offset.
 
     The first record has the timestamp ``oldest_ms``, and ``is_blocked`` if it is behind an open transaction.
     ``retention_ms`` counts for it from ``aged_from_ms``. ``is_large`` means that ``retention.bytes`` is near. ``jobs``
-    has a queue's unfinished, expired and already trimmed jobs, if the leader has its state. ``first`` is then the first
-    job that is due.
+    is set if the leader has the state of this queue. ``first`` is then the first job that is due.
     """
 
     start: Offset
@@ -354,7 +363,7 @@ class Backlog(NamedTuple):
     aged_from_ms: int | None = None
     retention_ms: int | None = None
     is_large: bool = False
-    jobs: tuple[int, int, int] | None = None
+    jobs: JobCounts | None = None
 
 
 class BacklogsRequest(msgspec.Struct, frozen=True, tag="find_backlogs"):

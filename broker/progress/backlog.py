@@ -20,7 +20,14 @@ from ottla.log.model import Offset
 from ottla.log.partition.partition_log import PartitionLog
 
 from ..errors import ApiError
-from ..peers.coordinator_messages import Backlog, BacklogQuery, BacklogsRequest, BacklogsResponse, SharePartitionKey
+from ..peers.coordinator_messages import (
+    Backlog,
+    BacklogQuery,
+    BacklogsRequest,
+    BacklogsResponse,
+    JobCounts,
+    SharePartitionKey,
+)
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 from ..share.in_flight_state import InFlightRecords
@@ -67,7 +74,7 @@ class Backlogs:
             return None
         jobs = await self._jobs(query, replica, until_s) if query.queue else None
         start, end = log.log_start_offset, leader.high_watermark
-        counts = None if jobs is None else (*jobs.backlog(start, end), jobs.trimmed)
+        counts = None if jobs is None else JobCounts(*jobs.backlog(start, end), jobs.trimmed, jobs.held, jobs.given_up)
         first = Offset(min(end, max(start, query.offset if jobs is None else jobs.first_due())))
         oldest_ms = query.oldest_ms if first == query.offset else None
         if first < end and oldest_ms is None:

@@ -3,19 +3,19 @@
 from collections.abc import Iterator, Mapping
 from typing import NamedTuple
 
-from msgspec.structs import replace
-
 from ottla.common.clock import Clock
+from ottla.common.messages import counted
 from ottla.common.scheduling import in_turns
-from ottla.protocol.progress import STALLED, Progress, loss_warning, summary
+from ottla.protocol.history import EventKind
+from ottla.protocol.progress import STALLED, Progress, cause, dead_warning, loss_warning
 
 from ..history.sampler import ReaderSample
 from ..history.timeline import Timeline
 from . import tracker
 from .monitor import MeasuredGroup, ProgressMonitor
 
-LOSS_AGAIN_MS = 3_600_000
-"""While a group keeps losing records, the timeline gets the new total this often, and when it has doubled."""
+LOSS_AGAIN_MS, GROWTH = 3_600_000, 10
+"""While a loss grows, the timeline gets the new total this often, and when it has grown so many times."""
 
 
 def history_samples(monitor: ProgressMonitor) -> Iterator[ReaderSample] | None:
@@ -29,12 +29,21 @@ def history_samples(monitor: ProgressMonitor) -> Iterator[ReaderSample] | None:
     )
 
 
+class _Count(NamedTuple):
+    """The count in the last event of a kind, and its time."""
+
+    count: int = 0
+    at_ms: int = 0
+
+
 class _Reported(NamedTuple):
-    """What the timeline has about a group in a topic: its stall, and its loss with the time of that event."""
+    """What the timeline has about a group in a topic. ``expiring`` is its progress while its offsets near their end."""
 
     status: str = ""
-    expired: int = 0
-    expired_ms: int = 0
+    since_ms: int = 0
+    expired: _Count = _Count()
+    dead: _Count = _Count()
+    expiring: Progress | None = None
 
 
 _NOTHING = _Reported()
@@ -56,41 +65,47 @@ class ProgressEvents:
         async for some in in_turns(each for measured in groups.values() for each in measured.topics):
             for progress in some:
                 last = before.get(key := (progress.group, progress.topic), _NOTHING)
-                if not progress.unknown and (last is not _NOTHING or progress.expired or progress.status in STALLED):
-                    last = _Reported(self._stall(progress, last.status, now_ms), *self._loss(progress, last, now_ms))
+                is_notable = progress.expired or progress.dead or progress.status in STALLED
+                if not progress.unknown and (is_notable or last is not _NOTHING):
+                    last = _Reported(
+                        *self._stall(progress, last, now_ms),
+                        self._count("group_expired", progress, progress.expired, loss_warning(progress), last.expired),
+                        self._count("jobs_dead", progress, progress.dead, dead_warning(progress), last.dead),
+                        progress if progress.risk == "offsets" else None,
+                    )
                 if last != _NOTHING:
                     reported[key] = last
         self._reported = reported
+        for key in before.keys() - reported.keys():
+            if (gone := before[key].expiring) is not None and key[0] not in groups and now_ms >= (gone.expires_ms or 0):
+                text = f"Its offsets in {gone.topic} have expired, with {counted(gone.lag, 'unread record')}."
+                self._add("group_expired", gone, text)
 
-    def _stall(self, progress: Progress, reported: str, now_ms: int) -> str:
-        resource, topic = f"group:{progress.group}", progress.topic
+    def _add(self, kind: EventKind, progress: Progress, text: str, since_ms: int | None = None) -> None:
+        resource = f"group:{progress.group}"
+        key = "" if since_ms is None else f"{kind} {progress.topic} {resource}"
+        self._timeline.add(kind, resource, text, topics=(progress.topic,), key=key, time_ms=since_ms)
+
+    def _stall(self, progress: Progress, last: _Reported, now_ms: int) -> tuple[str, int]:
         if progress.status not in STALLED:
-            if reported and progress.status != "paused":
-                text = f"It makes progress in {topic} again: {summary(progress)}."
-                self._timeline.add("group_recovered", resource, text, topics=(topic,))
-            return ""
+            has_advanced = (progress.progress_ms or 0) > last.since_ms
+            if last.status and has_advanced:
+                self._add("group_recovered", progress, f"It makes progress in {progress.topic} again.")
+            return ("", 0) if has_advanced or progress.status != "behind" else last[:2]
         since_ms = progress.since_ms or now_ms
-        # A consumer that crashes on a record alternates between stuck and stopped.
-        is_known = progress.status == reported or (reported and progress.status == "stopped")
+        is_known = progress.status == last.status or (last.status and progress.status == "stopped")
         if is_known or now_ms - since_ms < 1000 * tracker.STUCK_S:
-            return reported
+            return last[:2]
         holder = "" if progress.client is None else f" Its consumer is {progress.client} on {progress.host}."
-        text = f"It stops making progress in {topic}: {summary(replace(progress, since_ms=None))}.{holder}"
-        self._timeline.add(
-            "group_stopped" if progress.status == "stopped" else "group_stuck",
-            *(resource, text),
-            topics=(topic,),
-            key=f"{progress.status} {topic} {resource}",
-            time_ms=since_ms,
-        )
-        return progress.status
+        text = f"It stops making progress in {progress.topic}: {cause(progress)}.{holder}"
+        self._add("group_stopped" if progress.status == "stopped" else "group_stuck", progress, text, since_ms)
+        return progress.status, since_ms
 
-    def _loss(self, progress: Progress, last: _Reported, now_ms: int) -> tuple[int, int]:
-        if not progress.expired:
-            return 0, 0
-        is_due = now_ms - last.expired_ms >= LOSS_AGAIN_MS or progress.expired >= 2 * last.expired
-        if progress.expired <= last.expired or not is_due:
-            return last.expired, last.expired_ms
-        text = f"In {progress.topic}, {loss_warning(progress)}"
-        self._timeline.add("group_expired", f"group:{progress.group}", text, topics=(progress.topic,))
-        return progress.expired, now_ms
+    def _count(self, kind: EventKind, progress: Progress, count: int, warning: str | None, last: _Count) -> _Count:
+        now_ms = self._clock.now_ms()
+        if not count:
+            return _Count()
+        if count <= last.count or (now_ms - last.at_ms < LOSS_AGAIN_MS and count < GROWTH * last.count):
+            return last
+        self._add(kind, progress, f"In {progress.topic}, {warning}")
+        return _Count(count, now_ms)

@@ -21,7 +21,7 @@ FAMILIES = {
     "ottla_group_lag_seconds": "Age of the oldest unread record of a group or queue in a topic",
     "ottla_group_stuck_seconds": "How long a group with members has been stuck on a partition; missing if 0",
     "ottla_group_expired_records": "Records that were deleted before the group read them; missing if 0",
-    "ottla_group_retention_risk": "1 if retention will soon delete unread records; missing if 0",
+    "ottla_group_retention_risk": "1 if retention will soon delete unread records, or the offsets; missing if 0",
     "ottla_group_unknown_partitions": "Partitions in which the group's lag is unknown; missing if 0",
 }
 

@@ -1,7 +1,8 @@
 """Reads from a coordinator's state which partitions a group reads, its position in each, and who has them. No I/O."""
 
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Set
 from contextlib import suppress
+from types import MappingProxyType
 from typing import NamedTuple
 
 from ottla.common.dead_letters import records_retries
@@ -14,7 +15,8 @@ from ottla.protocol.subscriptions import decode_assignment_by_topic
 from ..coordinator.group.classic_state import CONSUMERS, ClassicGroup
 from ..coordinator.group.consumer_state import ConsumerGroupState
 from ..coordinator.group.group_table import GroupTable
-from ..coordinator.group.offsets import is_of_current_topic
+from ..coordinator.group.offsets import is_of_current_topic, never_expires
+from ..coordinator.group.records import CommittedOffset
 from ..coordinator.group.share.offsets import requested_partitions
 from ..coordinator.group.share.state import ShareGroupState
 from ..coordinator.group.streams.describe import partitions_of
@@ -56,6 +58,9 @@ class Reader(NamedTuple):
     subscribes: bool
     positions: list[Position]
     paused: frozenset[str] = frozenset()
+    unsubscribed: frozenset[str] = frozenset()  # topics with offsets that none of its present members reads
+    left_ms: int = 0  # when its last member left
+    offsets_expire_ms: Mapping[str, int] = MappingProxyType({})  # by topic, if it has no members
     has_moved: Callable[[Position], bool] = lambda position: False  # since the positions were read
 
 
@@ -96,7 +101,27 @@ def reader_of(table: GroupTable, group_id: str, name_of: TopicName) -> Iterator[
         now = table.offsets.stored(group_id, (position.topic, position.partition))
         return now is not None and now.offset > (position.offset or 0)
 
-    yield Reader(group_id, _kind(table, group_id, numbers_of), members, subscribes, positions, has_moved=has_moved)
+    reader = Reader(group_id, _kind(table, group_id, numbers_of), members, subscribes, positions, has_moved=has_moved)
+    yield _with_subscription(table, reader, numbers_of.keys()) if members else _with_expiry(table, reader, committed)
+
+
+def _with_subscription(table: GroupTable, reader: Reader, topics: Set[str]) -> Reader:
+    read = table.read_topics(table.groups.get(reader.group))  # empty if the last member has just left
+    return reader._replace(unsubscribed=frozenset(topics - read)) if read else reader
+
+
+def _with_expiry(table: GroupTable, reader: Reader, committed: Mapping[TopicPartitionKey, CommittedOffset]) -> Reader:
+    group, oldest_ms = table.groups.get(reader.group), dict[str, int]()
+    if isinstance(group, ShareGroupState) or reader.group not in table:  # it has been replaced, or has expired
+        return reader
+    for (topic, _), value in committed.items():
+        oldest_ms[topic] = min(value.timestamp_ms, oldest_ms.get(topic, value.timestamp_ms))
+    expire_ms = {
+        topic: table.expires_ms(reader.group, time_ms)
+        for topic, time_ms in oldest_ms.items()
+        if not never_expires(reader.group, topic, table.find_topic)
+    }
+    return reader._replace(left_ms=0 if group is None else group.empty_since_ms, offsets_expire_ms=expire_ms)
 
 
 def _queue(table: GroupTable, group: ShareGroupState) -> Reader:

@@ -3,37 +3,32 @@
 The lag and the age of the oldest record need only one measurement. Rates, and the time since which records have waited,
 need the earlier ones. These are kept in memory. A new coordinator begins with the time of the last commit instead.
 
-| status      | the partition                                                                                  |
-|-------------|------------------------------------------------------------------------------------------------|
-| unknown     | has no leader that responds                                                                    |
-| caught-up   | has no unread record                                                                           |
-| delayed     | has only jobs that are not due                                                                 |
-| paused      | belongs to a paused queue                                                                      |
-| uncommitted | has a member, but no commit and no new record: the member may have begun at the end            |
-| stopped     | has unread records, and nobody reads them                                                      |
-| blocked     | has had no progress for too long, and its first unread record is behind an open transaction    |
-| stuck       | has had no progress for too long, although the group has members                               |
-| behind      | has unread records otherwise                                                                   |
+docs/reference/progress.md defines each status. The hard one is "stuck", since healthy readers also pause: a sink
+commits rarely, a job takes long, and a client works off one partition while the others wait.
 """
 
 from collections.abc import Iterator, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import groupby
 from typing import NamedTuple
 
 from ottla.log.model import Offset, TopicId
-from ottla.protocol.progress import STALLED, Progress, Risk, Status
+from ottla.protocol.progress import DOUBTFUL, STALLED, Progress, Risk, Status
 
-from ..peers.coordinator_messages import Backlog, BacklogQuery
+from ..peers.coordinator_messages import Backlog, BacklogQuery, JobCounts
 from .positions import Position, Reader
 
 STUCK_S, STUCK_S_MAX = 60.0, 3_600.0
 """Records wait this long before a partition is stuck, or twice as long as before its last progress, since some
 readers commit rarely."""
+TURN_S_MAX = 900.0
+"""A partition waits no longer than this for its turn, while its member works off a backlog in other ones."""
+RESTART_S, CRASH_LOOP_S = 30.0, 600.0
+"""A group without members is stuck if one has run this long after the records began to wait, and this recently."""
 RATE_S, RATE_S_MIN = 30.0, 4.0
 """A rate covers the last one to two times RATE_S, and is unknown while it would cover less than RATE_S_MIN."""
 LOST_MS = 3_600_000
-"""Expired records are reported for this long after the group has gone on."""
+"""Expired records are reported for this long after the group has gone on, and dead jobs after the last one."""
 WARNING_MS_MAX = 86_400_000
 """The warning before retention comes this early, or at half of ``retention.ms`` if that is later."""
 
@@ -44,6 +39,23 @@ class _Counts(NamedTuple):
     at_s: float
     read: int
     written: int
+
+
+NO_JOBS = JobCounts(0, 0, 0, 0, 0)
+
+
+@dataclass(slots=True)
+class _Recent:
+    """A count that returns to 0 once it has not grown for LOST_MS."""
+
+    count: int = 0
+    at_ms: int = 0
+
+    def add(self, count: int, now_ms: int) -> None:
+        if count > 0:
+            self.count, self.at_ms = self.count + count, now_ms
+        elif now_ms - self.at_ms >= LOST_MS:
+            self.count = 0
 
 
 @dataclass(slots=True)
@@ -62,16 +74,18 @@ class _Track:
     older: _Counts
     newer: _Counts
     read: int = 0
-    trimmed: int = 0
-    lost: int = 0  # expired records that the group has passed
-    lost_ms: int = 0
+    jobs: JobCounts = NO_JOBS
+    lost: _Recent = field(default_factory=_Recent)  # expired records that the group has passed
+    dead: _Recent = field(default_factory=_Recent)
+    busy_ms: int = 0  # when its member last advanced in the backlog of another partition
+    joined_ms: int | None = 0  # when the group got members again; None while it has none
+    is_stuck: bool = False  # until it advances
     waited_s: float = 0.0  # how long records had waited at the last progress
 
 
 class _Lag(NamedTuple):
     unread: int
     expired: int  # and the position is still below them
-    trimmed: int = 0  # the leader's count of the expired jobs that a queue has passed
 
 
 class GroupTracker:
@@ -115,11 +129,12 @@ class GroupTracker:
                     continue
                 lag = _lag(position, backlog, before.get(key))
                 track = tracks[key] = _advance(before.get(key), reader, position, backlog, lag, now_s, now_ms)
+                _note_members(track, reader, busy_ms.get(track.member, 0), now_ms, is_new=key not in before)
                 if _may_be_at_end(position, backlog, track) and lag.unread:
                     status: Status = "behind" if is_late else "uncommitted"
                 else:
-                    since_ms = max(_since_ms(backlog, track), busy_ms.get(track.member, 0))
-                    status = _status(reader, position, backlog, lag, track, (now_ms - (since_ms or now_ms)) / 1000)
+                    status = _status(reader, position, backlog, lag, track, now_ms)
+                track.is_stuck = status == "stuck" or (track.is_stuck and status in STALLED)
                 yield _progress(reader, position, backlog, lag, track, status, now_s, now_ms)
         self._tracks = tracks
 
@@ -141,7 +156,7 @@ def _unknown(reader: Reader, position: Position) -> Progress:
 
 def _lag(position: Position, backlog: Backlog, track: _Track | None) -> _Lag:
     if backlog.jobs is not None:
-        return _Lag(*backlog.jobs)
+        return _Lag(backlog.jobs.unfinished, backlog.jobs.expired)
     if position.finished:
         assert position.offset is not None
         deleted = max(0, backlog.start - position.offset)
@@ -170,8 +185,10 @@ def _advance(
         counts = _Counts(now_s, 0, backlog.end)
         waiting_ms = now_ms if is_idle else _first_waiting_ms(reader, position, now_ms)
         about = position.offset, first, oldest_ms, done, lag.expired, backlog.end, member, position.committed_ms
-        return _Track(*about, waiting_ms, counts, counts, trimmed=lag.trimmed)
-    gained = done - track.done - (lag.expired - track.expired) - _note_loss(track, lag, now_ms)
+        return _Track(*about, waiting_ms, counts, counts, jobs=backlog.jobs or NO_JOBS)
+    gained = (
+        done - track.done - (lag.expired - track.expired) - _note_losses(track, lag, backlog.jobs or NO_JOBS, now_ms)
+    )
     if gained > 0 if reader.kind == "queue" else position.offset != track.offset:
         _note_progress(track, reader, member, max(0, gained), position.committed_ms or now_ms)
     if position.offset is None and member is not None and track.member is None:
@@ -191,13 +208,21 @@ def _first_waiting_ms(reader: Reader, position: Position, now_ms: int) -> int:
     return position.committed_ms or (now_ms if has_members else position.made_ms)
 
 
-def _note_loss(track: _Track, lag: _Lag, now_ms: int) -> int:
-    """Keep the expired records that the group has passed for LOST_MS. Returns how many are new."""
-    passed, track.trimmed = max(0, track.expired - lag.expired, lag.trimmed - track.trimmed), lag.trimmed
-    if passed:
-        track.lost, track.lost_ms = track.lost + passed, now_ms
-    elif now_ms - track.lost_ms >= LOST_MS:
-        track.lost = 0
+def _note_members(track: _Track, reader: Reader, busy_ms: int, now_ms: int, *, is_new: bool) -> None:
+    """Note when members returned. One that is in a backlog at the first measurement may just have done so."""
+    track.busy_ms = max(track.busy_ms, busy_ms)
+    if not reader.members:
+        track.joined_ms = None
+    elif track.joined_ms is None or (is_new and busy_ms):
+        track.joined_ms = now_ms
+
+
+def _note_losses(track: _Track, lag: _Lag, jobs: JobCounts, now_ms: int) -> int:
+    """Count the new dead jobs, and the expired records that the group has just passed. Returns the latter."""
+    passed = max(0, track.expired - lag.expired, jobs.trimmed - track.jobs.trimmed)
+    track.lost.add(passed, now_ms)
+    track.dead.add(jobs.dead - track.jobs.dead, now_ms)
+    track.jobs = jobs
     return passed
 
 
@@ -207,6 +232,7 @@ def _note_progress(track: _Track, reader: Reader, member: str | None, gained: in
     track.read += 0 if is_reset else gained
     track.waited_s = max(0.0, (time_ms - max(track.waiting_ms, track.oldest_ms or 0)) / 1000) if is_usual else 0.0
     track.progress_ms = track.waiting_ms = time_ms
+    track.is_stuck = False
 
 
 def _since_ms(backlog: Backlog, track: _Track) -> int:
@@ -229,12 +255,15 @@ def _progress(
     written_per_s = round((backlog.end - track.older.written) / seconds, 3) if seconds >= RATE_S_MIN else None
     since_ms = min(now_ms, _since_ms(backlog, track))
     behind_s = None if backlog.oldest_ms is None else max(0.0, (now_ms - backlog.oldest_ms) / 1000)
-    risk, expires_ms = _risk(backlog, now_ms) if status != "uncommitted" and reader.kind != "retries" else ("", None)
+    is_wanted = status not in DOUBTFUL and reader.kind != "retries"
+    offsets_expire_ms = reader.offsets_expire_ms.get(position.topic) if lag.unread else None
+    risk, expires_ms = _risk(backlog, offsets_expire_ms, position.committed_ms, now_ms) if is_wanted else ("", None)
     member, client, host = position.owner or (None, None, None)
     return Progress(
         *(reader.group, position.topic, position.partition, reader.kind, status, reader.members),
         lag=lag.unread,
-        expired=lag.expired + track.lost if reader.kind != "retries" else 0,
+        expired=lag.expired + track.lost.count if is_wanted else 0,
+        dead=track.dead.count,
         behind_s=0.0 if backlog.first >= backlog.end else behind_s,
         progress_ms=track.progress_ms,
         since_ms=since_ms if status in STALLED and since_ms else None,
@@ -251,26 +280,64 @@ def _progress(
     )
 
 
-def _status(reader: Reader, position: Position, backlog: Backlog, lag: _Lag, track: _Track, waited_s: float) -> Status:
+def _status(reader: Reader, position: Position, backlog: Backlog, lag: _Lag, track: _Track, now_ms: int) -> Status:
     if reader.kind == "retries":
         return "behind" if lag.unread else "caught-up"
+    if position.topic in reader.unsubscribed and (lag.unread or lag.expired):
+        return "unsubscribed"
     if backlog.first >= backlog.end and not lag.expired:
-        return "delayed" if lag.unread else "caught-up"
+        return _without_backlog(reader, position, backlog, lag)
     if position.topic in reader.paused:
         return "paused"
-    is_overdue = waited_s >= min(STUCK_S_MAX, max(STUCK_S, 2 * track.waited_s))
-    if not reader.members:  # consumers that assign themselves and workers over HTTP are no members
-        return "stopped" if reader.subscribes or is_overdue or track.read == track.older.read else "behind"
+    is_overdue = _is_overdue(backlog, track, now_ms)
+    if not reader.members and not (is_overdue and _is_crash_loop(reader, position, backlog, track, now_ms)):
+        return "stopped" if is_overdue or not _may_read_without_members(reader, track) else "behind"
     if not is_overdue:
         return "behind"
-    if reader.subscribes and position.owner is None:
-        return "stopped"  # the members read other topics
+    if reader.subscribes and reader.members and position.owner is None:
+        return "stopped"
     return "blocked" if backlog.is_blocked else "stuck"
 
 
-def _risk(backlog: Backlog, now_ms: int) -> tuple[Risk, int | None]:
+def _may_read_without_members(reader: Reader, track: _Track) -> bool:
+    """Consumers that assign partitions to themselves, and workers over HTTP, are no members."""
+    return not reader.subscribes and (track.read > track.older.read or track.jobs.held > 0)
+
+
+def _without_backlog(reader: Reader, position: Position, backlog: Backlog, lag: _Lag) -> Status:
+    if lag.unread:
+        return "delayed"
+    return "out-of-range" if reader.kind != "queue" and (position.offset or 0) > backlog.end else "caught-up"
+
+
+def _is_overdue(backlog: Backlog, track: _Track, now_ms: int) -> bool:
+    """Return whether a partition's records have waited longer than those of a healthy reader do."""
+    since_ms = max(_since_ms(backlog, track), track.joined_ms or 0) or now_ms
+    allowed_s = STUCK_S_MAX if track.jobs.held else min(STUCK_S_MAX, max(STUCK_S, 2 * track.waited_s))
+    turn_s = min(TURN_S_MAX, max(0.0, (track.busy_ms - since_ms) / 1000))
+    return track.is_stuck or (now_ms - since_ms) / 1000 >= allowed_s + turn_s
+
+
+def _is_crash_loop(reader: Reader, position: Position, backlog: Backlog, track: _Track, now_ms: int) -> bool:
+    """Return whether a consumer has lately come and gone without any progress in the partition."""
+    ran_s = (reader.left_ms - max(_since_ms(backlog, track), 0 if track.is_stuck else track.busy_ms)) / 1000
+    return position.offset is not None and ran_s >= RESTART_S and now_ms - reader.left_ms < 1000 * CRASH_LOOP_S
+
+
+def _risk(
+    backlog: Backlog, offsets_expire_ms: int | None, committed_ms: int | None, now_ms: int
+) -> tuple[Risk, int | None]:
+    """Return the first of the deadlines that are near."""
+    near: list[tuple[int, Risk]] = []
     if backlog.retention_ms is not None and backlog.aged_from_ms is not None:
-        expires_ms = backlog.aged_from_ms + backlog.retention_ms
-        if expires_ms - now_ms <= min(WARNING_MS_MAX, backlog.retention_ms // 2):
-            return "time", expires_ms
+        near += _if_near(backlog.aged_from_ms, backlog.aged_from_ms + backlog.retention_ms, "time", now_ms)
+    if offsets_expire_ms is not None:
+        near += _if_near(committed_ms or 0, offsets_expire_ms, "offsets", now_ms)
+    if near:
+        until_ms, risk = min(near)
+        return risk, until_ms
     return "size" if backlog.is_large else "", None
+
+
+def _if_near(from_ms: int, until_ms: int, risk: Risk, now_ms: int) -> list[tuple[int, Risk]]:
+    return [(until_ms, risk)] if until_ms - now_ms <= min(WARNING_MS_MAX, (until_ms - from_ms) // 2) else []

@@ -213,6 +213,7 @@ class ReplicaManager:
         self.on_configured: Callable[[Replica], None] = lambda replica: None
         self.on_trashed: Callable[[], None] = lambda: None
         self.on_offline: Callable[[], None] = lambda: None
+        self.on_refused: Callable[[str, ErrorCode], None] = lambda topic, error: None  # a producer's batch
         self.on_roles: Callable[[], None] = lambda: None  # called if roles were taken after ``apply_image`` returned
         # limits the bytes sent to throttled replicas
         self.leader_throttle = TokenBucket(lambda: rate_of(self.image, local, LEADER_RATE), clock)

@@ -55,6 +55,7 @@ from ..health.disk_work import DiskWork
 from ..health.monitor import HealthMonitor
 from ..health.stale_metadata import handle_probe
 from ..history.rebalances import RebalanceEvents
+from ..history.refusals import RefusalEvents
 from ..history.timeline import Timeline
 from ..http.audit_writer import AuditWriter
 from ..http.kafka_metrics import KafkaMetrics
@@ -278,6 +279,7 @@ class Components(QuorumComponents):
         self.api.history = self.history.queries
         self.history.readers = partial(history_samples, self.progress)
         self.progress.on_measured = ProgressEvents(self.timeline, self.manager.clock).note
+        self.manager.on_refused = RefusalEvents(self.timeline, self._environment.clock).note
         self.groups.on_member_change = RebalanceEvents(self.timeline, self._environment.clock).note
 
     def _surroundings(self, cluster_id: str) -> "NodeContext":

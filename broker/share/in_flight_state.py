@@ -93,6 +93,7 @@ class InFlightRecords:
         self.held = 0
         self.delayed = 0
         self.trimmed = 0  # unfinished jobs that were deleted since this state was loaded
+        self.given_up = 0  # jobs that became dead since then
         # These are in ``_jobs``, too. They count against ``locks_max``, so a dead letter topic that is unavailable
         # stops the deliveries before they pile up.
         self.archiving: dict[Offset, InFlightRecord] = {}
@@ -176,6 +177,7 @@ class InFlightRecords:
     def _dead_letter(self, offset: Offset, job: InFlightRecord, reason: str) -> None:
         """Give up on a job. It becomes dead once its dead letter is written, or at once without a dead-letter topic."""
         self.counts["dead"] += 1
+        self.given_up += 1
         self._change(offset)
         if (limits := self._limits()).dead_letters_per_topic or limits.dead_letter_topic:
             self._begin_archiving(offset, job, reason)

@@ -223,7 +223,11 @@ async def _readers(
         measured = await client.admin.list_progress()
     now_ms = client.cluster.time.now_ms()
     own = (each for each in measured.progress if each.members or each.topic not in mirrored)  # others read the source
-    findings = [finding for each in sorted(own, key=most_urgent_first) for finding in reader_problems(each, now_ms)]
+    findings = [
+        finding
+        for each in sorted(own, key=most_urgent_first)
+        for finding in reader_problems(each, now_ms, is_mirrored=each.topic in mirrored)
+    ]
     if len(findings) > READERS_MAX:
         severity = WARNING if any(each.severity == WARNING for each in findings[READERS_MAX:]) else ADVICE
         what = f"Groups have {counted(len(findings) - READERS_MAX, 'more problem')}."
@@ -233,7 +237,7 @@ async def _readers(
     return findings
 
 
-def reader_problems(progress: Progress, now_ms: int) -> Iterator[DoctorFinding]:
+def reader_problems(progress: Progress, now_ms: int, *, is_mirrored: bool = False) -> Iterator[DoctorFinding]:
     """Yield what a group has lost or may lose in a topic, and whether it makes no progress."""
     group, topic = visible(quote(progress.group)), visible(progress.topic)
     name, show = f"{visible(progress.group)} in {topic}", f"ottla group show {group}"
@@ -241,15 +245,30 @@ def reader_problems(progress: Progress, now_ms: int) -> Iterator[DoctorFinding]:
         then = f"The warning ends an hour after the group has gone on. To see the partitions: {show}"
         yield DoctorFinding(WARNING, f"{name}: {loss}", then)
     if (risk := risk_warning(progress, now_ms)) is not None:
-        keep = f"ottla topic set {topic} retention.{'bytes' if progress.risk == 'size' else 'ms'}=-1"
-        yield DoctorFinding(WARNING, f"{name}: {risk}", f"Let the group catch up, or keep the records: {keep}")
+        setting = f"retention.{'bytes' if progress.risk == 'size' else 'ms'}=-1"
+        keep = f"set {setting} in the source of the mirror." if is_mirrored else f"ottla topic set {topic} {setting}"
+        then = f"Let the group catch up, or keep the records: {keep}"
+        if progress.risk == "offsets":
+            then = f"Start its consumers before then. If nobody needs the group: ottla group rm {group}"
+        yield DoctorFinding(WARNING, f"{name}: {risk}", then)
     what = f"{name}: {visible(state_text(progress))}."
     if progress.status == "stuck":
         where = "" if progress.host is None else f" {visible(progress.client or '')} on {visible(progress.host)}"
         yield DoctorFinding(WARNING, what, f"Read the log of its consumer{where}. To see the offset: {show}")
     elif progress.status == "blocked":
         yield DoctorFinding(WARNING, what, "Find the transaction: ottla txn ls")
-    elif progress.status == "stopped" and progress.kind != "queue" and (progress.behind_s or 0) > IDLE_S:
+    elif progress.status == "out-of-range":
+        yield DoctorFinding(WARNING, what, f"Stop its consumers, and choose its offset with ottla group seek: {show}")
+    elif progress.status == "unsubscribed":
+        yield DoctorFinding(
+            ADVICE, what, f"If that is intended, delete the offsets: ottla group forget {group} {topic}"
+        )
+    elif (
+        progress.status == "stopped"
+        and progress.kind != "queue"
+        and not progress.members
+        and (progress.behind_s or 0) > IDLE_S
+    ):
         yield DoctorFinding(ADVICE, what, f"Start its consumers. If nobody needs the group: ottla group rm {group}")
 
 

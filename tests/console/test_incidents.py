@@ -126,8 +126,8 @@ def test_each_view_equals_the_ledger(scene):
 
 
 EVENTS = {
-    "shipping": "It stops making progress in orders: 3 days behind, stuck on partition 4. Its consumer is shipping-1",
-    "billing": "It stops making progress in orders: 4 days behind, no consumer",
+    "shipping": "It stops making progress in orders: stuck on partition 4. Its consumer is shipping-1",
+    "billing": "It stops making progress in orders: no consumer",
     "books": "In payments, 940 records were deleted unread.",
 }
 

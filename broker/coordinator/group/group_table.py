@@ -219,24 +219,28 @@ class GroupTable:
         read = self.read_topics(group) if committed else None
         if read is not None:
             unread = [each for each in among if each[0] not in read and each in committed and each not in orphaned]
-            records += self._expired(group_id, unread, _retention_start_ms(group), now_ms)
+            records += self._expired(group_id, unread, now_ms)
         # There is one record for each removed offset, so equal numbers mean that no offset is left.
         if group is not None and _is_unused(group) and len(records) == len(self.offsets.partitions_of(group_id)):
             records += self.forget_group(group)
         return records
 
-    def _expired(
-        self, group_id: str, unread: Collection[TopicPartitionKey], since_ms: int, now_ms: int
-    ) -> list[GroupRecord]:
-        """Return the records that deactivate old offsets. Their age counts from the commit, or a later ``since_ms``."""
-        committed, retention_ms = self.offsets.of(group_id), self.limits.retention_ms
-        state = DORMANT if retention_ms == DEFAULT_RETENTION_MS else EXPIRED
+    def _expired(self, group_id: str, unread: Collection[TopicPartitionKey], now_ms: int) -> list[GroupRecord]:
+        """Return the records that deactivate old offsets."""
+        committed = self.offsets.of(group_id)
+        state = DORMANT if self.limits.retention_ms == DEFAULT_RETENTION_MS else EXPIRED
         return [
             offsets.deactivation(OffsetCommitKey(group_id, *where), committed[where], state, self.find_topic)
             for where in unread
-            if max(committed[where].timestamp_ms, since_ms) + retention_ms <= now_ms
+            if self.expires_ms(group_id, committed[where].timestamp_ms) <= now_ms
             and not offsets.never_expires(group_id, where[0], self.find_topic)
         ]
+
+    def expires_ms(self, group_id: str, committed_ms: int) -> int:
+        """Return when an offset expires if no member reads its topic, and its kind of group expires at all."""
+        group = self.groups.get(group_id)
+        assert not isinstance(group, ShareGroupState)
+        return max(committed_ms, _retention_start_ms(group)) + self.limits.retention_ms
 
     def sweep_inactive(self, group_id: str, among: Collection[TopicPartitionKey], *, evicts: bool) -> list[GroupRecord]:
         """Return tombstones for inactive offsets in deleted topics. ``evicts`` takes all, unless the group is back."""

@@ -14,7 +14,7 @@ export const KINDS = {
   node_outlier: ['Outlier', 'warn'], node_demoted: ['Node demoted', 'bad'], node_recovered: ['Node recovered', 'good'], quorum_lost: ['Quorum lost', 'bad'], quorum_leader: ['Quorum leader', 'soft'],
   partitions_offline: ['Partitions offline', 'bad'], partitions_online: ['Partitions online', 'good'], disk_full: ['Disk full', 'bad'], disk_failed: ['Disk failed', 'bad'], disk_recovered: ['Disk recovered', 'good'],
   rebalance: ['Rebalance', 'soft'], group_stuck: ['Group stuck', 'bad'], group_stopped: ['Group stopped', 'bad'], group_expired: ['Expired unread', 'bad'], group_recovered: ['Group recovered', 'good'],
-  connector_failed: ['Connector failed', 'bad'], connector_recovered: ['Connector recovered', 'good'], change: ['Change', 'soft'],
+  jobs_dead: ['Jobs given up', 'bad'], produce_refused: ['Batch refused', 'bad'], connector_failed: ['Connector failed', 'bad'], connector_recovered: ['Connector recovered', 'good'], change: ['Change', 'soft'],
 };
 export const kindOf = (event) => KINDS[event.kind] ?? [event.kind, 'soft'];
 export const INCIDENTS = Object.keys(KINDS).filter((kind) => ['bad', 'warn'].includes(KINDS[kind][1])).join();
@@ -140,6 +140,17 @@ export const marksOf = (events = []) => events.map((event) => ({ at: event.time_
 const EventItems = ({ events, resource }) => html`<ul>${events.map((event) => html`<li>
   <div><${When} event=${event} /> <strong class=${kindOf(event)[1]}>${kindOf(event)[0]}</strong> ${![resource, 'cluster'].includes(event.resource) && html`<${Resource} event=${event} />`}</div>${textOf(event)}</li>`)}</ul>`;
 
+// A consumer in a crash loop would push everything else off a short list.
+function withoutRepeats(events) {
+  const newest = new Map();
+  for (const event of events) {
+    const key = event.kind === 'rebalance' ? event.resource : event;
+    const found = newest.get(key);
+    newest.set(key, found ? { ...found, omitted: found.omitted + 1 + event.omitted } : event);
+  }
+  return [...newest.values()];
+}
+
 // The events in the range, and the week's incidents before it, which a short range would hide.
 function Events({ events, range, resource, filter }) {
   const week = usePoll(`v1/history/events?seconds=${WEEK_S}&limit=${LISTED}&kinds=${INCIDENTS}${filter}`, 60000);
@@ -148,7 +159,7 @@ function Events({ events, range, resource, filter }) {
   const found = events.data?.events ?? [];
   return html`<section class="events" aria-label="Events"><div tabindex="0" role="group" aria-label="List of events">
     <p><strong>Events</strong> <a href=${`${link('timeline')}${resource ? `?resource=${encodeURIComponent(resource)}` : ''}`}>${found.length > LISTED ? `Show all ${found.length}${events.data.next === null ? '' : '+'}` : 'Show all'}</a></p><${Problem} error=${events.error} />
-    ${found.length > 0 ? html`<${EventItems} events=${found.slice(0, LISTED)} resource=${resource} />` : events.data && html`<p class="soft">None in this range.</p>`}
+    ${found.length > 0 ? html`<${EventItems} events=${withoutRepeats(found).slice(0, LISTED)} resource=${resource} />` : events.data && html`<p class="soft">None in this range.</p>`}
     ${earlier.length > 0 && html`<p><strong>Earlier incidents</strong></p><${EventItems} events=${earlier} resource=${resource} />`}</div></section>`;
 }
 
@@ -171,6 +182,6 @@ export const GroupHistory = ({ group }) => html`<${History} names=${['lag', 'beh
 
 export function NodeHistory({ node }) {
   const number = encodeURIComponent(String(node).replace(/^n/, ''));
-  return html`<${History} names=${['bytes_in', 'bytes_out', 'records_in', 'requests', 'produce_p99_ms', 'cpu', 'disk_used', 'under_replicated', 'lag']}
-    titles=${{ lag: 'Lag of the groups that it coordinates', under_replicated: 'Under-replicated in the cluster' }} of=${`&node=${number}`} resource=${`node:${number}`} />`;
+  return html`<${History} names=${['bytes_in', 'bytes_out', 'records_in', 'requests', 'produce_p99_ms', 'cpu', 'disk_used', 'lag']}
+    titles=${{ lag: 'Lag of the groups that it coordinates' }} of=${`&node=${number}`} resource=${`node:${number}`} />`;
 }

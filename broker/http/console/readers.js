@@ -2,7 +2,7 @@
 import { Loaded, Paged, html, link, usePoll } from './parts.js';
 import { countRate, whole } from './text.js';
 
-const TONES = { stuck: 'bad', blocked: 'bad', stopped: 'warn', paused: 'warn', unknown: 'warn', 'caught-up': 'good', delayed: 'good' };
+const TONES = { stuck: 'bad', blocked: 'bad', 'out-of-range': 'bad', stopped: 'warn', paused: 'warn', unknown: 'warn', 'caught-up': 'good', delayed: 'good' };
 const KINDS = { queue: 'queue', streams: 'Streams', connector: 'connector', retries: 'dead letters' };
 const URGENT_SHOWN = 6;
 const BEHIND_S = 60;
@@ -22,7 +22,7 @@ export function span(seconds) {
 }
 
 export const sentence = ({ summary, since_ms: since }) => summary[0].toUpperCase() + summary.slice(1) + (since === null ? '' : ` since ${moment(since)}`);
-export const toneOf = (progress) => TONES[progress.status] ?? (progress.behind_s >= BEHIND_S ? 'warn' : '');
+export const toneOf = (progress) => (TONES[progress.status] === 'good' && progress.warnings.length > 0 ? '' : TONES[progress.status]) ?? (progress.behind_s >= BEHIND_S ? 'warn' : '');
 // A sum that lacks a part says so.
 export const atLeast = (number, isComplete, show = whole) => (isComplete ? show(number) : number ? `at least ${show(number)}` : 'unknown');
 export const lagOf = (progress) => atLeast(progress.lag, !progress.unknown);
@@ -61,7 +61,7 @@ export function Readers({ topic }) {
 export function UrgentGroups({ all = false }) {
   const poll = usePoll(`v1/group-lags?limit=${URGENT_SHOWN}`);
   return html`<${Loaded} of=${poll}>${({ groups, total, has_all_groups: hasAll }) => {
-    const rows = groups.filter((each) => all || each.lag > 0 || each.warnings.length > 0);
+    const rows = groups.filter((each) => all || each.lag > 0 || each.warnings.length > 0 || each.status === 'out-of-range');
     return html`${!hasAll && html`<${MissingGroups} />`}
       ${rows.length > 0 ? html`<${Table} rows=${rows} />` : hasAll && html`<p class="soft">${all ? 'No groups yet.' : 'No group has lag.'}</p>`}
       ${rows.length === URGENT_SHOWN && total > URGENT_SHOWN && html`<p><a href=${link('groups')}>All ${whole(total)} groups</a></p>`}`;

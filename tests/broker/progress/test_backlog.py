@@ -2,10 +2,13 @@
 
 import asyncio
 import time
+from unittest.mock import patch
 
+import aiohttp
 import pytest
 
-from ottla.client import connect
+from ottla.broker.progress import tracker
+from ottla.client import OttlaError, connect
 from ottla.client.testing import cluster
 from tests.helpers.polling import until
 
@@ -122,3 +125,41 @@ async def test_a_member_of_the_sdk_has_a_host(client, protocol):
     async with client.consumer(protocol, group=protocol, start="earliest", protocol=protocol) as consumer:
         await anext(consumer)
         assert (await progress(client, protocol)).host == "127.0.0.1"
+
+
+async def events(servers, kind):
+    async with (
+        aiohttp.ClientSession() as http,
+        http.get(f"http://{servers.servers[0]}/v1/history/events?kinds={kind}") as got,
+    ):
+        return [(each["resource"], each["text"]) for each in (await got.json())["events"]]
+
+
+async def test_refused_batches_and_dead_jobs_are_in_the_timeline(servers, client):
+    await write(client, "letters", 0, 0)
+    async with client.queue("letters", group="post") as queue:
+        first = await queue.take()
+        await progress(client, "post")
+        await first.reject("no address")
+        assert await until(lambda: events(servers, "jobs_dead")) == [
+            ("group:post", "In letters, 1 job was given up lately.")
+        ]
+    async with client.producer() as producer:
+        with pytest.raises(OttlaError):
+            await producer.send("letters", b"x", timestamp_ms=int(time.time() * 1000) + 48 * HOUR_MS)
+    refused = [("topic:letters", "A leader has refused a batch with INVALID_TIMESTAMP.")]
+    assert await until(lambda: events(servers, "produce_refused")) == refused
+
+
+async def test_a_group_knows_which_topics_it_has_left_and_when_its_offsets_expire():
+    with cluster(num_partitions=1, offsets_topic_num_partitions=1, offsets_retention_minutes=60) as servers:
+        async with connect(servers) as client:
+            await write(client, "old", 0)
+            await write(client, "new", 0)
+            assert not (await progress(client, "moved", "old", 0)).risk
+            with patch.object(tracker, "_if_near", lambda _, until_ms, risk, __: [(until_ms, risk)]):
+                found = await progress(client, "moved")
+            assert (found.risk, found.expires_ms - found.progress_ms) == ("offsets", HOUR_MS)
+            async with client.consumer("new", group="moved", start="earliest") as consumer:
+                await anext(consumer)
+                assert (await client.admin.describe_group("moved")).partitions[1].progress.status == "unsubscribed"

@@ -20,7 +20,7 @@ class Watched:
     async def after(self, seconds, status, **fields):
         self.now_ms += 1000 * seconds
         progress = Progress("g", "t", None, "group", status, named=(("t", 4),), **fields)
-        await self._events.note({"g": MeasuredGroup(1, [], [progress])})
+        await self._events.note({"g": MeasuredGroup(1, [], [progress])} if status else {})
         return [(each.kind, (each.time_ms - START_MS) // 1000) for each in self._timeline.take()]
 
 
@@ -31,13 +31,14 @@ async def test_a_crash_loop_is_one_incident_that_begins_with_the_last_progress()
     for status in ("stopped", "stuck", "stopped"):
         assert await watched.after(10, status, **stalled) == []
     assert await watched.after(10, "unknown", unknown=1) == [], "an outage is no recovery"
-    assert await watched.after(10, "behind", lag=1) == [("group_recovered", 120)]
+    assert await watched.after(0, "behind", lag=1, progress_ms=START_MS) == [], "it has read nothing"
+    assert await watched.after(10, "behind", lag=1, progress_ms=START_MS + 1) == [("group_recovered", 120)]
     assert await watched.after(10, "caught-up") == []
 
 
-async def test_a_growing_loss_is_recorded_when_it_doubles_and_once_an_hour():
+async def test_a_growing_loss_is_recorded_when_it_has_grown_tenfold_and_once_an_hour():
     watched = Watched()
-    steps = ((10, 100), (10, 150), (10, 200), (10, 210), (3_600, 210), (3_600, 210))
+    steps = ((10, 100), (10, 150), (10, 1_000), (10, 1_010), (3_600, 1_010), (3_600, 1_010))
     assert [len(await watched.after(seconds, "behind", expired=count)) for seconds, count in steps] == [
         1,
         0,
@@ -46,3 +47,10 @@ async def test_a_growing_loss_is_recorded_when_it_doubles_and_once_an_hour():
         1,
         0,
     ]
+
+
+async def test_offsets_that_expire_with_lag_leave_an_event_and_those_that_move_to_another_node_do_not():
+    for seconds, events in ((60, []), (3_600, [("group_expired", 3_600)])):
+        watched = Watched()
+        await watched.after(0, "stopped", lag=5, risk="offsets", expires_ms=START_MS + 600_000)
+        assert await watched.after(seconds, None) == events

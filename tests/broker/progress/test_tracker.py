@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.broker.peers.coordinator_messages import Backlog
+from ottla.broker.peers.coordinator_messages import Backlog, JobCounts
 from ottla.broker.progress.positions import Owner, Position, Reader
 from ottla.broker.progress.tracker import GroupTracker
 from ottla.protocol.progress import summary, total, totals_by_group, warnings_of
@@ -18,7 +18,8 @@ class Story:
         self.logs = [[START_S + at for at in times] for times in partitions]
         self.kind, self.owner, self.subscribes = kind, owner, subscribes
         self.now_s, self.commits, self.starts, self.silent = START_S, {}, {}, set()
-        self.retention_s = self.open_from = None
+        self.retention_s = self.open_from = self.jobs = None
+        self.more = {}
         self.tracker = GroupTracker()
 
     def commit(self, partition, offset, ago_s=0):
@@ -34,14 +35,16 @@ class Story:
             return Backlog(start, len(log), len(log))
         is_blocked = self.open_from is not None and first >= self.open_from
         retention_ms = self.retention_s and 1000 * self.retention_s
-        return Backlog(start, len(log), first, 1000 * log[first], is_blocked, 1000 * log[first], retention_ms)
+        return Backlog(
+            start, len(log), first, 1000 * log[first], is_blocked, 1000 * log[first], retention_ms, jobs=self.jobs
+        )
 
     def after(self, seconds):
         self.now_s += seconds
         positions = [
             Position("t", n, "id", *self.commits.get(n, (None, None)), self.owner) for n in range(len(self.logs))
         ]
-        reader = Reader("g", self.kind, int(self.owner is not None), self.subscribes, positions)
+        reader = Reader("g", self.kind, int(self.owner is not None), self.subscribes, positions, **self.more)
         queries = [self.tracker.query(reader, each, reads_again=False) for each in positions]
         backlogs = [None if each.partition in self.silent else self._backlog(each) for each in queries]
         self.partitions = list(self.tracker.measure(reader, backlogs, self.now_s, 1000 * self.now_s))
@@ -190,3 +193,84 @@ def test_a_sum_of_sums_equals_the_sum_of_the_partitions():
     whole = story.after(0)
     assert totals_by_group([total(story.partitions[:3]), total(story.partitions[3:])]) == [whole]
     assert summary(whole) == "at least 7 hours behind, stuck on partitions 3, 4, 5, 6 and 2 more"
+
+
+@pytest.mark.parametrize("is_seen", [True, False])
+def test_a_crash_loop_is_stuck_since_its_beginning_also_between_its_restarts(is_seen):
+    story = Story([0] * 5, [0] * 5, owner=None)
+    story.commit(1, 2)
+    for step in range(12):
+        story.write(0, 1)
+        story.commit(0, len(story.logs[0]) - 1)
+        story.owner = ANN if is_seen and step % 2 else None
+        story.more = {"left_ms": 1000 * story.now_s}
+        found = story.after(15)
+        assert step < 4 or (found.status, found.named, found.since_ms) == ("stuck", (("t", 1),), 1000 * START_S)
+    story.owner = None
+    assert story.after(HOUR_S).status == "stopped"
+
+
+def test_a_consumer_that_stops_in_a_backlog_is_not_in_a_crash_loop():
+    story = Story([-DAY_S] * 100, [-DAY_S] * 100)
+    story.commit(1, 1)
+    for offset in range(1, 20):
+        story.commit(0, offset)
+        story.after(10)
+    story.owner, story.more = None, {"left_ms": 1000 * story.now_s}
+    assert {story.after(30).status for _ in range(30)} == {"stopped"}
+
+
+@pytest.mark.parametrize("first_s", [10, 100])
+def test_a_backlog_in_another_partition_hides_a_stuck_one_only_for_a_while_and_never_again(first_s):
+    story = Story([-DAY_S] * 1000, [-DAY_S] * 1000)
+    story.commit(0, 0)
+    story.commit(1, 1)
+    story.after(0)
+    statuses = [story.after(first_s).status]
+    for offset in range(1, 120):
+        story.commit(0, offset)
+        statuses.append(story.after(10).status)
+    assert statuses == sorted(statuses)
+    assert (statuses[0], statuses[-1]) == ("behind" if first_s < 60 else "stuck", "stuck")
+
+
+def test_a_topic_that_the_members_have_left_raises_no_alarm():
+    story = Story([-7 * DAY_S] * 5)
+    story.commit(0, 1, ago_s=7 * DAY_S)
+    story.retention_s, story.starts, story.more = 7 * DAY_S, {0: 2}, {"unsubscribed": frozenset("t")}
+    found = story.after(0)
+    assert (found.status, found.lag, found.behind_s, story.warnings()) == ("unsubscribed", 3, 0, [])
+
+
+def test_a_warning_comes_before_the_offsets_of_a_group_with_lag_expire():
+    story = Story([0], owner=None)
+    story.commit(0, 1)
+    story.more = {"offsets_expire_ms": {"t": 1000 * (START_S + 7 * DAY_S)}}
+    assert not story.after(6 * DAY_S + HOUR_S).risk, "it is caught up"
+    story.write(0, 5)
+    assert story.after(0).risk == "offsets"
+    assert story.warnings()[0].startswith("Its offsets expire in 23 hours.")
+
+
+def test_an_offset_beyond_the_end_is_not_caught_up():
+    story = Story([0] * 10)
+    story.commit(0, 500)
+    assert summary(story.after(0)).startswith("its offset is beyond the end of partition 0")
+
+
+def test_a_long_job_is_not_stuck_for_an_hour_and_dead_jobs_are_reported():
+    story = Story([0] * 3, kind="queue", subscribes=False)
+    story.commit(0, 0)
+    story.jobs = JobCounts(unfinished=3, expired=0, trimmed=0, held=1, dead=7)
+    story.after(0)
+    assert (story.after(1_000).status, story.after(HOUR_S).status) == ("behind", "stuck")
+    story.jobs = story.jobs._replace(unfinished=1, dead=9)
+    assert (story.after(10).status, story.warnings()) == ("behind", ["2 jobs were given up lately."])
+
+
+def test_a_consumer_that_returns_after_days_is_not_stuck_before_its_first_commit():
+    story = Story([-3 * DAY_S] * 5, owner=None)
+    story.commit(0, 1, ago_s=2 * DAY_S)
+    assert story.after(0).status == "stopped"
+    story.owner = ANN
+    assert [story.after(40).status for _ in range(3)] == ["behind", "behind", "stuck"]

@@ -17,10 +17,12 @@ from ottla.protocol.committed_offsets import OffsetFetchRequest
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchRequest
+from ottla.protocol.group_admin import ListGroupsRequest
 from ottla.protocol.jobs import BlockingKey, DescribeJobsRequest, DescribeJobsResponse
 from ottla.protocol.keys import AppendIfRequest, KeyLookup, ReadKeysRequest
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.protocol.produce import ProducePartition, ProduceRequest, ProduceResponse, ProduceResult
+from ottla.protocol.progress import ProgressQuery
 from ottla.protocol.requests import ErrorResponse, Request
 from ottla.protocol.schemas import SchemasRequest
 from ottla.protocol.security.requests import AddTokenRequest, ListTokensRequest, RemoveTokensRequest
@@ -89,6 +91,8 @@ def test_without_an_entry_a_user_gets_nothing(request_type: type) -> None:
     behind, request = Behind(), sample(request_type)
     if request_type in (ListTokensRequest, RemoveTokensRequest):  # with the password, users manage their own
         behind.checks.caller.login = Authentication("a", 1, token=b"digest")
+    if request_type is ListGroupsRequest:  # otherwise it is only filtered
+        request = ListGroupsRequest(progress=ProgressQuery("g"))
     if request_type is ProduceRequest:
         permitted = behind.checks.permitted(request, [memoryview(b"")])
         assert (permitted.request.partitions, permitted.batches) == ((), [])

@@ -11,10 +11,10 @@ from ottla.cli.cluster.dev_nodes import write_secret
 from ottla.cli.cluster.doctor import ADVICE, ERROR, WARNING, examine
 from ottla.cli.main import run
 from ottla.client import sync
-from ottla.client.administration.queues import QueueDescription, QueuePartition
 from ottla.client.mirrors import report_of
 from ottla.client.testing import cluster
 from ottla.protocol.mirror_state import MirrorState, Notice, Promotion
+from ottla.protocol.progress import Progress
 from tests.mirror.states import HOUR_MS, running, store
 
 from .descriptions import three, topic
@@ -61,8 +61,8 @@ def test_a_cluster_without_mirrors_gets_no_request() -> None:
 
 def test_no_remedy_sets_a_config_that_the_mirror_would_set_back() -> None:
     (finding,) = examine(three(), (topic((1, 2, 3), min_insync_replicas="1", mirror_writer="main"),), {})
-    queue = QueueDescription("jobs", "workers", (QueuePartition(0, oldest_ms=0, waiting=5, held=1),))
-    ((_, _, then),) = doctor._problems(queue, {"retention.ms": "1000", "mirror.writer": "main"}, HOUR_MS)
+    progress = Progress("workers", "jobs", None, "queue", "behind", 1, lag=5, risk="time", expires_ms=HOUR_MS)
+    ((_, _, then),) = doctor.reader_problems(progress, 0, is_mirrored=True)
     assert all("in the source" in each and "topic set" not in each for each in (finding.then, then))
 
 
