@@ -32,7 +32,7 @@ def history_samples(monitor: ProgressMonitor) -> Iterator[ReaderSample] | None:
 class _Count(NamedTuple):
     """The count in the last event of a kind, and its time."""
 
-    count: int = 0
+    total: int = 0
     at_ms: int = 0
 
 
@@ -105,7 +105,7 @@ class ProgressEvents:
         now_ms = self._clock.now_ms()
         if not count:
             return _Count()
-        if count <= last.count or (now_ms - last.at_ms < LOSS_AGAIN_MS and count < GROWTH * last.count):
+        if count <= last.total or (now_ms - last.at_ms < LOSS_AGAIN_MS and count < GROWTH * last.total):
             return last
         self._add(kind, progress, f"In {progress.topic}, {warning}")
         return _Count(count, now_ms)

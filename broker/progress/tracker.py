@@ -114,7 +114,8 @@ class GroupTracker:
         for position, backlog in zip(reader.positions, backlogs, strict=True):
             if position.owner is not None and _is_late(position, backlog, now_ms):
                 last = before.get((position.topic_id, position.partition))
-                if last is None or last.offset != position.offset:
+                is_recent = now_ms - (position.committed_ms or 0) < 1000 * STUCK_S
+                if is_recent if last is None else last.offset != position.offset:
                     member = position.owner.member
                     busy_ms[member] = max(busy_ms.get(member, 0), position.committed_ms or 0)
         for _, of_topic in groupby(zip(reader.positions, backlogs, strict=True), lambda each: each[0].topic):

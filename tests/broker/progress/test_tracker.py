@@ -264,6 +264,7 @@ def test_a_long_job_is_not_stuck_for_an_hour_and_dead_jobs_are_reported():
     story.jobs = JobCounts(unfinished=3, expired=0, trimmed=0, held=1, dead=7)
     story.after(0)
     assert (story.after(1_000).status, story.after(HOUR_S).status) == ("behind", "stuck")
+    story.commit(0, 2)
     story.jobs = story.jobs._replace(unfinished=1, dead=9)
     assert (story.after(10).status, story.warnings()) == ("behind", ["2 jobs were given up lately."])
 
