@@ -26,8 +26,9 @@ def sees_all_metrics(caller: Caller) -> bool:
     """Return whether a caller gets all series, or only its own. Raises OttlaError if it can have none."""
     if caller.mode == "trial":
         caller.note_login()
-    is_team = any(caller.is_allowed_with_any("describe", each) for each in ("topic", "group"))
-    if is_team and caller.mode != "open":  # it lacks no permission, so nothing is audited
+    # In a trial, a team is noted like any caller: it gets all series, and would lose those of the nodes in mode on.
+    if caller.is_checked and any(caller.may_with_any("describe", each) for each in ("topic", "group")):
+        # A team lacks no permission, so nothing is audited.
         return caller.may("describe", "cluster", CLUSTER)
     if caller.is_permitted("describe", "cluster", CLUSTER):
         return True
