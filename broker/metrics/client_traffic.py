@@ -32,6 +32,8 @@ IDLE_S = 60.0
 """At a limit, a client that was not seen for this long gives its place to a new one."""
 TABLES_SEARCHED = 8
 """At NODE_CLIENTS_MAX, an idle client is looked for in so many tables, in rotation."""
+SAMPLING_COMMANDS = frozenset(("ottla produce", "ottla queue put", "ottla doctor"))
+"""These read a topic only to check it, so they are not listed as its readers."""
 
 
 class ClientName(NamedTuple):
@@ -169,7 +171,7 @@ class TrafficMeters:
             now_s = self.now_s()
             if size:
                 _meter_of(topic.read, name[1], now_s).add(0, size, now_s)
-            if client is not None:
+            if client is not None and not (client.port == "sdk" and client.client in SAMPLING_COMMANDS):
                 self._meter(topic.readers, client, now_s).add(0, size, now_s)
 
     def forwarded(self, name: str, client: ClientName, records: int, size: int, *, is_write: bool) -> None:

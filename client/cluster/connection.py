@@ -59,7 +59,8 @@ def program(arguments: list[str]) -> str:
     """
     name = PurePath(arguments[0]).name if arguments else ""
     if name == "ottla":
-        name = " ".join([name, *arguments[1:2]])
+        words = 2 if arguments[1:3] == ["queue", "put"] else 1  # a producer, unlike the other commands of queues
+        name = " ".join([name, *arguments[1 : 1 + words]])
     if name.startswith("-") or not name.isascii() or not name.isprintable():  # "-c" has no file
         return VERSION
     return f"{VERSION} {name[:NAME_MAX]}".rstrip()
