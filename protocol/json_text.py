@@ -40,6 +40,20 @@ def compact(text: bytes) -> bytes:
     return msgspec.json.encode(_COMPACT.decode(text))
 
 
+def is_json(data: bytes) -> bool:
+    """Return whether ``data`` is valid JSON without numbers that overflow a double, which many parsers refuse."""
+    try:
+        msgspec.json.decode(data)
+    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        return False
+    return True
+
+
+def is_document(data: bytes) -> bool:
+    """Return whether ``data`` is a JSON object or array. Binary data can be a JSON number by chance, but not these."""
+    return data.lstrip()[:1] in (b"{", b"[") and is_json(data)
+
+
 def on_one_line(text: bytes) -> bytes:
     """Return JSON without the line breaks and indents of a formatted document. Everything else is unchanged.
 

@@ -1,5 +1,8 @@
 """Messages that carry the schema registry's HTTP requests, and helpers for subject contexts and schema id prefixes."""
 
+from collections.abc import Sequence
+from uuid import UUID
+
 import msgspec
 
 from .message import Message
@@ -75,6 +78,17 @@ def split_path(path: tuple[str, ...]) -> tuple[str, tuple[str, ...]]:
 
 MAGIC = 0
 PREFIX_SIZE = 5
+GUID_MAGIC, GUID_SIZE = 1, 17
+HEADERS = {"key": "__key_schema_id", "value": "__value_schema_id"}
+"""Some serializers write a byte 1 and the schema's GUID into a header, and nothing in front of the data."""
+
+
+def guid_in(headers: Sequence[tuple[str, bytes | None]], part: str) -> UUID | None:
+    """Return the GUID of the schema that a record's headers name for its "key" or "value", if any."""
+    given = next((value for name, value in reversed(headers) if name == HEADERS[part]), None)
+    if given is None or len(given) < GUID_SIZE or given[0] != GUID_MAGIC:
+        return None
+    return UUID(bytes=given[1:GUID_SIZE])  # Protobuf's message indexes may follow
 
 
 def prefix_of(schema_id: int) -> bytes:

@@ -15,7 +15,7 @@ from ottla.log.batch.record_decoder import DecodedColumns
 from ottla.log.batch.records import RecordBatch
 from ottla.log.config import LogConfig
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.schemas import PREFIX_SIZE, SchemasRequest, SchemasResponse, id_in
+from ottla.protocol.schemas import PREFIX_SIZE, SchemasRequest, SchemasResponse, guid_in, id_in
 from ottla.raft.metadata.config_tables import BY_BOTH, BY_RECORD
 
 from ..errors import ApiError
@@ -23,9 +23,6 @@ from ..replication.replica import Replica
 
 VALID_S = 60.0
 VALID_MAX = 10_000
-GUID_MAGIC, GUID_SIZE = 1, 17
-HEADERS = {"key": "__key_schema_id", "value": "__value_schema_id"}
-"""Some serializers write a byte 1 and the schema's GUID into a header, and nothing in front of the data."""
 
 RecordPart = Literal["key", "value"]
 SendSchemasRequest = Callable[[SchemasRequest], Awaitable[SchemasResponse]]
@@ -61,7 +58,7 @@ def _named_in_piece(columns: DecodedColumns, config: LogConfig) -> list[SchemaId
             continue
         for number, (data, headers) in enumerate(zip(contents, columns.headers, strict=True)):
             if data is not None:
-                schema = _named(data, headers, HEADERS[what])
+                schema = (headers and guid_in(headers, what)) or id_in(data)
                 found.setdefault((what, schema), SchemaIdentifier(what, schema, number))  # type: ignore[arg-type]
     return list(found.values())
 
@@ -72,15 +69,7 @@ def _named_in_data(what: RecordPart, contents: list[bytes | None]) -> Iterator[S
     first = dict(zip(reversed(prefixes), range(len(prefixes) - 1, -1, -1), strict=True))
     for prefix, number in first.items():
         if prefix is not None:
-            yield SchemaIdentifier(what, _named(prefix, (), ""), number)
-
-
-def _named(data: bytes, headers: tuple[tuple[str, bytes | None], ...], header: str) -> int | UUID | None:
-    if headers:
-        given = next((value for name, value in reversed(headers) if name == header), None)
-        if given is not None and len(given) == GUID_SIZE and given[0] == GUID_MAGIC:
-            return UUID(bytes=given[1:])
-    return id_in(data)
+            yield SchemaIdentifier(what, id_in(prefix), number)
 
 
 class SchemaValidator:

@@ -30,7 +30,7 @@ from .memory import request_memory
 from .problem import SEE_REFERENCE, json_response, problem
 from .produce import position, read_outgoing, with_warning
 from .read_options import OFFSET_MAX, data_type, typed_query
-from .record_encoding import encode_records, formats_of
+from .record_encoding import encode_by_schema, formats_of
 from .record_json import Outgoing, Posted, kind_of, show_record
 from .record_pages import LARGE_READ_BYTES, SMALL_READ_BYTES
 from .records import READ_LIMIT_DEFAULT
@@ -175,7 +175,15 @@ async def _encoded(client: Client, topic: str, key: bytes, given: Posted | None)
     if not is_raw and not id_in(key) and (await formats_of(client).of(topic)).key.is_encoded:
         hint = f"Put its stored bytes into the path, or send the record as JSON: POST /v1/topics/{topic}/records"
         raise UnencodableRecord(f"the keys of {topic} have a schema, and the key in the path has none.", hint=hint)
-    [record], warning = await encode_records(client, topic, [given])
+    if given.body.partitioner not in (None, "murmur2"):
+        raise _invalid("a key in the path is partitioned by murmur2; leave partitioner out")
+    [record], warning = await encode_by_schema(client, topic, [given])
+    if (
+        given.body.partitioner is None
+        and (placement := await formats_of(client).placement(topic)).other_partition(key) is not None
+    ):
+        remedy = "Lookups by key need murmur2: set partitioner=murmur2_random in librdkafka."
+        warning = f"{warning} {placement.warning(topic, key)} {remedy}".lstrip()
     return record, warning
 
 

@@ -1,10 +1,12 @@
-"""Encodes the JSON of requests that write records, if the topic's records have a schema."""
+"""Adapts the records of requests to their topic: encodes JSON by its schema, and checks the partitions of keys."""
 
 from collections.abc import Sequence
 from typing import NamedTuple
 from weakref import WeakKeyDictionary, proxy
 
 from ottla.client.client import Client
+from ottla.client.produce.partitioner import crc32_partition
+from ottla.client.schemas.key_placement import KeyPlacement
 from ottla.client.schemas.topic_encoder import SchemaChoice, TopicEncoder
 from ottla.client.schemas.topic_formats import Part, TopicFormats
 from ottla.client.serializers import UnencodableRecord
@@ -14,6 +16,8 @@ from .memory import DecodedBatches
 from .record_json import Data, Outgoing, Posted, SchemaReference, kind_of
 
 RAW_HINT = 'To store bytes unchanged, send them as {"type": "BINARY", "data": BASE64}.'
+CRC32_HINT = 'To keep it, add "partitioner": "crc32" to the records; "murmur2" omits this warning.'
+BY_CRC32 = "The partition was chosen by CRC-32, as librdkafka has done for the topic's other keys."
 
 _formats: WeakKeyDictionary[Client, TopicFormats] = WeakKeyDictionary()
 
@@ -26,7 +30,7 @@ def formats_of(client: Client) -> TopicFormats:
 
 
 class Encoded(NamedTuple):
-    """Records that are ready to be sent. ``warning`` names a schema of the topic that was not applied."""
+    """Records that are ready to be sent. ``warning`` is about a schema that was not applied, or about keys."""
 
     records: list[Outgoing]
     warning: str = ""
@@ -34,6 +38,26 @@ class Encoded(NamedTuple):
 
 async def encode_records(client: Client, topic: str, posted: Sequence[Posted]) -> Encoded:
     """Encode the keys and values that need it. Raises UnencodableRecord, or another OttlaError, before any is sent."""
+    records, of_schema = await encode_by_schema(client, topic, posted)
+    by_key = {at: posted[at].body.partitioner for at, it in enumerate(records) if it.key and it.partition is None}
+    is_sampled = not {None, "sampled"}.isdisjoint(by_key.values())
+    placement = await formats_of(client).placement(topic) if is_sampled else KeyPlacement()
+    count = len((await client.cluster.topic(topic, auto_create=True)).partitions) if "crc32" in by_key.values() else 0
+    warnings = {"schema": of_schema}
+    for at, partitioner in by_key.items() if count or placement.crc32_keys else ():
+        key = records[at].key or b""
+        if partitioner == "crc32":
+            records[at] = records[at]._replace(partition=crc32_partition(key, count))
+        elif partitioner != "murmur2" and (other := placement.other_partition(key)) is not None:
+            if partitioner == "sampled":
+                records[at], warnings["sampled"] = records[at]._replace(partition=other), BY_CRC32
+            elif "keys" not in warnings:
+                warnings["keys"] = f"{placement.warning(topic, key)} {CRC32_HINT}"
+    return Encoded(records, " ".join(filter(None, warnings.values())))
+
+
+async def encode_by_schema(client: Client, topic: str, posted: Sequence[Posted]) -> Encoded:
+    """Do as ``encode_records``, but leave the partitions alone."""
     if all(_is_raw(each.body.value, each.record.value) and _is_raw(each.body.key, each.record.key) for each in posted):
         return Encoded([each.record for each in posted])
     formats = formats_of(client)
@@ -60,19 +84,20 @@ def _encoded(encoder: TopicEncoder, posted: Posted) -> Outgoing:
     record, body, location = posted
     try:
         return record._replace(
-            key=_part(encoder, "key", record.key, body.key, body.key_schema),
-            value=_part(encoder, "value", record.value, body.value, body.value_schema),
+            key=_part(encoder, "key", record, body.key, body.key_schema),
+            value=_part(encoder, "value", record, body.value, body.value_schema),
         )
     except UnencodableRecord as error:
         raise UnencodableRecord(f"{location}{error.args[0]}", hint=error.hint) from error
 
 
 def _part(
-    encoder: TopicEncoder, part: Part, data: bytes | None, given: Data | None, read_with: SchemaReference | None
+    encoder: TopicEncoder, part: Part, record: Outgoing, given: Data | None, read_with: SchemaReference | None
 ) -> bytes | None:
+    data = record.key if part == "key" else record.value
     if data is None or given is None or _is_raw(given, data):
         return data
-    return encoder.encode(part, data, _choice(given, read_with), is_text=kind_of(given) == "STRING")
+    return encoder.encode(part, data, _choice(given, read_with), record.headers, is_text=kind_of(given) == "STRING")
 
 
 def _is_raw(given: Data | None, data: bytes | None) -> bool:
@@ -82,4 +107,4 @@ def _is_raw(given: Data | None, data: bytes | None) -> bool:
 def _choice(given: Data | None, read_with: SchemaReference | None) -> SchemaChoice | None:
     if given is not None and given.schema_id is not None:
         return SchemaChoice(given.schema_id, given.message, is_required=True)
-    return None if read_with is None else SchemaChoice(read_with.id, read_with.message)
+    return None if read_with is None or read_with.id is None else SchemaChoice(read_with.id, read_with.message)

@@ -9,7 +9,7 @@ import msgspec
 from ottla.client.consumer import ConsumerRecord
 from ottla.client.errors import RequestFailed
 from ottla.client.records import to_timestamp_ms
-from ottla.client.schemas.labelled import HasLabel, schema_fields
+from ottla.client.schemas.labelled import HasLabel, is_binary, schema_fields, with_header_labels
 from ottla.common.text_files import read_text
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.json_text import (
@@ -17,6 +17,7 @@ from ottla.protocol.json_text import (
     decode_base64,
     describe_decode_error,
     documents,
+    is_json,
     on_one_line,
     partition_number,
 )
@@ -48,6 +49,7 @@ def shorten(record: ConsumerRecord, cut: int | None) -> ConsumerRecord:
     """Return the record with at most ``cut`` bytes of its key, its value and each header."""
     if cut is None:
         return record
+    record = with_header_labels(record)
 
     def short(data: bytes | None) -> bytes | None:
         if data is None or len(data) <= cut:
@@ -86,9 +88,9 @@ class Data(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class SchemaReference(msgspec.Struct):
-    """The schema that a key or value had when it was read."""
+    """The schema that a key or value had when it was read. It has no ``id`` if a header names it."""
 
-    id: SchemaId
+    id: SchemaId | None = None
     message: str | None = None
 
 
@@ -115,6 +117,7 @@ class RecordBody(msgspec.Struct, forbid_unknown_fields=True):
     offset: msgspec.Raw = msgspec.field(default_factory=msgspec.Raw)
     key_schema: SchemaReference | None = None
     value_schema: SchemaReference | None = None
+    partitioner: Literal["murmur2", "crc32", "sampled"] | None = None
 
     @property
     def requires_schema(self) -> bool:
@@ -226,6 +229,7 @@ def show_record(record: ConsumerRecord, kind: DataType | None = None) -> dict[st
     With the ``kind`` STRING all text becomes strings, and with BINARY everything becomes base64. Truncated data
     also has the field ``size``, its original length in bytes.
     """
+    record = with_header_labels(record)
     return {
         "topic": record.topic,
         "partition": record.partition,
@@ -241,9 +245,10 @@ def show_record(record: ConsumerRecord, kind: DataType | None = None) -> dict[st
 def _show(data: bytes | None, kind: DataType | None) -> dict[str, Any] | None:
     if data is None:
         return None
+    kind = "BINARY" if is_binary(data) else kind
     if isinstance(data, TruncatedBytes):
         return _show_text(data, kind) | {"size": data.size}
-    if kind in (None, "JSON") and _is_json(data) and data.strip() != b"null":  # null as data means a tombstone
+    if kind in (None, "JSON") and is_json(data) and data.strip() != b"null":  # null as data means a tombstone
         return {"type": "JSON", "data": msgspec.Raw(msgspec.json.format(data, indent=-1))}
     return _show_text(data, kind)
 
@@ -255,12 +260,3 @@ def _show_text(data: bytes, kind: DataType | None) -> dict[str, Any]:
     except UnicodeDecodeError:
         pass
     return {"type": "BINARY", "data": base64.b64encode(data).decode()}
-
-
-def _is_json(data: bytes) -> bool:
-    """Return whether ``data`` is valid JSON without numbers that overflow a double, which many parsers refuse."""
-    try:
-        msgspec.json.decode(data)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
-        return False
-    return True

@@ -14,6 +14,13 @@ from ..output import Output
 SENT_AT_BYTES = 8
 
 
+class PartitionerChoice(StrEnum):
+    """The values of ``--partitioner``."""
+
+    murmur2 = "murmur2"
+    crc32 = "crc32"
+
+
 class AcksChoice(StrEnum):
     """The replicas that must have a record before it is acknowledged: Kafka's ``acks``."""
 
@@ -106,6 +113,10 @@ def produce_command(
         ),
     ] = False,
     raw: RawInputOption = False,
+    partitioner: Annotated[
+        PartitionerChoice | None,
+        typer.Option(help="Hash of keys: murmur2 as in Java, which is the default, or crc32 as in librdkafka."),
+    ] = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     """`ottla produce`: send the lines of standard input, or whole files, as records."""
@@ -116,7 +127,7 @@ def produce_command(
     options = sent._replace(key=key, files=files or [], transaction=transaction, by_schema=by_schema, raw=raw)
     if key is None:
         warn_of_word(separator, "To give all records one key, use --key.")
-    produce(servers, options)
+    produce(servers, options._replace(partitioner=None if partitioner is None else partitioner.value))
 
 
 def consume_command(

@@ -46,7 +46,7 @@ NULL = msgspec.Raw(b"null")
 class _Schema(msgspec.Struct):
     """The schema that a key or value had when it was read."""
 
-    id: Annotated[int, msgspec.Meta(ge=1, lt=1 << 32)]
+    id: Annotated[int, msgspec.Meta(ge=1, lt=1 << 32)] | None = None  # None if a header names the schema
     message: str | None = None
 
 
@@ -96,10 +96,10 @@ def parse_json_record(line: bytes) -> TextRecord:
         raise BadInputRecord(f"{error}.") from error
 
 
-def _choice(given: _Schema) -> "SchemaChoice":
+def _choice(given: _Schema) -> "SchemaChoice | None":
     from ottla.client.schemas.topic_encoder import SchemaChoice
 
-    return SchemaChoice(given.id, given.message)
+    return None if given.id is None else SchemaChoice(given.id, given.message)
 
 
 def _json_error(line: bytes, error: Exception) -> str:

@@ -42,6 +42,8 @@ from .schema_records import InputEncoder, input_encoder
 if TYPE_CHECKING:
     from ottla.client.client import Client
     from ottla.client.producer import Producer, RecordFuture
+    from ottla.client.schemas.key_placement import KeyPlacement
+    from ottla.client.schemas.topic_formats import TopicFormats
     from ottla.client.transaction import Transaction
     from ottla.common.clock import Clock
 
@@ -86,7 +88,9 @@ class _Sender(Generic[TargetT]):
         clock: "Clock",
         bar: Bar | None = None,
         encoder: InputEncoder | None = None,
+        placement: "KeyPlacement | None" = None,
     ) -> None:
+        self._placement = placement  # None once there is nothing to warn of
         self._target = target
         self._options = options
         self._fixed = fixed
@@ -140,6 +144,8 @@ class _Sender(Generic[TargetT]):
         value, key, headers, partition, timestamp_ms, _, _ = record
         if timestamp_ms is not None and (self.oldest_ms is None or timestamp_ms < self.oldest_ms):
             self.oldest_ms = timestamp_ms
+        if self._placement is not None and partition is None:
+            self._check_keys([key if self._key is None else self._key])
         return self._target.send_nowait(
             self._options.topic,
             value,
@@ -148,6 +154,14 @@ class _Sender(Generic[TargetT]):
             partition if self._options.partition is None else self._options.partition,
             timestamp_ms,
         )
+
+    def _check_keys(self, keys: Iterable[bytes | None]) -> None:
+        """Warn of the first key that goes to another partition than the topic's records imply."""
+        for key in keys:
+            if key and self._placement is not None and self._placement.other_partition(key) is not None:
+                remedy = "To keep it, use ottla produce --partitioner crc32; murmur2 omits this warning."
+                eprint(f"Warning: {self._placement.warning(self._options.topic, key)} {remedy}")
+                self._placement = None
 
     async def _wait_for_capacity(self) -> None:
         if self._waiting:
@@ -208,6 +222,8 @@ class InputSender(_Sender["Producer"]):
         if not count:
             return False
         keys = [self._key] * count if self._key is not None else None if part.keys.count(None) == count else part.keys
+        if self._placement is not None:
+            self._check_keys(keys or ())
         headers = [self._fixed] * count if self._fixed else None
         while True:
             try:
@@ -280,6 +296,7 @@ class ProduceOptions(NamedTuple):
     by_schema: bool = False
     delay_s: float | None = None  # of jobs
     raw: bool = False
+    partitioner: str | None = None  # "murmur2" or "crc32"; None is murmur2, with a warning if the topic's keys differ
 
 
 def produce(servers: str, options: ProduceOptions) -> None:
@@ -294,10 +311,14 @@ def produce(servers: str, options: ProduceOptions) -> None:
                 check_file(each.descriptor, each.make_reader())
 
         async def work(client: "Client") -> None:
-            encoder = await _encoder(client, options, inputs)
+            from ottla.client.schemas.topic_formats import TopicFormats
+
+            formats = TopicFormats(client)
+            encoder = await _encoder(formats, options, inputs)
+            placement = await _placement(formats, options)
             headers = (*fixed, *_delay_header(client, options.delay_s))
             with _bar(descriptors) as bar:
-                sending = await _send(client, options, headers, bar, inputs, encoder)
+                sending = await _send(client, options, headers, bar, inputs, encoder, placement)
             if encoder is not None:
                 encoder.report(names_schemas=not options.by_schema)
             _warn_of_delay(client, options.topic, headers, began_ms)
@@ -312,10 +333,21 @@ def _needs(options: ProduceOptions) -> list[Need]:
     return [*to_produce(options.topic), *transaction]
 
 
-async def _encoder(client: "Client", options: ProduceOptions, inputs: Sequence[ProduceInput]) -> InputEncoder | None:
+async def _placement(formats: "TopicFormats", options: ProduceOptions) -> "KeyPlacement | None":
+    """Return how the topic's keys are partitioned, if that may differ for those of the input."""
+    has_keys = options.as_json or options.key is not None or options.separator is not None
+    if not has_keys or options.partition is not None or options.partitioner is not None:
+        return None
+    placement = await formats.placement(options.topic)
+    return placement if placement.crc32_keys else None
+
+
+async def _encoder(
+    formats: "TopicFormats", options: ProduceOptions, inputs: Sequence[ProduceInput]
+) -> InputEncoder | None:
     """Return the encoder that the topic needs, if any, once it has accepted all records of the input files."""
     key = None if options.key is None else typed_bytes(options.key)
-    encoder = None if options.raw else await input_encoder(client, options.topic, key, by_schema=options.by_schema)
+    encoder = None if options.raw else await input_encoder(formats, options.topic, key, by_schema=options.by_schema)
     if encoder is None:
         return None
     for each in inputs:
@@ -333,18 +365,22 @@ async def _send(
     bar: Bar,
     inputs: Sequence[ProduceInput],
     encoder: InputEncoder | None,
+    placement: "KeyPlacement | None",
 ) -> InputSender | TransactionalInputSender:
+    from ottla.client.produce.partitioner import crc32_partition, partition_for_key
     from ottla.client.producer import report_failures_elsewhere
 
+    partitioner = crc32_partition if options.partitioner == "crc32" else partition_for_key
+    shared: dict[str, Any] = {"compression": options.compression, "partitioner": partitioner}
     if options.transaction is None:
-        async with client.producer(acks=options.acks, compression=options.compression) as producer:
+        async with client.producer(acks=options.acks, **shared) as producer:
             report_failures_elsewhere(producer)
-            sending = InputSender(producer, options, fixed, client.cluster.clock, bar, encoder)
+            sending = InputSender(producer, options, fixed, client.cluster.clock, bar, encoder, placement)
             await sending.send_all(inputs)
             return sending
     timeout_s = await _longest_transaction_s(client, options.transaction)  # it is open until the input ends
-    transaction = client.transaction(options.transaction, timeout_s=timeout_s, compression=options.compression)
-    together = TransactionalInputSender(transaction, options, fixed, client.cluster.clock, bar, encoder)
+    transaction = client.transaction(options.transaction, timeout_s=timeout_s, **shared)
+    together = TransactionalInputSender(transaction, options, fixed, client.cluster.clock, bar, encoder, placement)
     await together.send_all(inputs)
     return together
 

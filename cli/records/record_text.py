@@ -94,7 +94,7 @@ def codec_for(client: "Client", shape: str, *, raw: bool) -> Any:
 
     if shape == "json":
         return Labelled(TopicFormats(client), is_raw=raw)
-    return bytes if raw else Readable()
+    return bytes if raw else Readable(with_branches=True)
 
 
 def record_formatter(shape: str) -> "Callable[[ConsumerRecord], bytes]":
@@ -102,9 +102,16 @@ def record_formatter(shape: str) -> "Callable[[ConsumerRecord], bytes]":
     if shape == "value":
         return lambda record: (record.value or b"") + b"\n"
     if shape == "json":
-        from ottla.client.schemas.labelled import schema_fields
+        from ottla.client.schemas.labelled import is_binary, schema_fields, with_header_labels
 
-        return lambda record: show_json(record, schema_fields(record))
+        def as_json(record: "ConsumerRecord") -> bytes:
+            record = with_header_labels(record)
+            more = schema_fields(record)
+            if record.headers:
+                more |= {part: _base64(it) for part in ("key", "value") if is_binary(it := getattr(record, part))}
+            return show_json(record, more)
+
+        return as_json
     if "%" not in shape:
         raise UsageProblem(f"-o {shape!r} is not value, json or a format like '%k\\t%v\\t%o'")
     return _format(shape)
@@ -137,7 +144,11 @@ def _show_bytes(data: bytes | None) -> str | dict[str, str] | None:
     try:
         return data.decode()
     except UnicodeDecodeError:
-        return {"base64": base64.b64encode(data).decode()}
+        return _base64(data)
+
+
+def _base64(data: bytes) -> dict[str, str]:
+    return {"base64": base64.b64encode(data).decode()}
 
 
 _PLACEHOLDERS: "dict[str, Callable[[ConsumerRecord], bytes]]" = {

@@ -10,29 +10,31 @@ from .input_records import BadPart, FileReader, InputRecord, RecordParser, kept
 from .record_text import BadInputRecord
 
 if TYPE_CHECKING:
-    from ottla.client.client import Client
     from ottla.client.schemas.topic_encoder import TopicEncoder
+    from ottla.client.schemas.topic_formats import TopicFormats
 
 RAW_HINT = "To store the input unchanged, add --raw."
 
 
-async def input_encoder(client: "Client", topic: str, key: bytes | None, *, by_schema: bool) -> "InputEncoder | None":
+async def input_encoder(
+    formats: "TopicFormats", topic: str, key: bytes | None, *, by_schema: bool
+) -> "InputEncoder | None":
     """Return the encoder for a topic, or None if the topic has no schema. Raises OttlaError.
 
     ``key`` is that of all records. With ``by_schema``, values are encoded whatever the topic's records are.
     """
     from ottla.client.schemas.from_json import no_schema
     from ottla.client.schemas.topic_encoder import TopicEncoder
-    from ottla.client.schemas.topic_formats import TopicFormats
 
-    formats = TopicFormats(client)
     found = await formats.of(topic)
     if found.warning:
         eprint(f"Warning: {found.warning}")
     if by_schema:
         if not found.value.has_schema:
             raise no_schema(f"{topic}-value")
-        found = found._replace(value=found.value._replace(is_encoded=True))
+        found = found._replace(
+            value=found.value._replace(is_encoded=True, in_header="" if found.value.newest else found.value.in_header)
+        )
     return InputEncoder(TopicEncoder(topic, found, formats.labels(topic), RAW_HINT), key) if found.has_schema else None
 
 
@@ -64,8 +66,8 @@ class InputEncoder:
             record = given.record
             key, value = record.key if self._key is None else self._key, record.value
             try:
-                key = None if key is None else encode("key", key, record.key_schema)
-                value = None if value is None else encode("value", value, record.value_schema)
+                key = None if key is None else encode("key", key, record.key_schema, record.headers)
+                value = None if value is None else encode("value", value, record.value_schema, record.headers)
             except OttlaError as error:
                 raise BadInputRecord(f"{reader.location(given.line)}: {error.args[0]}", hint=error.hint) from error
             yield given._replace(record=record._replace(key=key, value=value))

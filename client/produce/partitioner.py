@@ -1,5 +1,6 @@
 """The default partitioner. It chooses the same partition for a key as the Java client; librdkafka does not."""
 
+import zlib
 from collections.abc import Callable, Sequence
 from typing import Any
 
@@ -15,6 +16,11 @@ def murmur2(data: bytes) -> int:
 def partition_for_key(key: bytes, partition_count: int) -> int:
     """Return the partition for records with this key. It changes if the topic's partition count does."""
     return key_partition(key, partition_count)
+
+
+def crc32_partition(key: bytes, partition_count: int) -> int:
+    """Return the partition that librdkafka chooses by default for a key that is not empty."""
+    return zlib.crc32(key) % partition_count
 
 
 Partitioner = Callable[[bytes, int], int]

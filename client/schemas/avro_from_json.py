@@ -181,25 +181,27 @@ _SIMPLE: dict[str, Convert] = {
 
 # --- records and containers -------------------------------------------------------------------------------------------
 
-_JSON = msgspec.json.Decoder(float_hook=Decimal)
+JSON = msgspec.json.Decoder(float_hook=Decimal)
 """Decimals keep their digits."""
+EXPLICIT = "union:"
+"""Before the name of a branch, this chooses it even if a map or a record of the union accepts ``{name: value}``."""
 
 
 def avro_writer(text: str) -> Callable[[bytes], bytes]:
     """Return a function that converts JSON to Avro with the schema ``text``. That function raises ValueError."""
     named: dict[str, Any] = {}
     schema = fastavro.parse_schema(json.loads(text), named)
-    convert = _Types(named).of(schema)
+    convert = Converters(named).of(schema)
 
     def write(data: bytes) -> bytes:
         out = BytesIO()
-        fastavro.schemaless_writer(out, schema, convert(_JSON.decode(data), LENIENT))
+        fastavro.schemaless_writer(out, schema, convert(JSON.decode(data), LENIENT))
         return out.getvalue()
 
     return write
 
 
-class _Types:
+class Converters:
     """Builds, for each type in an Avro schema, a function that converts JSON values to fastavro's input.
 
     With ``of_defaults``, the functions convert the schema's defaults, whose JSON form differs from that of records.
@@ -209,13 +211,13 @@ class _Types:
         self._named = named
         self._converters: dict[str, Convert] = {}
         self._of_defaults = of_defaults
-        self._defaults = self if of_defaults else _Types(named, of_defaults=True)
+        self._defaults = self if of_defaults else Converters(named, of_defaults=True)
         self._scalar = default_scalar if of_defaults else scalar
 
     def of(self, schema: Any) -> Convert:
         if isinstance(schema, list):
             return self._union(schema)
-        name = _name_of(schema)
+        name = name_of(schema)
         if name in self._named:
             # built lazily, since a type may contain itself
             return lambda given, exact: self._of_name(name)(given, exact)
@@ -262,30 +264,51 @@ class _Types:
 
         It chooses the first branch that converts back to exactly the given JSON, or else the first that accepts it.
 
-        A string such as "NaN" is a number only if no other type takes it.
+        A string such as "NaN" is a number only if no other type takes it. An object that no branch accepts may be
+        ``{BRANCH: value}``.
         """
-        types = [(_name_of(each), self.of(each)) for each in schema]
+        types = [(name_of(each), self.of(each)) for each in schema]
         others = [each for each in types if each[0] != "null"]
         for_strings = others if self._of_defaults else sorted(others, key=lambda each: each[0] in ("float", "double"))
         attempts = (LENIENT,) if self._of_defaults else (EXACT, LENIENT)
+
+        by_name = {} if self._of_defaults else {prefix + it[0]: it for it in others for prefix in ("", EXPLICIT)}
+
+        def bare(given: Any, attempts: tuple[bool, ...]) -> Any:
+            for is_exact in attempts:
+                for name, of_type in for_strings if type(given) is str else others:
+                    try:
+                        return name, of_type(given, is_exact)
+                    except SchemaMismatch:
+                        continue
+            return None
 
         def convert(given: Any, exact: bool) -> Any:
             if given is None and len(others) < len(types):
                 return "null", None
             if len(others) == 1:  # its own error is more specific
                 return others[0][0], others[0][1](given, exact)
-            for is_exact in (True,) if exact else attempts:
-                for name, of_type in for_strings if type(given) is str else others:
-                    try:
-                        return name, of_type(given, is_exact)
-                    except SchemaMismatch:
-                        continue
-            raise wrong(given, f"one of {', '.join(name for name, _ in types)}")
+            if (key := _only_key(given)) in by_name and (is_explicit(given) or bare(given, attempts) is None):
+                name, of_type = by_name[key]
+                return name, _inside(key, of_type, given[key], exact)
+            if (found := bare(given, (EXACT,) if exact else attempts)) is None:
+                raise wrong(given, f"one of {', '.join(name for name, _ in types)}")
+            return found
 
         return convert
 
 
-def _name_of(schema: Any) -> str:
+def _only_key(given: Any) -> str:
+    return str(next(iter(given))) if type(given) is dict and len(given) == 1 else ""
+
+
+def is_explicit(given: Any) -> bool:
+    """Return whether a JSON value has the form ``{"union:BRANCH": value}``."""
+    return _only_key(given).startswith(EXPLICIT)
+
+
+def name_of(schema: Any) -> str:
+    """Return the name of a type as a branch of a union."""
     return schema if isinstance(schema, str) else str(schema.get("name", schema["type"]))
 
 

@@ -2,10 +2,11 @@
 
 from collections.abc import Iterable
 from contextlib import suppress
-from typing import Any
+from typing import Any, NamedTuple
 
 from ottla.common.tasks import wait_at_most
-from ottla.protocol.schemas import MAGIC, id_in
+from ottla.protocol.json_text import is_document
+from ottla.protocol.schemas import HEADERS, MAGIC, guid_in, id_in
 
 from ..errors import OttlaError
 from ..records import ConsumerRecord
@@ -14,23 +15,60 @@ from .readable import LEARN_S
 from .topic_formats import PARTS, Part, SchemaLabel, SchemaLabels, TopicFormats
 
 
+class HeaderLabel(NamedTuple):
+    """The label of data whose schema is named in a header. It is not decoded, so unless it is JSON, it is binary."""
+
+    guid: str
+    header: str
+    is_binary: bool
+
+    def document(self) -> dict[str, Any]:
+        return {"guid": self.guid, "error": f"data whose schema is named in the header {self.header} is not decoded"}
+
+
 class HasLabel:
     """A key or value with the label of its schema. That is None if it lacks one in a topic that has a schema."""
 
-    label: SchemaLabel | None
+    label: SchemaLabel | HeaderLabel | None
 
 
 class _LabelledBytes(bytes, HasLabel):
-    pass
+    stored: bytes
 
 
-def labelled(data: bytes, label: SchemaLabel | None, *, has_schema: bool) -> bytes:
-    """Attach a label to data. In a topic without a schema, data that only begins like a schema id gets none."""
+def labelled(data: bytes, label: SchemaLabel | None, *, stored: bytes, has_schema: bool) -> bytes:
+    """Attach a label to the shown form of ``stored``.
+
+    In a topic without a schema, data that only begins like a schema id gets none.
+    """
     if not has_schema and (label is None or label.error):
         return data
     found = _LabelledBytes(data)
-    found.label = label
+    found.label, found.stored = label, stored
     return found
+
+
+def with_header_labels(record: ConsumerRecord[Any, Any]) -> ConsumerRecord[Any, Any]:
+    """Label the key and the value whose schema a header names. A codec cannot, since it does not see the headers.
+
+    They get their stored bytes back, which a codec has decoded if they happen to begin like a schema id.
+    """
+    if not record.headers:
+        return record
+    for part, data in zip(PARTS, (record.key, record.value), strict=True):
+        if data is None or isinstance(getattr(data, "label", None), HeaderLabel):
+            continue
+        if (guid := guid_in(record.headers, part)) is not None:
+            found = _LabelledBytes(getattr(data, "stored", data))
+            found.label = HeaderLabel(str(guid), HEADERS[part], not is_document(found))
+            record = record._replace(key=found) if part == "key" else record._replace(value=found)
+    return record
+
+
+def is_binary(data: bytes | None) -> bool:
+    """Return whether data must not be shown as text even if it is valid UTF-8, since an edit would corrupt it."""
+    label = getattr(data, "label", None)
+    return isinstance(label, HeaderLabel) and label.is_binary
 
 
 def schema_fields(record: ConsumerRecord[Any, Any]) -> dict[str, Any]:
@@ -91,4 +129,4 @@ class LabellingCodec(ClusterCodec[bytes]):
 
     def decode(self, data: bytes, /) -> bytes:
         decoded, label = self._labels.decode(data, self._part)
-        return labelled(data if self._is_raw else decoded, label, has_schema=self._has_schema)
+        return labelled(data if self._is_raw else decoded, label, stored=data, has_schema=self._has_schema)

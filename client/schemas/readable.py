@@ -20,14 +20,20 @@ LEARN_S = 5.0
 
 
 class Readable(NeedsCluster[bytes]):
-    """The codec that decodes records with a schema to JSON. Give it as ``key`` or ``value`` of a consumer."""
+    """The codec that decodes records with a schema to JSON. Give it as ``key`` or ``value`` of a consumer.
+
+    ``with_branches`` is for JSON that may be written again: see ``shown``.
+    """
+
+    def __init__(self, *, with_branches: bool = False) -> None:
+        self._with_branches = with_branches
 
     @property
     def plain(self) -> Codec[bytes]:
         return FunctionCodec(bytes, bytes)
 
     def bound(self, cluster: Cluster, what: str) -> "ReadableCodec":
-        return ReadableCodec(SchemaCache(cluster))
+        return ReadableCodec(SchemaCache(cluster), with_branches=self._with_branches)
 
 
 class JsonRow(NamedTuple):
@@ -41,7 +47,8 @@ class JsonRow(NamedTuple):
 class ReadableCodec(ClusterCodec[bytes]):
     """A read-only codec that converts Avro, Protobuf and JSON Schema records to plain JSON."""
 
-    def __init__(self, registry: SchemaCache) -> None:
+    def __init__(self, registry: SchemaCache, *, with_branches: bool = False) -> None:
+        self._with_branches = with_branches
         self._registry = registry
 
     def for_topic(self, topic: str) -> Any:
@@ -62,7 +69,7 @@ class ReadableCodec(ClusterCodec[bytes]):
         if written is None:
             return data
         try:
-            return shown(data[PREFIX_SIZE:], written)
+            return shown(data[PREFIX_SIZE:], written, with_branches=self._with_branches)
         except Exception:  # foreign bytes that happen to begin like a record with a schema
             return data
 
@@ -93,15 +100,18 @@ def _row(content: bytes, written: KnownSchema) -> JsonRow:
     return JsonRow(encode_json(found), [name for name, value in found.items() if isinstance(value, bytes)])
 
 
-def shown(content: bytes, written: KnownSchema, *, with_defaults: bool = False) -> bytes:
+def shown(content: bytes, written: KnownSchema, *, with_defaults: bool = False, with_branches: bool = False) -> bytes:
     """Convert the bytes that follow a record's schema id to JSON. Raises an error if they cannot be decoded.
 
-    ``with_defaults`` includes the fields that Protobuf omits because they have their default value.
+    ``with_defaults`` includes the fields that Protobuf omits because they have their default value. ``with_branches``
+    names the branch of an Avro union wherever the bare value would be written back to another branch.
     """
     if written.kind == "AVRO":
         from .avro import AvroFormat
+        from .avro_branches import branch_reader
 
-        return encode_json(AvroFormat(None, "").decode(content, written))
+        read = branch_reader(written.text) if with_branches else None
+        return encode_json(AvroFormat(None, "").decode(content, written) if read is None else read(content))
     if written.kind == "PROTOBUF":
         from .protobuf_json import shown as shown_message
 

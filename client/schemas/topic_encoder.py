@@ -1,13 +1,14 @@
 """Encodes the JSON that a person or a script gives for a topic whose records have a schema, or refuses it."""
 
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 from contextlib import suppress
 from functools import lru_cache
 from typing import NamedTuple
 
 import msgspec
 
-from ottla.protocol.schemas import id_in, prefix_of
+from ottla.protocol.json_text import is_document
+from ottla.protocol.schemas import HEADERS, guid_in, id_in, prefix_of
 
 from ..serializers import UnencodableRecord
 from .codec import KnownSchema
@@ -48,11 +49,22 @@ class TopicEncoder:
             each.id for each in choices if each is not None and (each.is_required or self.format.has_schema)
         )
 
-    def encode(self, part: Part, data: bytes, choice: SchemaChoice | None = None, *, is_text: bool = True) -> bytes:
+    def encode(
+        self,
+        part: Part,
+        data: bytes,
+        choice: SchemaChoice | None,
+        headers: Sequence[tuple[str, bytes | None]],
+        *,
+        is_text: bool = True,
+    ) -> bytes:
         """Return the bytes to store for JSON. Raises UnencodableRecord.
 
-        Data that begins with a schema id stays unchanged. With ``is_text``, it may also be a string without quotes.
+        Data that begins with a schema id, or whose schema the record's ``headers`` name, stays unchanged. With
+        ``is_text``, the data may also be a string without quotes.
         """
+        if headers and guid_in(headers, part) is not None:
+            return self._with_header(part, data, is_required=choice is not None and choice.is_required)
         found, chosen = self.format.of(part), None if choice is None else self._choose(part, choice)
         if id_in(data):
             return data
@@ -68,6 +80,18 @@ class TopicEncoder:
                 if choice is not None and choice.is_required:
                     raise
         return self._by_one_of(self._defaults[part], part, data, is_text)
+
+    def _with_header(self, part: Part, data: bytes, *, is_required: bool) -> bytes:
+        """Return data whose schema a header names, unless it is JSON where consumers expect Avro or Protobuf."""
+        found = self.format.of(part)
+        kinds = {each.type for each in (found.newest, *found.in_use) if each is not None}
+        is_binary = found.in_header == "binary" or (not found.in_header and kinds and "JSON" not in kinds)
+        if is_required or (is_binary and is_document(data)):
+            raise UnencodableRecord(
+                f"the header {HEADERS[part]} names the schema of the {part}, and JSON cannot be encoded in that form.",
+                hint=f"Leave the header out. {self._raw_hint}",
+            )
+        return data
 
     def _choose(self, part: Part, choice: SchemaChoice) -> SchemaLabel | None:
         """Return the label of the schema that the input names, or None if it does not apply to this topic."""
@@ -103,6 +127,13 @@ class TopicEncoder:
             raise UnencodableRecord(f"the {part} {reason}.", hint=hint)
         if reasons:
             raise UnencodableRecord(f"the {part} does not fit {'; nor '.join(reasons)}.", hint=self._raw_hint)
+        if self.format.of(part).needs_header:
+            raise UnencodableRecord(
+                f"the records of {self._topic} name the schema of their {part} in the header {HEADERS[part]}, "
+                "and JSON cannot be encoded in that form.",
+                hint="If the consumers also accept a schema id in front of the data, name the schema: --schema in a "
+                f"command, schema_id over HTTP. {self._raw_hint}",
+            )
         ids = ", ".join(str(each.id) for each in self.format.of(part).in_use)
         reason = (
             f"the {part}s of {self._topic} have the schema {ids}, which is not in the registry, or hidden from you."

@@ -9,11 +9,13 @@ topic's records decides together with the subject, for keys and values separatel
 | a record has a schema                       | any              | encoded by the subject's newest schema          |
 | a record has a schema                       | none             | encoded by the one schema in use that it fits   |
 | most have a schema id that cannot be found  | none             | refused                                         |
+| only headers name schemas                   | any, or none     | refused                                         |
 | plain records                               | any, or none     | stored as it is                                 |
 | none, since it is empty or may not be read  | Avro or Protobuf | encoded by the subject's newest schema          |
 | none                                        | JSON Schema      | stored as it is, since plain JSON may be meant  |
 
-A topic that validates schemas counts as one whose records have a schema.
+A topic that validates schemas counts as one whose records have a schema. The same sample shows how the topic's
+keys are partitioned.
 """
 
 import asyncio
@@ -24,20 +26,25 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 from ottla.common.tasks import wait_at_most
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.json_text import is_document
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.offsets import EARLIEST, LATEST
-from ottla.protocol.schemas import PREFIX_SIZE, id_in
+from ottla.protocol.schemas import PREFIX_SIZE, guid_in, id_in
 
 from ..administration.permissions import has_permission
 from ..administration.schemas import SchemaNotFound, ask_registry
 from ..cluster.metadata import Cluster
 from ..consume.offsets import list_offsets
 from ..errors import NotAuthorized, OttlaError
+from ..records import ConsumerRecord
 from .codec import KnownSchema, SchemaCache
+from .key_placement import KeyPlacement, SampledKey, placement_of
 from .readable import LEARN_S, shown
 
 Part = Literal["key", "value"]
 PARTS: tuple[Part, Part] = ("key", "value")
+InHeader = Literal["", "binary", "json"]
+"""The data of sampled records whose schema a header names: there are none, all are binary, or some are JSON."""
 
 SAMPLE_PARTITIONS, SAMPLE_RECORDS, SAMPLE_S = 4, 32, 3.0
 FRESH_S = 2.0
@@ -80,6 +87,12 @@ class PartFormat(NamedTuple):
     newest: SchemaLabel | None = None
     in_use: tuple[SchemaLabel, ...] = ()
     has_plain: bool = False  # among the sampled records
+    in_header: InHeader = ""
+
+    @property
+    def needs_header(self) -> bool:
+        """Whether the topic's consumers may expect the schema in a header, since no sampled data begins with an id."""
+        return bool(self.in_header) and not self.in_use
 
     @property
     def has_schema(self) -> bool:
@@ -88,6 +101,8 @@ class PartFormat(NamedTuple):
     @property
     def defaults(self) -> list[SchemaLabel]:
         """The schemas from which one is chosen for data that names none: the newest of each subject and message."""
+        if self.needs_header:
+            return []
         if self.newest is not None:
             subject = self.newest.subject
             used = dict.fromkeys(each.message for each in self.in_use if each.subject == subject and not each.error)
@@ -152,7 +167,7 @@ class SchemaLabels:
         if (schema := self.schemas.schema(schema_id)) is None:
             return data, label
         try:
-            return shown(data[PREFIX_SIZE:], schema), with_message(label, data, schema)
+            return shown(data[PREFIX_SIZE:], schema, with_branches=True), with_message(label, data, schema)
         except Exception:  # each format's library has its own errors
             return data, label._replace(error="the data cannot be decoded with this schema")
 
@@ -184,12 +199,21 @@ class _Sample:
 
     framed: dict[Part, list[bytes]] = field(default_factory=lambda: {part: [] for part in PARTS})
     plain: dict[Part, int] = field(default_factory=lambda: dict.fromkeys(PARTS, 0))
+    in_header: dict[Part, InHeader] = field(default_factory=dict)
+    keys: set[SampledKey] = field(default_factory=set)
     has_failed: bool = False
 
-    def add(self, part: Part, data: bytes | None) -> None:
-        if data is None:
-            return
-        if not id_in(data):
+    def add(self, record: ConsumerRecord, partition_count: int) -> None:
+        if record.key:
+            self.keys.add(SampledKey.of(record.key, record.partition, partition_count))
+        for part, data in zip(PARTS, (record.key, record.value), strict=True):
+            if data is not None:
+                self._add(part, data, has_header=guid_in(record.headers, part) is not None)
+
+    def _add(self, part: Part, data: bytes, *, has_header: bool) -> None:
+        if has_header:
+            self.in_header[part] = "json" if self.in_header.get(part) == "json" or is_document(data) else "binary"
+        elif not id_in(data):
             self.plain[part] += 1
         else:  # one record of each schema and Protobuf message type is kept whole
             seen = next((each for each in self.framed[part] if _is_like(each, data)), None)
@@ -205,11 +229,11 @@ class _Sample:
 
     @property
     def is_empty(self) -> bool:
-        return not any(self.plain.values()) and not any(self.framed.values())
+        return not any(self.plain.values()) and not any(self.framed.values()) and not self.in_header
 
     @property
     def is_plain(self) -> bool:
-        return self.plain["value"] > 0 and not any(self.framed.values())
+        return self.plain["value"] > 0 and not any(self.framed.values()) and not self.in_header
 
 
 def _is_like(kept: bytes, data: bytes) -> bool:
@@ -227,6 +251,8 @@ class _Cached:
     topic_id: str | None = None
     until_s: float = 0.0
     plain_until_s: float = 0.0
+    placement: KeyPlacement = field(default_factory=KeyPlacement)
+    placement_until_s: float = 0.0
 
 
 class TopicFormats:
@@ -278,14 +304,45 @@ class TopicFormats:
             assert cached.format is not None
             return cached.format
 
+    async def placement(self, name: str) -> KeyPlacement:
+        """Return how a topic's keys are partitioned, as far as a sample shows it. It needs no registry."""
+        cached, now = self._entry(name), self._cluster.clock.monotonic
+        known = self._cluster.known_topic(name)
+        if known is not None and len(known.partitions) == 1:
+            return KeyPlacement()
+        if now() >= cached.placement_until_s:
+            async with cached.lock:
+                if now() >= cached.placement_until_s:
+                    try:
+                        await self._newest_sample(await self._current(name, cached), cached)
+                    except OttlaError:  # the write that follows reports it
+                        cached.placement_until_s = now() + FRESH_S
+        known = self._cluster.known_topic(name)
+        is_same = known is not None and (known.topic_id, len(known.partitions)) == (
+            cached.topic_id,
+            cached.placement.partitions,
+        )
+        return cached.placement if is_same else KeyPlacement()
+
+    async def _newest_sample(
+        self, topic: TopicMetadata | None, cached: _Cached
+    ) -> tuple[_Sample, TopicMetadata | None]:
+        """Sample the newest records, and note the placement of their keys. Also returns the topic if readable."""
+        is_readable = topic is not None and await has_permission(self._cluster, "read", "topic", topic.name)
+        sample, readable = _Sample(), topic if is_readable else None
+        await self._sample(readable, sample, LATEST)
+        if topic is not None and not (sample.has_failed and sample.is_empty):
+            cached.placement = placement_of(sample.keys, len(topic.partitions) or 1)
+        is_new = readable is topic and not sample.keys and not sample.has_failed
+        cached.placement_until_s = self._cluster.clock.monotonic() + (FRESH_S if is_new else PLAIN_SAMPLE_S)
+        return sample, readable
+
     async def _look_up(self, name: str, cached: _Cached) -> bool:
         """Update ``cached.format``. Returns False if that must not be reused, since a new topic may get a schema."""
         topic, now_s = await self._current(name, cached), self._cluster.clock.monotonic()
         if now_s < cached.plain_until_s and not any(await self._subjects(name, cached.labels, is_optional=True)):
             return True
-        readable = topic if topic is not None and await has_permission(self._cluster, "read", "topic", name) else None
-        sample = _Sample()
-        await self._sample(readable, sample, LATEST)
+        sample, readable = await self._newest_sample(topic, cached)
         if sample.has_failed and sample.is_empty and cached.format is not None and cached.until_s:
             return True
         newest = await self._subjects(name, cached.labels, is_optional=sample.is_plain)
@@ -305,6 +362,7 @@ class TopicFormats:
             topic = None  # the request that follows reports it
         if (topic_id := None if topic is None else topic.topic_id) != cached.topic_id:
             cached.topic_id, cached.format, cached.plain_until_s = topic_id, None, 0.0
+            cached.placement = KeyPlacement()
         return topic
 
     async def _subjects(self, topic: str, labels: SchemaLabels, *, is_optional: bool) -> Sequence[SchemaLabel | None]:
@@ -348,8 +406,7 @@ class TopicFormats:
                         for number, offsets in ranges.items():
                             await consumer.seek(topic.name, number, offsets.start)
                         async for record in consumer.read_to_end({number: it.stop for number, it in ranges.items()}):
-                            sample.add("key", record.key)
-                            sample.add("value", record.value)
+                            sample.add(record, len(topic.partitions))
         except (OttlaError, TimeoutError):
             sample.has_failed = True
 
@@ -417,4 +474,6 @@ def _format(
         in_use = unknown
     is_validated = newest is not None and configs.get(f"confluent.{part}.schema.validation", "").lower() == "true"
     is_first = newest is not None and newest.type != "JSON" and not others
-    return PartFormat(bool(in_use) or is_validated or is_first, newest, tuple(dict.fromkeys(in_use)), others > 0)
+    in_header = sample.in_header.get(part, "")
+    is_encoded = bool(in_use or in_header) or is_validated or is_first
+    return PartFormat(is_encoded, newest, tuple(dict.fromkeys(in_use)), others > 0, in_header)

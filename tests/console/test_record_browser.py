@@ -7,7 +7,7 @@ import pytest
 
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
-from tests.helpers.confluent_records import KINDS, LONG, Confluent
+from tests.helpers.confluent_records import EVENTS, KINDS, LONG, Confluent
 
 playwright = pytest.importorskip("playwright.sync_api", reason="playwright is not installed")
 from playwright.sync_api import Locator, Page, expect  # noqa: E402
@@ -90,6 +90,46 @@ def test_records_are_written_and_edited_by_schema(page: Page, servers: LocalClus
     send(dialog)
     orders = [("ann", LONG, "tea"), ("ann", LONG, "milk"), ("bob", LONG + 2, "rice")]
     assert judge.read() == [(key, {"id": number, "item": item}) for key, number, item in orders]
+    assert kind != "JSON" or b"\n" not in judge.stored()[1][2][5:]
+
+
+def test_an_edited_union_keeps_its_branch(page: Page, servers: LocalCluster) -> None:
+    create(servers, "events", 1)
+    judge = Confluent(servers, "events")
+    judge.write([("ann", ("Refunded", {"id": 7, "item": "tea"}))], EVENTS)
+    page.goto(url(servers, "topics/events"))
+    dialog = edit(page, "tea")
+    value = dialog.get_by_label("Value (JSON)")
+    value.fill(value.input_value().replace("tea", "milk"))
+    send(dialog)
+    assert judge.read_with_names()[1] == ("Refunded", {"id": 7, "item": "milk"})
+
+
+def test_data_whose_schema_is_in_a_header_cannot_be_edited(page: Page, servers: LocalCluster) -> None:
+    create(servers, "headed", 1)
+    judge = Confluent(servers, "headed")
+    judge.write_with_header(order := {"id": 7, "item": "green tea"})
+    page.goto(url(servers, "topics/headed"))
+    expect(page.get_by_role("row").filter(has_text="ann")).to_contain_text("schema in a header")
+    dialog = edit(page, "ann")
+    expect(dialog.locator("textarea")).not_to_be_editable()
+    check_looks(page, "resend-with-schema-in-header")
+    send(dialog)
+    assert judge.read_with_headers() == [order] * 2
+
+
+def test_a_key_goes_where_librdkafka_has_put_it(page: Page, servers: LocalCluster) -> None:
+    create(servers, "customers", 6)
+    judge = Confluent(servers, "customers")
+    judge.write_bytes((b"customer-%d" % number, b"old") for number in range(12))
+    page.goto(url(servers, "topics/customers"))
+    page.get_by_role("button", name="Produce").click()
+    dialog = page.get_by_role("dialog")
+    dialog.get_by_label("Key (empty: none)").fill("customer-2")
+    dialog.get_by_role("button", name="Send", exact=True).click()
+    expect(dialog).to_contain_text("CRC-32")
+    first, second = (partition for partition, key, _ in judge.stored() if key == b"customer-2")
+    assert first == second
 
 
 def test_a_record_without_the_schema_is_marked_and_corrected(

@@ -5,7 +5,7 @@ from collections.abc import Callable, Iterable
 from typing import Any
 
 from confluent_kafka import Consumer, KafkaError, Producer, TopicPartition
-from confluent_kafka.schema_registry import Schema, SchemaRegistryClient
+from confluent_kafka.schema_registry import Schema, SchemaRegistryClient, header_schema_id_serializer
 from confluent_kafka.schema_registry.avro import AvroDeserializer, AvroSerializer
 from confluent_kafka.schema_registry.json_schema import JSONDeserializer, JSONSerializer
 from confluent_kafka.schema_registry.protobuf import ProtobufDeserializer, ProtobufSerializer
@@ -21,6 +21,7 @@ LONG = 9007199254740993
 KINDS = ("AVRO", "PROTOBUF", "JSON")
 FIELDS = [{"name": "id", "type": "long"}, {"name": "item", "type": "string"}]
 AVRO = json.dumps({"type": "record", "name": "Order", "fields": FIELDS})
+EVENTS = json.dumps([{"type": "record", "name": name, "fields": FIELDS} for name in ("Paid", "Refunded")])
 PROTOBUF = """syntax = "proto3"; package shop;
 message Other { bool flag = 1; }
 message Order { int64 id = 1; string item = 2; }"""
@@ -69,14 +70,22 @@ class Confluent:
                 serialize = JSONSerializer(JSON, registry, conf=settings)
             self.write_bytes((key_of(key, self._of_key), serialize(value, self._of_value)) for key, value in records)
 
+    def write_with_header(self, value: dict[str, Any], schema: str = AVRO) -> None:
+        """Write a record whose schema is named in a header."""
+        self._of_value.headers = []
+        self.write([("ann", value)], schema, schema_id_serializer=header_schema_id_serializer)
+
     def write_bytes(self, records: Iterable[tuple[bytes | None, bytes | None]]) -> None:
         producer = Producer(self._kafka)
         for key, value in records:
-            producer.produce(self._topic, value, key)
+            producer.produce(self._topic, value, key, headers=self._of_value.headers or [])
         assert producer.flush(TIMEOUT_S) == 0
 
     def stored(self) -> list[tuple[int, bytes | None, bytes | None]]:
         """Return the partition, key and value of all records, by partition and offset."""
+        return [(each.partition(), each.key(), each.value()) for each in self._messages()]
+
+    def _messages(self) -> list[Any]:
         consumer = Consumer({**self._kafka, "group.id": "judge", "enable.partition.eof": True, "fetch.wait.max.ms": 10})
         try:
             left = set(consumer.list_topics(self._topic, TIMEOUT_S).topics[self._topic].partitions)
@@ -85,11 +94,11 @@ class Confluent:
             while left:
                 message = consumer.poll(TIMEOUT_S)
                 if message.error() is None:
-                    found.append((message.partition(), message.key(), message.value()))
+                    found.append(message)
                 else:
                     assert message.error().code() == KafkaError._PARTITION_EOF
                     left.discard(message.partition())
-            return sorted(found, key=lambda each: each[0])
+            return sorted(found, key=lambda each: each.partition())
         finally:
             consumer.close()
 
@@ -100,13 +109,30 @@ class Confluent:
             value_of = self._deserializer(registry)
             return [(key_of(key, self._of_key), value_of(value, self._of_value)) for _, key, value in self.stored()]
 
+    def read_with_names(self) -> list[Any]:
+        """Return the Avro values, with the name of each record in a union."""
+        with SchemaRegistryClient(self._url) as registry:
+            read = AvroDeserializer(registry, return_record_name=True)
+            return [read(value, self._of_value) for _, _, value in self.stored()]
+
+    def read_with_headers(self) -> list[Any]:
+        """Return the values, decoded by the schema that a header names, or else their first bytes."""
+        with SchemaRegistryClient(self._url) as registry:
+            read = self._deserializer(registry)
+            return [
+                read(each.value(), SerializationContext(self._topic, MessageField.VALUE, each.headers()))
+                for each in self._messages()
+            ]
+
     def _deserializer(self, registry: SchemaRegistryClient) -> Callable[[Any, Any], Any]:
         if self._kind != "PROTOBUF":
             return AvroDeserializer(registry) if self._kind == "AVRO" else JSONDeserializer(None, None, registry)
         read = ProtobufDeserializer(_order_class(), {}, registry)
 
         def as_dict(data: bytes | None, context: Any) -> dict[str, Any] | None:
-            assert data is None or data[5:7] == b"\2\2"  # the deserializer does not compare the message index
+            assert (
+                data is None or context.headers or data[5:7] == b"\2\2"
+            )  # the deserializer does not compare the message index
             return None if (order := read(data, context)) is None else {"id": order.id, "item": order.item}
 
         return as_dict

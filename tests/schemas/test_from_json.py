@@ -139,6 +139,53 @@ def test_a_union_prefers_a_branch_that_keeps_the_microseconds(kind: str, logical
     assert through(writer_of([{"type": kind, "logicalType": logical}, "string"]), text) == text
 
 
+def record_of(name: str, /, **fields: Any) -> dict[str, Any]:
+    return {"type": "record", "name": name, "fields": [{"name": key, "type": it} for key, it in fields.items()]}
+
+
+TWINS = [record_of("shop.Paid", n="long"), record_of("shop.Refunded", n="long")]
+LONGS = {"type": "map", "values": "long"}
+
+
+@pytest.mark.parametrize(
+    ("schema", "value", "text"),
+    [
+        (TWINS, ("shop.Paid", {"n": 1}), {"n": 1}),
+        (TWINS, ("shop.Refunded", {"n": 1}), {"shop.Refunded": {"n": 1}}),
+        ([{"type": "enum", "name": "E", "symbols": ["A"]}, "string"], ("string", "A"), {"string": "A"}),
+        ([{"type": "enum", "name": "E", "symbols": ["A"]}, "string"], ("string", "B"), "B"),
+        (["string", "bytes"], ("bytes", b"abc"), {"bytes": "YWJj"}),
+        (["null", "int", "long"], ("long", 5), {"long": 5}),
+        (["null", "int", "long"], ("long", 2**40), 2**40),
+        (["null", "int", "long"], None, None),
+        (["float", "double"], ("double", 0.5), {"double": 0.5}),
+        (["double", "string"], ("double", math.nan), {"double": "NaN"}),
+        ([LONGS, TWINS[0]], ("shop.Paid", {"n": 1}), {"shop.Paid": {"n": 1}}),
+        (["int", "long", LONGS], ("map", {"long": 5}), {"long": 5}),
+        (["int", "long", LONGS], ("long", 5), {"union:long": 5}),
+        (["int", "long", LONGS], ("map", {"union:long": 5}), {"map": {"union:long": 5}}),
+        (
+            record_of("a.R", x={"type": "array", "items": TWINS}, y=["null", "string", "R"]),
+            {"x": [], "y": ("a.R", {"x": [("shop.Refunded", {"n": 1})], "y": None})},
+            {"x": [], "y": {"x": [{"shop.Refunded": {"n": 1}}], "y": None}},
+        ),
+    ],
+)
+def test_a_branch_is_named_only_if_it_would_be_lost(schema: Any, value: Any, text: Any) -> None:
+    content, writer = avro(schema, value), writer_of(schema)
+    found = shown(content, writer.schema, with_branches=True)
+    assert json.loads(found) == text
+    assert writer.encode(found)[PREFIX_SIZE:] == content
+
+
+@REPEATABLE
+@given(st.lists(st.sampled_from(SINGLE), min_size=2, unique_by=type_of), st.data())
+def test_a_union_comes_back_byte_for_byte(kinds: list[Kind], data: st.DataObject) -> None:
+    schema, kind = ["null", *(schema for schema, _ in kinds)], data.draw(st.sampled_from(kinds))
+    content, writer = avro(schema, (type_of(kind), data.draw(kind[1]))), writer_of(schema)
+    assert writer.encode(shown(content, writer.schema, with_branches=True))[PREFIX_SIZE:] == content
+
+
 NON_FINITE = [(math.nan, "NaN"), (math.inf, "Infinity"), (-math.inf, "-Infinity")]
 
 

@@ -31,11 +31,12 @@ function usePart(name, format, from, stored) {
   const original = from ? shown(from[name]) ?? '' : '';
   const first = name === 'value' ? pretty(original) : original;
   const label = from?.[`${name}_schema`];
+  const inHeader = Boolean(label?.guid);
   const own = label && !label.error ? label : null;
   const schemas = [...new Map([...format.schemas, ...(own ? [own] : [])].map((each) => [choiceOf(each), each])).values()];
   const [text, setText] = useState(first);
   const [chosen, setChoice] = useState(null);
-  const isReadOnly = Boolean(stored) && !own && !isStoredAsText(from[name], stored[name]);
+  const isReadOnly = Boolean(stored) && (inHeader || (!own && !isStoredAsText(from[name], stored[name])));
   const asStored = own ? choiceOf(own) : PLAIN;
   const ofTopic = !format.encoded && (format.has_plain || !schemas.length) ? PLAIN : schemas.length === 1 ? choiceOf(schemas[0]) : AUTOMATIC;
   // A value that lacks the topic's schema is corrected. An unchanged key must keep its bytes to stay the same key.
@@ -49,15 +50,20 @@ function usePart(name, format, from, stored) {
     if (isUnchanged) return JSON.stringify(stored[name]);
     if (name === 'key' ? text === '' : text.trim() === 'null') return 'null';
     const data = withLineBreaksOf(original, text);
-    if (choice !== PLAIN) return JSON.stringify({ type: 'STRING', data, ...(choice === AUTOMATIC ? {} : JSON.parse(choice)) });
+    if (choice !== PLAIN) {
+      // The node puts data of the type JSON on one line, and a JSON Schema stores its text.
+      const asJson = name === 'value' && data.includes('\n') && isJson(data);
+      const head = JSON.stringify({ type: asJson ? 'JSON' : 'STRING', ...(choice === AUTOMATIC ? {} : JSON.parse(choice)) });
+      return `${head.slice(0, -1)},"data":${asJson ? data : JSON.stringify(data)}}`;
+    }
     if (format.encoded) return JSON.stringify({ type: 'BINARY', data: base64(data) });
     return name === 'value' && isJson(data) ? `{"type":"JSON","data":${data}}` : JSON.stringify({ type: 'STRING', data });
   };
-  return { name, format, original, text, setText, schemas, choice, setChoice, hasChoice, isReadOnly, isUnchanged, body };
+  return { name, format, original, text, setText, schemas, choice, setChoice, hasChoice, isReadOnly, inHeader, isUnchanged, body };
 }
 
-function Format({ part: { name, format, original, text, schemas, choice, setChoice, hasChoice, isReadOnly } }) {
-  if (isReadOnly) return html`<p class="soft">The ${name} is binary, so it is sent unchanged.</p>`;
+function Format({ part: { name, format, original, text, schemas, choice, setChoice, hasChoice, isReadOnly, inHeader } }) {
+  if (isReadOnly) return html`<p class="soft">${inHeader ? `The schema of the ${name} is named in a header` : `The ${name} is binary`}, so ${inHeader ? `the ${name}` : 'it'} is sent unchanged.</p>`;
   return html`${hasChoice && html`<label>Schema of the ${name}<select value=${choice} onChange=${(event) => setChoice(event.target.value)} style=${{ width: '100%', minWidth: 0 }}>
       ${schemas.length !== 1 && html`<option value=${AUTOMATIC}>the one that it fits</option>`}
       ${schemas.map((each) => html`<option key=${choiceOf(each)} value=${choiceOf(each)}>${schemaName(each)}</option>`)}
@@ -83,7 +89,7 @@ export function Produce({ topic, partitions, formats, from, close, done }) {
     if (isLoading) return;
     const fields = [`"value":${value.body()}`, `"key":${key.body()}`];
     if (stored) fields.push(`"headers":${JSON.stringify(stored.headers)}`);
-    if (target !== '') fields.push(`"partition_id":${target}`);
+    fields.push(target === '' ? '"partitioner":"sampled"' : `"partition_id":${target}`);
     setSent(null);
     try {
       const response = await (await request(`v1/topics/${encodeURIComponent(topic)}/records`, { method: 'POST', body: `{${fields.join(',')}}` })).text();
@@ -107,6 +113,6 @@ export function Produce({ topic, partitions, formats, from, close, done }) {
       ${Array.from({ length: partitions }, (_, number) => html`<option key=${number} value=${number}>${number}</option>`)}</select></label>
     ${sent && html`<p class="good" role="status">Sent: partition ${sent.partition}, offset ${sent.offset}</p>`}
     ${sent?.warning && html`<p class="warn">${sent.warning}</p>`}
-    <${Command}>echo '...' | ottla produce ${topic}${target === '' ? '' : ` -p ${target}`}${!value.hasChoice ? '' : isPlain ? ' --raw' : ' --schema'}<//>
+    <${Command}>echo '...' | ottla produce ${topic}${target !== '' ? ` -p ${target}` : sent?.warning?.includes('CRC-32') ? ' --partitioner crc32' : ''}${!value.hasChoice ? '' : isPlain ? ' --raw' : ' --schema'}<//>
     <menu><button type="button" onClick=${close}>Close</button><button class="main" disabled=${isLoading}>Send</button></menu></form><//>`;
 }

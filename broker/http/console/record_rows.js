@@ -14,7 +14,7 @@ function When({ ms }) {
 }
 
 // A key or value that the topic's consumers cannot decode must not look like the others.
-const Fault = ({ schema }) => (schema === null || schema?.error) && html`<span class="bad">${schema ? 'undecodable' : 'no schema'}</span>${' '}`;
+const Fault = ({ schema }) => (schema === null || schema?.error) && html`<span class=${schema?.guid ? 'soft' : 'bad'}>${schema?.guid ? 'schema in a header' : schema ? 'undecodable' : 'no schema'}</span>${' '}`;
 
 export function RecordRows({ records, selected, open }) {
   const table = useRef(null);
@@ -37,12 +37,12 @@ export function RecordRows({ records, selected, open }) {
   }, [selected]);
   const begin = Math.min(first, Math.max(0, records.length - BEYOND));
   const end = Math.min(records.length, begin + Math.ceil(innerHeight / row.current) + 2 * BEYOND);
-  const hasSchemas = records.some((record) => record.value_schema);
+  const hasSchemas = records.some((record) => record.value_schema?.id);
   const gap = (count) => count > 0 && html`<tr aria-hidden="true" key=${`gap ${count === begin}`}><td colspan=${hasSchemas ? 6 : 5} style=${{ height: `${count * row.current}px` }}></td></tr>`;
   return html`<table class="records" ref=${table} aria-rowcount=${records.length + 1}><thead><tr><th>Time</th><th class="number small">Partition</th><th class="number small">Offset</th>${hasSchemas && html`<th class="small">Schema</th>`}<th>Key</th><th>Value</th></tr></thead>
     <tbody>${gap(begin)}${records.slice(begin, end).map((record, at) => html`<tr class="row" key=${`${record.partition}-${record.offset}`} aria-rowindex=${begin + at + 2} aria-selected=${begin + at === selected}>
       <td class="mono"><button class="plain" onClick=${() => open(record)} title=${new Date(record.timestamp).toJSON()}><${When} ms=${record.timestamp} /></button></td>
       <td class="number small">${record.partition}</td><td class="number small">${record.offset}</td>
-      ${hasSchemas && html`<td class="small soft mono" title=${record.value_schema && schemaName(record.value_schema)}>${record.value_schema && `id ${record.value_schema.id}`}</td>`}
+      ${hasSchemas && html`<td class="small soft mono" title=${record.value_schema?.id && schemaName(record.value_schema)}>${record.value_schema?.id && `id ${record.value_schema.id}`}</td>`}
       <td class="mono key"><${Fault} schema=${record.key_schema} />${(shown(record.key) ?? '–').slice(0, 40)}</td><td class="data"><${Fault} schema=${record.value_schema} />${(shown(record.value) ?? 'tombstone').slice(0, 300)}</td></tr>`)}${gap(records.length - end)}</tbody></table>`;
 }

@@ -21,6 +21,7 @@ async function save(record) {
 function Schema({ part, schema }) {
   if (schema === undefined) return null;
   if (schema === null) return html`<p class="note bad">The ${part} has no schema id, although the topic's ${part}s have a schema.</p>`;
+  if (schema.guid) return html`<p class="soft wrap">Schema of the ${part}: GUID ${schema.guid}; ${schema.error}.</p>`;
   const name = schema.subject ? html`<a href=${`${link('schemas', schema.subject)}?version=${schema.version}`}>${schemaName(schema)}</a>` : schemaName(schema);
   return html`<p class=${schema.error ? 'note bad wrap' : 'soft wrap'}>Schema of the ${part}: ${name}${schema.error && `; ${schema.error}.`}</p>`;
 }

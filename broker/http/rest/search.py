@@ -441,7 +441,7 @@ class _Search:
     async def _shown_form(self, record: ConsumerRecord) -> ConsumerRecord:
         key, value, found = record.key, record.value, self._format
         if key is not None:
-            key = labelled(*await self._keys.shown(key, "key"), has_schema=found.key.has_schema)
+            key = labelled(*await self._keys.shown(key, "key"), stored=key, has_schema=found.key.has_schema)
         if value is not None:
-            value = labelled(*await self._values.shown(value, "value"), has_schema=found.value.has_schema)
+            value = labelled(*await self._values.shown(value, "value"), stored=value, has_schema=found.value.has_schema)
         return shorten(record._replace(key=key, value=value), self._cut)

@@ -43,10 +43,10 @@ class SearchDecoder:
         self._registry_error: str | None = None
         self.lookup_s = 0.0
 
-    async def decode(self, data: bytes | None, *, with_defaults: bool = False) -> bytes | None:
+    async def decode(self, data: bytes | None, **form: bool) -> bytes | None:
         """Decode ``data`` to JSON if it begins with a schema id, or else return it unchanged. Raises Undecodable.
 
-        ``with_defaults`` includes the fields that Protobuf omits because they have their default value.
+        ``form`` has the options of ``readable.shown``.
         """
         if data is None or not (schema_id := id_in(data)):
             return data
@@ -55,8 +55,8 @@ class SearchDecoder:
         self._used.add(schema_id)
         try:
             if is_inline:
-                return shown(data[PREFIX_SIZE:], schema, with_defaults=with_defaults)
-            return await asyncio.to_thread(shown, data[PREFIX_SIZE:], schema, with_defaults=with_defaults)
+                return shown(data[PREFIX_SIZE:], schema, **form)
+            return await asyncio.to_thread(shown, data[PREFIX_SIZE:], schema, **form)
         except Exception as error:  # each format's library has its own errors
             raise Undecodable(f"cannot be decoded with schema {schema_id}: {str(error)[:200]}") from error
 
@@ -65,7 +65,7 @@ class SearchDecoder:
         if not (schema_id := id_in(data)):
             return data, None
         try:
-            decoded = await self.decode(data)
+            decoded = await self.decode(data, with_branches=True)
         except Undecodable as error:
             return data, self._labels.label(schema_id, part)._replace(error=f"the data {error}")
         schema = self._registry.schema(schema_id)

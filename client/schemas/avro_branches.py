@@ -1,0 +1,90 @@
+"""Reads Avro so that its JSON is written back to the same union branches.
+
+A union's value is bare, unless the writer in avro_from_json.py would then choose another branch. It is
+``{BRANCH: value}`` in that case, as in Avro's own JSON encoding.
+"""
+
+import itertools
+import json
+from collections.abc import Callable, Iterator
+from functools import lru_cache
+from io import BytesIO
+from typing import Any
+
+import fastavro
+
+from ottla.common.non_finite import encode_json
+
+from .avro_from_json import EXPLICIT, JSON, LENIENT, Convert, Converters, SchemaMismatch, is_explicit, name_of
+
+
+@lru_cache(maxsize=100)
+def branch_reader(text: str) -> Callable[[bytes], Any] | None:
+    """Return a function that decodes data of the schema ``text``, or None if no union has two types besides null."""
+    unions: list[list[Any]] = []
+    indexed = _indexed(json.loads(text), unions, itertools.count())
+    if all(len(each) - each.count("null") < 2 for each in unions):
+        return None
+    return _Reader(text, indexed).read
+
+
+def _indexed(schema: Any, unions: list[list[Any]], numbers: Iterator[int]) -> Any:
+    """Return a schema for the same bytes, by which fastavro reads each union as ``{INDEX: value}``.
+
+    A record with one field has the encoding of that field. The unions that are found are added to ``unions``.
+    """
+    if isinstance(schema, list):
+        unions.append(schema)
+        fields = [{"name": str(at), "type": _indexed(each, unions, numbers)} for at, each in enumerate(schema)]
+        return [{"type": "record", "name": f"_OttlaBranch{next(numbers)}", "fields": [each]} for each in fields]
+    if isinstance(schema, str):
+        return schema
+    if schema["type"] in ("record", "error"):
+        fields = [{"name": each["name"], "type": _indexed(each["type"], unions, numbers)} for each in schema["fields"]]
+        return schema | {"fields": fields}
+    part = {"array": "items", "map": "values"}.get(schema["type"])
+    return schema if part is None else schema | {part: _indexed(schema[part], unions, numbers)}
+
+
+class _Reader:
+    def __init__(self, text: str, indexed: Any) -> None:
+        self._named: dict[str, Any] = {}
+        self._schema = fastavro.parse_schema(json.loads(text), self._named)
+        self._indexed = fastavro.parse_schema(indexed)
+        self._converters = Converters(self._named)
+        self._of_unions: dict[int, Convert] = {}  # by the id() of a part of the schema
+
+    def read(self, data: bytes) -> Any:
+        return self._shown(self._schema, fastavro.schemaless_reader(BytesIO(data), self._indexed))
+
+    def _shown(self, schema: Any, value: Any) -> Any:
+        if isinstance(schema, list):
+            [(index, inner)] = value.items()
+            return self._in_union(schema, schema[int(index)], inner)
+        if not isinstance(value, dict | list):
+            return value
+        schema = self._named.get(name_of(schema), schema)
+        if isinstance(value, list):
+            return [self._shown(schema["items"], each) for each in value]
+        if schema["type"] == "map":
+            return {name: self._shown(schema["values"], each) for name, each in value.items()}
+        return {each["name"]: self._shown(each["type"], value[each["name"]]) for each in schema["fields"]}
+
+    def _in_union(self, union: list[Any], branch: Any, value: Any) -> Any:
+        """Return the shortest form of a value for which the writer chooses ``branch``."""
+        bare, name = self._shown(branch, value), name_of(branch)
+        if bare is None or len(union) - union.count("null") < 2:
+            return bare
+        if id(union) not in self._of_unions:
+            self._of_unions[id(union)] = self._converters.of(union)
+        convert = self._of_unions[id(union)]
+        try:
+            given = JSON.decode(encode_json(bare))
+            if not is_explicit(given) and convert(given, LENIENT)[0] == name:
+                return bare
+            # A map or a record may take this object as its bare value. The results are compared as text, for NaN.
+            if repr(convert({name: given}, LENIENT)) == repr(convert({EXPLICIT + name: given}, LENIENT)):
+                return {name: bare}
+        except SchemaMismatch:  # no branch can write it, so it is refused in any form
+            return bare
+        return {EXPLICIT + name: bare}
