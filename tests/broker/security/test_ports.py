@@ -206,7 +206,7 @@ QUERIES = {
     ("DELETE", "/v1/acls"): "?user=x",
 }
 LISTS = {"/v1/groups", "/v1/group-lags", "/v1/streams", "/v1/topics", "/v1/transactions", "/v1/hanging-transactions"}
-LISTS |= {"/v1/mirrors", "/v1/trash"}
+LISTS |= {"/v1/mirrors", "/v1/trash", "/v1/history/events"}
 BODIES = {
     "/v1/security": {"mode": "trial"},
     "/v1/worker-certificates": {"group": "g", "public_key": ""},
