@@ -88,6 +88,16 @@ Python's lists of free objects, which costs throughput. So the default stays whi
 """
 
 
+def _unfrozen_survivors() -> int:
+    """Return the number of objects in the oldest generation.
+
+    The list of them includes tuples that other threads are still building, and ``tuple(iterator)`` raises SystemError
+    if anything else refers to its result. So the list must be freed before another thread can run. ``map`` creates,
+    measures and frees it in one call, whereas ``len(gc.get_objects())`` allows a switch between its two calls.
+    """
+    return sum(map(len, map(gc.get_objects, [FULL])))
+
+
 class GcFreezer:
     """Hides the objects that survive a full garbage collection from later ones (``gc.freeze``), from ``start`` on."""
 
@@ -122,7 +132,7 @@ class GcFreezer:
         if phase != "stop" or not info["generation"]:
             return
         if info["generation"] != FULL:
-            if self._thawed or len(gc.get_objects(FULL)) > self._new_objects:
+            if self._thawed or _unfrozen_survivors() > self._new_objects:
                 gc.set_threshold(self._thresholds[0], self._thresholds[1], 0)
             return
         gc.set_threshold(*self._thresholds)
@@ -131,7 +141,7 @@ class GcFreezer:
             self._alive = gc.get_freeze_count()
             self._plan(self._alive)
             return
-        self._uncounted -= len(gc.get_objects(FULL))
+        self._uncounted -= _unfrozen_survivors()
         gc.freeze()
         if self._uncounted < 0:
             self._plan(gc.get_freeze_count())

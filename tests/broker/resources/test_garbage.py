@@ -1,8 +1,12 @@
 """Full collections skip objects that have survived one, until many of them may be garbage."""
 
 import gc
+import sys
+import threading
 import weakref
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor, wait
+from itertools import count
 
 import pytest
 
@@ -72,3 +76,31 @@ def test_survivors_are_frozen_before_there_are_many_and_are_not_counted_each_tim
         collections.stop()
     assert len(scanned) > 3
     assert max(scanned) < 30_000
+
+
+@pytest.mark.parametrize("call", range(4))
+@pytest.mark.parametrize("generation", [1, 2])
+def test_another_thread_can_build_a_tuple_during_a_collection(collecting, generation, call) -> None:
+    """The other thread runs after one of the calls in the collector's callback, where threads may be switched."""
+    has_begun, may_continue, calls = threading.Event(), threading.Event(), count()
+
+    def items() -> Iterator[int]:
+        has_begun.set()
+        may_continue.wait()
+        yield from range(100)
+
+    def switch(frame, event, _) -> None:
+        if event == "c_return" and next(calls) == call:
+            may_continue.set()
+            wait([built])
+
+    with ThreadPoolExecutor(1) as thread:
+        built = thread.submit(tuple, items())
+        has_begun.wait()
+        sys.setprofile(switch)
+        try:
+            gc.collect(generation)
+        finally:
+            sys.setprofile(None)
+            may_continue.set()
+    assert built.result() == tuple(range(100))
