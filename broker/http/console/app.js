@@ -1,4 +1,4 @@
-import { render } from './vendor/preact.js';
+import { render } from './preact.js';
 import { Dialog, Problem, go, html, link, useEffect, usePoll, useRefusal, useState } from './parts.js';
 import { Failed, hasLogin, logIn, logOut } from './api.js';
 import { Overview } from './overview.js';

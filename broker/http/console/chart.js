@@ -1,5 +1,5 @@
 // A line chart with axes. The pointer or the arrow keys select a value. A point is { at: milliseconds, value, partial }.
-import { html, useState } from './vendor/preact.js';
+import { html, useState } from './preact.js';
 
 const MINUTE = 60000;
 const DAY = 1440 * MINUTE;

@@ -1,5 +1,5 @@
 // The components and hooks that all screens share.
-import { html, useCallback, useLayoutEffect, useRef, useState } from './vendor/preact.js';
+import { html, useCallback, useLayoutEffect, useRef, useState } from './preact.js';
 import { get } from './api.js';
 import { Chart } from './chart.js';
 import { whole } from './text.js';
