@@ -80,7 +80,7 @@ def test_a_connector_is_seen_paused_and_removed(
         check_looks(page, "connectors/logs")
         found = page.request.get(f"http://{next(iter(servers))}/v1/connectors/logs").json()
         assert found.pop("dead_letters") == 0
-        assert found == shown(capsys, servers, "show", "logs")
+        assert found | {"progress": None} == shown(capsys, servers, "show", "logs")  # a source has no group
 
         page.get_by_role("button", name="Pause").click()
         expect(page.get_by_role("dialog")).to_contain_text("ottla connect pause logs")

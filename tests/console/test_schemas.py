@@ -78,7 +78,7 @@ def test_a_diff_has_both_texts_and_the_fewest_changes(page, servers):  # noqa: F
     pairs = [[rng.choices("abc", k=rng.randint(1, 12)) for _ in range(2)] for _ in range(200)]
     page.goto(url(servers, "overview"))
     script = """async (pairs) => {
-        const { diffLines } = await import(new URL('diff.js', document.querySelector('script[src]').src));
+        const { diffLines } = await import(new URL('diff.js', document.querySelector('script[type=module]').src));
         return JSON.stringify(pairs.map((pair) => diffLines(...pair)));
     }"""
     texts = [["\n".join(lines) for lines in pair] for pair in [*pairs, ["a" * 1_001, "b" * 1_001]]]

@@ -44,7 +44,7 @@ def test_a_deletion_is_explained_listed_and_undone(browser: Browser) -> None:  #
         expect(dialog).to_contain_text("No record of orders would go now")
         dialog.get_by_label("Type orders").fill("orders")
         dialog.get_by_role("button", name="Change the setting").click()
-        expect(page.get_by_role("cell", name="86400000")).to_be_visible()
+        expect(page.get_by_title("86400000")).to_be_visible()
 
         command("topic trim orders --to 1 -y")
         page.get_by_role("button", name="Delete", exact=True).click()
