@@ -230,7 +230,9 @@ def _first_reports(events: Iterable[Event]) -> Iterator[Event]:
     for event in events:
         if event.key:
             first_ms, nodes = reported.get(event.key, (0, set()))
-            if nodes and event.node not in nodes and event.time_ms - first_ms <= SAME_MS:
+            # A coordinator that gets a group back reports its stall again, with the same time.
+            is_repeated = event.time_ms == first_ms or event.node not in nodes
+            if nodes and is_repeated and event.time_ms - first_ms <= SAME_MS:
                 nodes.add(event.node)
                 continue
             reported[event.key] = event.time_ms, {event.node}

@@ -2,7 +2,7 @@
 
 from types import SimpleNamespace
 
-from ottla.broker.history.timeline import Timeline
+from ottla.broker.history.timeline import Timeline, merge_events
 from ottla.broker.progress.events import ProgressEvents
 from ottla.broker.progress.monitor import MeasuredGroup
 from ottla.protocol.progress import Progress
@@ -21,7 +21,8 @@ class Watched:
         self.now_ms += 1000 * seconds
         progress = Progress("g", "t", None, "group", status, named=(("t", 4),), **fields)
         await self._events.note({"g": MeasuredGroup(1, [], [progress])} if status else {})
-        return [(each.kind, (each.time_ms - START_MS) // 1000) for each in self._timeline.take()]
+        self.taken = self._timeline.take()
+        return [(each.kind, (each.time_ms - START_MS) // 1000) for each in self.taken]
 
 
 async def test_a_crash_loop_is_one_incident_that_begins_with_the_last_progress():
@@ -54,3 +55,12 @@ async def test_offsets_that_expire_with_lag_leave_an_event_and_those_that_move_t
         watched = Watched()
         await watched.after(0, "stopped", lag=5, risk="offsets", expires_ms=START_MS + 600_000)
         assert await watched.after(seconds, None) == events
+
+
+async def test_a_stall_appears_once_however_often_its_coordinator_changes():
+    reports = []
+    for _ in range(2):
+        watched = Watched()
+        await watched.after(100, "stuck", lag=3, since_ms=START_MS)
+        reports += watched.taken
+    assert (len(reports), len(merge_events([reports]))) == (2, 1)
