@@ -18,11 +18,11 @@ from .message import GroupId, Message, Name
 Status = Literal[
     "caught-up",
     "delayed",
-    "unsubscribed",
     "uncommitted",
     "unknown",
     "behind",
     "paused",
+    "unsubscribed",
     "stopped",
     "out-of-range",
     "blocked",
@@ -33,8 +33,6 @@ Risk = Literal["time", "size", "offsets", ""]
 Kind = Literal["group", "queue", "streams", "connector", "retries"]
 
 _URGENCY = {status: rank for rank, status in enumerate(get_args(Status))}
-DOUBTFUL = frozenset({"uncommitted", "unsubscribed"})
-"""The group may not want these records. They count as lag, but have no part in its age, and raise no warning."""
 STALLED = frozenset({"stuck", "blocked", "stopped"})
 NAMED_MAX = 4
 _COUNTS = attrgetter("partitions", "unknown", "lag", "expired", "dead")
@@ -174,9 +172,9 @@ def total(parts: Sequence[Progress]) -> Progress:
 
 
 def _behind_s(parts: Sequence[Progress]) -> float | None:
-    """Return the largest age among the known partitions."""
+    """Return the largest age among the known partitions. Records that a member may have skipped do not count."""
     known = [each for each in parts if each.unknown < each.partitions]
-    ages = [each.behind_s for each in known if each.status not in DOUBTFUL]
+    ages = [each.behind_s for each in known if each.status != "uncommitted"]
     return None if None in ages or not known else max((age or 0.0 for age in ages), default=0.0)
 
 
@@ -226,10 +224,9 @@ def summary(progress: Progress) -> str:
         return progress.status.replace("-", " ")
     if progress.kind == "retries":
         return f"{counted(progress.lag, 'dead letter')} not retried"
-    lag, old_topics = counted(progress.lag, noun), ", ".join(dict.fromkeys(topic for topic, _ in _named(progress)))
+    lag = counted(progress.lag, noun)
     without_age = {
         "delayed": f"caught up, with {counted(progress.lag, 'delayed job')}",
-        "unsubscribed": f"no member subscribes to {old_topics} any more, so its lag there does not matter",
         "uncommitted": f"no commit yet in {_where(progress)}, so {lag} may be unread",
         "out-of-range": f"its offset is beyond the end of {_where(progress)}, so it will skip or repeat records",
     }
@@ -246,7 +243,9 @@ def summary(progress: Progress) -> str:
 
 def cause(progress: Progress) -> str | None:
     """Return why a group makes no progress, or None if it does."""
+    topics = ", ".join(dict.fromkeys(topic for topic, _ in _named(progress)))
     return {
+        "unsubscribed": f"no member subscribes to {topics}",
         "stuck": f"stuck on {_where(progress)}",
         "blocked": f"waiting for an open transaction in {_where(progress)}",
         "stopped": "no worker" if progress.kind == "queue" else "no consumer",

@@ -90,8 +90,8 @@ class ProgressEvents:
         if progress.status not in STALLED:
             has_advanced = (progress.progress_ms or 0) > last.since_ms
             if last.status and has_advanced:
-                self._add("group_recovered", progress, f"It makes progress in {progress.topic} again.")
-            return ("", 0) if has_advanced or progress.status != "behind" else last[:2]
+                self._add("group_recovered", progress, f"Its position in {progress.topic} advances again.")
+            return ("", 0) if has_advanced or progress.status not in ("behind", "unsubscribed") else last[:2]
         since_ms = progress.since_ms or now_ms
         is_known = progress.status == last.status or (last.status and progress.status == "stopped")
         if is_known or now_ms - since_ms < 1000 * tracker.STUCK_S:

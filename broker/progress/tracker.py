@@ -13,7 +13,7 @@ from itertools import groupby
 from typing import NamedTuple
 
 from ottla.log.model import Offset, TopicId
-from ottla.protocol.progress import DOUBTFUL, STALLED, Progress, Risk, Status
+from ottla.protocol.progress import STALLED, Progress, Risk, Status
 
 from ..peers.coordinator_messages import Backlog, BacklogQuery, JobCounts
 from .positions import Position, Reader
@@ -23,8 +23,8 @@ STUCK_S, STUCK_S_MAX = 60.0, 3_600.0
 readers commit rarely."""
 TURN_S_MAX = 900.0
 """A partition waits no longer than this for its turn, while its member works off a backlog in other ones."""
-RESTART_S, CRASH_LOOP_S = 30.0, 600.0
-"""A group without members is stuck if one has run this long after the records began to wait, and this recently."""
+CRASH_LOOP_S = 600.0
+"""A group without members is stuck if they have left twice while its records waited, the last time this recently."""
 RATE_S, RATE_S_MIN = 30.0, 4.0
 """A rate covers the last one to two times RATE_S, and is unknown while it would cover less than RATE_S_MIN."""
 LOST_MS = 3_600_000
@@ -79,6 +79,8 @@ class _Track:
     dead: _Recent = field(default_factory=_Recent)
     busy_ms: int = 0  # when its member last advanced in the backlog of another partition
     joined_ms: int | None = 0  # when the group got members again; None while it has none
+    first_left_ms: int = 0  # when the members first left while the records waited
+    is_unsubscribed: bool = False  # when the group last had members
     is_stuck: bool = False  # until it advances
     waited_s: float = 0.0  # how long records had waited at the last progress
 
@@ -130,7 +132,7 @@ class GroupTracker:
                     continue
                 lag = _lag(position, backlog, before.get(key))
                 track = tracks[key] = _advance(before.get(key), reader, position, backlog, lag, now_s, now_ms)
-                _note_members(track, reader, busy_ms.get(track.member, 0), now_ms, is_new=key not in before)
+                _note_members(track, reader, position, busy_ms.get(track.member, 0), now_ms, is_new=key not in before)
                 if _may_be_at_end(position, backlog, track) and lag.unread:
                     status: Status = "behind" if is_late else "uncommitted"
                 else:
@@ -166,6 +168,8 @@ def _lag(position: Position, backlog: Backlog, track: _Track | None) -> _Lag:
     unread_from = backlog.start if position.offset is None else position.offset
     if track is not None and track.offset == position.offset and not _may_be_at_end(position, backlog, track):
         unread_from = track.first
+    elif track is None and unread_from == backlog.start - 1:
+        unread_from = backlog.start  # probably a commit marker; an earlier coordinator has reported a record
     return _Lag(backlog.end - backlog.first, max(0, backlog.start - unread_from))
 
 
@@ -182,14 +186,16 @@ def _advance(
     first = Offset(backlog.start - lag.expired) if lag.expired else backlog.first
     oldest_ms = None if lag.expired else backlog.oldest_ms
     is_idle = (backlog.first >= backlog.end and not lag.expired) or position.topic in reader.paused
+    jobs = backlog.jobs or NO_JOBS
     if track is None or backlog.end < track.newer.written:  # or the log was truncated
         counts = _Counts(now_s, 0, backlog.end)
         waiting_ms = now_ms if is_idle else _first_waiting_ms(reader, position, now_ms)
         about = position.offset, first, oldest_ms, done, lag.expired, backlog.end, member, position.committed_ms
-        return _Track(*about, waiting_ms, counts, counts, jobs=backlog.jobs or NO_JOBS)
-    gained = (
-        done - track.done - (lag.expired - track.expired) - _note_losses(track, lag, backlog.jobs or NO_JOBS, now_ms)
-    )
+        track = _Track(*about, waiting_ms, counts, counts, jobs=jobs)
+        if now_ms - position.made_ms < LOST_MS:  # so all that the leader has counted is recent
+            track.dead.add(track.jobs.dead, now_ms)
+        return track
+    gained = done - track.done - (lag.expired - track.expired) - _note_losses(track, lag, jobs, now_ms)
     if gained > 0 if reader.kind == "queue" else position.offset != track.offset:
         _note_progress(track, reader, member, max(0, gained), position.committed_ms or now_ms)
     if position.offset is None and member is not None and track.member is None:
@@ -209,12 +215,18 @@ def _first_waiting_ms(reader: Reader, position: Position, now_ms: int) -> int:
     return position.committed_ms or (now_ms if has_members else position.made_ms)
 
 
-def _note_members(track: _Track, reader: Reader, busy_ms: int, now_ms: int, *, is_new: bool) -> None:
+def _note_members(
+    track: _Track, reader: Reader, position: Position, busy_ms: int, now_ms: int, *, is_new: bool
+) -> None:
     """Note when members returned. One that is in a backlog at the first measurement may just have done so."""
     track.busy_ms = max(track.busy_ms, busy_ms)
     if not reader.members:
         track.joined_ms = None
-    elif track.joined_ms is None or (is_new and busy_ms):
+        if track.first_left_ms < max(track.waiting_ms, track.oldest_ms or 0):
+            track.first_left_ms = reader.left_ms
+        return
+    track.is_unsubscribed = position.topic in reader.unsubscribed
+    if track.joined_ms is None or (is_new and busy_ms):
         track.joined_ms = now_ms
 
 
@@ -256,7 +268,7 @@ def _progress(
     written_per_s = round((backlog.end - track.older.written) / seconds, 3) if seconds >= RATE_S_MIN else None
     since_ms = min(now_ms, _since_ms(backlog, track))
     behind_s = None if backlog.oldest_ms is None else max(0.0, (now_ms - backlog.oldest_ms) / 1000)
-    is_wanted = status not in DOUBTFUL and reader.kind != "retries"
+    is_wanted = status != "uncommitted" and reader.kind != "retries"
     offsets_expire_ms = reader.offsets_expire_ms.get(position.topic) if lag.unread else None
     risk, expires_ms = _risk(backlog, offsets_expire_ms, position.committed_ms, now_ms) if is_wanted else ("", None)
     member, client, host = position.owner or (None, None, None)
@@ -284,18 +296,18 @@ def _progress(
 def _status(reader: Reader, position: Position, backlog: Backlog, lag: _Lag, track: _Track, now_ms: int) -> Status:
     if reader.kind == "retries":
         return "behind" if lag.unread else "caught-up"
-    if position.topic in reader.unsubscribed and (lag.unread or lag.expired):
+    if track.is_unsubscribed and (lag.unread or lag.expired):
         return "unsubscribed"
     if backlog.first >= backlog.end and not lag.expired:
         return _without_backlog(reader, position, backlog, lag)
     if position.topic in reader.paused:
         return "paused"
     is_overdue = _is_overdue(backlog, track, now_ms)
-    if not reader.members and not (is_overdue and _is_crash_loop(reader, position, backlog, track, now_ms)):
+    if not reader.members and not (is_overdue and _is_crash_loop(reader, position, track, now_ms)):
         return "stopped" if is_overdue or not _may_read_without_members(reader, track) else "behind"
     if not is_overdue:
         return "behind"
-    if reader.subscribes and reader.members and position.owner is None:
+    if reader.subscribes and reader.members and position.owner is None and not track.is_stuck:
         return "stopped"
     return "blocked" if backlog.is_blocked else "stuck"
 
@@ -319,10 +331,10 @@ def _is_overdue(backlog: Backlog, track: _Track, now_ms: int) -> bool:
     return track.is_stuck or (now_ms - since_ms) / 1000 >= allowed_s + turn_s
 
 
-def _is_crash_loop(reader: Reader, position: Position, backlog: Backlog, track: _Track, now_ms: int) -> bool:
-    """Return whether a consumer has lately come and gone without any progress in the partition."""
-    ran_s = (reader.left_ms - max(_since_ms(backlog, track), 0 if track.is_stuck else track.busy_ms)) / 1000
-    return position.offset is not None and ran_s >= RESTART_S and now_ms - reader.left_ms < 1000 * CRASH_LOOP_S
+def _is_crash_loop(reader: Reader, position: Position, track: _Track, now_ms: int) -> bool:
+    """Return whether consumers have lately come and gone without any progress in the partition."""
+    is_recent = now_ms - reader.left_ms < 1000 * CRASH_LOOP_S
+    return position.offset is not None and reader.left_ms > track.first_left_ms and is_recent
 
 
 def _risk(

@@ -241,6 +241,7 @@ def reader_problems(progress: Progress, now_ms: int, *, is_mirrored: bool = Fals
     """Yield what a group has lost or may lose in a topic, and whether it makes no progress."""
     group, topic = visible(quote(progress.group)), visible(progress.topic)
     name, show = f"{visible(progress.group)} in {topic}", f"ottla group show {group}"
+    forget = f"Start a consumer of this topic. If the group has left it: ottla group forget {group} {topic}"
     if (loss := loss_warning(progress)) is not None:
         then = f"The warning ends an hour after the group has gone on. To see the partitions: {show}"
         yield DoctorFinding(WARNING, f"{name}: {loss}", then)
@@ -248,7 +249,9 @@ def reader_problems(progress: Progress, now_ms: int, *, is_mirrored: bool = Fals
         setting = f"retention.{'bytes' if progress.risk == 'size' else 'ms'}=-1"
         keep = f"set {setting} in the source of the mirror." if is_mirrored else f"ottla topic set {topic} {setting}"
         then = f"Let the group catch up, or keep the records: {keep}"
-        if progress.risk == "offsets":
+        if progress.status == "unsubscribed":
+            then = forget
+        elif progress.risk == "offsets":
             then = f"Start its consumers before then. If nobody needs the group: ottla group rm {group}"
         yield DoctorFinding(WARNING, f"{name}: {risk}", then)
     what = f"{name}: {visible(state_text(progress))}."
@@ -260,9 +263,7 @@ def reader_problems(progress: Progress, now_ms: int, *, is_mirrored: bool = Fals
     elif progress.status == "out-of-range":
         yield DoctorFinding(WARNING, what, f"Stop its consumers, and choose its offset with ottla group seek: {show}")
     elif progress.status == "unsubscribed":
-        yield DoctorFinding(
-            ADVICE, what, f"If that is intended, delete the offsets: ottla group forget {group} {topic}"
-        )
+        yield DoctorFinding(ADVICE, what, forget)
     elif (
         progress.status == "stopped"
         and progress.kind != "queue"

@@ -122,7 +122,7 @@ def test_each_view_equals_the_ledger(scene):
         for group, words in EVENTS.items():
             wait_until(lambda group=group, words=words: words in scene.open(f"groups/{group}"), f"an event of {group}")
     assert scene.command("group seek shipping --to end -y")[1]
-    wait_until(lambda: "It makes progress in orders again" in scene.open("groups/shipping"))
+    wait_until(lambda: "Its position in orders advances again" in scene.open("groups/shipping"))
 
 
 EVENTS = {

@@ -61,7 +61,7 @@ export function Skip({ group, row, close, done }) {
   return html`<${Dialog} title=${`Skip one record of ${row.topic}-${row.partition}?`} close=${close}><form onSubmit=${submit}>
     <${ClusterName} /><${Members} group=${group} /><${Problem} error=${error} />
     <p class="wrap">${group.group} will never get <a class="inline" href=${recordLink(row, first)} target="_blank">the record at offset ${first}</a>, and continues after it. Other partitions and other groups do not change.</p>
-    <p class="soft">This is the first record after the last commit. A consumer that commits now and then may fail on a later one: if its log names an offset, reset the partition to the one after it.</p>
+    <p class="soft">This is the first record after the last commit, so check it against the consumer's log. A consumer that commits now and then may fail on a later one. By default, librdkafka commits a record that its handler still works on: if it hangs, the cause is the record before, and a restart passes that without a skip.</p>
     ${now !== first && html`<p class="note bad" role="alert">The group is no longer at this record.</p>`}
     <${Undo} group=${group} /><${Command}>ottla group seek ${quoted(group.group)} --to ${row.topic}:${row.partition}:${first + 1}<//>
     <menu><button type="button" onClick=${close}>Cancel</button><button class="danger" disabled=${group.members.length > 0 || now !== first}>Skip the record</button></menu></form><//>`;

@@ -2,7 +2,7 @@
 import { Loaded, Paged, html, link, usePoll } from './parts.js';
 import { countRate, whole } from './text.js';
 
-const TONES = { stuck: 'bad', blocked: 'bad', 'out-of-range': 'bad', stopped: 'warn', paused: 'warn', unknown: 'warn', 'caught-up': 'good', delayed: 'good' };
+const TONES = { stuck: 'bad', blocked: 'bad', 'out-of-range': 'bad', stopped: 'warn', paused: 'warn', unsubscribed: 'warn', unknown: 'warn', 'caught-up': 'good', delayed: 'good' };
 const KINDS = { queue: 'queue', streams: 'Streams', connector: 'connector', retries: 'dead letters' };
 const URGENT_SHOWN = 6;
 const BEHIND_S = 60;

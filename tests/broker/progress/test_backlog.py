@@ -138,9 +138,7 @@ async def events(servers, kind):
 async def test_refused_batches_and_dead_jobs_are_in_the_timeline(servers, client):
     await write(client, "letters", 0, 0)
     async with client.queue("letters", group="post") as queue:
-        first = await queue.take()
-        await progress(client, "post")
-        await first.reject("no address")
+        await (await queue.take()).reject("no address")
         assert await until(lambda: events(servers, "jobs_dead")) == [
             ("group:post", "In letters, 1 job was given up lately.")
         ]

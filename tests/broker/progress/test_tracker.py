@@ -234,12 +234,30 @@ def test_a_backlog_in_another_partition_hides_a_stuck_one_only_for_a_while_and_n
     assert (statuses[0], statuses[-1]) == ("behind" if first_s < 60 else "stuck", "stuck")
 
 
-def test_a_topic_that_the_members_have_left_raises_no_alarm():
+def test_a_topic_that_no_member_reads_is_named_also_during_a_restart_and_keeps_its_warnings():
     story = Story([-7 * DAY_S] * 5)
     story.commit(0, 1, ago_s=7 * DAY_S)
-    story.retention_s, story.starts, story.more = 7 * DAY_S, {0: 2}, {"unsubscribed": frozenset("t")}
-    found = story.after(0)
-    assert (found.status, found.lag, found.behind_s, story.warnings()) == ("unsubscribed", 3, 0, [])
+    story.retention_s, story.more = 7 * DAY_S + HOUR_S, {"unsubscribed": frozenset("t")}
+    assert summary(story.after(0)) == "7 days behind, no member subscribes to t"
+    for _ in range(3):
+        story.owner, story.more = None, {"left_ms": 1000 * story.now_s}
+        found = story.after(30)
+        assert (found.status, found.risk) == ("unsubscribed", "time")
+
+
+def test_a_consumer_that_was_killed_once_is_stopped_although_its_session_outlived_it():
+    story = Story([0] * 5)
+    story.commit(0, 1)
+    story.after(45)
+    story.owner, story.more = None, {"left_ms": 1000 * story.now_s}
+    assert {story.after(10).status for _ in range(20)} == {"stopped"}
+
+
+def test_a_new_coordinator_takes_one_deleted_offset_for_a_commit_marker():
+    story = Story([0] * 5)
+    story.commit(0, 4)
+    story.starts[0] = 5
+    assert [(story.after(100).status, story.warnings()) for _ in range(2)] == [("caught-up", [])] * 2
 
 
 def test_a_warning_comes_before_the_offsets_of_a_group_with_lag_expire():
