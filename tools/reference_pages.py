@@ -189,15 +189,17 @@ def _of_packages(*packages):
 def metric_sections():
     """Return the metrics by the heading of their section."""
     from ottla.broker.metrics.kafka_names import FAMILIES
+    from ottla.broker.progress.metrics import FAMILIES as OF_GROUPS
     from ottla.connect.metrics import COUNTERS, GAUGES
 
     remote = "ottla_remote_KIND_requests", "gauge", "Requests to the remote store: read, create, list or delete"
+    groups = [(name, "gauge", text) for name, text in OF_GROUPS.items()]
     tasks = [
         (f"ottla_connect_{name}", "counter" if name in COUNTERS else "gauge", text)
         for name, text in (COUNTERS | GAUGES).items()
     ]
     return {
-        "A node: /metrics": [*_of_packages("broker", "log", "raft"), remote],
+        "A node: /metrics": [*_of_packages("broker", "log", "raft"), *groups, remote],
         "A node, under Kafka's names: /metrics/kafka": [(name, *rest) for name, rest in FAMILIES.items()],
         "Connect: /metrics": [*_of_packages("connect"), *tasks],
         "A streams worker: /metrics": _of_packages("streams"),
