@@ -135,6 +135,12 @@ EVENTS = {
 QUICK = ("http_cluster", "http_group_lags", "http_topics", "metrics", "kafka_metrics", "topics_page", "overview_page")
 
 
+def leads_all(scene, topic):
+    """A dying node's vote may still commit its own fencing. Then the last node leads, and knows, every partition."""
+    found = scene.get(f"v1/topics/{topic}")
+    return found is not None and {partition["leader"] for partition in found["partitions"]} == {1}
+
+
 def test_no_view_is_wrong_while_nodes_fail(scene):
     with ExitStack() as members:
         cause_incidents(scene, members)
@@ -144,7 +150,7 @@ def test_no_view_is_wrong_while_nodes_fail(scene):
     all_views_know(scene, "one node has failed", ignored=("status",))
     scene.servers.kill(3)
     no_view_is_wrong(scene, "the second node fails", QUICK)
-    wait_until(lambda: VIEWS["topics_page"](scene)["orders", "records"] == UNKNOWN)
+    wait_until(lambda: VIEWS["topics_page"](scene)["orders", "records"] == UNKNOWN or leads_all(scene, "orders"))
     check_looks(scene.page, "incident/outage")
     pages = [name for name in VIEWS if name.endswith("_page")]
     others = VIEWS.keys() - pages
