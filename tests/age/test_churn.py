@@ -42,6 +42,9 @@ BOUNDED = {
     "a timer's duration": "Timers.* TimerHandle Context",
     "the eviction of fetch sessions": "FetchSession* SessionPartition *._fetch_sessions",
     "the deletion of directories": "Stray *._strays *._due_s PosixPath",
+    "the end of a step of the history": "Combined.*",
+    "the history's kinds and tiers": "HistoryStore._by_tier",
+    "the refill of an event's token bucket": "Timeline._allowances _Allowance",
     "the sink's files, which stay": "FileSink.* TopicPartition",
 }
 """What may grow in so short a run, by the limit that ends its growth."""

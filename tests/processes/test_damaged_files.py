@@ -8,7 +8,7 @@ import pytest
 
 from ottla.client.client import connect
 from tests.helpers.polling import until
-from tests.simulation.damage.files import HARMS, REAL_KINDS, harmed, unknown_kinds
+from tests.simulation.damage.files import HARMS, HISTORY, REAL_KINDS, harmed, kind_of, unknown_kinds
 
 from .harness import Cluster, NodeProcess
 
@@ -52,8 +52,8 @@ async def test_a_secured_node_replaces_its_other_files(tmp_path: Path, harm: str
         files = await secure(node, ca, plain_text=False)
         assert not unknown_kinds(files), "add these kinds of files to the matrix of damage"
 
-        for name in REAL_KINDS:
-            data = harmed(harm, name, [older[name], files[name]], Random(name))
+        for name in (*REAL_KINDS, *(name for name in files if kind_of(name) == HISTORY)):
+            data = harmed(harm, name, [older.get(name, b""), files[name]], Random(name))
             if data is None:
                 (node.directory / name).unlink()
             else:

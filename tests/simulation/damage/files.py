@@ -55,6 +55,9 @@ KINDS = (
 REAL_KINDS = ("last-time", "lock", "login-required", "tls/ca.pem", "tls/node.pem")
 """The kinds that only real or single nodes have (tests/processes/test_damaged_files.py)."""
 
+HISTORY = "history/*"
+"""The files of the history, whose names depend on the time. The same test damages all of them."""
+
 UNFINISHED = (".tmp", ".cleaned", ".swap")
 """Suffixes of files that are being written. The tests with power cuts cover them."""
 
@@ -65,12 +68,14 @@ def kind_of(name: str) -> str:
         return "logs/P/N.*.deleted"
     if name.endswith(".keys"):
         return KEY_RUN
+    if name.startswith("history/"):
+        return HISTORY
     return sub(r"\d+", "N", sub(r"^logs/[^/]+/", "logs/P/", name))
 
 
 def unknown_kinds(names: Iterable[str]) -> set[str]:
     """Return the kinds of these files that the matrix lacks."""
-    known = {kind.split()[0] for kind in (*KINDS, *REAL_KINDS)}
+    known = {kind.split()[0] for kind in (*KINDS, *REAL_KINDS, HISTORY)}
     return {kind_of(name) for name in names if not name.endswith(UNFINISHED)} - known
 
 
