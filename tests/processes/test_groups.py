@@ -4,6 +4,7 @@ import asyncio
 import contextlib
 import io
 import json
+import re
 import urllib.error
 import urllib.request
 from pathlib import Path
@@ -57,13 +58,8 @@ async def test_a_group_is_set_shown_kept_and_removed(tmp_path: Path) -> None:
         shown = json.loads(output)
         assert (code, shown["lag"], shown["state"], shown["members"]) == (0, 3, "Empty", [])
         assert [(p["partition"], p["committed"], p["end"]) for p in shown["partitions"]] == [(0, 2, 5), (1, 0, 0)]
-        assert (await ottla(node, "group", "ls"))[1].split("\n")[1].split()[:5] == [
-            "billing",
-            "classic",
-            "Empty",
-            "0",
-            "3",
-        ]
+        row = (await ottla(node, "group", "ls"))[1].split("\n")[1]
+        assert re.fullmatch(r"billing classic Empty 0 3 \d+ (s|min|minutes?)", " ".join(row.split()))
         assert await asyncio.to_thread(get, node, "/v1/groups") == {
             "groups": [{"group": "billing", "type": "classic", "state": "Empty", "members": 0, "protocol_type": ""}],
             "unanswered": [],

@@ -36,7 +36,7 @@ async def records_in(scene: Scene, member: Member) -> float:
     return 5 * sum(filter(None, (await series(scene, member, "t")).series["records_in"]))
 
 
-def told(found: list[Event]) -> list[str]:
+def summaries(found: list[Event]) -> list[str]:
     return [f"{event.kind} {event.resource}" for event in found]
 
 
@@ -59,11 +59,13 @@ def test_the_last_node_has_the_history_of_all(seed: int) -> None:
         await asyncio.sleep(15)
         for member in scene.members:
             assert await records_in(scene, member) == pytest.approx(50, abs=0.5)
-            assert told(await events(scene, member, "node_started")).count(f"node_started node:{names[1][1:]}") == 2
+            assert (
+                summaries(await events(scene, member, "node_started")).count(f"node_started node:{names[1][1:]}") == 2
+            )
         crashes = [it for it in await events(scene, first, "node_failed") if it.resource == f"node:{names[1][1:]}"]
         assert "ended without a shutdown" in crashes[0].text
         assert abs(crashes[0].time_ms - lost.time_ms) < 15_000
-        assert told(await events(scene, first, "quorum_lost", "quorum_leader"))[-1] == "quorum_leader cluster"
+        assert summaries(await events(scene, first, "quorum_lost", "quorum_leader"))[-1] == "quorum_leader cluster"
 
     play(story, seed)
 
