@@ -563,6 +563,10 @@ class GroupsApi:
     async def _open_queue(self, request: OpenQueueRequest) -> GroupResponse:
         defaults = self._queue_defaults
         try:
+            group = self._coordinator.shard_of(request.group_id).state.groups.get(request.group_id)
+            progress = group.progress.values() if isinstance(group, ShareGroupState) else ()
+            if set(request.topics) - {each.name for each in progress if not each.deleting}:
+                await self.confirm_coordinator()  # the start is final, and another node may have just configured it
             async with (
                 defaults.opening(request, is_for_kafka=False)
                 if defaults
