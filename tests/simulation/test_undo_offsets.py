@@ -88,3 +88,16 @@ def test_saved_offsets_are_bounded_and_expire(monkeypatch):
     monkeypatch.setattr(undo, "UNDO_MS", 10_000)
     monkeypatch.setattr(eviction, "REMEMBERED_MAX", 0)
     run(story)
+
+
+def test_a_queue_that_expires_during_its_deletion_counts_as_deleted(monkeypatch):
+    async def story(cluster, client):
+        async with client.queue("t", group="q"):
+            pass
+        initializer = cluster.running()[0].node.components.groups.initializer
+        monkeypatch.setattr(initializer, "wait", lambda *_: asyncio.sleep(3))  # longer than the check for expiry
+        await client.admin.delete_group("q")
+        with pytest.raises(OttlaError, match="no group"):
+            await client.admin.delete_group("q")
+
+    run(story)

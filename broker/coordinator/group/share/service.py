@@ -125,8 +125,13 @@ class ShareService:
 
     async def delete(self, group_id: str, *, validate_only: bool = False) -> OffsetDeleteResponse:
         """Delete a group and its share state. Raises ApiError."""
+        has_begun = False
 
         def decide(shard: GroupCoordinatorContext, waiter: Any) -> GroupResult:
+            nonlocal has_begun
+            if has_begun and group_id not in shard.state:  # it has expired since its share state was removed
+                return GroupResult([], [(waiter, OffsetDeleteResponse(ErrorCode.NONE))])
+            has_begun = True
             return shard.state.share.delete(group_id, waiter, validate_only=validate_only)
 
         return await self._decide_until_stored(OffsetDeleteRequest(group_id, ()), decide, OffsetDeleteResponse)
