@@ -36,22 +36,16 @@ cdef class TrafficMeters:
     cdef i64 _listed
     cdef object _exists
 
-    @cython.locals(topic=TopicMeters, now_s=double)
+    @cython.locals(topic=TopicMeters, meter=Meter, now_s=double)
     cpdef wrote(self, name, client, i64 records, i64 size)
 
-    @cython.locals(topic=TopicMeters, now_s=double)
+    @cython.locals(topic=TopicMeters, meter=Meter, now_s=double)
     cpdef served(self, name, client, i64 size)
 
     @cython.locals(topic=TopicMeters)
     cdef TopicMeters _topic(self, name)
 
-    @cython.locals(meter=Meter)
-    cdef Meter _meter(self, ClientTable table, client, double now_s)
     cdef Meter _admit(self, ClientTable table, client, double now_s)
 
     @cython.locals(meter=Meter, oldest_s=double)
     cdef bint _evict(self, ClientTable table, double now_s) except -1
-
-
-@cython.locals(meter=Meter)
-cdef Meter _meter_of(dict meters, partition, double now_s)

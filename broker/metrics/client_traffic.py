@@ -157,28 +157,33 @@ class TrafficMeters:
 
     def wrote(self, name: TopicPartition, client: ClientName | None, records: int, size: int) -> None:
         """Count records that were appended to a partition. ``client`` is None if a node has sent them."""
-        topic = self._topic(name[0])
+        topic = self.topics.get(name[0]) or self._topic(name[0])
         if topic is not None:
             now_s = self.now_s()
-            _meter_of(topic.written, name[1], now_s).add(records, size, now_s)
+            meter = topic.written.get(name[1]) or topic.written.setdefault(name[1], Meter(now_s))
+            meter.add(records, size, now_s)
             if client is not None:
-                self._meter(topic.producers, client, now_s).add(records, size, now_s)
+                meter = topic.producers.meters.get(client) or self._admit(topic.producers, client, now_s)
+                meter.add(records, size, now_s)
 
     def served(self, name: TopicPartition, client: ClientName | None, size: int) -> None:
         """Count a read of a partition, which may have found nothing. ``client`` is None for a node."""
-        topic = self._topic(name[0])
+        topic = self.topics.get(name[0]) or self._topic(name[0])
         if topic is not None:
             now_s = self.now_s()
             if size:
-                _meter_of(topic.read, name[1], now_s).add(0, size, now_s)
+                meter = topic.read.get(name[1]) or topic.read.setdefault(name[1], Meter(now_s))
+                meter.add(0, size, now_s)
             if client is not None and not (client.port == "sdk" and client.client in SAMPLING_COMMANDS):
-                self._meter(topic.readers, client, now_s).add(0, size, now_s)
+                meter = topic.readers.meters.get(client) or self._admit(topic.readers, client, now_s)
+                meter.add(0, size, now_s)
 
     def forwarded(self, name: str, client: ClientName, records: int, size: int, *, is_write: bool) -> None:
         """Count what this node has written to a topic, or read from it, for a client of its own."""
         if (topic := self._topic(name)) is not None:
             now_s = self.now_s()
-            self._meter(topic.producers if is_write else topic.readers, client, now_s).add(records, size, now_s)
+            table = topic.producers if is_write else topic.readers
+            (table.meters.get(client) or self._admit(table, client, now_s)).add(records, size, now_s)
 
     def forget(self, name: str) -> None:
         """Drop the meters of a deleted topic."""
@@ -201,10 +206,6 @@ class TrafficMeters:
         if topic is None and self._exists(name):  # a request may complete after its topic was deleted
             topic = self.topics[name] = TopicMeters()
         return topic
-
-    def _meter(self, table: ClientTable, client: ClientName, now_s: float) -> Meter:
-        meter = table.meters.get(client)
-        return self._admit(table, client, now_s) if meter is None else meter
 
     def _admit(self, table: ClientTable, client: ClientName, now_s: float) -> Meter:
         """Return a new meter for the client, or the table's ``unlisted`` if there is no place."""
@@ -247,10 +248,3 @@ class TrafficMeters:
         table.unlisted.absorb(table.meters.pop(oldest))
         self._listed -= 1
         return True
-
-
-def _meter_of(meters: dict[int, Meter], partition: int, now_s: float) -> Meter:
-    meter = meters.get(partition)
-    if meter is None:
-        meter = meters[partition] = Meter(now_s)
-    return meter
