@@ -40,7 +40,7 @@ def topic_app() -> typer.Typer:
     app.command(
         "show",
         help="Show a topic's settings, its partitions with their rates, and who writes and reads it.",
-        epilog=examples("ottla topic show orders", "ottla topic show orders -a", "ottla topic show orders --keys 3"),
+        epilog=examples("ottla topic show orders", "ottla topic show orders --keys 3"),
     )(_show)
     app.command(
         "set",

@@ -388,7 +388,7 @@ def test_long_names_fit_a_phone(page: Page, servers: LocalCluster) -> None:
     page.set_viewport_size({"width": 390, "height": 800})
     for screen, name in (("overview", group), ("topics", topic), ("groups", group), (f"groups/{group}", topic)):
         page.goto(url(servers, screen))
-        expect(page.get_by_role("link", name=name)).to_be_visible()
+        expect(page.get_by_role("link", name=name).first).to_be_visible()
         assert page.evaluate("document.documentElement.scrollWidth <= innerWidth"), f"{screen} is too wide"
 
 

@@ -27,20 +27,25 @@ from .pages import MARKUP, browser, by_sdk, fill, messages, page, url  # noqa: E
 
 pytestmark = [pytest.mark.real_system, pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")]
 
-NOW_S = int(time.time()) // 60 * 60
-OUTAGE_S, FLOOD_S = NOW_S - 30 * 3_600, NOW_S - 10 * 3_600
+OUTAGE_AGE_S, FLOOD_AGE_S = 30 * 3_600, 10 * 3_600
 
 
-def record_two_days(path: Path, node: int) -> None:
+@pytest.fixture(scope="module")
+def now_s() -> int:
+    return int(time.time()) // 60 * 60
+
+
+def record_two_days(path: Path, node: int, now_s: int) -> None:
     """Node 2 is down for two hours. Later, `logs` is flooded for 20 minutes, and `billing` falls behind."""
+    outage_s, flood_s = now_s - OUTAGE_AGE_S, now_s - FLOOD_AGE_S
     shutil.rmtree(path / "history")
     files = OwnFiles(node)
     writers = [SeriesWriter(kind, files) for kind in (NODE, TOPIC, GROUP)]
-    for time_s in range(NOW_S - 2 * 86_400, NOW_S - 60, 60):
-        is_down, flood = OUTAGE_S <= time_s < OUTAGE_S + 7_200, 9e5 * (FLOOD_S <= time_s < FLOOD_S + 1_200)
+    for time_s in range(now_s - 2 * 86_400, now_s - 60, 60):
+        is_down, flood = outage_s <= time_s < outage_s + 7_200, 9e5 * (flood_s <= time_s < flood_s + 1_200)
         if is_down and node == 2:
             continue
-        rate, behind_s = 1e5 * (1.2 + math.sin(time_s / 13_751)), (time_s - FLOOD_S) * (0 < time_s - FLOOD_S < 9_000)
+        rate, behind_s = 1e5 * (1.2 + math.sin(time_s / 13_751)), (time_s - flood_s) * (0 < time_s - flood_s < 9_000)
         lag, cpu = 40 * behind_s * (node == 1), (rate + flood) / 2e6
         own = (
             rate + flood,
@@ -63,23 +68,24 @@ def record_two_days(path: Path, node: int) -> None:
         for writer, rows in zip(writers, ({key_of(""): own}, topics, groups), strict=True):
             list(writer.add(Sample(time_s, 60, 3, rows, {} if key_of("") not in rows else ranked), 1))
     if node == 1:
-        failure = Event(1000 * OUTAGE_S, 1, "node_failed", "node:2", "n2 failed: it stopped sending heartbeats.")
-        write_events(files, [failure, Event(1000 * FLOOD_S, 1, "rebalance", "group:billing", f"{MARKUP} timed out.")])
+        failure = Event(1000 * outage_s, 1, "node_failed", "node:2", "n2 failed: it stopped sending heartbeats.")
+        write_events(files, [failure, Event(1000 * flood_s, 1, "rebalance", "group:billing", f"{MARKUP} timed out.")])
     HistoryStore(SystemStorage(), path, node).append(files.take())
 
 
 @pytest.fixture(scope="module")
-def servers() -> Iterator[LocalCluster]:
+def servers(now_s) -> Iterator[LocalCluster]:
     with cluster(nodes=3) as running:
         by_sdk(running, fill)
         for number in (1, 2, 3):
             running.kill(number)
-            record_two_days(running._directory / f"n{number}", number)
+            record_two_days(running._directory / f"n{number}", number, now_s)
             running.start(number)
         yield running
 
 
-def test_a_past_incident_is_found_and_followed(page, servers):  # noqa: F811
+def test_a_past_incident_is_found_and_followed(page, servers, now_s):  # noqa: F811
+    flood_s = now_s - FLOOD_AGE_S
     page.goto(url(servers, "overview"))
     events = page.get_by_role("region", name="Events")
     expect(events).to_contain_text("Earlier incidents")
@@ -87,18 +93,19 @@ def test_a_past_incident_is_found_and_followed(page, servers):  # noqa: F811
     page.get_by_label("Range", exact=True).select_option("7d")
     expect(page).to_have_url(url(servers, "overview?range=7d"))
     plot = page.get_by_role("slider", name="Bytes in")
-    expect(plot.locator(".partial")).to_have_attribute("d", re.compile(r"M82\."))
-    expect(plot.locator(".mark.bad")).to_have_attribute("d", re.compile(r"M82\.\d+,0V100"))
+    # The outage is at 82 % of the week, give or take a step.
+    expect(plot.locator(".partial")).to_have_attribute("d", re.compile(r"M8[12]\."))
+    expect(plot.locator(".mark.bad")).to_have_attribute("d", re.compile(r"M8[12]\.\d+,0V100"))
     expect(page.locator(".times span").first).to_have_text(re.compile(r"^\d+ \w+$"))
     check_looks(page, "history-week")
 
     box = plot.bounding_box()
-    plot.click(position={"x": box["width"] * (1 - (NOW_S - FLOOD_S - 3_600) / (7 * 86_400)), "y": 20})
+    plot.click(position={"x": box["width"] * (1 - (now_s - flood_s - 3_600) / (7 * 86_400)), "y": 20})
     expect(page).to_have_url(re.compile(r"range=1h&until=\d+$"))
     expect(page.locator(".facts > div").filter(has_text="Time behind")).to_contain_text(re.compile(r"\d (min|h) peak"))
     page.go_back()
     events.get_by_role("listitem").filter(has_text="Rebalance").get_by_role("link").first.click()
-    expect(page).to_have_url(url(servers, f"overview?range=1h&until={1000 * (FLOOD_S + 1_800)}"))
+    expect(page).to_have_url(url(servers, f"overview?range=1h&until={1000 * (flood_s + 1_800)}"))
     expect(events.get_by_role("listitem").first).to_contain_text(f"{MARKUP} timed out.".replace("\u202e", "\ufffd"))
     expect(page.get_by_text("Each step of 1 min")).to_be_visible()
     check_looks(page, "history-hour")

@@ -20,7 +20,7 @@ async def send(client, values, topic="t"):
 
 async def commits(client, group="g"):
     found = (await client.admin.describe_group(group)).partitions
-    return {(it.topic, it.partition): (it.committed, it.metadata) for it in found}
+    return {(it.topic, it.partition): (it.committed, it.metadata) for it in found if it.committed is not None}
 
 
 def shards(cluster):

@@ -336,10 +336,12 @@ def test_a_team_sees_only_its_own_events(teams: Shared) -> None:
 
     assert teams.command("admin", "topic set a.orders max.message.bytes=777777")[0] == 0
     wait_until(lambda: events("admin", "match=777777"))
-    assert {"change", "rebalance"} == {each["kind"] for each in events("admin", f"match={MARKERS['b']}")}
+    assert {"change", "rebalance"} <= {each["kind"] for each in events("admin", f"match={MARKERS['b']}")}
     own = events("a")
     assert_hidden(own, "events")
-    assert {(each["kind"], each["user"]) for each in own} == {("change", "User:a"), ("rebalance", None)}
+    # Events of progress, such as dead jobs and stopped groups, are added as the cluster ages.
+    assert {(each["kind"], each["user"]) for each in own} >= {("change", "User:a"), ("rebalance", None)}
+    assert {each["user"] for each in own} == {"User:a", None}
     assert all(re.match(r"[\w-]+:(dlq\.)?a\.", each["resource"]) for each in own), own
     for query in (f"match={MARKERS['b']}&limit=1", "resource=topic:b.orders&limit=1", "kinds=node_started&limit=1"):
         assert json.loads(call(teams, "a", f"GET /v1/history/events?{query}")[1])["next"] is None
