@@ -118,6 +118,10 @@ DEMOTION_LEVEL = 6
 """Nodes probe each other, and the metadata marks a half-working node as degraded."""
 LAST_TIME_LEVEL = 6
 """A node without another machine to compare its clock with stores its time for its next start."""
+DELAY_BUCKETS_LEVEL = 6
+"""The share coordinator stores buckets of delayed jobs."""
+STORED_FAILURES_LEVEL = 6
+"""The share coordinator stores how many attempts of a job have failed without an expired lock."""
 TRASH_LEVEL = 6
 """The metadata has the trash, and topics can be protected."""
 SITE_LEVEL = 6

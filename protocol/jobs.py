@@ -23,12 +23,14 @@ ACQUISITION_HEADER = "ottla-taking"
 """A header of a dead letter: how often the job was acquired, whether that counts as an attempt or not."""
 INCOMPLETE_HEADER = "ottla-incomplete"
 """A header of a dead letter that lacks the key, value and headers of its job, because its topic refuses that size."""
+PATH_HEADER = "ottla-dead-letter-path"
+"""A header of a dead letter: the dead-letter topics that the job has reached, separated by commas, this one last."""
 REASON_LOST = "the reason was lost when the partition's leader changed"
 """The message of a dead letter that a later leader writes, if the cluster's level is too low to store reasons."""
 BLOCKED_MAX = 20_000
 """The most jobs of a partition in an ordered queue that wait for earlier ones with their keys. Later records stall."""
 DELAYED_MAX = 20_000
-"""With so many delayed jobs, later records of the partition are not scanned."""
+"""With so many individually tracked delayed jobs and buckets of others, later records of the partition stall."""
 KEYS_SHOWN, KEY_BYTES_SHOWN = 10, 100
 """The most blocking keys in the description of a queue, and the most bytes shown of each."""
 JOBS_MAX = 10_000
@@ -188,7 +190,7 @@ class DescribedJobs(Message):
     the timestamp of the first unfinished job. ``held`` has the jobs with the oldest locks.
 
     In an ordered queue, ``blocked`` counts the waiting and delayed jobs that are known to wait for an earlier job with
-    the same key. ``is_stalled`` means that this count has reached BLOCKED_MAX, which holds up later jobs.
+    the same key. ``is_stalled`` means that BLOCKED_MAX or DELAYED_MAX is reached, which holds up later jobs.
     """
 
     partition: int

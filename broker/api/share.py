@@ -183,7 +183,7 @@ def _lock_ms(fetched: ShareFetchResult) -> int:
 def _described(share_partition: SharePartition) -> DescribedJobs:
     jobs = share_partition.in_flight
     assert jobs is not None
-    now_s = share_partition.clock.monotonic()
+    now_s, now_ms = share_partition.clock.monotonic(), share_partition.clock.now_ms()
     held = [
         HeldJob(offset, job.attempts, max(0, int(((job.until_s or now_s) - now_s) * 1000)), job.member)
         for offset, job in jobs.acquired_records()
@@ -194,13 +194,14 @@ def _described(share_partition: SharePartition) -> DescribedJobs:
         start=jobs.start,
         end=share_partition.replica.high_watermark,
         waiting=jobs.count_waiting(
-            share_partition.replica.log.log_start_offset, share_partition.replica.high_watermark
+            share_partition.replica.log.log_start_offset, share_partition.replica.high_watermark, now_ms
         ),
         held_count=jobs.held,
-        delayed=jobs.delayed,
+        delayed=jobs.count_delayed(now_ms),
         dying=len(jobs.archiving),
         oldest_ms=share_partition.reader.timestamp_ms(share_partition.first_unfinished),
         held=tuple(sorted(held, key=lambda each: each.left_ms)[:HELD_SHOWN]),
         blocked=0 if jobs.order is None else jobs.order.blocked,
-        is_stalled=jobs.is_look_ahead_full and jobs.end < share_partition.replica.high_watermark,
+        is_stalled=(jobs.is_look_ahead_full or jobs.has_too_many_delays)
+        and (jobs.end < share_partition.replica.high_watermark or jobs.buckets.size > 0),
     )

@@ -1,4 +1,8 @@
-"""Writes the dead letters of queues, as a client of the cluster."""
+"""Writes the dead letters of queues, as a client of the cluster.
+
+A dead-letter topic can be a queue too, so the groups' settings may form a cycle. No node knows all subscriptions, and
+they change. Instead each dead letter carries its path, and is never written to a topic that it has come through.
+"""
 
 import asyncio
 from collections.abc import Awaitable, Callable
@@ -14,7 +18,8 @@ from ottla.common.backoff import Backoff
 from ottla.common.dead_letters import queue_topic
 from ottla.log.batch.batch_format import Record
 from ottla.log.model import Offset
-from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER, INCOMPLETE_HEADER, REASON_LOST
+from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER, INCOMPLETE_HEADER, PATH_HEADER, REASON_LOST
+from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
 
 from ..errors import ApiError
 from ..share.record_states import InFlightRecord
@@ -24,6 +29,8 @@ from .records import LAST_FLUSH_S
 log = structlog.get_logger(__name__)
 
 RETRY_S_MIN, RETRY_S_MAX = 0.1, 10.0
+PATH_BYTES_MAX = 10_000
+"""Any sender can set the header, and even a dead letter without a copy of its job repeats it."""
 
 
 class DeadLetterWriter:
@@ -68,14 +75,28 @@ class DeadLetterWriter:
             with suppress(TopicExists):
                 await client.admin.create_topic(topic)
             self._known.add(topic)
-        record = None
-        if share_partition.limits().copy_dead_records:
+        source, group = share_partition.replica.name.topic, share_partition.key.group
+        record, copies = None, share_partition.limits().copy_dead_records
+        if copies or source.startswith(DEAD_LETTERS_PREFIX):
             record = await share_partition.replica.loader.read(share_partition.reader.record, offset)
+        path = _path_of(record, source)
+        if topic.encode() in path:
+            log.warning(
+                "queue.dead_letter_cycle",
+                topic=topic,
+                group=group,
+                partition=str(share_partition.replica.name),
+                offset=offset,
+                hint="The job was already a dead letter in this topic, and gets no further one. "
+                "Give the group another topic: ottla queue set --dead-letters",
+            )
+            return
+        record = record if copies else None
         about = {
-            "topic": share_partition.replica.name.topic,
+            "topic": source,
             "partition": str(share_partition.replica.partition),
             "offset": str(offset),
-            "group": share_partition.key.group,
+            "group": group,
             "delivery.count": str(job.attempts),
             "message": job.reason or REASON_LOST,
         }
@@ -83,6 +104,7 @@ class DeadLetterWriter:
             (DEAD_LETTER_HEADER + name, value.encode()) for name, value in about.items()
         ]
         headers.append((ACQUISITION_HEADER, str(job.acquisition).encode()))
+        headers.append((PATH_HEADER, b",".join([*path, topic.encode()])))
         with suppress(RecordTooLarge):
             return await self._send(topic, record, headers)
         await raise_dead_letter_limit(client, topic)
@@ -91,7 +113,6 @@ class DeadLetterWriter:
             await self._send(topic, record, headers)
         except RecordTooLarge as error:  # a retry reads the job's own record, so it needs no copy
             await self._send(topic, None, [*headers, (INCOMPLETE_HEADER, b"true")])
-            group = share_partition.key.group
             log.warning("queue.dead_letter_without_copy", topic=topic, group=group, offset=offset, problem=str(error))
 
     async def _send(self, topic: str, record: Record | None, headers: list[tuple[str, bytes | None]]) -> None:
@@ -102,3 +123,10 @@ class DeadLetterWriter:
     async def close(self) -> None:
         if self._producer is not None:
             await self._producer.close(timeout_s=LAST_FLUSH_S)
+
+
+def _path_of(record: Record | None, source: str) -> list[bytes]:
+    """Return the dead-letter topics through which a job has come to ``source``. A resent copy begins a new path."""
+    header = None if record is None else dict(record.headers).get(PATH_HEADER)
+    path = (header or b"")[-PATH_BYTES_MAX:].split(b",")
+    return path if path[-1] == source.encode() else []

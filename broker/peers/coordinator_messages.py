@@ -27,12 +27,17 @@ OPERATIONS_MAX = 10_000
 
 
 class StoredState(IntEnum):
-    """The stored state of a job, with Kafka's numbers."""
+    """The stored state of a job, with Kafka's numbers. Kafka has no buckets: see ``share.delay_buckets``."""
 
     AVAILABLE = 0
     DONE = 2
     ARCHIVING = 3
     DEAD = 4
+    BUCKET = 64
+    KEYLESS_BUCKET = 65
+
+
+BUCKET_STATES = frozenset({StoredState.BUCKET, StoredState.KEYLESS_BUCKET})
 
 
 class StateBatch(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
@@ -41,6 +46,9 @@ class StateBatch(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     ``taking`` is the number of times that they were acquired, of which ``uncounted`` do not count as attempts. The
     stored state AVAILABLE includes jobs that are ``held`` by a worker, and jobs that are delayed until
     ``not_before_ms`` (ms since 1970). Jobs in the state ARCHIVING have the ``reason`` for their dead letters.
+    ``failures`` counts the attempts that are known to have ended without an expired lock.
+
+    A bucket overlaps the other ranges. It has ``taking`` jobs, the first of which is due at ``not_before_ms``.
     """
 
     first: Offset
@@ -51,6 +59,7 @@ class StateBatch(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     not_before_ms: int = 0
     uncounted: int = 0
     reason: str = ""
+    failures: int = 0
 
     def between(self, first: Offset, last: Offset) -> "StateBatch":
         """Return the part of the range within these offsets."""
@@ -65,6 +74,7 @@ class StateBatch(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
             and self.not_before_ms == before.not_before_ms
             and self.uncounted == before.uncounted
             and self.reason == before.reason
+            and self.failures == before.failures
         )
 
 

@@ -75,7 +75,8 @@ class Backlogs:
         jobs = await self._jobs(query, replica, until_s) if query.queue else None
         start, end = log.log_start_offset, leader.high_watermark
         counts = None if jobs is None else JobCounts(*jobs.backlog(start, end), jobs.trimmed, jobs.held, jobs.given_up)
-        first = Offset(min(end, max(start, query.offset if jobs is None else jobs.first_due())))
+        position = query.offset if jobs is None else jobs.first_due(self._manager.clock.now_ms())
+        first = Offset(min(end, max(start, position)))
         oldest_ms = query.oldest_ms if first == query.offset else None
         if first < end and oldest_ms is None:
             with suppress(TimeoutError, LogError, OSError):

@@ -16,12 +16,14 @@ these states. Kafka calls held *acquired*, done *acknowledged*, and dead *archiv
 | archiving | its dead letter is committed | dead (at once if the group has no dead letter topic)    |
 | dead      | revive                       | available, with all its attempts                        |
 
-A job whose record is removed from the log is done, unless it is archiving.
+A job whose record is removed from the log is done, unless it is archiving. If many jobs were sent with a delay, they
+wait in ``DelayBuckets``, and enter this table when they are due.
 
 Invariants:
 
 * Only the current acquisition, or the member that has it, can acknowledge a held job. A repeated ACK of a done job, or
-  REJECT of an archiving or dead one, succeeds without effect, as does anything but RENEW below ``start``.
+  REJECT of an archiving or dead one, succeeds without effect, as does anything but RENEW below ``start``. But an
+  ACK of a job that this leader remembers as dead is refused there too.
 * ``start`` passes only finished jobs, and only ``revive`` lowers it.
 * No job is acquired while ``locks_max`` jobs are held or archiving.
 * In an ordered queue, only the first unfinished job of a key is acquired, and only while no other one is held. So
@@ -30,7 +32,8 @@ Invariants:
   responds only when they are committed.
 """
 
-from collections import Counter
+from bisect import bisect_left
+from collections import Counter, OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from heapq import heappop, heappush
 from itertools import chain, islice
@@ -40,7 +43,8 @@ from ottla.common.backoff import exponential_s
 from ottla.log.model import Offset
 from ottla.protocol.jobs import BLOCKED_MAX, DELAYED_MAX
 
-from ..peers.coordinator_messages import StateBatch, StateResult, StoredState, merged
+from ..peers.coordinator_messages import BUCKET_STATES, StateBatch, StateResult, StoredState, merged
+from .delay_buckets import BUCKET_JOBS_MAX, Bucket, BucketScan, DelayBuckets
 from .key_order import KeyOrder
 from .limits import ShareLimits
 from .record_states import (
@@ -61,6 +65,10 @@ REASON_BYTES_MAX = 1_000
 """A dead letter's stored reason is cut to this size, so that the largest possible snapshot fits into a batch."""
 ACQUISITIONS_MAX = 32_767
 """Kafka's delivery count has 16 bits. A job that reaches this is dead, even if most acquisitions did not count."""
+BUCKETS_FROM = 1_000
+"""With so many delayed jobs, further ones go into buckets. Fewer are cheap, and quicker for a new leader to find."""
+DEAD_REMEMBERED = 2_000
+"""A late ACK of so many of the latest dead jobs is refused, even below the start offset."""
 TOGETHER_MAX = 500
 """With ``careful``, the most jobs in a response that has a redelivered one.
 
@@ -76,6 +84,7 @@ class InFlightRecords:
 
     ``limits`` returns the group's current configs, and ``jitter`` a random number from 0 to 1. ``counts`` counts the
     events "taken", each ``AcknowledgeType``, "timeout", "dead" and "expired" (removed by retention while unfinished).
+    ``stores_buckets`` returns whether the feature level allows delay buckets.
     """
 
     def __init__(
@@ -84,6 +93,7 @@ class InFlightRecords:
         limits: Callable[[], ShareLimits],
         jitter: Callable[[], float],
         counts: Counter[str] | None = None,
+        stores_buckets: Callable[[], bool] = lambda: True,
     ) -> None:
         self.start = start
         self.end = start
@@ -91,7 +101,12 @@ class InFlightRecords:
         self.number = 0
         # Invariant: ``held`` counts the jobs in ``_runs`` and the held ones in ``_jobs``.
         self.held = 0
-        self.delayed = 0
+        self.delayed = 0  # without those in buckets
+        # Invariant: their jobs are in ``_finished`` as done, and ``start`` does not pass them.
+        self.buckets = DelayBuckets(is_ordered=limits().ordered)
+        self._stores_buckets = stores_buckets
+        self._woken_ms = 0  # buckets that were due by then need no timer: they wait for a worker's demand
+        self._latest_dead: OrderedDict[Offset, None] = OrderedDict()
         self.trimmed = 0  # unfinished jobs that were deleted since this state was loaded
         self.given_up = 0  # jobs that became dead since then
         # These are in ``_jobs``, too. They count against ``locks_max``, so a dead letter topic that is unavailable
@@ -143,7 +158,12 @@ class InFlightRecords:
     # --- steps that several events share -----------------------------------------------------------------------------
 
     def _change(self, offset: Offset) -> None:
-        self._changed.append((offset, offset))
+        self._change_range(offset, offset)
+
+    def _change_range(self, first: Offset, last: Offset) -> None:
+        if self._changed and self._changed[-1][1] + 1 == first:
+            first = self._changed.pop()[0]
+        self._changed.append((first, last))
 
     def _make_available(self, offset: Offset, job: InFlightRecord, not_before_ms: int, now_ms: int) -> None:
         job.stage = RecordState.AVAILABLE
@@ -187,6 +207,9 @@ class InFlightRecords:
     def _end_dead(self, offset: Offset) -> None:
         del self._jobs[offset]
         self._finished.add(offset, offset, is_dead=True)
+        self._latest_dead[offset] = None
+        if len(self._latest_dead) > DEAD_REMEMBERED:
+            self._latest_dead.popitem(last=False)
         self._release_key(offset)
         self._advance()
 
@@ -208,6 +231,8 @@ class InFlightRecords:
     def _advance(self) -> None:
         """Move ``start`` forward to the first unfinished job."""
         after = self._finished.end_of(self.start)
+        if self.buckets.size:
+            after = min(after, next(iter(self.buckets.all)).first)
         if after > self.start:
             self.start = after
             self._finished.drop_below(after)
@@ -237,6 +262,7 @@ class InFlightRecords:
             for offset in range(run.first, run.last + 1):
                 self._job(Offset(offset))
         self.order = KeyOrder() if self._limits().ordered else None
+        self.buckets.set_ordered(is_ordered=self.order is not None)
         self.new, self._available = UndeliveredRanges(), [] if self.order is not None else sorted(self._jobs)
         self._loaded_end, self.end = max(self._loaded_end, self.end), self.start
         self._held_end = Offset(max((offset + 1 for offset, _ in self.acquired_records()), default=self.start))
@@ -245,14 +271,81 @@ class InFlightRecords:
     def is_look_ahead_full(self) -> bool:
         return self.order is not None and self.order.blocked >= BLOCKED_MAX
 
+    @property
+    def needs_keys(self) -> bool:
+        return self.order is not None
+
+    # --- delay buckets -----------------------------------------------------------------------------------------------
+
+    @property
+    def has_delays(self) -> bool:
+        return bool(self.delayed or self.buckets.size)
+
+    @property
+    def has_too_many_delays(self) -> bool:
+        return self.delayed + len(self.buckets.all) - len(self.buckets.barriers) >= DELAYED_MAX
+
+    def count_delayed(self, now_ms: int) -> int:
+        """Return the number of jobs that are known not to be due."""
+        return self.delayed + self.buckets.count_delayed(now_ms)
+
+    def _add_to_bucket(self, offset: Offset, due_ms: int, now_ms: int) -> bool:
+        """Put a job that is scanned for the first time into a bucket, if it belongs there."""
+        uses_buckets = self.buckets.size or (self.delayed >= BUCKETS_FROM and self._stores_buckets())
+        if not (uses_buckets and self.buckets.add(offset, due_ms, now_ms)):
+            return False
+        self._finished.add(offset, offset)
+        self._change(offset)
+        return True
+
+    def release_due(self, now_ms: int, wanted: int) -> bool:
+        """Move due jobs out of their buckets until ``wanted`` jobs are available. Returns whether it made progress.
+
+        It stops at an unloaded bucket. The caller then completes ``buckets.scan``, and calls this again.
+        """
+        buckets, left, self._woken_ms = self.buckets, BUCKET_JOBS_MAX, now_ms
+        if has_loaded := buckets.scan is not None and not buckets.scan.may_scan_further:
+            self._count_trimmed(buckets.finish_scan())
+        while left > 0 and (bucket := self._needed_bucket(now_ms, wanted)) is not None:
+            if not bucket.times:
+                buckets.scan = buckets.scan or BucketScan(bucket)
+                break
+            for number, due_ms in buckets.take(bucket, now_ms):
+                self._finished.remove(offset := Offset(number))
+                job = self._jobs[offset] = InFlightRecord()
+                self._change(offset)
+                self._make_available(offset, job, due_ms, now_ms)
+                if self.order is not None and bucket.is_keyless:
+                    self.order.add(offset, None, is_locked=False)
+                left -= 1
+        self._advance()
+        return has_loaded or left < BUCKET_JOBS_MAX
+
+    def _needed_bucket(self, now_ms: int, wanted: int) -> Bucket | None:
+        self._drop_unavailable()
+        has_demand = len(self._available) < wanted
+        if self.buckets.barriers and self.next_scan_offset >= self._barrier:
+            has_room = not (self.has_too_many_delays or self.is_look_ahead_full)
+            if (has_demand and has_room) or self.end < self._held_end:
+                return next(iter(self.buckets.barriers))
+        if self.delayed >= DELAYED_MAX:  # each further job that fails would enlarge the stored state
+            return None
+        bucket = self.buckets.earliest
+        return bucket if has_demand and bucket is not None and bucket.wake_ms <= now_ms else None
+
+    @property
+    def _barrier(self) -> Offset:
+        """The offset at which the scan of an ordered queue must wait. Only valid if there are barriers."""
+        return next(iter(self.buckets.barriers)).first
+
     # --- writing -----------------------------------------------------------------------------------------------------
 
     @property
     def is_changed(self) -> bool:
         """Whether there are changes that the last write did not contain."""
-        return bool(self._changed or self._also_changed)
+        return bool(self._changed or self._also_changed or self.buckets.changed)
 
-    def write(self, *, with_reasons: bool = True) -> StateUpdate:
+    def write(self, *, with_reasons: bool = True, with_failures: bool = True) -> StateUpdate:
         """Return the changes since the last call, as the next numbered write for the share coordinator."""
         self.number += 1
         jobs: list[StateBatch] = []
@@ -260,15 +353,19 @@ class InFlightRecords:
         for first, last in sorted(self._changed):
             at = max(at, first)
             while at <= last:
-                now = self._stored(at, last, with_reasons)
+                now = self._stored(at, last, with_reasons, with_failures)
                 if now is not None:
                     jobs.append(now)
                 at = Offset(at + 1 if now is None else now.last + 1)
-        jobs = self._also_changed + merged(jobs)
+        jobs = self._also_changed + merged(jobs) + self.buckets.write()
         self._changed, self._also_changed = [], []
-        return StateUpdate(self.number, self.start, tuple(jobs), len(self._finished))
+        return StateUpdate(self.number, self.start, tuple(jobs), self._finished_count)
 
-    def _stored(self, first: Offset, last: Offset, with_reason: bool) -> StateBatch | None:
+    @property
+    def _finished_count(self) -> int:
+        return max(0, len(self._finished) - self.buckets.size)
+
+    def _stored(self, first: Offset, last: Offset, with_reason: bool, with_failures: bool) -> StateBatch | None:
         """Return a StateBatch for the jobs from ``first`` to at most ``last``. None if ``first`` was never acquired."""
         run = self._runs.find(first)
         if run is not None:
@@ -284,8 +381,17 @@ class InFlightRecords:
                 first, first, StoredState.ARCHIVING, job.acquisition, uncounted=job.uncounted, reason=reason
             )
         is_held = job.stage is RecordState.HELD
+        failures = max(0, job.attempts - is_held - job.expiries) if with_failures else 0
         return StateBatch(
-            first, first, StoredState.AVAILABLE, job.acquisition, is_held, job.not_before_ms, job.uncounted
+            first,
+            first,
+            StoredState.AVAILABLE,
+            job.acquisition,
+            is_held,
+            job.not_before_ms,
+            job.uncounted,
+            "",
+            failures,
         )
 
     # --- the stored state --------------------------------------------------------------------------------------------
@@ -297,6 +403,9 @@ class InFlightRecords:
         """
         self.number = stored.number
         for jobs in stored.jobs:
+            if jobs.state in BUCKET_STATES:
+                self.buckets.restore(jobs, cut)
+                continue
             if cut is not None and jobs.last >= cut:
                 self._also_changed.append(StateBatch(max(jobs.first, cut), jobs.last, StoredState.AVAILABLE, 0))
                 if jobs.first >= cut:
@@ -308,11 +417,13 @@ class InFlightRecords:
                 continue
             for offset in range(jobs.first, jobs.last + 1):
                 self._restore_one(Offset(offset), jobs, now_s, now_ms)
+        if self.buckets.size:
+            self._loaded_end = max(self._loaded_end, Offset(next(reversed(self.buckets.all)).last + 1))
         self._advance()
 
     def _restore_one(self, offset: Offset, stored: StateBatch, now_s: float, now_ms: int) -> None:
         job = self._jobs[offset] = InFlightRecord(stored.taking, stored.uncounted)
-        job.expiries = max(0, job.attempts - stored.held)  # how its attempts have ended is not known
+        job.expiries = max(0, job.attempts - stored.held - stored.failures)
         if stored.state is StoredState.ARCHIVING:
             self._begin_archiving(offset, job, stored.reason)
         elif stored.held:
@@ -328,6 +439,8 @@ class InFlightRecords:
     def next_scan_offset(self) -> Offset:
         """The first offset of the log that has not been scanned for jobs yet."""
         self.end = max(self.end, self._finished.end_of(self.end))
+        if self.buckets.barriers:
+            self.end = min(self.end, self._barrier)
         return self.end
 
     @property
@@ -336,7 +449,9 @@ class InFlightRecords:
 
         Too many delayed or blocked jobs stop the scan, once it has passed all restored or previously scanned offsets.
         """
-        return (self.delayed < DELAYED_MAX and not self.is_look_ahead_full) or self.end < self._loaded_end
+        if self.buckets.barriers:
+            return self.end < self._barrier
+        return not (self.has_too_many_delays or self.is_look_ahead_full) or self.end < self._loaded_end
 
     def add_scanned(
         self,
@@ -352,6 +467,9 @@ class InFlightRecords:
         ``delayed`` has the delivery time (ms) of each delayed record. Only an ordered queue needs ``keys``.
         """
         at = self.end
+        if self.buckets.barriers:
+            end = min(end, self._barrier)
+            offsets = offsets[: bisect_left(offsets, end)]
         if (
             offsets
             and offsets[0] == at >= self._loaded_end
@@ -376,6 +494,9 @@ class InFlightRecords:
         self._advance()
 
     def _add_job(self, offset: Offset, not_before_ms: int, now_ms: int, key: bytes | None) -> None:
+        fits_bucket = not_before_ms and offset >= self._loaded_end and (key is None or self.order is None)
+        if fits_bucket and self._add_to_bucket(offset, not_before_ms, now_ms):
+            return
         job = self._jobs.get(offset)
         if job is None and not_before_ms > now_ms:
             self._jobs[offset] = job = InFlightRecord()
@@ -393,6 +514,8 @@ class InFlightRecords:
             for offset in [Offset(each) for each in among if first <= each <= last and each in self._jobs]:
                 self.gone(offset)
         self._finished.fill(first, last, keep=self.archiving)
+        if self.has_delays:  # ``start`` will stay for long, and each transaction marker would split the stored ranges
+            self._change_range(first, last)
 
     def gone(self, offset: Offset) -> None:
         """Count a job as done, because its record was removed. An archiving job stays, to get its dead letter."""
@@ -409,11 +532,10 @@ class InFlightRecords:
         """Count all jobs below ``log_start`` as done, since they are deleted. Returns how many were unfinished."""
         if log_start <= self.start:
             return 0
-        waiting = log_start - self.start - self._finished.count_below(log_start)
+        waiting = log_start - self.start - self._finished.count_below(log_start) + self.buckets.trim(log_start)
         gone = [offset for offset in self._jobs if offset < log_start and offset not in self.archiving]
         expired = max(0, waiting - sum(offset < log_start for offset in self.archiving))
-        self.counts["expired"] += expired
-        self.trimmed += expired
+        self._count_trimmed(expired)
         if expired and self.order is not None:
             self.scan_again()
         for offset in gone:
@@ -427,23 +549,32 @@ class InFlightRecords:
         self._advance()
         return expired
 
-    def count_waiting(self, log_start: Offset, log_end: Offset) -> int:
+    def _count_trimmed(self, count: int) -> None:
+        self.counts["expired"] += count
+        self.trimmed += count
+
+    def count_waiting(self, log_start: Offset, log_end: Offset, now_ms: int) -> int:
         """Estimate how many jobs of the log wait for a worker. Offset gaps not yet scanned count as jobs."""
-        return max(0, self.backlog(log_start, log_end)[0] - self.held - self.delayed - len(self.archiving))
+        return max(
+            0, self.backlog(log_start, log_end)[0] - self.held - self.count_delayed(now_ms) - len(self.archiving)
+        )
 
     def backlog(self, log_start: Offset, log_end: Offset) -> tuple[int, int]:
         """Return the number of unfinished jobs in the log, and of those that were deleted and await ``trim``."""
         expired = log_start - self.start - self._finished.count_below(log_start) if log_start > self.start else 0
-        return max(0, log_end - self.start - len(self._finished) - expired), expired
+        expired += self.buckets.count_below(log_start)
+        return max(0, log_end - self.start - self._finished_count - expired), expired
 
-    def first_due(self) -> Offset:
+    def first_due(self, now_ms: int) -> Offset:
         """Return the first job that is held or may be acquired, or else the first one that is not scanned yet."""
-        heap = self._available
-        while heap and not self._is_available(heap[0]):
-            heappop(heap)
+        self._drop_unavailable()
         held = (offset for offset, job in self._jobs.items() if job.stage is RecordState.HELD) if self.held else ()
         firsts = [
-            *heap[:1],
+            *self._available[:1],
+            *islice(
+                (each.offsets[0] if each.offsets else each.first for each in self.buckets.all if each.due_ms <= now_ms),
+                1,
+            ),
             *islice((run.first for run in self._runs), 1),
             *islice(self.new.next if self.new else (), 1),
         ]
@@ -454,9 +585,8 @@ class InFlightRecords:
     @property
     def has_available(self) -> bool:
         """Whether a job can be acquired now."""
-        heap = self._available
-        while heap and not self._is_available(heap[0]):
-            heappop(heap)
+        if heap := self._available:
+            self._drop_unavailable()
         if self.order is not None and self.next_scan_offset < self._held_end:
             return False
         return bool(heap or self.new) and self.held + len(self.archiving) < self._limits().locks_max
@@ -467,6 +597,11 @@ class InFlightRecords:
             return len(self.new) >= wanted
         is_at_limit = self.held + len(self.archiving) >= self._limits().locks_max
         return is_at_limit or (self.has_available and len(self._available) >= wanted)
+
+    def _drop_unavailable(self) -> None:
+        heap = self._available
+        while heap and not self._is_available(heap[0]):
+            heappop(heap)
 
     def _is_available(self, offset: Offset) -> bool:
         job = self._jobs.get(offset)
@@ -600,7 +735,7 @@ class InFlightRecords:
         The worker identifies itself by ``acquisition`` or by ``member``. A delay of None means the group's backoff.
         """
         if offset < self.start:
-            return how is not AcknowledgeType.RENEW
+            return offset not in self._latest_dead if how is AcknowledgeType.ACK else how is not AcknowledgeType.RENEW
         job = self._job(offset)
         if job is None:
             state = self._finished.state_of(offset)
@@ -692,6 +827,7 @@ class InFlightRecords:
         A lock's expiry is written to the share coordinator only after a job's last attempt, or if the job had overtaken
         another one with its key. Otherwise the write of the next acquisition implies the expiry.
         """
+        self._woken_ms = now_ms
         while self._locks and self._locks[0][0] <= now_s:
             for offset in map(Offset, heappop(self._locks)[2]):
                 job = self._job(offset) if offset >= self.start else None
@@ -722,6 +858,8 @@ class InFlightRecords:
         times = [self._locks[0][0]] if self._locks else []
         if self._times:
             times.append(now_s + max(0, self._times[0][0] - now_ms) / 1000)
+        if (bucket := self.buckets.earliest) is not None and bucket.wake_ms > self._woken_ms:
+            times.append(now_s + max(0, bucket.wake_ms - now_ms) / 1000)
         return min(times, default=None)
 
     # --- dead letters ------------------------------------------------------------------------------------------------
@@ -752,6 +890,7 @@ class InFlightRecords:
             return False
         else:
             self._finished.remove(offset)
+        self._latest_dead.pop(offset, None)
         job = self._jobs[offset] = InFlightRecord(acquisition, acquisition)
         self._change(offset)
         self._make_available(offset, job, 0, now_ms)

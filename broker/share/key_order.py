@@ -42,6 +42,8 @@ class KeyOrder:
         if jobs is None:
             self._jobs[name], self._first[offset] = array("q", (offset,)), name
             return True
+        if key is None:  # it has left its delay bucket before the scan reached it
+            return True
         jobs.append(offset)
         self.blocked += 1
         if is_locked:

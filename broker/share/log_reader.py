@@ -4,7 +4,7 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
-from typing import NamedTuple, TypeVar, TypeVarTuple
+from typing import NamedTuple, Protocol, TypeVar, TypeVarTuple
 
 from ottla.common.scheduling import TurnLimit
 from ottla.log.batch.batch_format import Record
@@ -21,7 +21,6 @@ from ottla.protocol.jobs import DELIVER_AT
 
 from ..errors import ApiError
 from ..replication.replica import Replica
-from .in_flight_state import InFlightRecords
 from .record_states import AcquiredRange
 
 T = TypeVar("T")
@@ -36,6 +35,33 @@ SCAN_ITEMS_MAX = 30_000
 """A step ends, also within a batch, once it has decoded so many records and headers. A kilobyte counts as one."""
 WINDOW_BYTES = 2 << 20
 """Size of the parsed batches that are kept, or one larger batch. Many workers acquire their jobs from the same few."""
+
+
+class ScanTarget(Protocol):
+    """Receives the result of a scan: ``InFlightRecords``, which explains the members, or a ``BucketScan``."""
+
+    @property
+    def next_scan_offset(self) -> Offset: ...
+
+    @property
+    def may_scan_further(self) -> bool: ...
+
+    @property
+    def has_available(self) -> bool: ...
+
+    @property
+    def needs_keys(self) -> bool: ...
+
+    def has_enough(self, wanted: int) -> bool: ...
+
+    def add_scanned(
+        self,
+        end: Offset,
+        offsets: Sequence[Offset],
+        delayed: dict[Offset, int],
+        now_ms: int,
+        keys: Sequence[bytes | None] = (),
+    ) -> None: ...
 
 
 class _Parsed:
@@ -99,11 +125,10 @@ class ShareLogReader:
         self._bases: list[Offset] = []  # of the window, sorted
         self._sampled_ms: int | None = None
         self._items_left = 0  # of this step
+        self._parsed_items = 0  # since ``cut`` began
         self._unfinished: tuple[Offset, _Parsed, Iterator[Piece]] | None = None  # where a scan continues in a batch
 
-    def scan(
-        self, in_flight: InFlightRecords, now_ms: int, *, committed: bool, wanted: int = 1, max_bytes: int = 0
-    ) -> bool:
+    def scan(self, target: ScanTarget, now_ms: int, *, committed: bool, wanted: int = 1, max_bytes: int = 0) -> bool:
         """Scan the log for more jobs. Returns True if none is available yet, but another call may find one.
 
         It stops at ``wanted`` jobs, or after ``max_bytes`` once there is at least one. With ``committed``, records of
@@ -114,22 +139,22 @@ class ShareLogReader:
         limit = log.last_stable_offset(high_watermark) if committed else high_watermark
         size, self._items_left = 0, SCAN_ITEMS_MAX
         for _ in range(SCANS_MAX):
-            start = in_flight.next_scan_offset
-            is_enough = in_flight.has_enough(wanted) or (size >= max_bytes and in_flight.has_available)
-            if is_enough or start >= limit or not in_flight.may_scan_further:
+            start = target.next_scan_offset
+            is_enough = target.has_enough(wanted) or (size >= max_bytes and target.has_available)
+            if is_enough or start >= limit or not target.may_scan_further:
                 return False
             if self._is_step_over:
                 break
             unfinished, self._unfinished = self._unfinished, None
             if unfinished is not None and unfinished[0] == start:
-                self._add_pieces(in_flight, *unfinished[1:], now_ms)
+                self._add_pieces(target, *unfinished[1:], now_ms)
                 continue
             data = self._read(start, SCAN_BYTES, limit)
             if not data:
                 return False
             size += len(data)
-            self._add(in_flight, start, data, now_ms, committed=committed)
-        return not in_flight.has_available
+            self._add(target, start, data, now_ms, committed=committed)
+        return not target.has_available
 
     @property
     def _is_step_over(self) -> bool:
@@ -151,24 +176,24 @@ class ShareLogReader:
             message = f"{self._replica.name} cannot be read: {error}"
             raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, message) from error
 
-    def _add(self, in_flight: InFlightRecords, start: Offset, data: bytes, now_ms: int, *, committed: bool) -> None:
+    def _add(self, target: ScanTarget, start: Offset, data: bytes, now_ms: int, *, committed: bool) -> None:
         aborted = self._from_log(self._replica.log.aborted_in, start, data) if committed else []
         transactions = CleanedTransactions(aborted)
         for batch in whole_batches_in(data):
             if batch.next_offset <= start:
                 continue
             if batch.is_control or transactions.is_aborted(batch):
-                in_flight.add_scanned(batch.next_offset, (), {}, now_ms)
+                target.add_scanned(batch.next_offset, (), {}, now_ms)
                 continue
             parsed = self._parse(batch)
             # No worker may get a record that it cannot read, so all are decoded.
-            self._add_pieces(in_flight, parsed, decoded_pieces(batch, parsed.data), now_ms)
+            self._add_pieces(target, parsed, decoded_pieces(batch, parsed.data), now_ms)
             self._items_left -= len(parsed.data) >> 10
             if self._is_step_over:
                 return
 
-    def _add_pieces(self, in_flight: InFlightRecords, parsed: _Parsed, pieces: Iterator[Piece], now_ms: int) -> None:
-        """Add the next records of a batch to ``in_flight``. If the scan's limit is reached, keep the rest for later."""
+    def _add_pieces(self, target: ScanTarget, parsed: _Parsed, pieces: Iterator[Piece], now_ms: int) -> None:
+        """Add the next records of a batch to ``target``. If the scan's limit is reached, keep the rest for later."""
         offsets: list[Offset] = []
         delayed: dict[Offset, int] = {}
         keys: list[bytes | None] = []
@@ -179,7 +204,7 @@ class ShareLogReader:
                 if times := _delayed(parsed, columns):
                     delayed |= times
                     self._delays.count(len(times))
-                if in_flight.order is not None and columns.keys:
+                if target.needs_keys and columns.keys:
                     keys += columns.keys
                     self._delays.count(len(columns.keys))
                 self._items_left -= len(columns.offsets) + sum(map(len, columns.headers))
@@ -187,10 +212,10 @@ class ShareLogReader:
                     break
         except CorruptBatch as error:
             raise self._corrupt(parsed.batch, error) from error
-        if end > in_flight.next_scan_offset:  # a scan may begin within the batch
-            in_flight.add_scanned(end, offsets, delayed, now_ms, keys)
-        if end < parsed.batch.next_offset:
-            self._unfinished = in_flight.next_scan_offset, parsed, pieces
+        if end > target.next_scan_offset:  # a scan may begin within the batch
+            target.add_scanned(end, offsets, delayed, now_ms, keys)
+        if end < parsed.batch.next_offset and end <= target.next_scan_offset:  # it may have stopped at a barrier
+            self._unfinished = target.next_scan_offset, parsed, pieces
 
     def _parse(self, batch: RecordBatch) -> _Parsed:
         try:
@@ -199,6 +224,7 @@ class ShareLogReader:
             parsed = _Parsed(batch)
         except CorruptBatch as error:
             raise self._corrupt(batch, error) from error
+        self._parsed_items += batch.record_count + (len(parsed.data) >> 10)
         if batch.base_offset not in self._window:
             self._window[batch.base_offset] = parsed
             self._window_bytes += len(parsed.data)
@@ -254,12 +280,13 @@ class ShareLogReader:
     def cut(self, acquired_ranges: Sequence[AcquiredRange], max_bytes: int) -> SlicedBatches:
         """Return batches with only the records of ``acquired_ranges``, which must be sorted. Raises ApiError.
 
-        The batches have at most ``max_bytes`` in total, unless the first job alone is larger.
+        The batches have at most ``max_bytes`` in total, unless the first job alone is larger. Jobs that are due
+        together may be spread over many batches, so the number of records that are parsed for them is limited too.
         """
         result = SlicedBatches([], [], [], [])
         left = list(reversed(acquired_ranges))
-        size = 0
-        while left and not result.surplus:
+        size, self._parsed_items = 0, 0
+        while left and not result.surplus and (self._parsed_items < SCAN_ITEMS_MAX or not result.batches):
             parsed = self._batch_with(left[-1].first)
             if parsed is None:
                 first = left[-1].first

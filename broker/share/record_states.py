@@ -36,7 +36,7 @@ class InFlightRecord:
     """The delivery state of an individually tracked job. Jobs never acquired, or in an ``AcquiredRun``, need none.
 
     ``until_s`` is the end of its lock; None while the response with the job is pending. ``expiries`` is the number of
-    its locks that have expired, perhaps because the job killed its worker. That count is not persisted.
+    its locks that have expired, perhaps because the job killed its worker.
     """
 
     acquisition: int = 0

@@ -38,15 +38,17 @@ from ottla.common.scheduling import TurnLimit
 from ottla.log.environment.page_cache import ReadPending
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.features import DELAY_BUCKETS_LEVEL, STORED_FAILURES_LEVEL, STORED_REASONS_LEVEL
 
 from ..errors import ApiError
 from ..peers.coordinator_messages import ReadState, SharePartitionKey, StateOperation, StateResult, WriteState
 from ..replication.replica import Replica
 from ..resources.background_tasks import BackgroundTasks
+from .delay_buckets import BucketScan
 from .delivery_rate import Permits
 from .in_flight_state import InFlightRecords
 from .limits import ShareLimits
-from .log_reader import DELAYS_AT_ONCE, ShareLogReader
+from .log_reader import DELAYS_AT_ONCE, ScanTarget, ShareLogReader
 from .record_states import AcknowledgeType, AcquiredRange
 
 log = structlog.get_logger(__name__)
@@ -92,7 +94,7 @@ class SharePartitionContext(NamedTuple):
     delays: TurnLimit
     permits: Callable[[str, float], Permits]
     catch_up: Callable[[], Awaitable[None]]
-    stores_reasons: Callable[[], bool]
+    level: Callable[[], int]  # the feature level
     admits_work: Callable[[], bool]  # by the cluster's role
 
 
@@ -132,12 +134,15 @@ class SharePartition:
         # write completes a prefix.
         self._commit_waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
         self._awaits_load = False  # the records of the next jobs are not cached
+        self._bucket_reader: tuple[BucketScan, ShareLogReader] | None = None
+        self._continues = False  # a further step of a scan is scheduled
         self._writing = False
         self._pending_write = 0  # number of the write that is not committed yet
         self._waiters: dict[FetchWaiter, None] = {}
         self._dead_lettering: set[Offset] = set()
         self._timer: asyncio.TimerHandle | None = None
         self._timer_s = 0.0
+        self._rescan: asyncio.TimerHandle | None = None
         self._loaded = asyncio.Event()
         context.tasks.begin(self._load(), f"load-jobs-{replica.name}")
 
@@ -176,7 +181,11 @@ class SharePartition:
             cut = None if end is None else end.offset
         start = stored.start if cut is None else min(stored.start, cut)
         in_flight = InFlightRecords(
-            start, self.limits, lambda: self._context.rng.randbelow(1000) / 1000, self._counts()
+            start,
+            self.limits,
+            lambda: self._context.rng.randbelow(1000) / 1000,
+            self._counts(),
+            lambda: self._context.level() >= DELAY_BUCKETS_LEVEL,
         )
         in_flight.restore(stored, cut, now_s, now_ms)
         self.state_epoch, self.made_ms = stored.state_epoch, stored.made_ms
@@ -297,33 +306,62 @@ class SharePartition:
             return False
         if limits.ordered is (in_flight.order is None):
             in_flight.scan_again()
-        if deleted := in_flight.trim(self.replica.log.log_start_offset):
+        trimmed = in_flight.trimmed
+        in_flight.trim(self.replica.log.log_start_offset)
+        is_enough = in_flight.has_available and (wanted == 1 or in_flight.has_enough(wanted))
+        if not is_enough:
+            self._scan(self.reader, in_flight, limits, wanted, max_bytes)
+        if in_flight.has_delays:
+            self._release_due(in_flight, limits, wanted)
+            self._write_soon()
+            self._arm()
+        if deleted := in_flight.trimmed - trimmed:
             self.deleted += deleted
             log.warning("queue.jobs_deleted", group=self.key.group, partition=str(self.replica.name), offsets=deleted)
-        is_enough = in_flight.has_available and (wanted == 1 or in_flight.has_enough(wanted))
-        if not (is_enough or self._scan(in_flight, wanted, max_bytes, committed=limits.isolation_committed)):
+        if not (is_enough or in_flight.has_available):
             return False
         if limits.rate:
             self.is_throttled = not self._context.permits(self.key.group, limits.rate).are_available(self._try_complete)
         return not self.is_throttled
 
-    def _scan(self, in_flight: InFlightRecords, wanted: int, max_bytes: int, *, committed: bool) -> bool:
-        now_ms = self.clock.now_ms()
-        scan = partial(self.reader.scan, in_flight, now_ms, committed=committed, wanted=wanted, max_bytes=max_bytes)
+    def _release_due(self, in_flight: InFlightRecords, limits: ShareLimits, wanted: int) -> None:
+        """Do one step of moving due jobs out of their delay buckets, or of loading a bucket for that."""
+        has_progressed = in_flight.release_due(self.clock.now_ms(), wanted)
+        if (scan := in_flight.buckets.scan) is not None:
+            if self._bucket_reader is None or self._bucket_reader[0] is not scan:
+                self._bucket_reader = scan, ShareLogReader(self.replica, self._context.delays)
+            self._scan(self._bucket_reader[1], scan, limits)
+            if not scan.may_scan_further:
+                self._bucket_reader = None
+                has_progressed = in_flight.release_due(self.clock.now_ms(), wanted)
+        if has_progressed:
+            self._continue_soon()
+
+    def _scan(
+        self, reader: ShareLogReader, target: ScanTarget, limits: ShareLimits, wanted: int = 1, max_bytes: int = 0
+    ) -> None:
+        now_ms, committed = self.clock.now_ms(), limits.isolation_committed
+        scan = partial(reader.scan, target, now_ms, committed=committed, wanted=wanted, max_bytes=max_bytes)
         try:
-            more = self.replica.loader.attempt(scan)
+            if self.replica.loader.attempt(scan):
+                self._continue_soon()
         except ReadPending as pending:
-            pending.call_when_ready(self._try_complete)
-            more = False
+            pending.call_when_ready(self._continue_soon)
         except ApiError as refused:
             log.warning("queue.unreadable", partition=str(self.replica.name), problem=str(refused))
-            asyncio.get_running_loop().call_later(RESCAN_S, self._try_complete)
-            return in_flight.has_available
-        if more:
-            asyncio.get_running_loop().call_soon(self._try_complete)
-        if in_flight.delayed:
-            self._arm()
-        return in_flight.has_available
+            if self._rescan is not None:
+                self._rescan.cancel()
+            self._rescan = asyncio.get_running_loop().call_later(RESCAN_S, self._try_complete)
+
+    def _continue_soon(self) -> None:
+        """Schedule one further step, however many scans ask for it."""
+        if not self._continues:
+            self._continues = True
+            asyncio.get_running_loop().call_soon(self._continue)
+
+    def _continue(self) -> None:
+        self._continues = False
+        self._try_complete()
 
     # --- acquisition and acknowledgement ------------------------------------------------------------------------------
 
@@ -429,7 +467,10 @@ class SharePartition:
             while self.leads and in_flight.is_changed:
                 # Collected before the write, because it does not cover jobs that begin archiving while it is in flight.
                 archiving = [offset for offset in in_flight.archiving if offset not in self._dead_lettering]
-                change = in_flight.write(with_reasons=self._context.stores_reasons())
+                level = self._context.level()
+                change = in_flight.write(
+                    with_reasons=level >= STORED_REASONS_LEVEL, with_failures=level >= STORED_FAILURES_LEVEL
+                )
                 self._pending_write = change.number
                 if await self._retry_forever(WriteState(self.key, self.state_epoch, self.epoch, *change)) is None:
                     return
@@ -470,7 +511,7 @@ class SharePartition:
         if self.closed is not None or self.in_flight is None:
             return
         if (
-            not self.in_flight.delayed
+            not self.in_flight.has_delays
             and (self._timer_s if self._timer is not None else inf) <= self.in_flight.next_lock_s
         ):
             return  # fast path

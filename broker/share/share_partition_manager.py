@@ -18,7 +18,6 @@ from ottla.common.scheduling import TurnLimit
 from ottla.common.tasks import wait_at_most
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import STORED_REASONS_LEVEL
 from ottla.protocol.jobs import JOBS_MAX
 from ottla.raft.metadata.feature_levels import level_to_use
 
@@ -313,10 +312,10 @@ class QueueMetrics:
             in_flight, name = share_partition.in_flight, (share_partition.replica.name.topic, share_partition.key.group)
             if in_flight is None or (name not in waiting and len(waiting) >= QUEUES_MAX):
                 continue
-            replica = share_partition.replica
-            waiting[name] += in_flight.count_waiting(replica.log.log_start_offset, replica.high_watermark)
+            replica, now_ms = share_partition.replica, self._clock.now_ms()
+            waiting[name] += in_flight.count_waiting(replica.log.log_start_offset, replica.high_watermark, now_ms)
             held[name] += in_flight.held
-            delayed[name] += in_flight.delayed
+            delayed[name] += in_flight.count_delayed(now_ms)
             oldest_s[name] = max(oldest_s.get(name, 0.0), self._age_s(share_partition))
         for metric, about, values in (
             ("ottla_queue_waiting", "Jobs that wait for a worker, or for an earlier job of their key", waiting),
@@ -379,7 +378,7 @@ class SharePartitionManager:
             TurnLimit(DELAYS_AT_ONCE),
             self._permits_of,
             catch_up,
-            lambda: level_to_use(manager.image) >= STORED_REASONS_LEVEL,
+            lambda: level_to_use(manager.image),
             lambda: manager.image.site.admits_work,
         )
         self.schedule = RateSchedule()

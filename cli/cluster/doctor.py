@@ -22,7 +22,7 @@ from ottla.common.dead_letters import PER_TOPIC, configured_topic
 from ottla.common.messages import counted, some_of, visible
 from ottla.protocol.addresses import Address
 from ottla.protocol.features import BACKLOGS_LEVEL, RETIRE_NODE_LEVEL
-from ottla.protocol.jobs import BLOCKED_MAX, DELAYED_MAX
+from ottla.protocol.jobs import BLOCKED_MAX
 from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS, SHARE
 from ottla.protocol.mirrors import STATE_PREFIX, mirror_in
@@ -186,7 +186,8 @@ def _problems(queue: "QueueDescription", now_ms: int) -> Iterator[QueueProblem]:
     name = f"{visible(queue.topic)} for {visible(queue.group)}"
     show = f"ottla queue show {visible(quote(queue.topic))} -g {visible(quote(queue.group))}"
     age_s = 0.0 if queue.oldest_ms is None else (now_ms - queue.oldest_ms) / 1000
-    if is_stalled := any(each.is_stalled for each in queue.partitions):
+    stalled = [each for each in queue.partitions if each.is_stalled]
+    if any(each.blocked >= BLOCKED_MAX for each in stalled):
         what = (
             f"{name} has {BLOCKED_MAX:,} jobs in a partition that wait for their keys, so other keys wait behind them."
         )
@@ -194,12 +195,13 @@ def _problems(queue: "QueueDescription", now_ms: int) -> Iterator[QueueProblem]:
     if queue.dying:
         what = f"{counted(queue.dying, 'dead job')} of {name} cannot be written to the dead-letter topic."
         yield True, what, f"Find out if that topic can be written: {show}"
-    if queue.waiting > queue.blocked and not (queue.held or is_stalled) and age_s > IDLE_S:
+    if queue.waiting > queue.blocked and not (queue.held or stalled) and age_s > IDLE_S:
         what = f"No worker consumes {name}: {counted(queue.waiting, 'job')} wait, one for {age_s / 3600:.0f} hours."
         group = visible(quote(queue.group))
         yield False, what, f"Start a worker. If nobody needs the jobs, delete the progress: ottla group rm {group}"
-    if any(each.delayed >= DELAYED_MAX for each in queue.partitions):
-        yield True, f"{name} has so many delayed jobs that later ones wait behind them.", "Use more partitions."
+    if any(each.blocked < BLOCKED_MAX for each in stalled):
+        what = f"{name} has so many delayed jobs that later ones wait behind them."
+        yield True, what, "If they wait for retries, find out why they fail. Otherwise use more partitions."
 
 
 # --- The progress of readers ------------------------------------------------------------------------------------------

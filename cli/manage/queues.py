@@ -126,7 +126,7 @@ def _show_table(document: dict[str, Any]) -> None:
             print()
             show_table(document[name], own_columns)
     if stalled := [str(row["partition"]) for row in document["partitions"] if row["stalled"]]:
-        eprint(f"So many jobs are blocked that those of other keys wait behind them. Partitions: {some_of(stalled)}")
+        eprint(f"So many jobs are blocked or delayed that later ones wait behind them. Partitions: {some_of(stalled)}")
 
 
 def change(servers: str, group: str, retry: str | None, **settings: Any) -> None:

@@ -48,7 +48,8 @@ class QueuePartition(NamedTuple):
     ``error`` is the reason if the other fields are unknown.
 
     In an ordered queue, ``blocked`` counts the waiting and delayed jobs that are known to be behind an earlier job with
-    their key. ``is_stalled`` means that so many are blocked that the leader stops looking for deliverable jobs.
+    their key. ``is_stalled`` means that the leader has stopped looking for deliverable jobs, because too many are
+    blocked or wait for a retry.
     """
 
     partition: int

@@ -52,6 +52,8 @@ RECALL_S = 1.0
 """How long ``run`` waits, after its grace period, for the cluster to confirm the jobs that it has given back."""
 DRAIN_S = 10.0
 """How long a worker may pause taking jobs, to make room for a suspect: a job that may have killed another worker."""
+SUSPECT_S = 1.0
+"""No jobs are fetched until a suspect has run this long, since most jobs that kill their worker do so at once."""
 
 Handler = Callable[[Job[K, V]], Awaitable[object] | object]
 
@@ -106,7 +108,8 @@ class Queue(Generic[K, V]):
         self._reads_ahead = self._may_block = True
         self._unconfirmed = 0  # acknowledgements without a response
         self._has_waited = False  # whether a stopped ``run`` has already waited for those acknowledgements
-        self._suspects: set[Job[K, V]] = set()  # the jobs here that limit how many this worker may have
+        # The jobs here that limit how many this worker may have, each with the time from which it allows fetches.
+        self._suspects: dict[Job[K, V], float] = {}
         self._drains_to: int | None = None  # nothing is taken while more jobs run
         self._drain_until_s = self._drain_deadline_s = 0.0
         self._running_s, self._resumed_s = inf, -inf  # when the process last ran, and last continued after a pause
@@ -248,8 +251,13 @@ class Queue(Generic[K, V]):
         """Return how many more jobs to fetch: one for each free slot, plus what the slots can finish within AHEAD_S."""
         if self._closed or self._stopped or not (self._waiting or self._in_progress):
             return 0
-        if self._suspects or (self._drains_to is not None and len(self._in_progress) > self._drains_to):
+        if self._drains_to is not None and len(self._in_progress) > self._drains_to:
             return 0
+        if self._suspects:
+            if self._cluster.clock.monotonic() < max(self._suspects.values()):
+                return 0
+            room = min(job.together for job in self._suspects) - len(self._in_progress)
+            return max(0, min(room, len(self._waiting)) - len(self._ready))
         slots = len(self._waiting) + len(self._in_progress)
         ahead = int(slots * AHEAD_S / self._job_s) if self._job_s < AHEAD_S and self._reads_ahead else 0
         return len(self._waiting) + min(ahead, AHEAD_MAX) - len(self._ready)
@@ -297,7 +305,7 @@ class Queue(Generic[K, V]):
             job.record = result
             self._ready.append(job)
             if together:
-                self._suspects.add(job)
+                self._suspects[job] = inf
         self._moved_s = self._cluster.clock.monotonic()
         self._note_running(self._moved_s)
         if self._stopped or self._moved_s < self._resumed_s + RESUMED_S:
@@ -340,6 +348,13 @@ class Queue(Generic[K, V]):
                 limit = min(limit, job.together or inf)
             else:
                 self._acknowledge(job, GIVE_BACK)
+                if 0 < job.together < limit:
+                    self._pause_beside_suspects(now_s + DRAIN_S)
+
+    def _pause_beside_suspects(self, until_s: float) -> None:
+        """Leave a suspect with a lower limit to other workers. Each fetch would only bring it back at once."""
+        for job, from_s in self._suspects.items():
+            self._suspects[job] = max(from_s, until_s)
 
     def _dispatch(self) -> None:
         now_s = self._cluster.clock.monotonic()
@@ -387,6 +402,8 @@ class Queue(Generic[K, V]):
             job = await waiting
             if job is not None and job.together:
                 await self._fetcher.recall()
+                if job in self._suspects:
+                    self._suspects[job] = self._cluster.clock.monotonic() + SUSPECT_S
             return job
         except asyncio.CancelledError:
             if waiting.cancelled():
@@ -508,7 +525,7 @@ class Queue(Generic[K, V]):
 
     def _released(self, job: Job[Any, Any]) -> None:
         """After a job has left this worker, lift any limit that it put on concurrency (see ``_isolate``)."""
-        self._suspects.discard(job)
+        self._suspects.pop(job, None)
         if self._drains_to is not None and len(self._in_progress) <= self._drains_to:
             self._drains_to = None
         asyncio.get_running_loop().call_soon(self._dispatch)
@@ -560,6 +577,8 @@ class Queue(Generic[K, V]):
                     job.until_s = now_s + lock_s
                     self._acknowledge(job, RENEW, on_done=partial(self._renewed, job))
             assert self._fetcher is not None
+            if self._suspects:
+                self._fetcher.job_fetcher.wake()
             await asyncio.sleep(min([0.5, self._fetcher.lock_s / 6, *(lock_s / 6 for lock_s in locks_s.values())]))
 
     def _give_back_unused(self, now_s: float) -> None:

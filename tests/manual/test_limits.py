@@ -37,7 +37,7 @@ CONSTANTS = {
     "characters of a subscription's pattern": "protocol.topic_patterns.PATTERN_CHARACTERS_MAX",
     "bytes that one change of a group stores": "broker.server.coordinators.OFFSETS_TOPIC_CONFIGS",
     "bytes of a transaction's list of partitions": "broker.server.coordinators.TRANSACTION_TOPIC_CONFIGS",
-    "delayed jobs of a partition": "protocol.jobs.DELAYED_MAX",
+    "individually tracked delayed jobs of a partition": "protocol.jobs.DELAYED_MAX",
     "blocked jobs in a partition of an ordered queue": "protocol.jobs.BLOCKED_MAX",
     "users": "raft.metadata.security.decisions.USERS_MAX",
     "ACL entries": "raft.metadata.security.decisions.ACLS_MAX",

@@ -7,6 +7,7 @@ knowing it cannot deliver or acknowledge any job.
 from bisect import bisect_left
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass, field, replace
+from itertools import chain
 from typing import Any, NamedTuple
 
 from ottla.log.model import LeaderEpoch, Offset
@@ -14,6 +15,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.primitives import Malformed, topic_id_bytes
 
 from ...peers.coordinator_messages import (
+    BUCKET_STATES,
     DeleteState,
     InitializeState,
     ReadState,
@@ -43,12 +45,13 @@ from ..state_machine import Timers
 # Tag 0 of both values is the number of finished jobs from ``start`` on (i32). Kafka has none of these tags, and ignores
 # them: 1003 of a value is the number of the leader's last write (i64), and 1004 the epoch of that leader (i32), if it
 # is not the value's leader epoch. 1000 of a batch says that the jobs are held (i8), 1001 is the time before which they
-# are not available (ms, i64), 1002 the number of acquisitions that do not count (i16), and 1005 the reason for their
-# dead letters (UTF-8).
+# are not available (ms, i64), 1002 the number of acquisitions that do not count (i16), 1005 the reason for their
+# dead letters (UTF-8), and 1006 the number of attempts that failed without an expired lock (i16).
 
 _SNAPSHOT, _UPDATE = 0, 1
 _VERSION = 0
 _FINISHED, _HELD, _NOT_BEFORE, _UNCOUNTED, _NUMBER, _WRITTEN, _REASON = 0, 1000, 1001, 1002, 1003, 1004, 1005
+_FAILURES = 1006
 _UNCHANGED = -1
 
 
@@ -125,6 +128,8 @@ def _encode_range(jobs: StateBatch) -> bytes:
         tagged[_UNCOUNTED] = i16(jobs.uncounted)
     if jobs.reason:
         tagged[_REASON] = jobs.reason.encode()
+    if jobs.failures:
+        tagged[_FAILURES] = i16(jobs.failures)
     return i64(jobs.first) + i64(jobs.last) + i8(jobs.state) + i16(jobs.taking) + tags(tagged)
 
 
@@ -179,7 +184,17 @@ def _decode_range(reader: RecordCursor) -> StateBatch:
     tagged = reader.tagged_fields()
     held, not_before_ms, uncounted = (_number(tagged, tag) for tag in (_HELD, _NOT_BEFORE, _UNCOUNTED))
     reason = bytes(tagged.get(_REASON, b"")).decode(errors="replace")
-    return StateBatch(first, last, StoredState(state), acquisition, bool(held), not_before_ms, uncounted, reason)
+    return StateBatch(
+        first,
+        last,
+        StoredState(state),
+        acquisition,
+        bool(held),
+        not_before_ms,
+        uncounted,
+        reason,
+        _number(tagged, _FAILURES),
+    )
 
 
 def _number(tagged: dict[int, bytes], tag: int) -> int:
@@ -190,19 +205,36 @@ def _number(tagged: dict[int, bytes], tag: int) -> int:
 
 
 class StateBatches:
-    """The states of jobs, as sorted ranges of offsets that do not overlap. Other offsets were never acquired."""
+    """The states of jobs, as sorted ranges of offsets that do not overlap. Other offsets were never acquired.
+
+    The buckets of delayed jobs follow these ranges.
+    """
 
     def __init__(self, ranges: Iterable[StateBatch] = ()) -> None:
-        self._ranges: list[StateBatch] = list(ranges)
+        self._ranges: list[StateBatch] = []
+        self._buckets: dict[Offset, StateBatch] = {}
+        for each in ranges:
+            if each.state in BUCKET_STATES:
+                self._buckets[each.first] = each
+            else:
+                self._ranges.append(each)
 
     def __iter__(self) -> Iterator[StateBatch]:
-        return iter(self._ranges)
+        return chain(self._ranges, sorted(self._buckets.values(), key=_last))
 
     def __len__(self) -> int:
-        return len(self._ranges)
+        return len(self._ranges) + len(self._buckets)
 
     def put(self, new: StateBatch) -> None:
         """Set the state of a range of jobs. Jobs that are available, undelayed and never acquired get no entry."""
+        if new.state not in BUCKET_STATES:
+            self._put_range(new)
+        elif new.taking:
+            self._buckets[new.first] = new
+        else:
+            self._buckets.pop(new.first, None)
+
+    def _put_range(self, new: StateBatch) -> None:
         ranges = self._ranges
         at = bisect_left(ranges, new.first, key=_last)  # the first range that does not end before the new one
         end = at

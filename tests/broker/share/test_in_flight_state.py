@@ -37,11 +37,13 @@ def test_a_repeated_acknowledgement_is_ok_and_a_different_one_is_not(
             True,
             True,
         ]
-        # Below the start offset, the outcome of a job is forgotten.
-        assert jobs.acknowledge(job, refused, 0.0, 0, acquisition=1) == (job == first)
+        # Below the start offset, only dead jobs are remembered.
+        assert jobs.acknowledge(job, refused, 0.0, 0, acquisition=1) == (
+            job == first and acknowledged is AcknowledgeType.ACK
+        )
 
 
-def test_a_late_acknowledgement_of_a_dead_job_succeeds_only_below_the_start_offset() -> None:
+def test_a_late_acknowledgement_of_a_dead_job_is_refused() -> None:
     jobs = jobs_with(2, ShareLimits(lock_s=10.0, attempts_max=1))
     first, second = offsets_of(acquired := jobs.acquire("worker", 2))
     jobs.begin_locks(acquired, 0.0)
@@ -49,8 +51,11 @@ def test_a_late_acknowledgement_of_a_dead_job_succeeds_only_below_the_start_offs
     jobs.expire(15.0, 0)
     assert not jobs.acknowledge(second, AcknowledgeType.ACK, 15.0, 0, acquisition=1)
     assert jobs.acknowledge(first, AcknowledgeType.ACK, 15.0, 0, acquisition=1)
-    assert jobs.acknowledge(second, AcknowledgeType.ACK, 15.0, 0, acquisition=1), "it looks like a repeated one"
+    assert not jobs.acknowledge(second, AcknowledgeType.ACK, 15.0, 0, acquisition=1), "below the start offset"
     assert (jobs.counts["dead"], jobs.counts[AcknowledgeType.ACK.value]) == (1, 1)
+    assert jobs.revive(second, 1, 0)
+    jobs.acquire("worker", 1)
+    assert all(jobs.acknowledge(second, AcknowledgeType.ACK, 15.0, 0, acquisition=2) for _ in range(2))
 
 
 @pytest.mark.parametrize("has_new_leader", [False, True])
@@ -90,7 +95,7 @@ def test_a_worker_that_settles_all_jobs_alike_gets_each_last_attempt_alone() -> 
         ] * 8
     (poisoned,) = offsets_of(jobs.acquire("worker", 8, careful=True))
     assert jobs.acknowledge(poisoned, AcknowledgeType.RETRY, 0.0, 0, acquisition=4)
-    assert (jobs.counts["dead"], jobs.count_waiting(Offset(0), Offset(8))) == (1, 7)
+    assert (jobs.counts["dead"], jobs.count_waiting(Offset(0), Offset(8), 0)) == (1, 7)
 
 
 def test_jobs_whose_locks_expire_come_with_ever_fewer_others_and_at_last_alone() -> None:
@@ -101,7 +106,7 @@ def test_jobs_whose_locks_expire_come_with_ever_fewer_others_and_at_last_alone()
         jobs.begin_locks(taken, second)
         jobs.expire(second + 5, (second + 5) * 1000)
     assert sizes == [(20, 0), (20, 0), (4, 4), (2, 2), (1, 1)]
-    assert (jobs.counts["dead"], jobs.count_waiting(Offset(0), Offset(20))) == (1, 19)
+    assert (jobs.counts["dead"], jobs.count_waiting(Offset(0), Offset(20), 0)) == (1, 19)
 
 
 def test_jobs_that_fail_in_a_living_worker_still_come_together() -> None:

@@ -26,7 +26,8 @@ def test_a_queue_that_is_worked_off_is_fine():
 def test_what_needs_somebody_is_named():
     assert "cannot be written" in found(dying=1)[0]
     assert "No worker consumes jobs for workers: 5 jobs wait, one for 3 hours." in found(waiting=5, age_h=3)[0]
-    assert "delayed" in found(delayed=20_000)[0]
+    assert "delayed" in found(delayed=20_000, is_stalled=True)[0]
+    assert found(delayed=1_000_000) == []
     [stalled] = found(waiting=30_000, blocked=20_000, is_stalled=True, age_h=3)
     assert "other keys wait behind them" in stalled
 
