@@ -1,6 +1,7 @@
 """Requests to the schema registry, which any node handles."""
 
 import asyncio
+import logging
 from collections.abc import Mapping
 from typing import Any
 
@@ -12,6 +13,8 @@ from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError, error_for
+
+log = logging.getLogger("ottla.client")
 
 TIMEOUT_S = 15.0
 
@@ -94,4 +97,6 @@ async def _send_once(cluster: Cluster, request: SchemasRequest) -> Any:
         number = document["error_code"]
         kind = SchemaInvalid if number == INVALID else _KINDS.get(response.status, SchemaRefused)
         raise kind(document["message"], document.get("hint", ""), response.status, number)
+    if request.method == "POST" and isinstance(document, dict) and "warning" in document:
+        log.warning("Warning: %s", document["warning"])
     return document

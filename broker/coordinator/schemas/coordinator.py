@@ -11,6 +11,7 @@ from ottla.log.model import BrokerId, Offset, TopicIdPartition
 from ottla.protocol.dry_runs import ValidateSchemasRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import SCHEMA_DRY_RUN_LEVEL
+from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import SCHEMA_TOPIC
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.raft.metadata.feature_levels import level_to_use
@@ -85,7 +86,11 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
         self._audit = audit
         self._confirm = confirm
         self._forward = forward
-        self._preparation = Preparation(run_blocking, lambda: level_to_use(manager.image))
+        self._preparation = Preparation(run_blocking, lambda: level_to_use(manager.image), self._is_indexed)
+
+    def _is_indexed(self, name: str) -> bool:
+        topic = self._manager.image.topics.get(name)
+        return topic is not None and is_indexed(topic.configs)
 
     def _create_context(self, replica: Replica) -> SchemaCoordinatorContext:
         return SchemaCoordinatorContext(replica, SchemaTable(), self.clock, COMMIT_TIMEOUT_S)

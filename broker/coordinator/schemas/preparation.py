@@ -1,11 +1,14 @@
 """The slow part of registry requests: validates schemas and checks compatibility before any state changes."""
 
 from collections.abc import Callable, Iterable
+from shlex import quote
 from typing import Any
+
+import structlog
 
 from ottla.common.scheduling import RunBlocking
 from ottla.protocol.features import LENIENT_SCHEMAS_LEVEL
-from ottla.protocol.schemas import context_of, in_context
+from ottla.protocol.schemas import context_of, in_context, without_context
 from ottla.schemas.compatibility import CompatibilityResult
 from ottla.schemas.jobs import Compare, FindEquivalent, Normalize, RegisteredSchema, Render, SchemaJob
 from ottla.schemas.model import InvalidSchema, ReferencedSchema, SchemaText, StoredSchema
@@ -18,7 +21,10 @@ from .records import RegistryError, SchemaReference, digest, identity, metadata_
 from .requests import TEXT_MAX, RegistryRequest, SchemaBody, given_in, version_number
 from .table import AnyVersion, CompressedVersion, SchemaTable, others_of
 
+log = structlog.get_logger(__name__)
+
 DecideSchemaRequest = Callable[[SchemaTable], RegistryResult]
+READS_ALL = "BACKWARD_TRANSITIVE"
 WHOLE_MAX = 4 * TEXT_MAX
 """The limit of the total characters of all schemas that one schema refers to, directly or indirectly."""
 
@@ -26,10 +32,16 @@ WHOLE_MAX = 4 * TEXT_MAX
 class Preparation:
     """Does the slow part of registry requests, parsing and comparing schemas, off the event loop.
 
-    A result is valid only until the SchemaTable changes.
+    A result is valid only until the SchemaTable changes. ``is_indexed`` returns whether a topic has a key index.
     """
 
-    def __init__(self, run_blocking: RunBlocking, level: Callable[[], int] = lambda: 3) -> None:
+    def __init__(
+        self,
+        run_blocking: RunBlocking,
+        level: Callable[[], int] = lambda: 3,
+        is_indexed: Callable[[str], bool] = lambda topic: False,
+    ) -> None:
+        self._is_indexed = is_indexed
         self._level = level
         self._run_blocking = run_blocking
 
@@ -87,7 +99,15 @@ class Preparation:
             return lambda table: RegistryResult(shown(known))
         schema = changes.merged(table, subject, schema)
         found = await self._verdicts(table, subject, schema, others, table.versions(subject))
-        return lambda table: changes.register(table, subject, schema, wanted, found)
+        warning = {} if found else await self._history_warning(table, subject, schema, others)
+        if warning and not request.validate_only:  # other clients do not show the response's warning
+            log.warning("schemas.history_unreadable", subject=subject, problem=warning["warning"])
+
+        def decide(table: SchemaTable) -> RegistryResult:
+            result = changes.register(table, subject, schema, wanted, found)
+            return result._replace(document={**result.document, **warning})
+
+        return decide
 
     async def _compare(
         self, table: SchemaTable, subject: str, version: str, request: RegistryRequest
@@ -104,7 +124,8 @@ class Preparation:
             return {"is_compatible": False, "messages": [str(refusal)]}
         found = await self._verdicts(table, subject, schema, others, versions)
         messages = {"messages": [str(each) for verdict in found for each in verdict.breaks]} if verbose else {}
-        return {"is_compatible": not found, **messages}
+        warning = {} if found or not verbose else await self._history_warning(table, subject, schema, others)
+        return {"is_compatible": not found, **messages, **warning}
 
     # --- steps -------------------------------------------------------------------------------------------------------
 
@@ -167,6 +188,31 @@ class Preparation:
         )
         return None if number is None else table.at((subject, number))
 
+    async def _history_warning(
+        self, table: SchemaTable, subject: str, schema: CheckedSchema, others: tuple[ReferencedSchema, ...]
+    ) -> dict[str, str]:
+        """Return a response's field ``warning`` if the schema cannot read older records of an indexed topic.
+
+        Lookups return records of any age, also those of soft-deleted versions.
+        """
+        topic = without_context(subject).rpartition("-")[0]
+        if not self._is_indexed(topic):
+            return {}
+        is_enforced = table.config(subject).compatibility_level in (READS_ALL, "FULL_TRANSITIVE")
+        versions = [each for each in table.versions(subject, deleted=True) if each.deleted or not is_enforced]
+        try:
+            found = await self._verdicts(table, subject, schema, others, versions, READS_ALL)
+        except RegistryError as problem:  # the subject's own level has accepted the schema
+            return {"warning": f"This schema could not be compared with all older versions of {subject}: {problem}"}
+        if not found:
+            return {}
+        warning = (
+            f"This schema cannot read what version {found[0].version} of {subject} wrote, so `get` and `history` "
+            f"fail for such older records of the indexed topic {topic}. {found[0].breaks[0]}"
+        )
+        remedy = f"\nTo refuse such schemas: ottla schema set {quote(subject)} compatibility={READS_ALL}"
+        return {"warning": warning if is_enforced else warning + remedy}
+
     async def _verdicts(
         self,
         table: SchemaTable,
@@ -174,10 +220,11 @@ class Preparation:
         schema: CheckedSchema,
         others: tuple[ReferencedSchema, ...],
         versions: Iterable[CompressedVersion],
+        level: str = "",
     ) -> list[CompatibilityResult]:
-        """Return the incompatibilities of a schema with those ``versions`` that the compatibility level covers."""
+        """Return the incompatibilities of a schema with those ``versions`` that ``level``, or the subject's, covers."""
         config = table.config(subject)
-        level = config.compatibility_level or ""
+        level = level or config.compatibility_level or ""
         group = config.compatibility_group
         versions = [each for each in versions if not group or _group(each, group) == _group(schema, group)]
         if not level.endswith("_TRANSITIVE"):

@@ -111,7 +111,7 @@ function SchemaCheck({ subject, latest, level }) {
     <label>References (NAME=SUBJECT:VERSION, one on each line)<textarea class="short" rows="2" value=${given.references} onInput=${(event) => change('references')(event.target.value)} spellcheck=${false} /></label>
     <div class="tools"><${Choice} name="Type" value=${given.schemaType} set=${change('schemaType')} of=${TYPES} />
       <button type="button" onClick=${() => change('schema')(schemaText(latest))}>Insert the latest version</button><button class="main">Check</button></div></form>
-    <${Problem} error=${error} /><div role="status">${busy && html`<p class="soft">Checking ...</p>`}${verdict && html`<${Verdict} verdict=${verdict} level=${level} />`}</div>
+    <${Problem} error=${error} /><div role="status">${busy && html`<p class="soft">Checking ...</p>`}${verdict && html`<${Verdict} verdict=${verdict} level=${level} />`}${verdict?.warning && html`<p>Warning: ${verdict.warning}</p>`}</div>
     <${Command}>${['ottla schema check', shell(subject), FILES[given.schemaType], ...lines(given.references).map((each) => `--ref ${shell(each)}`)].join(' ')}<//>`;
 }
 
