@@ -1,17 +1,19 @@
 """Queues over HTTP: send jobs, lease some, and acknowledge them from any process and at any node."""
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from itertools import islice
+from shlex import quote
 from typing import Annotated, Any
 
 import msgspec
 from aiohttp import web
 
-from ottla.client.administration.queues import queue_document
+from ottla.client.administration.queues import describe_unstarted_queue, queue_document
 from ottla.client.client import Client
 from ottla.client.cluster.delays import delay_warning, due_ms_of
 from ottla.client.consume.reader import Decoding, decoded
+from ottla.client.errors import OttlaError
 from ottla.client.produce.options import with_delivery
 from ottla.client.producer import Producer
 from ottla.client.queue.job import AcquiredJob, Lock, check_postponing
@@ -19,10 +21,13 @@ from ottla.client.queue.leasing import LeaseAcknowledgement, LeaseManager
 from ottla.client.schemas.labelled import Labelled
 from ottla.common.clock import Clock
 from ottla.common.text_files import read_text
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import ACK, GIVE_BACK, POSTPONE, REJECT, RENEW, RETRY
 from ottla.protocol.json_text import documents
+from ottla.protocol.offsets import EARLIEST
 from ottla.protocol.schemas import id_in
 
+from ..api.queue_defaults import START, automatic_configs
 from .authentication import current_caller
 from .groups import takes_no_parameters
 from .memory import parse_body, read_body
@@ -35,6 +40,10 @@ from .traffic import note_read, note_written
 
 LEASES_MAX = 1_000
 WAIT_S_MAX = 60.0
+QUOTED_KEY = (
+    "A key without a type is stored as JSON, with its quotes, so it has no order with the same string from other "
+    'clients. Give it "type": "STRING"; "type": "JSON" omits this warning.'
+)
 DelaySeconds = Annotated[float, msgspec.Meta(ge=0, le=2_000_000)]
 
 
@@ -83,7 +92,7 @@ class QueueHandlers:
     """The handlers of the requests about queues.
 
     ``client`` returns a client that acts in the caller's name, and ``producer`` its producer. ``level`` returns the
-    cluster's feature level.
+    cluster's feature level, and ``group_configs`` those that are set on a group.
     """
 
     def __init__(
@@ -92,7 +101,9 @@ class QueueHandlers:
         producer: Callable[[], Awaitable[Producer]],
         clock: Clock,
         level: Callable[[], int],
+        group_configs: Callable[[str], Mapping[str, str]],
     ) -> None:
+        self._group_configs = group_configs
         self._client = client
         self._producer = producer
         self._clock = clock
@@ -114,8 +125,10 @@ class QueueHandlers:
             return invalid_request(f"the body is not a job: {error}")
         producer, topic = await self._producer(), request.match_info["topic"]
         records, of_schema = await encode_records(await self._client(), topic, given)
-        sending, dues_ms = [], []
+        sending, dues_ms, of_keys = [], [], ""
         for job, record in zip(jobs, records, strict=True):
+            if job.key is not None and job.key.type is msgspec.UNSET and (record.key or b"").startswith(b'"'):
+                of_keys = QUOTED_KEY
             headers: Any = record.headers
             if job.delay_s is not None:
                 headers = with_delivery(headers, job.delay_s, None, self._clock)
@@ -130,7 +143,7 @@ class QueueHandlers:
             if isinstance(result, BaseException):
                 raise result
             of_delay = delay_warning(cluster, topic, due_ms - result.timestamp_ms)
-            shown.append(with_warning(position(result), None if shown else of_schema, of_delay))
+            shown.append(with_warning(position(result), *(() if shown else (of_schema, of_keys)), of_delay))
         return json_response(shown)
 
     async def lease(self, request: web.Request) -> web.Response:
@@ -175,11 +188,22 @@ class QueueHandlers:
         return json_response(with_warning({"lost": [str(lock) for lock in lost]}, warning))
 
     async def show(self, request: web.Request) -> web.Response:
-        """Return the job counts of a queue."""
+        """Return the job counts of a queue, which an autoscaler needs even before the first worker."""
         if request.query:
             return takes_no_parameters(request)
-        client = await self._client()
-        found = await client.admin.describe_queue(request.match_info["topic"], request.match_info["group"])
+        client, topic, group = await self._client(), request.match_info["topic"], request.match_info["group"]
+        try:
+            found = await client.admin.describe_queue(topic, group)
+        except OttlaError as error:
+            if error.code != ErrorCode.GROUP_ID_NOT_FOUND.stable_code:
+                raise
+            configs = self._group_configs(group)
+            if START not in configs or START in automatic_configs(configs):  # a misspelled group's backlog never ends
+                error.hint = (
+                    f"To count jobs before the first worker: ottla queue set -g {quote(group)} --start {EARLIEST}"
+                )
+                raise
+            found = await describe_unstarted_queue(client.cluster, topic, group, configs[START])
         return json_response(queue_document(found, self._clock.now_ms()))
 
 

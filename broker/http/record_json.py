@@ -76,13 +76,13 @@ SchemaId = Annotated[int, msgspec.Meta(ge=1, lt=1 << 32)]
 
 
 class Data(msgspec.Struct, forbid_unknown_fields=True):
-    """A key or value. ``data`` is any JSON value (type JSON), a string (STRING), or base64 (BINARY).
+    """A key or value. ``data`` is any JSON value (type JSON, the default), a string (STRING), or base64 (BINARY).
 
     ``schema_id`` names the schema that encodes JSON, and ``message`` its Protobuf message type.
     """
 
     data: msgspec.Raw
-    type: str = "JSON"
+    type: str | msgspec.UnsetType = msgspec.UNSET
     schema_id: SchemaId | None = None
     message: str | None = None
 
@@ -210,6 +210,8 @@ def value_bytes(data: Data | None) -> bytes | None:
 
 def kind_of(data: Data) -> str:
     """Return the type of a key or value in capitals. Raises ValueError."""
+    if data.type is msgspec.UNSET:
+        return "JSON"
     kind = data.type.strip().upper()
     if kind not in get_args(DataType):
         raise ValueError(f"type is {data.type[:50]!r}, not JSON, STRING or BINARY")

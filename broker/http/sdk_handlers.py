@@ -233,7 +233,13 @@ class SdkHandlers:
         name = f"{'http-' if who == NODE else own_transactions(who.principal)}n{own.node_id}"
         writer = TransactionWriter(records.client, name, self._transaction_s_max)
         transactions = TransactionHandlers(records.client, writer, self._clock)
-        queues = QueueHandlers(records.client, records.producer, self._clock, level)
+        queues = QueueHandlers(
+            records.client,
+            records.producer,
+            self._clock,
+            level,
+            lambda group: around.image().group_configs.get(group, {}),
+        )
         rest = RestContext(records.client, connect, around)
         return UserHandlers(
             records,

@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Iterable, Mapping, Sequence
 from contextlib import suppress
+from functools import partial
 from typing import Any, NamedTuple
 
 from ottla.common.dead_letters import PER_TOPIC, PER_TOPIC_CONFIG, TOPIC_CONFIG
@@ -22,11 +23,13 @@ from ottla.protocol.jobs import (
     ReviveJobsResponse,
 )
 from ottla.protocol.message import pieces
+from ottla.protocol.offsets import AT_TIME, LATEST
 from ottla.protocol.requests import ErrorResponse
+from ottla.protocol.share_groups import duration_ms
 
 from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster
-from ..consume.offsets import send_to_leaders
+from ..consume.offsets import list_offsets, send_to_leaders
 from ..consume.starts import Start, share_group_start
 from ..errors import ConfigError, OttlaError, RequestFailed, error_for
 from ..records import ConsumerRecord
@@ -174,6 +177,30 @@ async def describe_queue(cluster: Cluster, topic: str, group: str) -> QueueDescr
     partitions = tuple(_partition(number, responses[number]) for number in numbers)
     queue = QueueDescription(topic, group, partitions)
     queue.keys, queue.workers = tuple(sorted(keys, key=lambda key: -key.blocked)[:KEYS_SHOWN]), workers
+    return queue
+
+
+async def describe_unstarted_queue(cluster: Cluster, topic: str, group: str, start: str) -> QueueDescription:
+    """Count the jobs that a group's first worker will find if it begins at ``start``. Raises OttlaError."""
+    known = await cluster.current_topic(topic)
+    assert known.topic_id is not None
+    numbers = [state.partition for state in known.partitions]
+    look_up = partial(list_offsets, cluster, known.topic_id, numbers, timeout_s=TIMEOUT_S)
+    ends = await look_up(LATEST)
+    if (age_ms := duration_ms(start)) is None:
+        firsts = await look_up(start)
+    else:
+        firsts = await look_up(AT_TIME, timestamp_ms=max(0, cluster.clock.now_ms() - age_ms))
+
+    def counted(number: int) -> QueuePartition:
+        if isinstance(first := firsts[number], OttlaError):
+            return QueuePartition(number, error=first)
+        if isinstance(end := ends[number], OttlaError):
+            return QueuePartition(number, error=end)
+        return QueuePartition(number, 0 if first.offset is None else max(0, (end.offset or 0) - first.offset))
+
+    queue = QueueDescription(topic, group, tuple(map(counted, numbers)))
+    queue.workers = ()
     return queue
 
 

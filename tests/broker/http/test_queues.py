@@ -129,3 +129,22 @@ def test_a_queue_without_topic_or_group_is_not_found(servers):
             ask(servers, path)
         refused.value.close()
         assert refused.value.code == 404
+
+
+@pytest.mark.parametrize(("start", "waiting"), [("earliest", 2), ("latest", 0), ("by_duration:PT1H", 1)])
+def test_a_declared_queue_counts_its_jobs_before_its_first_worker(servers, start, waiting):
+    name = f"early-{waiting}"
+    for age_s in (7_200, 0):
+        post(servers, f"/v1/queues/{name}", {"partition": 0, "timestamp": int(time.time() - age_s) * 1000})
+    with pytest.raises(urllib.error.HTTPError) as refused:
+        ask(servers, f"/v1/queues/{name}/groups/{name}")
+    assert f"ottla queue set -g {name} --start" in refused.value.read().decode()
+    with sync.connect(servers) as client:
+        client.admin.set_queue(name, start=start)
+    assert json.loads(ask(servers, f"/v1/queues/{name}/groups/{name}"))["waiting"] == waiting
+
+
+def test_only_a_key_that_gets_quotes_by_default_is_warned_of(servers):
+    keys = [{"data": "ann"}, {"data": "ann", "type": "STRING"}, {"data": "ann", "type": "JSON"}, {"data": 7}]
+    warned = ["quotes" in post(servers, "/v1/queues/keyed", {"key": key})[0].get("warning", "") for key in keys]
+    assert warned == [True, False, False, False]
