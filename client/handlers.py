@@ -56,11 +56,12 @@ def describe(error: BaseException, *, named: bool = True) -> str:
     return f"{type(error).__name__}: {text}".removesuffix(": ") if named else text
 
 
-async def completed(result: Any) -> None:
+async def completed(result: Any) -> Any:
     """Await the result of a handler, and any coroutine that it returns because of a forgotten ``await``."""
     result = await result
     while result is not None and needs_await(result) and inspect.iscoroutine(result):
         result = await result
+    return result
 
 
 def with_hook(handler: Callable[[T], object], around: Around[T] | None) -> Callable[[T], object]:

@@ -10,6 +10,7 @@ import tempfile
 import threading
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import AsyncExitStack, closing, suppress
+from functools import partial
 from typing import IO, TYPE_CHECKING, Any, NamedTuple
 
 from ottla.client.grants import to_consume
@@ -24,9 +25,7 @@ from .record_text import warn_of_word
 if TYPE_CHECKING:
     from ottla.client.client import Client
     from ottla.client.queue.job import Job
-    from ottla.client.queue.queue import Queue
-
-    from .job_process import ProcessPool
+    from ottla.client.queue.processes import ProcessPool
 
 GIVE_UP = 65
 """The exit code of a program that rejects a job (EX_DATAERR of sysexits.h)."""
@@ -61,7 +60,7 @@ def work(servers: str, options: WorkOptions) -> int:
 
     Raises UsageProblem if there is no such program, and OTTLA-PROGRAM-FAILED if the function cannot be loaded.
     """
-    from .job_process import TARGET, load_function
+    from ottla.client.queue.processes import TARGET, load_function
 
     name, is_program = options.program[0], shutil.which(options.program[0]) is not None
     if not is_program and not (len(options.program) == 1 and TARGET.fullmatch(name)):
@@ -84,29 +83,28 @@ class _Worker:
     def __init__(self, options: WorkOptions, function: Callable[[Any], Any] | None) -> None:
         self._options = options
         self._function = function
-        self._queue: Queue[bytes, bytes] | None = None
         self._pool: ProcessPool | None = None
-        self._failure: Exception | None = None
 
     async def run(self, client: "Client") -> int:
+        from ottla.client.queue.processes import ProcessPool, run_until_failure
         from ottla.client.queue.runner import GRACE_S
-
-        from .job_process import ProcessPool
 
         options = self._options
         async with AsyncExitStack() as opened:
             if options.processes is not None:
                 pool = ProcessPool(options.program[0], options.processes, options.timeout_s, options.around)
                 self._pool = await opened.enter_async_context(pool)
-            queue = self._queue = client.queue(options.topic, group=options.group)
+            queue = client.queue(options.topic, group=options.group)
             opened.callback(
                 lambda: eprint(f"{counted(queue.outcomes.done, 'job')} done, {queue.outcomes.failed:,} failed.")
             )
             await opened.enter_async_context(queue)
             if threading.current_thread() is threading.main_thread():
                 asyncio.get_running_loop().remove_signal_handler(signal.SIGTERM)  # which would cancel everything
-            await queue.run(
-                self._function or self._handle,
+            run = partial(run_until_failure, queue, self._run_job, eprint)
+            if self._function is not None:
+                run = partial(queue.run, self._function)
+            await run(
                 concurrency=options.processes or options.concurrency,
                 timeout_s=None if self._pool else options.timeout_s,  # the start of a process does not count
                 rate=options.rate,
@@ -114,8 +112,6 @@ class _Worker:
                 stop_on_sigterm=threading.current_thread() is threading.main_thread(),
                 grace_s=GRACE_S if options.grace_s is None else options.grace_s,
             )
-        if self._failure is not None:
-            raise self._failure
         if not queue.outcomes.interrupted:
             return 1 if queue.outcomes.unconfirmed else 0
         if self._function is not None:  # Python would wait for its threads, while another worker has the job
@@ -123,24 +119,9 @@ class _Worker:
             os._exit(128 + signal.SIGTERM)
         return 128 + signal.SIGTERM
 
-    async def _handle(self, job: "Job[bytes, bytes]") -> None:
-        from ottla.client.queue.runner import NotBegun
-
-        from .job_process import NotLoaded
-
-        try:
-            await self._run_job(job)
-        except NotLoaded as error:
-            assert self._queue is not None
-            eprint(f"{error} The worker stops after its running jobs.")
-            self._failure = error
-            self._queue.stop()
-            raise NotBegun from error
-
     async def _run_job(self, job: "Job[bytes, bytes]") -> None:
         from ottla.client.queue.job import Reject, Retry
-
-        from .job_process import ending_of
+        from ottla.client.queue.processes import ending_of
 
         if self._pool is None:
             code, last_line = await self._call(job)
@@ -157,7 +138,7 @@ class _Worker:
 
     async def _start(self, job: "Job[bytes, bytes]", stderr: IO[bytes]) -> asyncio.subprocess.Process:
         """Start the program. Raises NotLoaded if it is missing or not executable, which is no fault of the job."""
-        from .job_process import NotLoaded, die_with_parent
+        from ottla.client.queue.processes import NotLoaded, die_with_parent
 
         try:
             return await asyncio.create_subprocess_exec(
@@ -214,7 +195,7 @@ def _environment(job: "Job[Any, Any]") -> Mapping[str, str]:
 
 async def _end(process: asyncio.subprocess.Process) -> None:
     """End the program of a cancelled job, and its child processes: with SIGTERM, and after END_S with SIGKILL."""
-    from .job_process import signal_group
+    from ottla.client.queue.processes import signal_group
 
     signal_group(process, signal.SIGTERM)
     try:

@@ -4,8 +4,8 @@ import pytest
 
 import ottla.client as ottla
 from ottla.broker.coordinator.group.share import service
-from ottla.cli.records.job_process import ProcessPool
 from ottla.client.queue.job import JobFields, Lock
+from ottla.client.queue.processes import ProcessPool
 
 from .queues import client as client, dead_letters, put, servers as servers
 

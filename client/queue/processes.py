@@ -1,6 +1,7 @@
-"""Loads the Python job handler of `ottla queue work`, and runs it in child processes.
+"""Loads a job handler, and runs it in child processes, for `ottla queue work` and Django's `ottla_worker`.
 
-A child gets one job at a time over a socket, and responds with the outcome. Both are pickled, with a length prefix.
+Over a socket, a child gets the name of its handler, and then one job at a time. It responds to each with a failure or
+None, and a value. All messages are pickled, with a length prefix.
 Each child has its own session, so only its parent signals it, and a kill also reaches the child's subprocesses.
 """
 
@@ -16,30 +17,82 @@ import socket
 import struct
 import sys
 import traceback
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
-from functools import reduce
+from functools import partial, reduce
 from pathlib import Path
-from typing import Any, BinaryIO
+from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
 
-from ottla.client.errors import OttlaError
-from ottla.client.handlers import completed, describe, end_if_forked, needs_await, with_hook
-from ottla.client.queue.job import JobFields, Reject, Retry
+from ottla.common.durations import Duration
 from ottla.common.system import signal_at_parent_exit, watch_parent
 from ottla.common.tasks import wait_at_most
+
+from ..errors import OttlaError
+from ..handlers import completed, describe, end_if_forked, needs_await, with_hook
+from .job import Job, JobFields, Reject, Retry
+from .runner import NotBegun
+
+if TYPE_CHECKING:
+    from .queue import Queue
 
 TARGET = re.compile(r"[^:\s][^:]*:[^\W\d][\w.]*")
 """``module:function`` or ``file.py:function``."""
 LENGTH = struct.Struct(">Q")
-READY, DONE, FAILED, RETRY, REJECT = range(5)
+LAST_READ_S = 0.2
+"""How long the socket of an ended child is still read. A process that it has forked may keep the socket open."""
 EXIT_S = 5.0
 """How long an idle child has for its exit handlers."""
 
 
-class NotLoaded(OttlaError):
+class WorkerFailed(OttlaError):
+    """A fault of the worker, and not of its job. See ``run_until_failure``."""
+
+
+class NotLoaded(WorkerFailed):
     """The job handler cannot be imported or, if it is an external program, cannot be started."""
 
     code = "OTTLA-PROGRAM-FAILED"
+
+
+class JobFailure(NamedTuple):
+    """What a handler's exception means for its job. Unlike the exception, this can always be pickled."""
+
+    reason: str
+    is_rejected: bool = False
+    delay_s: Duration | None = None
+    counts: bool = True
+
+    @classmethod
+    def of(cls, error: BaseException) -> "JobFailure":
+        if isinstance(error, Retry):
+            return cls(describe(error, named=False), delay_s=error.delay_s, counts=error.counts)
+        return cls(describe(error, named=not isinstance(error, Reject)), isinstance(error, Reject))
+
+    def exception(self) -> Exception:
+        return Reject(self.reason) if self.is_rejected else Retry(self.reason, delay_s=self.delay_s, counts=self.counts)
+
+
+async def run_until_failure(
+    queue: "Queue[Any, Any]",
+    handler: Callable[[Job[Any, Any]], Awaitable[object]],
+    report: Callable[[str], object],
+    **options: Any,
+) -> None:
+    """Run the queue. At a WorkerFailed, release that job, let the running ones end, and then raise the error."""
+    failures: list[WorkerFailed] = []
+
+    async def handle(job: Job[Any, Any]) -> None:
+        try:
+            await handler(job)
+        except WorkerFailed as error:
+            report(f"{error} The worker stops after its running jobs.")
+            failures.append(error)
+            queue.stop()
+            raise NotBegun from error
+
+    await queue.run(handle, **options)
+    if failures:
+        raise failures[0]
 
 
 def die_with_parent() -> None:
@@ -107,50 +160,45 @@ class _Child:
         self.process = process
         self._reader = reader
         self._writer = writer
+        self._watching = asyncio.create_task(self._close_at_exit(), name="ottla-child")
+
+    async def _close_at_exit(self) -> None:
+        await self.process.wait()
+        await asyncio.sleep(LAST_READ_S)
+        self._writer.transport.abort()
 
     @classmethod
-    async def start(cls, target: str, around: str) -> "_Child":
+    async def start(cls, target: str, around: str, arguments: tuple[Any, ...] | None) -> "_Child":
         """Return a child that is ready for a job. Raises NotLoaded."""
         own, other = socket.socketpair()
         with other:
-            command = sys.executable, "-P", "-m", __name__, target, str(other.fileno()), around
+            command = sys.executable, "-P", "-c", f"from {__name__} import main; main({other.fileno()})", target
             options: dict[str, Any] = {"pass_fds": (other.fileno(),), "start_new_session": True}
             process = await asyncio.create_subprocess_exec(*command, stdin=asyncio.subprocess.DEVNULL, **options)
         child = cls(process, *await asyncio.open_connection(sock=own))
         try:
-            response = await child.response()
-            if response is None or response[0] != READY:
-                raise NotLoaded(response[1] if response else f"{target} cannot be loaded: {await child.kill()}.")
+            response = await child.ask(target, around, arguments)
+            if response is None or response[0] is not None:
+                raise NotLoaded(response[0].reason if response else f"{target} cannot be loaded: {await child.kill()}.")
         except BaseException:
             await child.kill()
             raise
         return child
 
-    def send(self, fields: JobFields[Any, Any]) -> None:
-        data = pickle.dumps((fields.record, fields.locked, fields.attempt, fields.last_attempt))
-        with suppress(ConnectionError, RuntimeError):  # it has just died, which ``response`` reports
-            self._writer.writelines((LENGTH.pack(len(data)), data))
-
-    async def response(self) -> tuple[int, str, Any] | None:
-        """Return the child's next (outcome, reason, retry arguments), or None if the process ends first."""
-        waits = asyncio.ensure_future(self._read()), asyncio.ensure_future(self.process.wait())
-        try:
-            await asyncio.wait(waits, return_when=asyncio.FIRST_COMPLETED)
-            await asyncio.wait(waits, timeout=0 if waits[0].done() and waits[0].result() else 0.2)
-            return waits[0].result() if waits[0].done() else None
-        finally:
-            for wait in waits:
-                wait.cancel()
-
-    async def _read(self) -> Any:
-        with suppress(asyncio.IncompleteReadError, ConnectionError):
+    async def ask(self, *message: object) -> Any:
+        """Send a message, and return the child's response, or None if the process ends first."""
+        data = pickle.dumps(message)
+        with suppress(asyncio.IncompleteReadError, ConnectionError, RuntimeError):  # the last is uvloop's
+            self._writer.write(LENGTH.pack(len(data)) + data)
             [size] = LENGTH.unpack(await self._reader.readexactly(LENGTH.size))
             return pickle.loads(await self._reader.readexactly(size))
+        await wait_at_most(LAST_READ_S, self.process.wait())  # for its own exit status
         return None
 
     async def kill(self) -> str:
         """Kill the process and its process group. Returns its exit status as text."""
         signal_group(self.process, signal.SIGKILL)
+        self._watching.cancel()
         self._writer.close()
         return ending_of(await self.process.wait())
 
@@ -161,11 +209,20 @@ class _Child:
 
 
 class ProcessPool:
-    """Calls a function in ``size`` processes. One that dies, or exceeds ``timeout_s``, is replaced."""
+    """Calls a function in ``size`` processes. One that dies, or exceeds ``timeout_s``, is replaced.
 
-    def __init__(self, target: str, size: int, timeout_s: float | None, around: str = "") -> None:
-        self._target = target
-        self._around = around
+    With ``arguments``, each child calls ``target`` with them to get the function, whose values ``call`` then returns.
+    """
+
+    def __init__(
+        self,
+        target: str,
+        size: int,
+        timeout_s: float | None,
+        around: str = "",
+        arguments: tuple[Any, ...] | None = None,
+    ) -> None:
+        self._start = partial(_Child.start, target, around, arguments)
         self._size = size
         self._timeout_s = timeout_s
         self._idle: list[_Child] = []
@@ -174,7 +231,7 @@ class ProcessPool:
         """Start all processes. Raises NotLoaded."""
 
         async def add() -> None:
-            self._idle.append(await _Child.start(self._target, self._around))
+            self._idle.append(await self._start())
 
         try:
             errors = await asyncio.gather(*(add() for _ in range(self._size)), return_exceptions=True)
@@ -189,16 +246,15 @@ class ProcessPool:
         idle, self._idle = self._idle, []
         await asyncio.gather(*(child.close() for child in idle))
 
-    async def call(self, job: JobFields[Any, Any]) -> None:
+    async def call(self, job: JobFields[Any, Any]) -> Any:
         """Run a job. Raises Retry or Reject with the reason if it fails. Cancelling kills its process.
 
         Also raises TimeoutError, ChildProcessError if the process dies, and NotLoaded if a new one cannot start.
         """
         child = await self._free_child()
         try:
-            child.send(job)
             async with asyncio.timeout(self._timeout_s):
-                response = await child.response()
+                response = await child.ask(job.record, job.locked, job.attempt, job.last_attempt)
         except TimeoutError:
             await child.kill()
             raise TimeoutError(f"the job took longer than {self._timeout_s:g} s, so its process was killed") from None
@@ -208,9 +264,10 @@ class ProcessPool:
         if response is None:
             raise ChildProcessError(f"the job's process has ended: {await child.kill()}")
         self._idle.append(child)
-        outcome, reason, retry = response
-        if outcome != DONE:
-            raise Reject(reason) if outcome == REJECT else Retry(reason, **(retry or {}))
+        failure, value = response
+        if failure is not None:
+            raise failure.exception()
+        return value
 
     async def _free_child(self) -> _Child:
         while self._idle:
@@ -218,13 +275,13 @@ class ProcessPool:
             if child.process.returncode is None:
                 return child
             await child.kill()
-        return await _Child.start(self._target, self._around)
+        return await self._start()
 
 
 # --- The child --------------------------------------------------------------------------------------------------------
 
 
-def _serve(target: str, around: str, stream: BinaryIO) -> None:
+def _serve(stream: BinaryIO) -> None:
     def respond(*message: object) -> None:
         for output in (sys.stdout, sys.stderr):
             with suppress(OSError, ValueError):
@@ -233,34 +290,39 @@ def _serve(target: str, around: str, stream: BinaryIO) -> None:
         stream.write(LENGTH.pack(len(data)) + data)
         stream.flush()
 
+    def receive() -> Any:
+        head = stream.read(LENGTH.size)
+        return head and pickle.loads(stream.read(*LENGTH.unpack(head)))
+
+    target, around, arguments = receive()
     try:
-        function = load_function(target, around)
-    except OttlaError as error:
-        respond(FAILED, str(error), None)
+        function: Callable[..., Any] = load_function(target, around)
+        caller = _Caller(function if arguments is None else function(*arguments), has_values=arguments is not None)
+    except Exception as error:
+        reason = str(error) if isinstance(error, OttlaError) else f"a child process cannot start: {describe(error)}."
+        respond(JobFailure(reason), None)
         return
-    respond(READY, "", None)
-    caller = _Caller(function)
-    while head := stream.read(LENGTH.size):
-        respond(*caller.outcome(JobFields[Any, Any](*pickle.loads(stream.read(*LENGTH.unpack(head))))))
+    respond(None, None)
+    while fields := receive():
+        respond(*caller.outcome(JobFields(*fields)))
     caller.loop.close()
 
 
 class _Caller:
     """Calls the job handler in a child process. All jobs share one event loop, so they can reuse connections."""
 
-    def __init__(self, function: Callable[[Any], Any]) -> None:
+    def __init__(self, function: Callable[[Any], Any], *, has_values: bool) -> None:
         self._function = function
+        self._has_values = has_values
         self._pid = os.getpid()
         self.loop = asyncio.Runner()
 
-    def outcome(self, job: JobFields[Any, Any]) -> tuple[int, str, Any]:
-        """Run a job, and return the message for the parent: the outcome, the reason, and the arguments of a Retry."""
+    def outcome(self, job: JobFields[Any, Any]) -> tuple[JobFailure | None, Any]:
+        """Run a job, and return the response for the parent."""
         try:
-            self._call(job)
-        except Reject as error:
-            return REJECT, describe(error, named=False), None
-        except Retry as error:
-            return RETRY, describe(error, named=False), {"delay_s": error.delay_s, "counts": error.counts}
+            value = self._call(job)
+        except (Reject, Retry) as error:
+            return JobFailure.of(error), None
         except BaseException as error:
             print(f"{job!r} failed.", file=sys.stderr)
             traceback.print_exception(error)
@@ -268,18 +330,19 @@ class _Caller:
                 with suppress(BaseException):
                     self.loop.close()
                 self.loop = asyncio.Runner()
-            return FAILED, describe(error), None
-        return DONE, "", None
+            return JobFailure.of(error), None
+        return None, value if self._has_values else None
 
-    def _call(self, job: JobFields[Any, Any]) -> None:
+    def _call(self, job: JobFields[Any, Any]) -> Any:
         try:
             context = contextvars.copy_context()
             if needs_await(result := context.run(self._function, job)):
-                self.loop.run(completed(result), context=context)
+                result = self.loop.run(completed(result), context=context)
         except BaseException as error:
             end_if_forked(self._pid, error)
             raise
         end_if_forked(self._pid, None)
+        return result
 
 
 def _default_signals() -> None:
@@ -287,17 +350,13 @@ def _default_signals() -> None:
     signal.signal(signal.SIGINT, signal.default_int_handler)
 
 
-def main(target: str, descriptor: str, around: str = "") -> None:
+def main(descriptor: int) -> None:
     """The entry point of a child process: run jobs until the parent closes the socket."""
     die_with_parent()
     watch_parent(os.getppid(), signal.SIGKILL)
     for number in (signal.SIGTERM, signal.SIGINT):  # a service manager may signal all processes; the parent decides
         signal.signal(number, lambda *_: None)
     os.register_at_fork(after_in_child=_default_signals)  # ``multiprocessing`` ends its processes with SIGTERM
-    with socket.socket(fileno=int(descriptor)) as own, own.makefile("rwb") as stream:
+    with socket.socket(fileno=descriptor) as own, own.makefile("rwb") as stream:
         own.set_inheritable(False)
-        _serve(target, around, stream)  # type: ignore[arg-type]
-
-
-if __name__ == "__main__":
-    main(*sys.argv[1:])
+        _serve(stream)  # type: ignore[arg-type]
