@@ -69,6 +69,7 @@ if TYPE_CHECKING:
     from .queue.job import Job, Reject, Retry
     from .queue.queue import Queue
     from .records import ConsumerRecord, RecordColumns
+    from .schedule import Schedule
     from .schemas.avro_types import Digits
     from .schemas.kinds import Avro, Json, Protobuf
     from .serializers import Codec, UndecodableRecord, UnencodableRecord
@@ -138,6 +139,7 @@ __all__ = [
     "Reject",
     "RequestFailed",
     "Retry",
+    "Schedule",
     "SchemaIncompatible",
     "SchemaInvalid",
     "SchemaNotFound",
@@ -197,6 +199,7 @@ _MODULES = {
     "Retry": "ottla.client.queue.job",
     "Reject": "ottla.client.queue.job",
     "Queue": "ottla.client.queue.queue",
+    "Schedule": "ottla.client.schedule",
     "Job": "ottla.client.queue.job",
     "Json": "ottla.client.schemas.kinds",
     "Protobuf": "ottla.client.schemas.kinds",

@@ -71,7 +71,7 @@ from .administration.transactions import (
     list_transactions,
 )
 from .cluster.connection import AddressUnreachable
-from .cluster.metadata import check_topic_name
+from .cluster.metadata import Cluster, check_topic_name
 from .cluster.moves import Moved
 from .consume.arguments import check_integer, check_producer
 from .consume.offsets import list_offsets, offsets_for_time
@@ -686,3 +686,13 @@ def _describe(
         problem=problem,
         remote=start.remote if isinstance(start, OffsetResult) else None,
     )
+
+
+async def create_missing(
+    cluster: Cluster, name: str, partitions: int | None = None, config: Mapping[str, object] | None = None
+) -> None:
+    """Create a topic unless it exists. Unlike with ``exist_ok``, an existing one causes no refusal in the audit log."""
+    try:
+        await cluster.current_topic(name)
+    except TopicNotFound:
+        await Admin(cluster).create_topic(name, partitions, config=config, exist_ok=True)

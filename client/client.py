@@ -4,6 +4,7 @@ import asyncio
 import os
 import weakref
 from collections.abc import Callable, Iterable, Mapping
+from datetime import datetime, tzinfo
 from functools import lru_cache, partial
 from pathlib import Path
 from types import TracebackType
@@ -54,6 +55,7 @@ if TYPE_CHECKING:
     from .admin import Admin
     from .queue.queue import Queue
     from .queue.shared_fetcher import SharedFetchers
+    from .schedule import Schedule
     from .tables.scan import TableBound
     from .tables.table import Table
 
@@ -140,6 +142,7 @@ class Client:
         self._commit_latencies_s = Latencies()  # of transactions
         self._producers: weakref.WeakSet[Producer[Any, Any]] = weakref.WeakSet()
         self._queues: weakref.WeakSet[Queue[Any, Any]] = weakref.WeakSet()
+        self._schedules: weakref.WeakSet[Schedule] = weakref.WeakSet()
         self._consumers: set[Consumer[Any, Any] | GroupConsumer[Any, Any]] = set()
         self._transactional_ids = TransactionalIds(self.cluster)
         self.key_calls = KeyCalls(cluster)
@@ -400,6 +403,44 @@ class Client:
         self._queues.add(created)
         return created
 
+    def schedule(
+        self,
+        name: str,
+        topic: str,
+        job: V | Callable[[datetime], V],
+        *,
+        every: Duration | None = None,
+        cron: str | None = None,
+        timezone: str | tzinfo | None = None,
+        catch_up: Duration = "1h",
+        key: str | bytes | None = None,
+        value: ValueKind[V] = bytes,  # type: ignore[assignment]
+    ) -> "Schedule":
+        """Create a schedule, which sends one job to ``topic`` in each period, however many processes run it.
+
+        The periods are an interval (``every``), or a ``cron`` expression in a ``timezone``, by default UTC. Schedules
+        with the same ``name`` and topic are one. ``job`` is the job's value, or a quick function that returns it for
+        the time of a period. ``value`` is its type or codec (see ``serializers``), and ``key`` is the key of each job.
+
+        After a stop of all its processes, the missed periods of the last ``catch_up`` get their jobs, and at least the
+        newest one does. The others are skipped with a warning. Raises ConfigError.
+
+        Example:
+
+            async with client.schedule("nightly", "reports", b"sales", cron="0 3 * * *", timezone="Europe/Berlin"):
+                pass  # run the workers here
+        """
+        with late_import:
+            from .queue.periods import periods_of
+            from .schedule import Schedule, ScheduleOptions
+
+        periods = periods_of(every, cron, timezone)
+        options = ScheduleOptions(name, topic, f"{topic}.schedules", job, key, periods, catch_up)
+        encoding = self._encoding(str if isinstance(key, str) else bytes, value, ())
+        created = Schedule(self.cluster, self.key_calls, options, encoding)
+        self._schedules.add(created)
+        return created
+
     def table(
         self,
         topic: str,
@@ -537,7 +578,7 @@ class Client:
         await despite_cancellation(self._close(), 2 * CLEANUP_S)  # first the consumers, and then the producers
 
     async def _close(self) -> None:
-        consumers = [each for each in (*self._consumers, *self._queues) if not each.closed]
+        consumers = [each for each in (*self._consumers, *self._queues, *self._schedules) if not each.closed]
         try:
             leave = (consumer.__aexit__(asyncio.CancelledError, None, None) for consumer in consumers)
             failures = await asyncio.gather(*leave, return_exceptions=True)

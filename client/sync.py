@@ -19,6 +19,7 @@ records. At the program's exit, producers flush for up to 5 s.
 
 import weakref
 from collections.abc import Awaitable, Callable, Iterable, Mapping
+from datetime import datetime, tzinfo
 from importlib import import_module
 from pathlib import Path
 from types import SimpleNamespace, TracebackType
@@ -117,14 +118,14 @@ if TYPE_CHECKING:
         partition_for_key,
     )
     from .blocking.admin import Admin
-    from .blocking.queue import Job, Queue
+    from .blocking.queue import Job, Queue, Schedule
     from .blocking.table import Table as Table
     from .tables.scan import TableBound
 
 PatternConsumer = GroupConsumer
 """A blocking consumer of a pattern has the class of one in a group."""
 CALLBACKS = ("on_assigned", "on_revoked", "on_lost")
-_LATE_MODULES = {"Admin": "admin", "Job": "queue", "Queue": "queue"}
+_LATE_MODULES = {"Admin": "admin", "Job": "queue", "Queue": "queue", "Schedule": "queue"}
 """The modules of the blocking classes that are imported at their first use."""
 
 
@@ -370,6 +371,33 @@ class Client(BlockingWrapper):
             lambda: Queue(make(topic, group=group, start=start, key=key, value=value), self._background)
         )
 
+    def schedule(
+        self,
+        name: str,
+        topic: str,
+        job: V | Callable[[datetime], V],
+        *,
+        every: Duration | None = None,
+        cron: str | None = None,
+        timezone: str | tzinfo | None = None,
+        catch_up: Duration = "1h",
+        key: str | bytes | None = None,
+        value: ValueKind[V] = bytes,  # type: ignore[assignment]
+    ) -> "Schedule":
+        """Create a schedule, as ``ottla.client.Client.schedule`` does. Raises ConfigError.
+
+        Example:
+
+            with client.schedule("nightly", "reports", b"sales", cron="0 3 * * *", timezone="Europe/Berlin"):
+                pass  # run the workers here
+        """
+        with late_import:
+            from .blocking.queue import Schedule
+
+        make = self._inner.schedule
+        chosen = {"every": every, "cron": cron, "timezone": timezone, "catch_up": catch_up, "key": key, "value": value}
+        return self._background.call(lambda: Schedule(make(name, topic, job, **chosen), self._background))
+
     def table(
         self,
         topic: str,
@@ -505,6 +533,7 @@ __all__ = [
     "Reject",
     "RequestFailed",
     "Retry",
+    "Schedule",
     "SchemaIncompatible",
     "SchemaInvalid",
     "SchemaNotFound",

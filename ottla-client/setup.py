@@ -16,7 +16,7 @@ from setuptools.command.build_py import build_py
 
 ROOT = Path(__file__).resolve().parents[1]
 PACKAGES = re.compile(r"ottla\.((client|common|protocol|schemas|wire)(\..+)?|log(\.batch|\.environment)?)")
-LIBRARIES = ("aiohttp", "crc32c", "google-re2", "msgspec")
+LIBRARIES = ("aiohttp", "crc32c", "cronsim", "google-re2", "msgspec")
 EXTRAS = {
     "avro": ("fastavro",),
     "compression": ("backports.zstd", "cramjam"),

@@ -1,9 +1,9 @@
-"""Queue workers and their jobs in the blocking SDK (sync.py)."""
+"""Queue workers, their jobs and schedules in the blocking SDK (sync.py)."""
 
 from collections.abc import Callable
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Self
+from typing import TYPE_CHECKING, Any, Generic, Self
 
 from ottla.common.durations import Duration
 
@@ -14,6 +14,9 @@ from ..queue.sigterm import finishing_at_sigterm
 from ..records import K, V
 from .threads import LoopThread, blocking
 from .wrapper import BlockingWrapper
+
+if TYPE_CHECKING:
+    from ..schedule import ScheduleMetrics
 
 
 class Job(_job.JobFields[K, V]):
@@ -117,3 +120,17 @@ class Queue(BlockingWrapper, Generic[K, V]):
     def _soon(self, function: Callable[..., object], *arguments: object) -> None:
         if (loop := self._background.loop) is not None:
             loop.call_soon_threadsafe(function, *arguments)
+
+
+class Schedule(BlockingWrapper):
+    """The blocking version of ``ottla.client.Schedule``. It runs in the client's thread."""
+
+    @property
+    def closed(self) -> bool:
+        """Whether the schedule's block has ended."""
+        return bool(self._inner.closed)
+
+    def metrics(self) -> "ScheduleMetrics":
+        """Return the counters of this process."""
+        metrics: ScheduleMetrics = self._inner.metrics()
+        return metrics

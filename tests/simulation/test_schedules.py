@@ -1,0 +1,98 @@
+"""Each period of a schedule has exactly one job, whatever happens to its processes and to the nodes."""
+
+import asyncio
+from contextlib import suppress
+from random import Random
+from types import SimpleNamespace
+
+import pytest
+
+from ottla.client import OttlaError, connect, schedule
+
+from .signals import as_client, check
+from .undoing import run
+from .world import EPOCH_S
+
+pytestmark = pytest.mark.slow
+
+
+def ticks(client, every=1, **options):
+    return client.schedule("tick", "jobs", lambda period: int(period.timestamp()), every=every, value=int, **options)
+
+
+async def sent(client):
+    async with client.consumer("jobs", value=int) as consumer:
+        return sorted([record.value async for record in consumer.read_to_end()])
+
+
+@pytest.mark.parametrize("seed", [0, 1])
+def test_each_period_has_one_job(seed, monkeypatch):
+    async def story(cluster):
+        async def work():
+            while True:  # as a supervisor does
+                with suppress(OttlaError):
+                    async with connect(cluster.servers) as client, ticks(client):
+                        await asyncio.Event().wait()
+                await asyncio.sleep(1)
+
+        rng, loop = Random(seed), cluster.loop
+        cluster.start_all()
+        await cluster.until_ready()
+        loop.skews_s |= {"w1": 3600.0, "w2": -3600.0}
+        workers = {name: loop.spawn(name, work()) for name in ("w0#0", "w1#0", "w2#0")}
+        await asyncio.sleep(10)
+        for number, fault in enumerate(rng.sample(["kill", "pause", "deploy"] * 4 + ["node"] * 2, 14), 1):
+            await asyncio.sleep(2 - loop.now % 1 + rng.random() * 0.03)  # often within a transaction
+            if fault == "node":
+                cluster.kill(host := rng.choice(cluster.hosts))
+                await asyncio.sleep(8)
+                cluster.start(host)
+                await cluster.until_ready()
+                continue
+            for name in rng.sample(sorted(workers), rng.randint(1, 3)):
+                if fault == "pause":
+                    loop.stop_process(name)
+                    loop.call_later(rng.random() * 5, loop.continue_process, name)
+                    continue
+                if fault == "kill":
+                    loop.kill(name)
+                    loop.network.process_died(name)
+                else:
+                    workers[name].cancel()
+                del workers[name]
+                workers[f"{name[:2]}#{number}"] = loop.spawn(f"{name[:2]}#{number}", work())
+        end_s = EPOCH_S + loop.now
+        await asyncio.sleep(40)
+        found = await as_client(cluster, sent)
+        assert found[-1] < EPOCH_S + loop.now + 3
+        assert [each for each in found if each < end_s] == list(range(found[0], int(end_s) + 1))
+        assert found[0] < EPOCH_S + 30
+
+    if seed % 2:  # all processes compete for each period
+        monkeypatch.setattr(schedule, "TAKEOVER_S", 0.01)
+    check(story, seed)
+
+
+def test_a_long_stop_is_reported_and_a_change_repeats_nothing(monkeypatch):
+    async def story(cluster, client):
+        async def for_a_while(**options):
+            async with ticks(client, **options) as running:
+                await asyncio.sleep(7 - cluster.loop.now % 1 + 0.5)
+            return running.metrics()
+
+        before = await for_a_while()
+        await asyncio.sleep(30)
+        after = await for_a_while(catch_up=10)
+        found = await sent(client)
+        assert (before.skipped, after.skipped, before.sent + after.sent) == (0, 20, len(found))
+        assert found[-1] - found[0] + 1 == len(found) + 20
+        await asyncio.sleep(30)
+        assert (await for_a_while(every=7)).sent == 1
+        async with ticks(client, every=7) as running:
+            await client.admin.delete_topic("jobs.schedules")
+            await cluster.until(lambda: running.metrics().sent, "a job")
+
+    warnings = []
+    monkeypatch.setattr(schedule, "log", SimpleNamespace(warning=lambda text, *args, **_: warnings.append(text % args)))
+    run(story)
+    assert all(text in str(warnings) for text in ("older than catch_up: 20.", "changes from", "was deleted"))
