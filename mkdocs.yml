@@ -34,6 +34,7 @@ nav:
       - guides/event-sourcing.md
       - guides/web-services.md
       - guides/django.md
+      - guides/celery.md
       - guides/schemas.md
       - guides/transactions.md
       - guides/coming-from-kafka.md
@@ -100,6 +101,7 @@ nav:
       - reference/groups.md
       - reference/expiry.md
       - reference/queues.md
+      - reference/schedules.md
       - reference/schemas.md
       - reference/streams.md
       - reference/streams-releases.md

@@ -8,10 +8,14 @@ Only this package imports Django.
 
 from collections.abc import Iterator
 from contextlib import contextmanager
+from typing import TypeVar
+from uuid import UUID
 
 from django.db import close_old_connections, reset_queries
 
-__all__ = ["fresh_connections"]
+__all__ = ["fresh_connections", "with_key"]
+
+T = TypeVar("T")
 
 
 @contextmanager
@@ -26,3 +30,15 @@ def fresh_connections(job: object = None) -> Iterator[None]:
         yield
     finally:
         close_old_connections()
+
+
+def with_key(task: T, key: str | int | UUID) -> T:
+    """Return the task with a key: ``with_key(send_receipt, customer.pk).enqueue(2)``.
+
+    The tasks of a queue that have equal keys run one at a time, in the order of ``enqueue``. The backend needs the
+    option ``ordered``. Other backends, such as those of tests, ignore the key.
+    """
+    from .tasks import KeyedTask  # it needs the settings
+
+    keyed: T = KeyedTask.of(task, key)
+    return keyed

@@ -1,29 +1,93 @@
 """The backend for Django's Tasks API. Each queue of Django is a topic, and each call of a task is a job in it."""
 
+import dataclasses
 import functools
+import inspect
 import json
 import secrets
-from collections.abc import Sequence
-from datetime import datetime, timedelta
-from typing import Any
+from collections.abc import Mapping, Sequence
+from datetime import UTC, datetime, timedelta
+from typing import Any, NamedTuple
+from uuid import UUID
 
-from django.core import mail
+from django.conf import settings
+from django.core import checks, mail
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.utils import timezone
+from django.utils.module_loading import import_string
+
+from ottla.common.durations import seconds_of
 
 from .. import sync
 from ..cluster.connect_options import default_servers
+from ..errors import ConfigError, TopicNotFound
+from ..outbox.table import TABLE
 from ..outbox.writer import AutocommitOutbox
-from .tasks_api import BaseTaskBackend, base, signals
+from ..queue.periods import periods_of
+from ..schedule import ScheduleOptions
+from .results import Call, ResultTopics, TaskState, configure, event, state_of
+from .tasks_api import BaseTaskBackend, InvalidTask, base, exceptions, normalize_json, signals
 
 DELIVERY_TIMEOUT_S = 15
 """Short enough that a failed send raises in the web request before gunicorn kills its worker after 30 s."""
 LATER = ".later"
 LATER_FROM = timedelta(hours=1)
 """Tasks that are deferred by more than this go to a topic with the suffix LATER. In the queue's own topic, retention
-would delete them before their time, and very many of them would hold back the other tasks."""
-_OPTIONS: dict[str, Any] = {"servers": str | list, "outbox": bool, "database": str, "prefix": str}
+would delete them before their time."""
+RESULTS, SCHEDULES = "results", "schedules"
+"""Options, and after the prefix the names of their topics."""
+RESULTS_EXPIRY = "7d"
+ID_MAX = 64
+_OPTIONS: dict[str, Any] = {
+    "servers": str | list,
+    "outbox": bool,
+    "database": str,
+    "prefix": str,
+    "ordered": bool,
+    RESULTS: int | float | str | timedelta,
+    SCHEDULES: Mapping,
+}
+_SCHEDULE_FIELDS = ("task", "every", "cron", "timezone", "catch_up", "args", "kwargs", "key", "queue_name")
+
+
+class NoTask(TypeError):
+    """A job or a schedule names an object that is not a task."""
+
+
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class KeyedTask(base.Task):
+    """A task whose jobs have a key. ``using`` keeps it."""
+
+    key: str
+
+    @classmethod
+    def of(cls, task: Any, key: object) -> Any:
+        if not isinstance(key, str | int | UUID) or key == "":
+            raise InvalidTask(f"The key is {key!r:.100}. Give a text, an integer or a UUID, such as a primary key.")
+        return cls(**{each.name: getattr(task, each.name) for each in dataclasses.fields(base.Task)}, key=str(key))
+
+
+class _Record(NamedTuple):
+    topic: str
+    value: str
+    key: str | None
+
+
+class _Send(NamedTuple):
+    """Sends a job without the outbox, and beside it the event ``enqueued`` if the backend keeps results."""
+
+    servers: str
+    job: _Record
+    run_after: datetime | None
+    enqueued: _Record | None
+
+    def __call__(self) -> None:
+        producer = _producer(self.servers)
+        sent = None if self.enqueued is None else producer.send_nowait(*self.enqueued)
+        producer.send(*self.job, deliver_at=self.run_after)
+        if sent is not None:
+            sent.exception()  # the producer logs it. If it were raised, the caller would think that the task is lost
 
 
 class OttlaBackend(BaseTaskBackend):
@@ -42,13 +106,21 @@ class OttlaBackend(BaseTaskBackend):
             if not isinstance(value, _OPTIONS.get(name, ())):
                 raise ImproperlyConfigured(
                     f'TASKS["{alias}"]["OPTIONS"] has {name}={value!r:.100}. The options are servers, database and '
-                    "prefix, which are strings, and outbox, which is True or False."
+                    "prefix, which are strings; outbox and ordered, which are True or False; results, which is True or "
+                    "a duration; and schedules, which is a dict."
                 )
         servers = self.options.get("servers") or default_servers()
         self.servers: str = servers if isinstance(servers, str) else ",".join(servers)
         self.queue_names: list[str] = list(params.get("QUEUES") or self.queues)  # in their order, unlike ``queues``
         self._database: str = self.options.get("database", DEFAULT_DB_ALIAS)
-        self._outbox = AutocommitOutbox(value=str) if self.options.get("outbox") else None
+        self._outbox = AutocommitOutbox(key=str, value=str) if self.options.get("outbox") else None
+        self.is_ordered: bool = self.options.get("ordered", False)
+        expiry = self.options.get(RESULTS, False)
+        self.supports_get_result = expiry is not False
+        try:
+            self._expiry_ms = int(1000 * seconds_of(RESULTS, RESULTS_EXPIRY if isinstance(expiry, bool) else expiry))
+        except ConfigError as error:
+            raise ImproperlyConfigured(f'TASKS["{alias}"]["OPTIONS"]: {error}') from None
 
     @property
     def _prefix(self) -> str:
@@ -62,7 +134,16 @@ class OttlaBackend(BaseTaskBackend):
         return f"{self._prefix}workers"
 
     def topic_of(self, queue_name: str) -> str:
+        if queue_name in (RESULTS, SCHEDULES) and self.options.get(queue_name):
+            raise ImproperlyConfigured(f'The option "{queue_name}" needs the topic of the queue with that name.')
         return self._prefix + queue_name
+
+    @property
+    def result_topics(self) -> ResultTopics | None:
+        topic = self._prefix + RESULTS
+        return ResultTopics(topic, topic + LATER, self._expiry_ms) if self.supports_get_result else None
+
+    # --- sending ------------------------------------------------------------------------------------------------------
 
     def enqueue(self, task: Any, args: Sequence[Any], kwargs: dict[str, Any]) -> Any:
         """Send a task, and return its result with the status READY. Raises Django's errors and those of ``send``."""
@@ -70,26 +151,152 @@ class OttlaBackend(BaseTaskBackend):
         now = timezone.now()
         name = secrets.token_hex(16)  # Django's get_random_string makes a system call for each character
         result = self.result_of(task, name, args, kwargs, now)
-        topic, run_after = self.topic_of(task.queue_name), task.run_after
+        topic, run_after, key = self.topic_of(task.queue_name), task.run_after, self._key_of(task)
         if run_after is not None and run_after.timestamp() > (now + LATER_FROM).timestamp():
+            if key is not None:
+                raise InvalidTask("A task with a key holds back the later ones, so it can wait for an hour at most.")
             topic += LATER
-        call = {"id": result.id, "task": task.module_path, "args": result.args, "kwargs": result.kwargs}
-        value = json.dumps(call, ensure_ascii=True)  # as Django's own backends do it, NaN included
-        connection = connections[self._database]
+        call, results, enqueued = self._call_of(task, name, result.args, result.kwargs, now), self.result_topics, None
+        job = _Record(topic, json.dumps(call), key)  # as Django's own backends do it, NaN included
+        if results is not None:
+            value = event("enqueued", _ms(now), call=call)
+            enqueued = _Record(results.events if run_after is None else results.deferred, value, name)
+        connection, send = connections[self._database], _Send(self.servers, job, run_after, enqueued)
         if self._outbox is not None:
-            self._outbox.send(connection, topic, value, deliver_at=run_after)
+            if enqueued is not None:
+                self._outbox.send(connection, *enqueued)
+            self._outbox.send(connection, *job, deliver_at=run_after)
         elif connection.in_atomic_block:  # a worker would not see the transaction's rows yet
-            transaction.on_commit(lambda: self._send(topic, value, run_after), using=self._database)
+            transaction.on_commit(send, using=self._database)
         else:
-            self._send(topic, value, run_after)
+            send()
         signals.task_enqueued.send(type(self), task_result=result)
         return result
 
-    def _send(self, topic: str, value: str, run_after: datetime | None) -> None:
-        _producer(self.servers).send(topic, value, deliver_at=run_after)
+    def _key_of(self, task: Any) -> str | None:
+        if not isinstance(task, KeyedTask):
+            return None
+        if not self.is_ordered:
+            raise InvalidTask(f'A key needs "ordered": True in TASKS["{self.alias}"]["OPTIONS"].')
+        return task.key
+
+    def _call_of(self, task: Any, name: str, args: Any, kwargs: Any, enqueued_at: datetime) -> Call:
+        call = {"id": name, "task": task.module_path, "args": args, "kwargs": kwargs, "enqueued_ms": _ms(enqueued_at)}
+        if self.supports_get_result:
+            call |= {RESULTS: True, "queue": task.queue_name}
+            if task.run_after is not None:
+                call["run_after_ms"] = _ms(task.run_after)
+        return call
+
+    # --- schedules ----------------------------------------------------------------------------------------------------
+
+    def check(self, **_: Any) -> list[Any]:
+        try:
+            self.schedules()
+        except ImproperlyConfigured as error:
+            return [checks.Error(str(error), id="ottla.E001")]
+        return []
+
+    def schedules(self) -> list[ScheduleOptions]:
+        """Return the schedules of the settings. Raises ImproperlyConfigured."""
+        found = []
+        for name, given in self.options.get(SCHEDULES, {}).items():
+            try:
+                found.append(self._schedule(name, given))
+                found[-1].check()
+            except (ConfigError, ImportError, TypeError, ValueError, InvalidTask) as error:
+                raise ImproperlyConfigured(f'The schedule "{name}" of TASKS["{self.alias}"]: {error}') from error
+        return found
+
+    def _schedule(self, name: str, given: Any) -> ScheduleOptions:
+        if not isinstance(given, Mapping) or not isinstance(given.get("task"), str):
+            raise TypeError('it must be a dict, with the import path of a "task".')
+        if unknown := given.keys() - _SCHEDULE_FIELDS:
+            raise TypeError(f"{unknown.pop()!r} is unknown. The fields are: {', '.join(_SCHEDULE_FIELDS)}.")
+        task = self._task(given["task"], given.get("queue_name"))
+        key = self._key_of(KeyedTask.of(task, given["key"])) if "key" in given else None
+        args, kwargs = normalize_json(given.get("args", ())), normalize_json(given.get("kwargs", {}))
+        if not isinstance(args, list):
+            raise TypeError('"args" must be a list.')
+        inspect.signature(task.func, follow_wrapped=False).bind(*[None] * task.takes_context, *args, **kwargs)
+
+        def job(period: datetime) -> bytes:
+            return json.dumps(self._call_of(task, f"{name}-{_ms(period)}", args, kwargs, period)).encode()
+
+        zone = given.get("timezone", settings.TIME_ZONE if "cron" in given else None)
+        periods = periods_of(given.get("every"), given.get("cron"), zone)
+        topics = self.topic_of(task.queue_name), self._prefix + SCHEDULES
+        return ScheduleOptions(name, *topics, job, key and key.encode(), periods, given.get("catch_up", "1h"))
+
+    # --- results ------------------------------------------------------------------------------------------------------
+
+    def get_result(self, result_id: str) -> Any:
+        """Return a task's result. Raises TaskResultDoesNotExist, and OttlaError if the cluster does not respond."""
+        if (topics := self.result_topics) is None:
+            raise NotImplementedError(f'Results need "{RESULTS}": True in TASKS["{self.alias}"]["OPTIONS"].')
+        name = str(result_id)
+        state = self._state(topics, name) if 0 < len(name) <= ID_MAX and name.isprintable() else TaskState()
+        has_expired = state.finished_ms is not None and state.finished_ms + topics.expiry_ms < _ms(timezone.now())
+        if state.call is None or has_expired:
+            raise exceptions.TaskResultDoesNotExist(result_id)
+        is_queue_gone = self.queues and state.call.get("queue") not in self.queues
+        result = self.result_of_call(state.call | {"queue": None} if is_queue_gone else state.call)
+        set_fields(
+            result,
+            task=result.task.using(run_after=_time(state.call.get("run_after_ms"))),
+            status=base.TaskResultStatus(state.status),
+            started_at=_time(state.started_ms),
+            last_attempted_at=_time(state.attempted_ms),
+            finished_at=_time(state.finished_ms),
+            errors=[base.TaskError(**each) for each in state.errors],
+            worker_ids=state.workers,
+            _return_value=state.value,
+        )
+        return result
+
+    def _state(self, topics: ResultTopics, name: str) -> TaskState:
+        history = functools.partial(self._history, topics, name)
+        if (state := state_of(history(topics.events))).call is not None:
+            return state
+        # The call moves through these in this order, and leaves one only when the next has it.
+        return state_of([*(self._unsent(topics, name) or history(topics.deferred)), *history(topics.events)])
+
+    def _history(self, topics: ResultTopics, name: str, topic: str) -> list[str | None]:
+        client = _client(self.servers)
+        read = functools.partial(client.history, topic, name, value=str, timeout_s=DELIVERY_TIMEOUT_S)
+        try:
+            return [each.value for each in read()]
+        except TopicNotFound:
+            return []
+        except ConfigError:  # a producer has created the topic without an index, and no worker has run since
+            client._background.run(lambda: configure(client._inner.cluster, topic, topics.configs()[topic]))
+            return [each.value for each in read()]
+
+    def _unsent(self, topics: ResultTopics, name: str) -> list[str]:
+        """Return the event ``enqueued`` of a task that waits for the commit of this transaction, or for the relay."""
+        connection = connections[self._database]
+        if self._outbox is None:
+            events = (each[1].enqueued for each in connection.run_on_commit if isinstance(each[1], _Send))
+            return [each.value for each in events if each is not None and each.key == name]
+        with connection.cursor() as cursor:
+            query = f"SELECT value FROM {TABLE} WHERE key = %s AND topic IN (%s, %s)"
+            cursor.execute(query, [name.encode(), topics.events, topics.deferred])
+            return [bytes(value).decode() for (value,) in cursor.fetchall()]
+
+    def _task(self, path: str, queue_name: str | None) -> Any:
+        task = import_string(path)
+        if not isinstance(task, base.Task):  # whoever may write to the topic must not call other functions
+            raise NoTask(f"{path} is no task")
+        is_same = task.backend == self.alias and queue_name in (None, task.queue_name)
+        return task if is_same else task.using(backend=self.alias, queue_name=queue_name)
+
+    def result_of_call(self, call: Call) -> Any:
+        """Build the TaskResult of a job, with the status READY. Raises ImportError and NoTask."""
+        task = self._task(call["task"], call.get("queue"))
+        return self.result_of(task, call["id"], call["args"], call["kwargs"], _time(call["enqueued_ms"]))
 
     def result_of(
-        self, task: Any, name: str, args: Sequence[Any], kwargs: dict[str, Any], enqueued_at: datetime
+        self, task: Any, name: str, args: Sequence[Any], kwargs: dict[str, Any], enqueued_at: datetime | None
     ) -> Any:
         """Build a TaskResult with the status READY and the id ``name``. Raises TypeError for non-JSON arguments."""
         return base.TaskResult(
@@ -108,6 +315,25 @@ class OttlaBackend(BaseTaskBackend):
         )
 
 
+def set_fields(result: object, **fields: object) -> None:
+    """Change a TaskResult, which is frozen, as Django's own backends do."""
+    for name, value in fields.items():
+        object.__setattr__(result, name, value)
+
+
+def _ms(time: datetime) -> int:
+    return round(time.timestamp() * 1_000_000) // 1000
+
+
+def _time(time_ms: int | None) -> datetime | None:
+    return None if time_ms is None else datetime.fromtimestamp(time_ms / 1000, UTC if settings.USE_TZ else None)
+
+
 @functools.cache
-def _producer(servers: str) -> sync.Producer[bytes, str]:
-    return sync.connect(servers).producer(value=str, linger_ms=0, delivery_timeout_s=DELIVERY_TIMEOUT_S)
+def _client(servers: str) -> sync.Client:
+    return sync.connect(servers)
+
+
+@functools.cache
+def _producer(servers: str) -> sync.Producer[str, str]:
+    return _client(servers).producer(key=str, value=str, linger_ms=0, delivery_timeout_s=DELIVERY_TIMEOUT_S)

@@ -16,3 +16,6 @@ task_backends: Any = import_module(_NAME).task_backends
 base: Any = import_module(f"{_NAME}.base")
 signals: Any = import_module(f"{_NAME}.signals")
 BaseTaskBackend: Any = import_module(f"{_NAME}.backends.base").BaseTaskBackend
+exceptions: Any = import_module(f"{_NAME}.exceptions")
+InvalidTask: Any = getattr(exceptions, "InvalidTask", None) or exceptions.InvalidTaskError
+normalize_json: Any = base.normalize_json

@@ -1,106 +1,247 @@
-"""Runs the tasks that ``OttlaBackend`` has sent."""
+"""The worker: takes the jobs that ``OttlaBackend`` has sent, stores their results, and runs the schedules.
 
-import json
+Its event loop does all I/O with the cluster, so a task's timeout covers only the task. Tasks run in threads or child
+processes (execution.py).
+"""
+
+import asyncio
 import logging
-import traceback
-from collections.abc import Sequence
-from contextlib import suppress
-from datetime import UTC, datetime
+import sys
+from collections.abc import AsyncIterator, Callable, Sequence
+from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from typing import Any
 
-from asgiref.sync import async_to_sync
-from django.conf import settings
-from django.utils import timezone
 from django.utils.crypto import get_random_string
-from django.utils.module_loading import import_string
 
-from .. import sync
-from ..errors import NotAuthorized, TopicExists
-from ..handlers import completed, needs_await
-from ..queue.job import JobFields, Reject, Retry
+from ottla.common.dead_letters import PER_TOPIC, configured_topic
+from ottla.common.tasks import cancel_and_wait
+from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER
+
+from ..admin import create_missing
+from ..administration.configs import describe_configs
+from ..administration.permissions import require_all
+from ..administration.queues import ORDERED
+from ..client import Client, connect
+from ..dead_letters import error_headers
+from ..errors import (
+    BufferFull,
+    ConfigError,
+    DeliveryTimeout,
+    NotAuthorized,
+    OttlaError,
+    RecordTooLarge,
+    TopicExists,
+)
+from ..grants import Need, advising_grants, to_consume
+from ..handlers import HandlerThreads
+from ..produce.encoding import RecordEncoding
+from ..queue.job import Job, Reject
+from ..queue.processes import JobFailure, ProcessPool, WorkerFailed, run_until_failure
 from ..queue.runner import Outcomes
-from . import fresh_connections
+from ..schedule import Schedule
+from .execution import Attempt, TaskExecutor, call_of
+from .results import Call, ResultTopics, configure, error_of, event, to_configure
 from .tasks import LATER, OttlaBackend
-from .tasks_api import base, signals
 
 log = logging.getLogger("ottla.client")
 
 RETENTION_GROUPS = "retention.groups"
+TaskJob = Job[bytes, bytes]
 
 
 class TaskWorker:
-    """The worker of one process. Each job runs in a thread, with that thread's database connections."""
+    """The worker of some queues of one backend."""
 
     def __init__(self, backend: OttlaBackend, queue_names: Sequence[str]) -> None:
         self._backend = backend
         self._id = get_random_string(32)
         self._queue_names = queue_names
         self._queue_of = {backend.topic_of(name) + end: name for name in queue_names for end in ("", LATER)}
+        self._executor = TaskExecutor(backend.alias, self._queue_of, self._id)
+        self._schedules = backend.schedules()  # it imports tasks, whose modules may not run queries in an event loop
+        self._pool: ProcessPool | None = None
+        self._results: ResultWriter | None = None
 
-    def run(self, **options: Any) -> Outcomes:
-        """Run queued tasks until SIGTERM or Ctrl-C. The options are those of ``Queue.run``. Raises OttlaError."""
-        with sync.connect(self._backend.servers) as client:
-            for name in self._queue_names:
-                self._keep_unfinished(client.admin, self._backend.topic_of(name) + LATER)
-            with client.queue(list(self._queue_of), group=self._backend.group) as queue:
-                queue.run(self._call, around=fresh_connections, **options)
-            outcomes: Outcomes = queue.outcomes
-            return outcomes
+    def run(self, *, processes: int | None = None, **options: Any) -> Outcomes:
+        """Run queued tasks until SIGTERM or Ctrl-C. The other options are those of ``Queue.run``. Raises OttlaError."""
+        return asyncio.run(self._run(processes, **options))
 
-    def _keep_unfinished(self, admin: sync.Admin, topic: str) -> None:
+    async def _run(self, processes: int | None, timeout_s: float | None = None, **options: Any) -> Outcomes:
+        backend = self._backend
+        async with connect(backend.servers) as client, AsyncExitStack() as opened:
+            await self._prepare(client)
+            if processes or timeout_s:  # a thread cannot be ended
+                size = options["concurrency"] = processes or options.get("concurrency", 1)
+                arguments = sys.path, backend.alias, self._queue_of, self._id
+                pool = ProcessPool(f"{__package__}.child:load_executor", size, timeout_s, arguments=arguments)
+                self._pool = await opened.enter_async_context(pool)
+            self._threads = HandlerThreads()
+            opened.callback(self._threads.close)
+            queue = await opened.enter_async_context(client.queue(list(self._queue_of), group=backend.group))
+            if backend.result_topics is not None:
+                self._results = ResultWriter(client, backend.result_topics, backend.group)
+                await opened.enter_async_context(self._results.recording(list(self._queue_of), queue.stop))
+            for each in self._schedules:
+                await opened.enter_async_context(Schedule(client.cluster, client.key_calls, each, RecordEncoding()))
+            await run_until_failure(queue, self._handle, log.error, **options)
+        return queue.outcomes
+
+    # --- topics and the group -----------------------------------------------------------------------------------------
+
+    async def _prepare(self, client: Client) -> None:
+        backend, group = self._backend, self._backend.group
+        needs = to_consume(self._queue_of, group)
+        if backend.result_topics is not None:
+            needs += [need for topic in backend.result_topics.configs() for need in to_configure(topic)]
+        if backend.is_ordered or backend.result_topics is not None:
+            needs.append(Need("describe-configs", "group", group))
+        await require_all(client.cluster, "this worker", needs)
+        for name in self._queue_names:
+            await self._keep_unfinished(client, backend.topic_of(name) + LATER)
+        if backend.is_ordered and (await _group_configs(client, group)).get(ORDERED) != "true":
+            with advising_grants([Need("alter-configs", "group", group)]):
+                await client.admin.set_queue(group, ordered=True)
+
+    async def _keep_unfinished(self, client: Client, topic: str) -> None:
         """Set ``retention.groups`` on a topic of deferred tasks, so that retention keeps those that have not run.
 
         A producer may have created the topic without that config.
         """
-        config = {RETENTION_GROUPS: self._backend.group}
+        config, admin = {RETENTION_GROUPS: self._backend.group}, client.admin
         try:
             with suppress(TopicExists, NotAuthorized):
-                admin.create_topic(topic, config=config)
-            if not any(entry.name == RETENTION_GROUPS and entry.value for entry in admin.topic_config(topic)):
-                admin.alter_topic_config(topic, config)
+                await admin.create_topic(topic, config=config)
+            if not any(entry.name == RETENTION_GROUPS and entry.value for entry in await admin.topic_config(topic)):
+                await admin.alter_topic_config(topic, config)
         except NotAuthorized as error:
             remedy = f"ottla topic set {topic} {RETENTION_GROUPS}={self._backend.group}"
             log.warning("Retention may delete tasks before their time, unless you have run `%s`: %s", remedy, error)
 
-    def _call(self, job: JobFields[bytes, bytes]) -> None:
-        result = self._result_of(job)
-        task, sender, now = result.task, type(self._backend), timezone.now()
-        result.worker_ids.extend([*[""] * (job.attempt - 1), self._id])  # Django counts the attempts by these
-        _update(result, status=base.TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now)
-        signals.task_started.send(sender, task_result=result)
-        context = [base.TaskContext(task_result=result)] if task.takes_context else []
+    # --- one job ------------------------------------------------------------------------------------------------------
+
+    async def _handle(self, job: TaskJob) -> None:
         try:
-            returned = task.call(*context, *result.args, **result.kwargs)
-            if needs_await(returned):  # an ``async def`` under a plain decorator
-                returned = async_to_sync(completed)(returned)
-        except BaseException as error:
-            if isinstance(error, Retry) and not error.counts:  # the task only waits, and has not finished
-                raise
-            path = f"{type(error).__module__}.{type(error).__qualname__}"
-            result.errors.append(base.TaskError(exception_class_path=path, traceback=traceback.format_exc()))
-            _update(result, status=base.TaskResultStatus.FAILED, finished_at=timezone.now())
-            signals.task_finished.send_robust(sender, task_result=result)
+            call = call_of(job)
+        except Reject as error:
+            log.error("%r is rejected, because %s.", job, error)
             raise
-        _update(result, status=base.TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=returned)
-        signals.task_finished.send_robust(sender, task_result=result)  # a receiver's error must not repeat the task
+        if self._results is None:
+            if call.get("results"):
+                log.warning('%r gets no result, because this worker lacks the option "results".', job)
+            attempt = await self._attempt(job)
+        else:
+            await self._results.started(job, call, self._id)
+            attempt = await self._attempt(job)
+            await self._results.ended(job, call, attempt)
+        if attempt.failure is not None:
+            raise attempt.failure.exception()
 
-    def _result_of(self, job: JobFields[bytes, bytes]) -> Any:
-        """Decode a job into a TaskResult. Raises Reject for a malformed job, ImportError for an unknown task."""
+    async def _attempt(self, job: TaskJob) -> Attempt:
+        if self._pool is None:
+            attempts: list[Attempt] = []
+            _, error = await asyncio.shield(self._threads.call(lambda it: attempts.append(self._executor(it)), job))
+            if error is not None:
+                raise error
+            return attempts[0]
         try:
-            call = json.loads(job.value or b"")
-            name, path, args, kwargs = (call[field] for field in ("id", "task", "args", "kwargs"))
-        except (ValueError, TypeError, KeyError) as error:
-            log.error("%r is rejected, because it is no call of a Django task.", job)
-            raise Reject("it is no call of a Django task") from error
-        task = import_string(path)
-        if not isinstance(task, base.Task):  # whoever may write to the topic must not call other functions
-            log.error("%r is rejected, because %s is no task.", job, path)
-            raise Reject(f"{path} is no task")
-        task = task.using(backend=self._backend.alias, queue_name=self._queue_of[job.topic])
-        enqueued_at = datetime.fromtimestamp(job.timestamp_ms / 1000, UTC if settings.USE_TZ else None)
-        return self._backend.result_of(task, name, args, kwargs, enqueued_at)
+            attempt: Attempt = await self._pool.call(job)
+        except (TimeoutError, ChildProcessError) as error:
+            log.error("%r failed: %s.", job, error)
+            return Attempt(None, JobFailure(str(error)), error_of(error.with_traceback(None)))
+        return attempt
 
 
-def _update(result: object, **fields: object) -> None:
-    for name, value in fields.items():
-        object.__setattr__(result, name, value)  # a TaskResult is frozen, and Django's backends change it this way
+async def _group_configs(client: Client, group: str) -> dict[str, str]:
+    return {entry.name: entry.value for entry in await describe_configs(client.cluster, group=group)}
+
+
+class ResultWriter:
+    """Writes the events of a worker's attempts, and those of the dead jobs of its ``group``. See results.py."""
+
+    def __init__(self, client: Client, topics: ResultTopics, group: str) -> None:
+        self._client = client
+        self._topics = topics
+        self._group = group
+        self._producer = client.producer(key=str, value=str)
+        self._now_ms = client.cluster.clock.now_ms
+
+    @asynccontextmanager
+    async def recording(self, queue_topics: Sequence[str], on_failure: Callable[[], object]) -> AsyncIterator[None]:
+        """Configure the topics, and read dead letters during the block. A failure of that is raised at its end."""
+        client = self._client
+        for topic, config in self._topics.configs().items():
+            await configure(client.cluster, topic, config)
+        configs = await _group_configs(client, self._group)
+        topics = sorted({configured_topic(configs, topic) for topic in queue_topics})
+        if not all(topics):
+            raise ConfigError(
+                f"{self._group} keeps no dead letters, so a task that kills its worker would get no result.",
+                hint=f"Run: ottla queue set -g {self._group} --dead-letters '{PER_TOPIC}'",
+            )
+        group = f"{self._group}.results"
+        needs = [*to_consume(topics, group), *(Need("create", "topic", each, is_optional=True) for each in topics)]
+        await require_all(client.cluster, "the results of dead jobs", needs)
+        with advising_grants(needs):
+            for topic in topics:
+                await create_missing(client.cluster, topic)
+        async with client.queue(topics, group=group) as letters:
+            reading = asyncio.create_task(run_until_failure(letters, self._dead, log.error, stop_on_sigterm=False))
+            reading.add_done_callback(lambda _: on_failure())
+            try:
+                yield
+                if reading.done():
+                    reading.result()
+            finally:
+                await cancel_and_wait(reading)
+
+    async def started(self, job: TaskJob, call: Call, worker_id: str) -> None:
+        fields = {"acquisition": job.acquisition, "attempt": job.attempt, "worker": worker_id, "call": call}
+        value = event("started", self._now_ms(), **fields)
+        try:
+            self._producer.send_nowait(self._topics.events, value, str(call["id"]))
+        except BufferFull:
+            await self._store(self._topics.events, call, value)
+
+    async def ended(self, job: TaskJob, call: Call, attempt: Attempt) -> None:
+        failure, of_job = attempt.failure, partial(event, time_ms=self._now_ms(), acquisition=job.acquisition)
+        if failure is None:
+            await self._finish(call, of_job("succeeded", value=attempt.value))
+        elif not failure.counts:
+            await self._store(self._topics.events, call, of_job("postponed"))
+        else:
+            is_last = job.last_attempt or failure.is_rejected
+            await self._store(self._topics.events, call, of_job("failed", error=attempt.error, is_last=is_last))
+
+    async def _dead(self, letter: TaskJob) -> None:
+        about = error_headers(letter.record, DEAD_LETTER_HEADER)
+        if about.get("group") != self._group:
+            return
+        try:
+            call = call_of(letter)
+        except Reject:
+            log.warning("The dead letter %r has no call of a task, and so gets no result.", letter)
+            return
+        if call.get("results"):  # a job from before the option may have been retried since, without an event
+            acquisition = int(dict(letter.headers)[ACQUISITION_HEADER] or 0)
+            fields = {"acquisition": acquisition, "attempt": int(about["delivery.count"]), "call": call}
+            await self._finish(call, event("dead", letter.timestamp_ms, reason=about["message"], **fields))
+
+    async def _finish(self, call: Call, value: str) -> None:
+        await self._store(self._topics.events, call, value)
+        if "run_after_ms" in call:
+            await self._store(self._topics.deferred, call, None)
+
+    async def _store(self, topic: str, call: Call, value: str | None) -> None:
+        """Write an event, however long an outage lasts. Raises WorkerFailed, so that no more tasks run in vain."""
+        while True:
+            try:
+                await self._producer.send(topic, value, str(call["id"]))
+                return
+            except RecordTooLarge as error:
+                raise Reject(f"its result cannot be stored: {error}") from error
+            except OttlaError as error:
+                if not (error.retriable or isinstance(error, DeliveryTimeout)):
+                    raise WorkerFailed(f"results cannot be stored: {error}", code=error.code) from error
+                log.warning("The result of the task %s is not stored yet: %s", call["id"], error)
+                await asyncio.sleep(1)

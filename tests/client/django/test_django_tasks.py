@@ -1,99 +1,23 @@
 """Django's Tasks API works on Ottla's queues, directly and through the outbox, in a real project with its worker."""
 
 import json
-import os
 import signal
 import subprocess
 import sys
 import time
-from contextlib import contextmanager
 
 import pytest
 
 from ottla.client import sync
-from ottla.client.testing import cluster
 from tests.connect.postgres_server import server
 from tests.helpers.polling import read_until
 
+from .project import SECONDS_MAX, next_output, project, servers
+
 pytestmark = pytest.mark.slow
 
-SECONDS_MAX = 120
-SETTINGS = """
-import json, os
-INSTALLED_APPS = ["ottla.client.django"]
-DATABASES = {"default": json.loads(os.environ["DATABASE"])}
-TASKS = {"default": {"BACKEND": "ottla.client.django.tasks.OttlaBackend", "QUEUES": ["default", "mail"],
-                     "OPTIONS": json.loads(os.environ["OPTIONS"])}}
-"""
-JOBS = """
-import functools, json, sys
-from datetime import timedelta
-from django.db import connection, transaction
-from django.utils import timezone
-try:
-    from django.tasks import signals, task
-except ImportError:
-    from django_tasks import signals, task
+__all__ = ["project", "servers"]
 
-def say(*values):
-    print(json.dumps(values), flush=True)
-
-@task
-def plain(*args, **kwargs):
-    say("plain", args, kwargs)
-
-@task(queue_name="mail")
-async def coroutine(text):
-    say("coroutine", text)
-
-from ottla.client import Retry
-
-postponed = []
-
-@task(takes_context=True)
-def fails_once(context):
-    say("attempt", context.attempt)
-    if context.attempt == 1:
-        raise LookupError("no such customer")
-    if not postponed:
-        postponed.append(True)
-        raise Retry(delay_s=0, counts=False)
-
-@task
-def waits():
-    say("waiting")
-    sys.stdin.readline()
-
-@task
-def queries():
-    with connection.cursor() as cursor:
-        cursor.execute("SELECT pg_backend_pid()")
-        say("backend", cursor.fetchone()[0])
-
-def decorated(function):
-    @functools.wraps(function)
-    def call():
-        return function()
-    return call
-
-@task
-@decorated
-async def hidden_coroutine():
-    say("awaited")
-
-@task
-def generator():
-    yield
-
-def is_no_task():
-    say("called")
-
-def finished(task_result, **_):
-    if task_result.task.name == "fails_once":
-        say(task_result.status, [error.exception_class_path for error in task_result.errors])
-
-signals.task_finished.connect(finished)
-"""
 IN_TRANSACTIONS = """
 with transaction.atomic():
     plain.enqueue("committed")
@@ -105,61 +29,6 @@ with transaction.atomic():
         pass
 plain.enqueue("without a transaction")
 """
-
-
-@pytest.fixture(scope="module")
-def servers():
-    with cluster(num_partitions=1) as running:
-        yield running
-
-
-class Project:
-    """A Django project with topics of its own."""
-
-    def __init__(self, directory, servers):
-        self.directory, self.prefix = directory, f"{directory.name}."
-        (directory / "settings.py").write_text(SETTINGS)
-        (directory / "jobs.py").write_text(JOBS)
-        self.servers = ",".join(servers)
-        self.options = {"prefix": self.prefix}
-        self.database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(directory / "db.sqlite3")}
-
-    @contextmanager
-    def started(self, *arguments):
-        environment = os.environ | {"OTTLA_SERVERS": self.servers, "DJANGO_SETTINGS_MODULE": "settings"}
-        environment |= {"DATABASE": json.dumps(self.database), "OPTIONS": json.dumps(self.options)}
-        pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE)
-        command = [sys.executable, "-m", *arguments]
-        with subprocess.Popen(command, cwd=self.directory, env=environment, text=True, **pipes) as process:
-            try:
-                yield process
-            finally:
-                process.kill()
-
-    def manage(self, *arguments, code=0):
-        with self.started("django", *arguments) as process:
-            output, errors = process.communicate(timeout=SECONDS_MAX)
-        assert process.returncode == code, errors
-        return [json.loads(line) for line in output.splitlines() if line.startswith("[")], errors
-
-    def run(self, program, code=0):
-        return self.manage("shell", "-c", f"from jobs import *\n{program}", code=code)
-
-    def work(self, count, *arguments):
-        return self.manage("ottla_worker", "-c", "1", "-n", str(count), *arguments)
-
-    def records(self, topic, count=None):
-        with sync.connect(self.servers) as client, client.consumer(topic, value=str) as consumer:
-            return list(consumer.read_to_end()) if count is None else [next(consumer) for _ in range(count)]
-
-
-@pytest.fixture
-def project(tmp_path, servers):
-    return Project(tmp_path, servers)
-
-
-def next_output(worker):
-    return next(json.loads(line) for line in worker.stdout if line.startswith("["))
 
 
 def test_tasks_run_with_their_arguments_and_are_retried(project):

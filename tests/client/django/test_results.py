@@ -1,0 +1,196 @@
+"""Every way in which a Django task can end gives the right result; keys give order; schedules give tasks."""
+
+import json
+from contextlib import ExitStack
+from itertools import groupby, pairwise, permutations
+
+import pytest
+
+from ottla.client import sync
+from ottla.client.django.results import event, state_of
+from ottla.client.testing import cluster
+from tests.helpers.polling import wait_until
+
+from .project import Project, next_output, project, servers
+
+__all__ = ["project", "servers"]
+pytestmark = pytest.mark.slow
+
+ENDINGS = {
+    "{'ü': (1, 2**70, None)}": ["SUCCESSFUL", {"ü": [1, 2**70, None]}, 1, []],
+    "1 / (context.attempt - 1)": ["SUCCESSFUL", 1, 2, ["ZeroDivisionError"]],
+    "throw(KeyError('\\udc80' * 10**6))": ["FAILED", None, 2, ["KeyError", "KeyError"]],
+    "throw(Reject('no'))": ["FAILED", None, 1, ["Reject"]],
+    "sys.exit(3)": ["FAILED", None, 2, ["SystemExit", "SystemExit"]],
+    "object()": ["FAILED", None, 1, ["Reject"]],
+    "'x' * 2**21": ["FAILED", None, 1, ["Reject"]],
+    "os.path.isdir('p') or os.mkdir('p') or throw(Retry(delay_s=0, counts=False))": ["SUCCESSFUL", True, 1, []],
+}
+IN_PROCESSES = {
+    "context.attempt == 2 or time.sleep(1000)": ["SUCCESSFUL", True, 2, ["TimeoutError"]],
+    "os._exit(1)": ["FAILED", None, 2, ["ChildProcessError", "ChildProcessError"]],
+}
+
+
+def set_queue(project, **settings):
+    with sync.connect(project.servers) as client:
+        client.admin.set_queue(f"{project.prefix}workers", retry_s=(0.01, 0.01), **settings)
+
+
+@pytest.mark.parametrize("options", [(), ("--timeout", "10s", "-c", "2")], ids=["threads", "processes"])
+def test_each_ending_has_its_result(project, options):
+    project.options["results"] = True
+    set_queue(project, attempts=2)
+    endings = ENDINGS | (IN_PROCESSES if options else {})
+    with project.started("django", "ottla_worker", *options, stderr=None):
+        lines, _ = project.run(f"for each in list(map(evaluates.enqueue, {list(endings)})): say(*ended(each))")
+    assert dict(zip(endings, lines, strict=True)) == endings
+
+
+def test_a_task_that_kills_its_worker_fails_and_can_be_retried(project):
+    project.options["results"] = True
+    set_queue(project, attempts=1, lock_s=5)
+    [[name]], _ = project.run('say(evaluates.enqueue(\'os.path.isdir("p") or os.mkdir("p") or os._exit(7)\').id)')
+    project.manage("ottla_worker", code=7)
+    with project.started("django", "ottla_worker"), sync.connect(project.servers) as client:
+        assert project.run(f"say(*ended(evaluates.get_result({name!r})))")[0] == [["FAILED", None, 1, ["WorkerLost"]]]
+        client.admin.retry_dead_letters(f"{project.prefix}default", f"{project.prefix}workers")
+        project.run(f"while status_of({name!r}) != 'SUCCESSFUL': time.sleep(0.02)")
+
+
+BEFORE_ANY_WORKER = """
+with transaction.atomic():
+    kept = plain.enqueue()
+    later = plain.using(run_after=timezone.now() + timedelta(days=90)).enqueue(1)
+    with transaction.atomic():
+        undone = plain.enqueue()
+        say(status_of(undone.id))
+        transaction.set_rollback(True)
+say(*map(status_of, (kept.id, later.id, undone.id, "", "x" * 10**6, "\\udc80")))
+say(plain.get_result(later.id).args)
+"""
+
+
+@pytest.mark.parametrize("outbox", [False, True])
+def test_a_result_exists_from_enqueue_on(project, outbox):
+    project.options |= {"results": True, "outbox": outbox}
+    if outbox:
+        project.manage("migrate")
+    assert project.run(BEFORE_ANY_WORKER)[0] == [["READY"], ["READY"] * 2 + ["TaskResultDoesNotExist"] * 4, [[1]]]
+
+
+def test_only_a_finished_result_expires(project):
+    project.options["results"] = "1ms"
+    enqueue = "say(plain.using(run_after=timezone.now() + timedelta(days)).enqueue().id)"
+    [[due], [later]], _ = project.run(f"for days in 0, 90: {enqueue}")
+    project.work(1)
+    statuses = f"say(status_of({due!r}), status_of({later!r}))"
+    assert project.run(statuses)[0] == [["TaskResultDoesNotExist", "READY"]]
+    with sync.connect(project.servers) as client:
+        assert client.get(f"{project.prefix}results.later", due) is None
+        assert client.get(f"{project.prefix}results.later", later) is not None
+        configs = {each.name: each.value for each in client.admin.topic_config(f"{project.prefix}results")}
+    assert configs["retention.ms"] == "86400001"
+
+
+def test_late_and_repeated_events_do_not_set_a_task_back():
+    first, second = (event("started", n, acquisition=n, attempt=n, worker=f"w{n}", call={}) for n in (1, 2))
+    late = [
+        event("enqueued", 0, call={}),
+        event("failed", 3, acquisition=1, error={}, is_last=False),
+        event("dead", 3, acquisition=1, attempt=1, reason="", call={}),
+        first,
+    ]
+    assert {state_of([first, second, *each]).status for each in permutations(late)} == {"RUNNING"}
+    late += [event("succeeded", 4, acquisition=2, value=1), event("started", 5, acquisition=3, attempt=3, worker="")]
+    assert {state_of([first, second, *each]).status for each in permutations(late)} == {"SUCCESSFUL"}
+
+
+def test_tasks_with_one_key_run_in_order(project):
+    assert '"ordered": True' in project.run("with_key(plain, 1).enqueue()", code=1)[1]
+    project.options["ordered"] = True
+    set_queue(project)
+    call = "f'say({n}) if {n} % 3 or context.attempt > 1 else throw(Retry())'"
+    project.run(f"for n in range(12): with_key(evaluates, n % 2).using(queue_name='mail').enqueue({call})")
+    lines, _ = project.manage("ottla_worker", "-c", "8", "-n", "16")
+    assert sorted((n for [n] in lines), key=lambda n: n % 2) == [*range(0, 12, 2), *range(1, 12, 2)]
+
+
+def test_a_schedule_of_the_settings_runs_its_task(project):
+    tick = {"task": "jobs.evaluates", "args": ["say(context.task_result.id)"], "every": 0.2, "queue_name": "mail"}
+    project.options["schedules"] = {"tick": tick}
+    times = sorted(int(name.removeprefix("tick-")) for [name] in project.work(3)[0] + project.work(3)[0])
+    assert [later - earlier for earlier, later in pairwise(times)] == [200] * 5
+
+
+def test_mistakes_in_a_schedule_are_named(project):
+    mistakes = {
+        "'schedule' is unknown": {"schedule": 30},
+        "does not define": {"task": "jobs.missing"},
+        "is no task": {"task": "jobs.is_no_task"},
+        "too many": {"args": [1]},
+        "Bad hour": {"cron": "0 24 * * *"},
+        "timezone is": {"timezone": "Berlin"},
+        '"ordered"': {"key": 1},
+        "not valid": {"queue_name": "none"},
+    }
+    lines, _ = project.run(
+        f"for each in {list(mistakes.values())}:\n"
+        "    backend.options['schedules'] = {'s': {'task': 'jobs.waits', 'cron': '0 3 * * *'} | each}\n"
+        "    say(backend.check()[0].msg)"
+    )
+    assert [line for cause, [line] in zip(mistakes, lines, strict=True) if cause not in line] == []
+
+
+PERIODS = 300
+ORDERS = """
+results = [evaluates.enqueue(each) for each in ["time.sleep(1000)"] * 8 + ["os.kill(os.getppid(), 9)"]]
+for n in range(170):
+    with transaction.atomic():
+        results.append(with_key(evaluates, n % 10).enqueue(f"open('key{n % 10}', 'a').write('{n} ')"))
+    time.sleep(0.5)
+say(*[ended(each)[0] for each in results])
+"""
+
+
+@pytest.mark.nightly
+def test_an_application_lasts_through_kills_deploys_and_a_failover(tmp_path):
+    with cluster(3) as nodes, ExitStack() as running:
+        project = Project(tmp_path, nodes)
+        project.database["OPTIONS"] = {"transaction_mode": "IMMEDIATE", "timeout": 60}
+        tick = {"task": "jobs.evaluates", "args": ["open('ticks', 'a').write('.')"], "every": 0.4}
+        project.options |= {"outbox": True, "results": True, "ordered": True, "schedules": {"tick": tick}}
+        project.manage("migrate")
+        set_queue(project, lock_s=10)
+        (tmp_path / "relay.toml").write_text('[outbox]\nuse = "outbox-source"\nurl = "db.sqlite3"\n')
+        (ticks := tmp_path / "ticks").touch()
+
+        def start(*command):
+            command = command or ("django", "ottla_worker", "--processes", "2", "--timeout", "3s")
+            return running.enter_context(project.started(*command, stderr=None))
+
+        def supervised_ticks():
+            workers[:] = [each if each.poll() is None else start() for each in workers]
+            return ticks.stat().st_size
+
+        start("ottla.cli.main", "connect", "run", "relay.toml")
+        workers, web = [start() for _ in range(3)], start("django", "shell", "-c", f"from jobs import *\n{ORDERS}")
+        faults = [
+            lambda: workers[0].kill(),
+            lambda: [each.terminate() for each in workers],
+            lambda: nodes.kill(1),
+            lambda: nodes.start(1),
+            lambda: [each.kill() for each in workers],
+            lambda: workers[1].terminate(),
+        ]
+        for number, fault in enumerate(faults, 1):
+            wait_until(lambda number=number: supervised_ticks() >= 45 * number)
+            fault()
+        wait_until(lambda: supervised_ticks() > PERIODS + 30 and web.poll() is not None)
+        assert next_output(web) == ["FAILED"] * 9 + ["SUCCESSFUL"] * 170
+        for key in range(10):
+            assert [int(n) for n, _ in groupby((tmp_path / f"key{key}").read_text().split())] == [*range(key, 170, 10)]
+        names = [json.loads(each.value)["id"] for each in project.records(f"{project.prefix}default")]
+        names = sorted(name for name in names if name.startswith("tick-"))[:PERIODS]
+        assert names == [f"tick-{int(names[0][5:]) + 400 * n}" for n in range(PERIODS)]
+        wait_until(lambda: project.run(f"say(*set(map(status_of, {names})))")[0] == [["SUCCESSFUL"]])
