@@ -17,6 +17,7 @@ from .primitives import INT16, INT32, Cursor, Malformed, int32s, string
 
 VERSION = 2
 OWNED_SINCE, GENERATION_SINCE = 1, 2
+STREAMS_ASSIGNOR = "ottla-streams"
 
 ByTopic = list[tuple[str, tuple[int, ...]]]
 """Partition numbers with the names of their topics."""

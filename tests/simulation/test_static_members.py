@@ -31,6 +31,10 @@ class StaticMember:
         self._stopping = asyncio.Event()
         self._task: asyncio.Task[None] | None = None
 
+    @property
+    def epoch(self) -> int:
+        return self._consumer._membership.identity().epoch
+
     def start(self) -> None:
         self._stopping.clear()
         self._task = self.cluster.loop.spawn(CLIENT, self._live())
@@ -47,13 +51,14 @@ class StaticMember:
                 "orders",
                 group="readers",
                 instance_id=f"place-{self.number}",
-                protocol=self.protocol,
-                **({"session_timeout_s": 6} if self.protocol == "classic" else {}),
+                protocol="consumer" if self.protocol == "consumer" else "classic",
+                **({} if self.protocol == "consumer" else {"session_timeout_s": 6, "assignors": (self.protocol,)}),
                 on_assigned=self._assigned,
                 on_revoked=lambda keys: self._lets_go("revoked", keys),
                 on_lost=lambda keys: self._lets_go("lost", keys),
             ) as consumer,
         ):
+            self._consumer = consumer
             while not self._stopping.is_set():
                 with contextlib.suppress(TimeoutError):
                     await asyncio.wait_for(anext(consumer), 0.1)
@@ -69,7 +74,7 @@ class StaticMember:
 
 @pytest.mark.quick_cases(count=1)
 @pytest.mark.parametrize("count", [4, 8])
-@pytest.mark.parametrize("protocol", ["consumer", "classic"])
+@pytest.mark.parametrize("protocol", ["consumer", "range", "cooperative-sticky"])
 def test_a_rolling_restart_of_static_members_moves_no_partition(protocol: str, count: int) -> None:
     async def story(cluster: SimulatedCluster) -> None:
         await begin(cluster)
@@ -81,17 +86,21 @@ def test_a_rolling_restart_of_static_members_moves_no_partition(protocol: str, c
         await cluster.loop.spawn(CLIENT, grow())
         members = [StaticMember(cluster, number, protocol) for number in range(count)]
         for member in members:
-            member.start()
+            member.start()  # one after the other, so that their last subscriptions name a generation and partitions
+            await cluster.until(lambda member=member: bool(member.owned), "joined", 30)
         await cluster.until(lambda: [len(m.owned) for m in members] == [PARTITIONS_EACH] * count, "shared", 30)
+        await asyncio.sleep(HEARD_S)
         before = [member.owned for member in members]
         for member in members:
             others = [other for other in members if other is not member]
             for other in others:
                 other.reported.clear()
+            epoch = max(each.epoch for each in members)
             await member.stop()
             await asyncio.sleep(AWAY_S)
             member.start()
             await cluster.until(lambda member=member: bool(member.owned), "back", 10)
+            assert member.epoch == epoch
             await asyncio.sleep(HEARD_S)
             assert [other.reported for other in others] == [[]] * len(others), f"place {member.number} was noticed"
         assert [member.owned for member in members] == before

@@ -14,7 +14,7 @@ with its SyncGroup request. The coordinator writes it to the log, and every memb
 
 The first rebalance of an empty group waits ``group.initial.rebalance.delay.ms`` for more members. When the join phase
 times out, dynamic members that have not joined are removed; static ones stay until their session expires. A static
-member that returns to a stable group with the same subscription causes no rebalance.
+member that returns to a stable group with the same topics causes no rebalance.
 
 Invariants:
 
@@ -24,6 +24,7 @@ Invariants:
 * A session does not expire while the member waits for a JoinGroup or SyncGroup response.
 """
 
+from collections import Counter
 from collections.abc import Mapping
 
 from ottla.protocol.classic_groups import (
@@ -40,11 +41,12 @@ from ottla.protocol.classic_groups import (
     SyncGroupResponse,
 )
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.subscriptions import STREAMS_ASSIGNOR, decode_assignment_by_topic, decode_subscription_by_topic
 
 from ...errors import ApiError
 from ..state_machine import ResponseHandle, Timers
-from .classic_state import ClassicGroup, ClassicGroupState, ClassicMember
-from .decision import GroupLimits, GroupReply, GroupResult
+from .classic_state import CONSUMERS, ClassicGroup, ClassicGroupState, ClassicMember
+from .decision import FindTopic, GroupLimits, GroupReply, GroupResult
 from .membership import check_size
 
 GroupTimerKey = tuple[str, str, str]
@@ -93,7 +95,8 @@ class ClassicProtocol:
     Times are monotonic seconds, unless their name ends with ``ms``.
     """
 
-    def __init__(self, limits: GroupLimits, timers: Timers[GroupTimerKey]) -> None:
+    def __init__(self, limits: GroupLimits, timers: Timers[GroupTimerKey], find_topic: FindTopic) -> None:
+        self._find_topic = find_topic
         self._limits = limits
         self._timers = timers
         self.rebalances = 0  # number of generations that have begun
@@ -335,7 +338,7 @@ class ClassicProtocol:
     ) -> None:
         """Give a returning static member the member id ``new_id``, and fence its old one (KIP-345).
 
-        If the group is stable and the member's subscription is unchanged, it keeps its assignment without a rebalance.
+        If the group is stable and its assignment still fits, the member keeps its partitions without a rebalance.
         """
         assert request.group_instance_id is not None
         old = group.members[group.instances[request.group_instance_id]]
@@ -354,8 +357,9 @@ class ClassicProtocol:
         self._touch(group, member, now_s)
         if (
             group.state is ClassicGroupState.STABLE
-            and member.metadata(group.protocol) == before
             and group.protocol in group.common()
+            and group.choose_protocol() == group.protocol
+            and self._assignment_fits(group, before, member.metadata(group.protocol))
         ):
             # The new member id is stored, or the next coordinator would fence it.
             assignments = {peer.member_id: peer.assignment for peer in group.members.values()}
@@ -367,6 +371,27 @@ class ClassicProtocol:
             return
         member.joining = waiter
         self._rebalance(group, now_s, now_ms, out)
+
+    def _assignment_fits(self, group: ClassicGroup, before: bytes, now: bytes) -> bool:
+        """Return whether a group can keep its assignment, given a restarted member's old and new subscription.
+
+        Kafka does not compare them, since a restart changes the owned partitions, the generation and most user data.
+        It thereby leaves partitions unread: those of a new topic, those added while the member was away, and those that
+        the member had revoked for a cooperative rebalance which it then did not request.
+        """
+        if group.protocol_type != CONSUMERS:
+            return True
+        if group.protocol == STREAMS_ASSIGNOR:  # its user data has the topology, which decides the tasks
+            return now == before
+        try:
+            old, new = (set(decode_subscription_by_topic(each)[0].topics) for each in (before, now))
+            assigned: Counter[str] = Counter()
+            for member in group.members.values():
+                for topic, numbers in decode_assignment_by_topic(member.assignment):
+                    assigned[topic] += len(numbers)
+        except ValueError:
+            return now == before
+        return old == new and all(assigned[topic] >= found[1] for topic in new if (found := self._find_topic(topic)))
 
     # --- sync, heartbeat, leave --------------------------------------------------------------------------------------
 

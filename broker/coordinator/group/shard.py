@@ -72,7 +72,7 @@ class GroupCoordinatorShard(GroupTable):
     ) -> None:
         super().__init__(limits, find_topic, matching)
         self.timers: Timers[GroupTimerKey] = Timers()
-        self.classic = ClassicProtocol(limits, self.timers)
+        self.classic = ClassicProtocol(limits, self.timers, self.topics.find)
         self.mixed = MixedProtocol(limits, self.timers, self.topics)
         self.streams = StreamsProtocol(
             self.limits_of, self.timers, self.topics, lambda: self.topics_version, lambda name: self.groups.get(name)

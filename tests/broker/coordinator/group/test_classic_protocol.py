@@ -8,6 +8,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 from ottla.broker.coordinator.group.classic_state import ClassicGroup, ClassicGroupState
 from ottla.broker.coordinator.group.decision import GroupLimits
+from ottla.log.model import TopicPartition
 from ottla.protocol.classic_groups import (
     HeartbeatRequest,
     JoinGroupRequest,
@@ -22,6 +23,8 @@ from ottla.protocol.classic_groups import (
 from ottla.protocol.committed_offsets import CommitPartition, OffsetCommitRequest
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.subscriptions import MemberSubscription, encode_assignment, encode_subscription
+from ottla.streams.runtime.assignor import TaskAssignor
 
 from .worlds import GROUP, World, topic_id
 
@@ -235,6 +238,24 @@ def test_a_static_member_with_another_subscription_rebalances() -> None:
     sync(here, joined, {joined.member_id: b"all"})
     back = join(here, instance="i", protocols=(JoinProtocol("range", b"t,u"),))
     assert back.generation_id == joined.generation_id + 1
+
+
+@pytest.mark.parametrize("change", [None, "failover", "topics", "partitions", "assignor", "topology"])
+def test_a_restart_rebalances_only_if_the_assignment_no_longer_fits(change: str | None) -> None:
+    here, owned = world(), frozenset(TopicPartition("t", number) for number in range(4))
+    names = [TaskAssignor.name if change == "topology" else "sticky", "range"]
+    before = encode_subscription(MemberSubscription(("t",), owned, 7, user_data=b"old"))
+    joined = join(here, instance="i", protocols=tuple(JoinProtocol(name, before) for name in names))
+    sync(here, joined, {joined.member_id: encode_assignment(owned)})
+    if change == "failover":
+        here.failover(compact=True)
+    elif change == "partitions":
+        here.topics["t"] = topic_id("t"), 5
+    elif change == "assignor":
+        names.reverse()
+    now = encode_subscription(MemberSubscription(("t", "u") if change == "topics" else ("t",)))
+    back = join(here, instance="i", protocols=tuple(JoinProtocol(name, now) for name in names))
+    assert back.generation_id == joined.generation_id + (change not in (None, "failover"))
 
 
 # --- refusals --------------------------------------------------------------------------------------------------------
