@@ -252,13 +252,15 @@ class BaseConsumer(ABC, Generic[K, V]):
         self._unfinished.deliver(delivery, len(delivery.records))
         return delivery.records.copy()  # the application may change its list
 
-    async def _next_delivery(self, max_records: int, max_wait: float | None, timeout_s: float | None) -> Delivery:
+    async def _next_delivery(
+        self, max_records: int, max_wait: float | None, timeout_s: float | None, *, is_ahead: bool = False
+    ) -> Delivery:
         """Collect the next records as a pending Delivery. It is empty if none arrives within ``timeout_s``."""
         await self._ready()
         with self._collecting(delivery := Delivery([])):
             if (first := self._reader.take() or await self._reader.poll(timeout_s)) is not None:
                 delivery.records.append(first)
-                await self._reader.fill(delivery.records, max_records, max_wait)
+                await self._reader.fill(delivery.records, max_records, max_wait, is_ahead=is_ahead)
         return delivery
 
     @contextmanager
@@ -306,7 +308,7 @@ class BaseConsumer(ABC, Generic[K, V]):
             records_read=self._reader.records_read - self._unfinished.undelivered_count,
             unreadable_records=self._reader.unreadable_records,
             rewound_offsets=self._fetcher.rewound_offsets,
-            buffered_bytes=self._fetcher.read_ahead.buffered_bytes,
+            buffered_bytes=self._fetcher.read_ahead.buffered_bytes + self._fetcher.read_ahead.paused_bytes,
             lag=sum(filter(None, self._lag().values())),
             seconds=self._cluster.clock.monotonic() - self._started_s,
             **of_commits,

@@ -209,7 +209,7 @@ class Consumer(BaseConsumer[K, V]):
 
     def limit_memory(self, memory: BatchMemory) -> None:
         """Reserve ``memory`` before each batch is decoded, and keep only one decoded batch. For use within a broker."""
-        self._fetcher.memory = memory
+        self._fetcher.limit_memory(memory)
 
     async def fetch_batches(self) -> AsyncIterator[tuple[int, RecordBatch]]:
         """Iterate over partition numbers and stored batches, for tools that copy or measure.
@@ -252,8 +252,7 @@ class Consumer(BaseConsumer[K, V]):
         if isinstance(offset, str):
             offset = (await self._offsets(offset, partition))[partition]
         check_offset(offset)
-        self._unfinished.forget((target.key,))
-        self._fetcher.seek(target, Offset(offset))
+        self._unfinished.seek(target, Offset(offset))
 
     def continue_at(self, partition: int, offset: int, leader_epoch: int | None = None, *, waits: bool = False) -> None:
         """Continue at ``offset``, where another reader stopped after a record of ``leader_epoch``. For use in a broker.

@@ -338,8 +338,7 @@ class GroupConsumer(BaseConsumer[K, V]):
             offset = (await self._boundary_offsets((target,), offset))[target.key]
         check_offset(offset)
         target = self._partition(topic, partition)
-        self._unfinished.forget((target.key,))
-        self._fetcher.seek(target, Offset(offset))
+        self._unfinished.seek(target, Offset(offset))
         target.restart_at = Offset(offset)
 
     def pause(self, *keys: tuple[str, int]) -> None:
@@ -494,9 +493,10 @@ def has_unfinished(consumer: GroupConsumer[Any, Any]) -> bool:
 def is_at_end(consumer: GroupConsumer[Any, Any], topic: str, partition: int) -> bool:
     """Return whether a group consumer has returned all records of a partition.
 
-    It is False if the partition is not assigned, its last fetch has failed, or an open transaction hides records.
+    It is False if the partition is not assigned, its last fetch has failed or was before a pause, or an open
+    transaction hides records.
     """
     found = consumer._fetcher.partitions.get(TopicPartition(topic, partition))
-    if found is None or found.failures or found.is_unstable:
+    if found is None or found.failures or found.is_unstable or found.is_end_stale:
         return False
     return found.lag(consumer._position(found)) == 0

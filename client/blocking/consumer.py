@@ -54,7 +54,7 @@ class _BaseConsumer(BlockingWrapper, Generic[K, V]):
         return bool(self._inner.closed)
 
     def _begin_read(self) -> None:
-        """Prepare for a new read by dropping the rest of the current delivery. Those records will be fetched again."""
+        """Prepare for a new read by dropping the rest of the current delivery. Those records will be read again."""
         self._worker.refuse_inside("wait for records")
         self._records = iter(())
 
@@ -129,7 +129,9 @@ class _BaseConsumer(BlockingWrapper, Generic[K, V]):
     def _take_delivery(self, timeout_s: float | None) -> bool:
         """Take records from the event loop's thread. Returns False if there are none within the timeout."""
         self._begin_read()
-        delivery = self._background.run(partial(self._inner._next_delivery, DELIVERY_RECORDS, 0.0, timeout_s))
+        delivery = self._background.run(
+            partial(self._inner._next_delivery, DELIVERY_RECORDS, 0.0, timeout_s, is_ahead=True)
+        )
         self._records, self._delivered_to = self._each(delivery), blocking_reader()
         return bool(delivery.records)
 

@@ -1,14 +1,12 @@
 """Sends Fetch requests and applies their responses to the partitions."""
 
-import asyncio
-from collections import defaultdict, deque
-from collections.abc import Callable, Collection, Iterable, Sequence
-from itertools import islice
+from collections import defaultdict
+from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
 
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.errors import CorruptBatch
-from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicIdPartition, TopicPartition
+from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import (
     INITIAL_EPOCH,
@@ -26,127 +24,8 @@ from ..cluster.connection import Connection, ConnectionLost, ReceivedResponse
 from ..cluster.leader_requests import ask_leader
 from ..cluster.metadata import Cluster
 from ..errors import CorruptBatchError, OttlaError, error_for
-from .options import PARTITION_BYTES, ConsumerOptions, FetchedBatch, FetchFailure, LogTruncated, PartitionState
-
-# --- fetch buffer -----------------------------------------------------------------------------------------------------
-# The fetched batches that a consumer has not read yet.
-
-PrefetchItem = FetchedBatch | FetchFailure
-
-
-class FetchBuffer:
-    """A queue of batches and errors in the order of their arrival. ``changed`` is set when an item is added.
-
-    While a concurrent ``run`` handles a partition, ``pop`` defers its items. These do not count in
-    ``buffered_bytes``, so slow partitions leave the space to the others. ``partition_bytes`` still limits each.
-    """
-
-    def __init__(self) -> None:
-        self._items: deque[PrefetchItem] = deque()
-        self._deferred: dict[TopicPartition, deque[PrefetchItem]] = {}
-        self.changed = asyncio.Event()
-        self.buffered_bytes = 0
-
-    def add(self, item: PrefetchItem) -> None:
-        self._items.append(item)
-        self._count(item, 1)
-        self.changed.set()
-
-    def put_back(self, item: FetchedBatch) -> None:
-        self._items.appendleft(item)
-        self._count(item, 1)
-
-    def pop(self) -> PrefetchItem | None:
-        """Remove and return the next item, or None. Stale items, fetched before a seek or pause, are dropped."""
-        while self._items:
-            item = self._items.popleft()
-            if self._deferred and (deferred := self._deferred.get(item.partition.key)) is not None:
-                deferred.append(item)
-                self.buffered_bytes -= _size(item)
-                continue
-            self._count(item, -1)
-            if item.generation == item.partition.generation:
-                return item
-        return None
-
-    def defer(self, key: TopicPartition) -> None:
-        """Hold back this partition's items from ``pop`` until ``end_deferral``."""
-        self._deferred[key] = deque()
-
-    def is_deferred(self, key: TopicPartition) -> bool:
-        return key in self._deferred
-
-    def has_others(self) -> bool:
-        """Return whether ``pop`` would return an item, that is, one of a partition that is not deferred."""
-        return any(
-            item.generation == item.partition.generation and item.partition.key not in self._deferred
-            for item in self._items
-        )
-
-    def end_deferral(self, key: TopicPartition) -> None:
-        """Undo ``defer``. The partition's deferred items go to the front of the queue, since they arrived first."""
-        self._restore(self._deferred.pop(key))
-        self.changed.set()
-
-    def _restore(self, deferred: deque[PrefetchItem]) -> None:
-        self.buffered_bytes += sum(map(_size, deferred))
-        self._items.extendleft(reversed(deferred))
-        deferred.clear()
-
-    def peek(self) -> PrefetchItem | None:
-        """Return the item that ``pop`` would return if no partition were deferred, without removing it."""
-        return next((item for item in self._items if item.generation == item.partition.generation), None)
-
-    def pop_of(self, partition: PartitionState, overtakes: int = 0) -> FetchedBatch | None:
-        """Remove and return a partition's next batch, if at most ``overtakes`` batches and no error are before it."""
-        items = self._items
-        while items and items[0].generation != items[0].partition.generation:
-            self._count(items.popleft(), -1)
-        for index, item in enumerate(islice(items, overtakes + 1) if partition.buffered_bytes else ()):
-            if isinstance(item, FetchFailure):
-                break
-            if item.partition is partition and item.generation == partition.generation:
-                del items[index]
-                self._count(item, -1)
-                return item
-        return None
-
-    def discard(self, partitions: Collection[PartitionState]) -> None:
-        kept: deque[PrefetchItem] = deque()
-        dropped = set(partitions)
-        for partition in dropped:
-            if deferred := self._deferred.get(partition.key):
-                self._restore(deferred)
-        for item in self._items:
-            if item.partition in dropped:
-                self._count(item, -1)
-            else:
-                kept.append(item)
-        self._items = kept
-
-    def clear(self) -> None:
-        for deferred in self._deferred.values():
-            self._restore(deferred)
-        while self._items:
-            self._count(self._items.popleft(), -1)
-        self.changed.set()
-
-    async def wait(self) -> None:
-        """Wait until ``changed`` is set, by a new item or by a change that the reader must notice."""
-        self.changed.clear()
-        await self.changed.wait()
-
-    def _count(self, item: PrefetchItem, sign: int) -> None:
-        if isinstance(item, FetchedBatch):
-            item.partition.buffered_bytes += sign * item.batch.size_bytes
-            self.buffered_bytes += sign * item.batch.size_bytes
-
-
-def _size(item: PrefetchItem) -> int:
-    return item.batch.size_bytes if isinstance(item, FetchedBatch) else 0
-
-
-# --- fetch exchange ---------------------------------------------------------------------------------------------------
+from .fetch_buffer import FetchBuffer
+from .options import PARTITION_BYTES, ConsumerOptions, FetchedBatch, LogTruncated, PartitionState
 
 METADATA_AGE_S = 30.0
 BEYOND_END_PAUSE_S = 0.5
@@ -269,9 +148,9 @@ class FetchExchange:
         return generation, partition.fetch_offset, None if leader is None else leader.epoch, partition.last_epoch
 
     def _request(self, source: FetchTarget, positions: dict[PartitionState, Position], max_bytes: int) -> FetchRequest:
-        options, partition_bytes = self._options, self.partition_bytes
+        options, size = self._options, self.partition_bytes
         partitions = [
-            FetchPartition(*partition.target, offset or 0, leader_epoch, last_epoch, partition_bytes)
+            FetchPartition(*partition.target, offset or 0, leader_epoch, last_epoch, partition.window or size)
             for partition, (_, offset, leader_epoch, last_epoch) in positions.items()
         ]
         return FetchRequest(options.max_wait_ms, 1, max_bytes, tuple(partitions), source.rack, options.committed)
@@ -340,7 +219,11 @@ class FetchExchange:
         if stable is not None or result.high_watermark is not None:
             partition.high_watermark = result.high_watermark if stable is None else stable
             partition.is_unstable = stable is not None and stable < (result.high_watermark or 0)
-        if (result.error or result.diverging is not None) and self._gave_up(partition, source.broker):
+        has_failed = result.error or result.diverging is not None
+        if has_failed and partition.is_suspended:  # the fetch after the pause finds out whether the error still applies
+            self._read_ahead.remove((partition,))
+            partition.rewind()
+        elif has_failed and self._gave_up(partition, source.broker):
             self._cluster.hint(*partition.target, result.leader, result.leader_epoch)
         elif result.preferred_read_replica is not None:
             partition.failures = 0
@@ -358,6 +241,8 @@ class FetchExchange:
         partition.failures = 0
         if part:
             self._fetch_order = partition.fetch_order = self._fetch_order + 1
+            if partition.window is not None:
+                partition.window = 2 * partition.window if 2 * partition.window < self.partition_bytes else None
         where = partition.fetch_offset
         try:
             for batch in batches_in(part):
@@ -368,8 +253,8 @@ class FetchExchange:
                     return
                 if self._options.check_crc:
                     batch.verify_crc()
-                is_aborted = _is_aborted(batch, aborted)
-                self._read_ahead.add(FetchedBatch(partition, partition.generation, batch, is_aborted))
+                is_aborted, order = _is_aborted(batch, aborted), self._read_ahead.next_order()
+                self._read_ahead.add(FetchedBatch(partition, partition.generation, batch, where, order, is_aborted))
                 if is_aborted or batch.is_control:
                     markers = partition.markers
                     partition.markers = range(markers.start if markers.stop == where else where, batch.next_offset)
@@ -380,7 +265,7 @@ class FetchExchange:
                 f"{partition.key}: the batch at offset {where} is damaged: {error}.", hint="Seek past it to continue."
             )
             partition.failure = failure  # the batches before it are returned first
-            self._read_ahead.add(FetchFailure(partition, partition.generation, failure))
+            self._read_ahead.add_failure(partition)
 
     def _refused(self, partition: PartitionState, result: FetchResult) -> OttlaError | None:
         message = result.message or result.error.name
@@ -414,7 +299,7 @@ class FetchExchange:
             error.hint = OUT_OF_RANGE_HINT
             self._fail(partition, error)
         else:
-            self._read_ahead.discard((partition,))
+            self._read_ahead.remove((partition,))
             partition.jump(None, self._options.auto_offset_reset)
 
     def _diverged(self, partition: PartitionState, end_offset: Offset) -> None:
@@ -422,7 +307,7 @@ class FetchExchange:
         assert position is not None
         if end_offset >= position:
             is_ahead = partition.fetch_offset != position
-            self._read_ahead.discard((partition,))
+            self._read_ahead.remove((partition,))
             partition.jump(position)  # only records read ahead are affected
             if not is_ahead:  # the leader does not know the epoch, perhaps since compaction removed all its records
                 partition.forget_epochs()
@@ -430,7 +315,7 @@ class FetchExchange:
             message = f"{partition.key} was truncated to offset {end_offset}, but this consumer has read to {position}."
             self._fail(partition, LogTruncated(message, end_offset))
         else:
-            self._read_ahead.discard((partition,))
+            self._read_ahead.remove((partition,))
             partition.jump(end_offset)
 
 

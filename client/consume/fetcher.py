@@ -2,7 +2,7 @@
 
 ``Fetcher`` corresponds to Kafka's class of the same name, and ``PartitionState`` to an entry of its SubscriptionState.
 Every change schedules ``_step``, which starts the requests that are possible now. Responses go into a ``FetchBuffer``
-(fetch_exchange.py), from which ``next`` returns batches. A partition is in one of these states:
+(fetch_buffer.py), from which ``next`` returns batches. A partition is in one of these states:
 
 - Resetting: its position is "earliest" or "latest", and ListOffsets has to resolve it.
 - Fetchable: the next Fetch request to its leader covers it, or one to the follower that the leader named (KIP-392).
@@ -10,11 +10,11 @@ Every change schedules ``_step``, which starts the requests that are possible no
 - Full: it has ``partition_bytes`` buffered. Once its records are read, a separate request fetches it, beside the long
   poll of the other partitions.
 - Muted: it backs off after a retriable error.
-- Paused by the user, or held by the SDK. These are independent, and both drop its buffered batches.
+- Paused by the user, or held by the SDK. These are independent, and both keep its buffered batches.
 - Failed: reading raises its error until the consumer seeks. A refused login or permission is raised once, and the next
   read tries again.
 
-Invariants: A seek, a pause, a failure or a removal raises the partition's ``generation``, and responses to requests of
+Invariants: Dropping a partition's batches raises its ``generation``, and responses to requests of
 an older generation are ignored. A partition has at most one fetch of its current generation in flight, so its batches
 are buffered in offset order. A fetch requests no more than ``prefetch_bytes`` minus the buffered and the requested
 bytes, and at most an equal share for each broker and shard, so that one long poll does not starve the others.
@@ -22,6 +22,11 @@ bytes, and at most an equal share for each broker and shard, so that one long po
 A backlog starves no partition. Free buffer space goes to the broker whose last request is the oldest, and a request
 begins with the partitions whose last records are the oldest, because a broker fills its response in that order
 (KIP-74).
+
+A batch is fetched once. Unfinished records return to the buffer (``go_to``), and paused and revoked partitions keep
+their batches. If these exceed ``prefetch_bytes`` while others need a fetch, the largest are dropped. So that this does
+not repeat, each partition then gets a ``window``: an equal share of the buffer, which is fetched only when the
+partition has no batch left, and doubles with each response, as in TCP's slow start.
 """
 
 import asyncio
@@ -32,7 +37,7 @@ from operator import attrgetter
 from typing import Protocol
 
 from ottla.log.batch.records import RecordBatch
-from ottla.log.model import BrokerId, Offset, TopicId, TopicPartition
+from ottla.log.model import BrokerId, Offset, TopicId, TopicIdPartition, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import BadFrame
 from ottla.protocol.message import MAX_REQUEST_PARTITIONS, PIECE
@@ -45,7 +50,8 @@ from ..cluster.moves import Move
 from ..cluster.tasks import TaskSupervisor
 from ..errors import AuthenticationFailed, NotAuthorized, OttlaError, TopicNotFound
 from ..grants import Need, advise_grants, to_consume
-from .fetch_exchange import METADATA_AGE_S, FetchBuffer, FetchExchange, FetchTarget
+from .fetch_buffer import FetchBuffer
+from .fetch_exchange import METADATA_AGE_S, FetchExchange, FetchTarget
 from .offsets import learn_ends, list_offsets_of
 from .options import ConsumerOptions, FetchedBatch, FetchFailure, LogTruncated, PartitionState, consumer_closed
 
@@ -56,6 +62,8 @@ DOUBTED_REPLICA_S = 2.0
 """If the metadata shows a read replica as out of sync, its leader is asked again after this time."""
 ENDS_AGE_S = 3.0
 """How often the ends of partitions are looked up that no fetch updates: paused, held back, or with a full buffer."""
+REVOKED_S = 60.0
+"""How long the batches of a revoked partition are kept. An eager rebalance assigns most partitions again."""
 SHARD_PARTITIONS = min(2 * PIECE, MAX_REQUEST_PARTITIONS)
 """The most partitions in one fetch session. A node reads all of them for its first request."""
 _FETCH_ORDER = attrgetter("fetch_order")
@@ -86,7 +94,10 @@ class Fetcher:
         self.partitions: dict[TopicPartition, PartitionState] = {}
         self.growing: dict[str, TopicId] = {}
         self.needs: list[Need] = []  # the permissions of a consumer in a group, for the hint of a refusal
-        self.read_ahead = FetchBuffer()
+        self.read_ahead = FetchBuffer(options.prefetch_bytes)
+        self.takes_turns = False  # whether partitions have had to wait for the handlers of the current ``run``
+        self._revoked: dict[TopicIdPartition, tuple[PartitionState, float]] = {}  # with the time of expiry
+        self._has_gone_back = False
         self.memory: BatchMemory | None = None
         # Whether a batch was dropped to wait for memory. Its reservation must then outlast the empty buffer.
         self._fetches_again = False
@@ -117,15 +128,45 @@ class Fetcher:
         self.partitions.update(added)
         if (move := self._cluster.succession.last_move) is not None:  # they may have been looked up before it
             self._follow(move, [each for each in added.values() if move.target(each.target) != each.target])
+        returned = {self._revoked.pop(it.target)[0]: it for it in added.values() if it.target in self._revoked}
+        for old, batches in self.read_ahead.remove(returned).items():
+            self._inherit(returned[old], old, batches)
+            old.rewind()
         self._schedule()
 
+    def _inherit(self, partition: PartitionState, old: PartitionState, batches: list[FetchedBatch]) -> None:
+        """Give a partition the batches of its previous assignment, if they continue the log that the group has read."""
+        offset = partition.fetch_offset
+        if offset is None or not batches or offset < batches[0].start:
+            return
+        if partition.last_epoch == old.trail.before(offset):
+            partition.markers, partition.high_watermark = old.markers, old.high_watermark
+            for each in batches:
+                if each.batch.next_offset > offset:
+                    self.read_ahead.add(each._replace(partition=partition, generation=partition.generation))
+                    partition.fetched(each.batch)
+
     def remove(self, keys: Iterable[TopicPartition]) -> None:
-        """Stop fetching these partitions and drop their buffered batches."""
+        """Stop fetching these partitions. Those that a revocation has held back keep their batches for REVOKED_S."""
         gone = [partition for key in keys if (partition := self.partitions.pop(key, None)) is not None]
-        self.read_ahead.discard(gone)
-        for partition in gone:
-            partition.rewind()
+        until_s = self._cluster.clock.monotonic() + REVOKED_S
+        self._revoked |= {each.target: (each, until_s) for each in gone if each.held and each.buffered_bytes}
+        self._drop([each for each in gone if each.target not in self._revoked])
         self._schedule()
+
+    def _drop(self, partitions: Collection[PartitionState]) -> None:
+        if partitions:
+            self.read_ahead.remove(partitions)
+        for partition in partitions:
+            partition.rewind()
+
+    def _expire_revoked(self, now_s: float) -> None:
+        expired = [target for target, (_, until_s) in self._revoked.items() if until_s <= now_s]
+        self._drop([self._revoked.pop(target)[0] for target in expired])
+
+    def limit_memory(self, memory: BatchMemory) -> None:
+        """Reserve ``memory`` before each batch is decoded, and keep no batch that was read or is paused."""
+        self.memory, self.read_ahead.taken_bytes_max = memory, 0
 
     def end(self, error: OttlaError) -> None:
         """Make every current and future read of records raise this error."""
@@ -154,6 +195,9 @@ class Fetcher:
         If a partition has failed, every call raises its error until the consumer seeks or regains access.
         """
         self._cluster.check_loop()
+        if self._has_gone_back:  # a loop that retries one record for ever must not stop heartbeats
+            self._has_gone_back = False
+            await asyncio.sleep(0)
         if self.memory is None and (fetched := self._pop()) is not None:  # a timer costs as much as decoding a batch
             return fetched
         if self.memory is not None and self._continues_batch():
@@ -215,7 +259,7 @@ class Fetcher:
         if item is not None:
             return item
         for partition in self.partitions.values():
-            if partition.failure is None or partition.paused or partition.held:
+            if partition.failure is None or partition.is_suspended:
                 continue
             if not self.read_ahead.is_deferred(partition.key):
                 raise self._reported(partition, partition.failure)
@@ -250,6 +294,11 @@ class Fetcher:
             self._schedule()
         return fetched
 
+    @property
+    def has_full_delivery(self) -> bool:
+        """Whether the current read has taken ``partition_bytes``. Taken batches free space, so they need a limit."""
+        return self.read_ahead.taken_bytes >= self._options.partition_bytes
+
     def check(self) -> None:
         if self._ended is not None:
             self.has_reported = True
@@ -279,15 +328,33 @@ class Fetcher:
 
     def seek(self, partition: PartitionState, offset: Offset) -> None:
         """Continue at ``offset``, and clear the partition's error."""
-        self.read_ahead.discard((partition,))
+        self.read_ahead.remove((partition,))
         partition.jump(offset)
         self._schedule()
 
+    def go_to(self, offsets: Mapping[PartitionState, Offset]) -> None:
+        """Do what ``seek`` does, but without a fetch where the buffer has the offset. Other partitions come first."""
+        missing = self._requeue(offsets, is_last=True)
+        for partition, offset in offsets.items():
+            if partition in missing:
+                partition.jump(offset)
+            else:
+                partition.continue_at(offset)
+                self._has_gone_back = True
+
     def cut(self, partition: PartitionState, offset: Offset) -> None:
-        """Drop a partition's buffered batches and refetch from ``offset``, but keep the batch being read."""
-        self.read_ahead.discard((partition,))
-        partition.fetch_again(offset)
+        """Continue at ``offset`` after the batch being read, which was cut off there."""
+        if self._requeue({partition: offset}, is_last=False):
+            partition.fetch_again(offset)
+
+    def _requeue(self, offsets: Mapping[PartitionState, Offset], *, is_last: bool) -> Collection[PartitionState]:
+        """Continue at these offsets with buffered batches. Returns the partitions that must be fetched instead."""
+        if not offsets:
+            return ()
         self._schedule()
+        if self.memory is not None:
+            return self.read_ahead.remove(offsets).keys()
+        return self.read_ahead.requeue(offsets, is_last=is_last)
 
     def fetch_until(self, ends: Mapping[int, int]) -> None:
         """Fetch no batches at or beyond these offsets, by partition number. Other partitions have no limit."""
@@ -297,33 +364,38 @@ class Fetcher:
         self._schedule()
 
     def pause(self, partitions: Collection[PartitionState], *, held_back: bool = False) -> None:
-        """Stop fetching these partitions, and drop their buffered batches to free the buffer for others.
+        """Stop fetching and returning the batches of these partitions.
 
         ``held_back`` means that the SDK itself pauses them, independently of the user's ``pause`` and ``resume``.
         """
-        self.read_ahead.discard(partitions)
+        active = [partition for partition in partitions if not partition.is_suspended]
         for partition in partitions:
-            partition.rewind()
+            partition.end_batch()
             if held_back:
                 partition.held = True
             else:
                 partition.paused = True
+        for partition in self._requeue({each: each.position or Offset(0) for each in active}, is_last=False):
+            partition.rewind()
+        self._drop([partition for partition in partitions if partition.failure is not None])
 
-    def resume(self, partitions: Iterable[PartitionState], *, held_back: bool = False) -> None:
+    def resume(self, partitions: Collection[PartitionState], *, held_back: bool = False) -> None:
         """Undo ``pause`` with the same ``held_back``."""
         for partition in partitions:
+            if partition.is_suspended and partition.buffered_bytes:
+                partition.is_end_stale = True
             if held_back:
                 partition.held = False
             else:
                 partition.paused = False
+        self.read_ahead.resume(partition for partition in partitions if not partition.is_suspended)
         self._schedule()
 
     def fail(self, partition: PartitionState, error: OttlaError) -> None:
         """Stop fetching a partition, drop its buffered batches, and make the consumer's reads raise ``error``."""
-        self.read_ahead.discard((partition,))
-        partition.rewind()
+        self._drop((partition,))
         partition.failure = error
-        self.read_ahead.add(FetchFailure(partition, partition.generation, error))
+        self.read_ahead.add_failure(partition)
 
     # --- a new primary -----------------------------------------------------------------------------------------------
 
@@ -331,12 +403,13 @@ class Fetcher:
         if move is not None and not self.closed:
             if not move.is_lossless:
                 self.withdraw(self.partitions)
+            self._expire_revoked(math.inf)
             self._follow(move, list(self.partitions.values()))
             self._schedule()
 
     def _follow(self, move: Move, partitions: list[PartitionState]) -> None:
         self.growing = {topic: move.topic_id(topic_id) for topic, topic_id in self.growing.items()}
-        self.read_ahead.discard(partitions)
+        self.read_ahead.remove(partitions)
         for partition in partitions:
             partition.rewind()
             partition.forget_epochs()
@@ -393,7 +466,7 @@ class Fetcher:
                 leader = self._cluster.leader(*partition.target)
                 if leader is None or leader.broker not in self._cluster.brokers:
                     leaderless = True
-                elif partition.buffered_bytes < partition_bytes:
+                elif partition.buffered_bytes < (1 if partition.window else partition_bytes):
                     source = self._source(partition, leader.broker, index // SHARD_PARTITIONS, now_s)
                     by_source.setdefault(source, []).append(partition)
             if wants_lookup:
@@ -404,6 +477,7 @@ class Fetcher:
                 self._begin_fetch(source, by_source[source])
             if now_s - self._ends_s > ENDS_AGE_S:
                 self._ends_s = now_s
+                self._expire_revoked(now_s)
                 self._jobs.start_once("ends", self._learn_ends)
             self._set_timer(now_s)
         except Exception:  # a bug, which the event loop logs
@@ -533,12 +607,18 @@ class Fetcher:
     def _begin_fetch(self, source: FetchTarget, partitions: list[PartitionState]) -> None:
         options = self._options
         free_bytes = options.prefetch_bytes - self.read_ahead.buffered_bytes - self._requested_bytes
+        if free_bytes <= 0 and self.takes_turns:  # a partition without a batch would get no turn
+            partitions = [it for it in partitions if not it.buffered_bytes and not self.read_ahead.is_deferred(it.key)]
+            self._narrow(partitions)
+            free_bytes += options.prefetch_bytes // 2
         # A long poll must leave buffer space for the other brokers and shards.
         shards = math.ceil(len(self.partitions) / SHARD_PARTITIONS)
         share = max(1, options.prefetch_bytes // max(1, shards * len(self._cluster.brokers)))
         max_bytes = min(options.fetch_bytes, len(partitions) * self._exchange.partition_bytes, share, free_bytes)
         if max_bytes <= 0:
             return
+        if self.read_ahead.paused_bytes > options.prefetch_bytes:
+            self._evict_paused()
         self._requests = self._last_request[source] = self._requests + 1
         partitions.sort(key=_FETCH_ORDER)
         for partition in partitions:
@@ -546,6 +626,18 @@ class Fetcher:
         self._requested_bytes += max_bytes
         requested = [(partition, partition.generation) for partition in partitions]
         self._jobs.start(f"fetch-{source.broker}", self._fetch(source, requested, max_bytes))
+
+    def _evict_paused(self) -> None:
+        self._expire_revoked(math.inf)
+        if self.read_ahead.paused_bytes > self._options.prefetch_bytes:
+            self._narrow(self.partitions.values())
+        while self.read_ahead.paused_bytes > self._options.prefetch_bytes:
+            self._drop((self.read_ahead.largest_paused(),))
+
+    def _narrow(self, partitions: Iterable[PartitionState]) -> None:
+        share = max(1, self._options.prefetch_bytes // (2 * len(self.partitions)))
+        for partition in partitions:
+            partition.window = min(share, self._exchange.partition_bytes)
 
     async def _fetch(self, source: FetchTarget, requested: list[tuple[PartitionState, int]], max_bytes: int) -> None:
         try:
@@ -559,7 +651,7 @@ class Fetcher:
             for partition, generation in requested:
                 # In a later generation, the flag belongs to a later fetch.
                 if partition.generation == generation:
-                    partition.fetching = False
+                    partition.fetching = partition.is_end_stale = False
         if problem is not None:
             self._exchange.last_problem = problem
             self._jobs.start_once("refresh", self._refresh)

@@ -106,7 +106,7 @@ class ConsumerOptions:
     * ``max_wait_ms``: the duration of a long poll.
     * ``fetch_bytes``, ``partition_bytes``: soft limits of one response, in total and for each partition. With the
       default ``partition_bytes``, a partition of a distant cluster gets 4 MiB.
-    * ``prefetch_bytes``: the limit of all buffered records.
+    * ``prefetch_bytes``: the limit of all buffered records. Paused partitions may keep as much again.
     * ``request_timeout_s``: how long to retry a lookup, or to wait for a fetch. Fetches are retried without a limit.
     * ``check_crc``: verify every batch.
     * ``rack``: this consumer's rack. It reads from an in-sync follower there instead of the leader (KIP-392).
@@ -198,7 +198,7 @@ class PartitionState:
     """The read state of one partition.
 
     ``fetch_offset`` is the next offset to fetch. The records from ``position`` up to it are buffered. ``generation``
-    rises with every seek, pause, failure or removal; responses to requests of an older generation are ignored.
+    rises whenever the buffered batches are dropped; responses to requests of an older generation are ignored.
     ``handout`` is the batch whose records are being returned. While it is set, it determines the position.
     """
 
@@ -216,6 +216,7 @@ class PartitionState:
         "handout",
         "held",
         "high_watermark",
+        "is_end_stale",
         "is_unstable",
         "key",
         "last_epoch",
@@ -233,6 +234,7 @@ class PartitionState:
         "target",
         "topic",
         "trail",
+        "window",
     )
 
     def __init__(self, topic: str, topic_id: TopicId, number: int, start: str | int) -> None:
@@ -243,6 +245,7 @@ class PartitionState:
         self.start = start
         # From the last response. For readers of committed records it is the last stable offset.
         self.high_watermark: Offset | None = None
+        self.is_end_stale = False  # it has resumed with buffered batches, and no fetch has returned since
         self.is_unstable = False  # whether an open transaction hides records after ``high_watermark``
         self.lookup: str | None = start if isinstance(start, str) else None
         self._position: Offset | None = None if isinstance(start, str) else Offset(start)
@@ -261,6 +264,7 @@ class PartitionState:
         self.paused = False
         self.held = False
         self.buffered_bytes = 0
+        self.window: int | None = None  # replaces ``partition_bytes`` while buffer space is scarce; see fetcher.py
         self.muted_until_s = 0.0
         self.failures = 0
         self.failure: OttlaError | None = None
@@ -276,6 +280,10 @@ class PartitionState:
     @property
     def has_read(self) -> bool:
         return self._has_read or (self.handout is not None and self.handout.taken > 0)
+
+    @property
+    def is_suspended(self) -> bool:
+        return self.paused or self.held
 
     @property
     def is_fetched(self) -> bool:
@@ -298,6 +306,11 @@ class PartitionState:
         self.end_batch()
         self._position = offset
         self._has_read = True
+
+    def continue_at(self, offset: Offset) -> None:
+        """Set the position to an offset whose batches are buffered."""
+        self.end_batch()
+        self._position = offset
 
     def looked_up(self, offset: Offset | None) -> None:
         self._position = self.fetch_offset = self.restart_at = offset
@@ -366,6 +379,8 @@ class FetchedBatch(NamedTuple):
     partition: PartitionState
     generation: int
     batch: RecordBatch
+    start: Offset  # the fetch offset that it answers, which may be in a gap before the batch
+    order: int  # its place in the fetch buffer
     is_aborted: bool = False
     pieces: Iterator[Piece] | None = None  # the rest of a batch that is decoded piece by piece
 
@@ -376,3 +391,4 @@ class FetchFailure(NamedTuple):
     partition: PartitionState
     generation: int
     error: OttlaError
+    order: int

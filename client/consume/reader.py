@@ -321,16 +321,21 @@ class RecordReader:
             self._is_bare = not await self._decoding.learn(*self._opened.contents, topic) or self._plain
         self._unlearnt = False
 
-    async def fill(self, batch: list[ConsumerRecord[Any, Any]], max_records: int, max_wait: float | None) -> None:
+    async def fill(
+        self, batch: list[ConsumerRecord[Any, Any]], max_records: int, max_wait: float | None, *, is_ahead: bool = False
+    ) -> None:
         """Add records to the non-empty list ``batch`` until it has ``max_records`` or ``max_wait`` seconds have passed.
 
         If ``max_wait`` is None or the consumer has a memory limit, only the current record batch is read.
+        ``is_ahead`` means that the application has not asked for a list, so its bytes are limited too.
         """
         deadline_s = self._clock.monotonic() + (max_wait or 0.0)
         try:
             while True:
                 batch += islice(self.buffered(), max_records - len(batch))
                 if len(batch) >= max_records or max_wait is None or self._fetcher.memory is not None:
+                    return
+                if is_ahead and self._fetcher.has_full_delivery:
                     return
                 if not max_wait and self._fetcher.read_ahead.peek() is None:  # saves a timer and a turn of the loop
                     return
@@ -351,13 +356,15 @@ class RecordReader:
         partition = self._opened.partition
         try:
             batch += self.buffered()
-            while len(batch) < max_records and (fetched := self._fetcher.more_of(partition)) is not None:
+            while len(batch) < max_records and not self._fetcher.has_full_delivery:
+                if (fetched := self._fetcher.more_of(partition)) is None:
+                    break
                 self.open(fetched)
                 await self.learn()
                 batch += self.buffered()
         except OttlaError:  # the partition's next read raises the error again
             if self._unlearnt and partition.position is not None:
-                self._fetcher.seek(partition, partition.position)
+                self._fetcher.go_to({partition: partition.position})
 
     def open(self, fetched: FetchedBatch) -> None:
         """Decode a batch and make it the current one. Control batches and aborted ones are skipped.

@@ -6,7 +6,7 @@ record. With several workers, a delivery has records of one partition, and the f
 later batches until the worker asks for its next delivery.
 
 After ``stop`` or the first error, each worker only finishes its current record. Whatever is unfinished at the end of a
-delivery is fetched again.
+delivery returns to the fetch buffer.
 """
 
 import asyncio
@@ -20,6 +20,7 @@ from ottla.common.tasks import is_async
 
 from ..handlers import TURN_S, HandlerThreads, completed, needs_await
 from .arguments import check_whole
+from .fetcher import Fetcher
 from .reader import Decode, RecordReader
 from .single_reader import ReaderGuard
 from .unfinished_records import Delivery, Record, UnfinishedRecords, handled_delivery
@@ -29,13 +30,14 @@ STOP_CHECK_S = 0.2
 DELIVERY_RECORDS = 1000
 """How many records a worker or blocking loop takes at a time. A thread switch costs as much as 100 records."""
 DELIVERY_S = 1.0
-"""If other partitions wait for a worker, a delivery ends after this time. Its other records are fetched again."""
+"""If other partitions wait for a worker, a delivery ends after this time. Its other records wait for the next."""
 
 
 class RunningConsumer(Protocol):
     """The part of a consumer's interface that ConsumerRunner uses."""
 
     is_stopped: bool
+    _fetcher: Fetcher
     _reader: RecordReader
     _unfinished: UnfinishedRecords
     _guard: ReaderGuard
@@ -74,6 +76,7 @@ class ConsumerRunner:
         """Release the consumer for other readers. A handler still running in a thread keeps its partition meanwhile."""
         if self._reading_task is not None:
             self._reading_task.cancel()
+        self.consumer._fetcher.takes_turns = False
         self._until_end.close()
 
     def fail(self, record: Record | None, error: BaseException) -> None:
@@ -107,7 +110,7 @@ class ConsumerRunner:
         reader, delivery = self.consumer._reader, Delivery([first])
         with self._unfinished.collecting(delivery):
             if self.concurrency == 1:
-                await reader.fill(delivery.records, DELIVERY_RECORDS, 0.0)
+                await reader.fill(delivery.records, DELIVERY_RECORDS, 0.0, is_ahead=True)
             else:
                 await reader.fill_from_partition(delivery.records, DELIVERY_RECORDS)
                 self._limit_time(delivery)
@@ -121,7 +124,7 @@ class ConsumerRunner:
         self._timers[delivery] = asyncio.get_running_loop().call_later(DELIVERY_S, check)
 
     def release(self, delivery: Delivery | None) -> None:
-        """End a worker's delivery, so that its unfinished records are fetched again. Idempotent."""
+        """End a worker's delivery, so that its unfinished records are read again. Idempotent."""
         if delivery is not None:
             if (timer := self._timers.pop(delivery, None)) is not None:
                 timer.cancel()

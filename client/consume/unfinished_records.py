@@ -19,8 +19,8 @@ between the fetch buffer and the committable offset. Only ``UnfinishedRecords`` 
     its handler fails, or its loop is interrupted        rewind                  FETCHED    FETCHED
     seek, or the partition is lost                       forget                  dropped    dropped
 
-Going back to FETCHED is a seek. ``run`` knows how its handler has ended. How a loop has ended is inferred by the
-``holder`` (holders.py).
+A record that goes back to FETCHED is read from the fetch buffer again, which keeps the batches of unfinished records.
+``run`` knows how its handler has ended. How a loop has ended is inferred by the ``holder`` (holders.py).
 
 Invariants: In each partition the states follow the offsets: FINISHED, IN_FLIGHT, PENDING, FETCHED. A partition's
 records are in at most one delivery, so it is processed in order. All methods run in the event loop, except
@@ -196,23 +196,23 @@ class UnfinishedRecords:
 
     @contextmanager
     def collecting(self, delivery: Delivery) -> Iterator[None]:
-        """Track ``delivery`` as pending while the block fills it. If the block raises, its records are refetched."""
+        """Track ``delivery`` as pending while the block fills it. If the block raises, its records go back."""
         if self.concurrency > 1:
             key = self._concurrent[delivery] = TopicPartition(*delivery.records[0][:2])
             self._fetcher.read_ahead.defer(key)
         else:
             self._delivery = delivery
-        delivery.is_collecting = True
+        delivery.is_collecting = self._fetcher.read_ahead.is_collecting = True
         try:
             yield
         except BaseException:
             self.rewind(delivery)
             raise
         finally:
-            delivery.is_collecting = False
+            delivery.is_collecting = self._fetcher.read_ahead.is_collecting = False
 
     def deliver(self, delivery: Delivery, count: int) -> None:
-        """Mark the first ``count`` records of a delivery as in flight. The rest will be fetched again."""
+        """Mark the first ``count`` records of a delivery as in flight. The rest will be read again."""
         delivery.delivered = count
         if count < len(delivery.records):
             self._withdraw(delivery, self._fetcher.partitions)
@@ -227,15 +227,17 @@ class UnfinishedRecords:
         self.note_progress()
 
     def finish(self) -> None:
-        """Mark the in-flight records as finished, because the application asks for more. Pending ones are refetched."""
+        """Mark the in-flight records as finished, because the application asks for more. Pending ones go back."""
         if (delivery := self._delivery) is not None:
             self.deliver(delivery, delivery.delivered)
         self.record = self._delivery = self.holder = self._aborted_at = self._lost_at = None
+        if not self.in_transaction:
+            self._fetcher.read_ahead.release_finished()
         self.note_progress()
         self.on_idle()
 
     def withdraw(self, keys: Collection[Key]) -> None:
-        """Take the pending records of these partitions out of all deliveries, and seek back to fetch them again."""
+        """Take the pending records of these partitions out of all deliveries, and seek back to read them again."""
         for delivery in self._deliveries():
             self._withdraw(delivery, keys)
 
@@ -246,6 +248,7 @@ class UnfinishedRecords:
         """
         if (key := self._concurrent.get(delivery)) is not None and self._fetcher.read_ahead.has_others():
             self._withdraw(delivery, [key])
+            self._fetcher.takes_turns = True
             return True
         return key is None
 
@@ -271,8 +274,24 @@ class UnfinishedRecords:
             self.finish()
         else:
             self._fetcher.read_ahead.end_deferral(key)
+            if delivery.withdrawn:
+                self._end_turn(key)
             self.note_progress()
         return offsets
+
+    def _end_turn(self, key: TopicPartition) -> None:
+        partition = self._fetcher.partitions.get(key)
+        if partition is not None and partition.position is not None and partition.failure is None:
+            self._fetcher.go_to({partition: partition.position})
+
+    def seek(self, partition: PartitionState, offset: Offset) -> None:
+        """Continue where the application says. Finished records are fetched again, since the log may have changed."""
+        first = self.offsets().get(partition.key, partition.position)
+        self.forget((partition.key,))
+        if first is not None and offset >= first:
+            self._fetcher.go_to({partition: offset})
+        else:
+            self._fetcher.seek(partition, offset)
 
     def forget(self, keys: Collection[Key]) -> None:
         """Drop the unfinished records of partitions that continue at another offset, or in another consumer."""
@@ -284,8 +303,8 @@ class UnfinishedRecords:
         self.note_progress()
 
     def _seek(self, offsets: dict[Key, int]) -> None:
-        for key, offset in offsets.items():
-            self._fetcher.seek(self._fetcher.partitions[TopicPartition(*key)], Offset(offset))
+        partitions = self._fetcher.partitions
+        self._fetcher.go_to({partitions[TopicPartition(*key)]: Offset(offset) for key, offset in offsets.items()})
 
     # --- the outcome of a loop ----------------------------------------------------------------------------------------
 

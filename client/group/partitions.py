@@ -106,7 +106,7 @@ class Consumed:
             offset = partition.restart_at
             if offset is not None and positions[key] != offset:
                 parts.rewound_from[key] = positions[key]
-                parts.fetcher.seek(partition, offset)
+                parts.fetcher.go_to({partition: offset})
         if parts.rewound_from or parts.unfinished.has_lost_records():
             parts.unfinished.forget(parts.rewound_from)
             parts.unfinished.note_abort()  # see ``GroupPartitions.take_part``
@@ -203,7 +203,7 @@ class GroupPartitions:
             self.fetcher.resume(self._stable_partitions(), held_back=True)
 
     def _check_handler(self) -> None:
-        """Pause all partitions and free their buffers if the handler exceeds ``max_poll_interval_s``."""
+        """Pause all partitions if the handler exceeds ``max_poll_interval_s``."""
         if not self._slow and self.unfinished.in_flight_s() > self._options.max_poll_interval_s:
             self._slow = True
             self.fetcher.pause(self._stable_partitions(), held_back=True)

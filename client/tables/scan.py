@@ -23,6 +23,8 @@ from ..records import RecordColumns
 CHUNK_RECORDS = 8192
 CHUNK_BYTES = 4 << 20
 """A chunk ends when it has CHUNK_RECORDS records, or when their values have CHUNK_BYTES bytes."""
+WINDOW_MIN, WINDOW_PER_OFFSET = 64 << 10, 256
+"""The bytes of the first fetch of a short range. A broker does not know its end, and fills the response."""
 _OPTIONS = ConsumerOptions(partition_bytes=2 << 20)
 
 TableBound = str | datetime | timedelta | Mapping[int, int] | None
@@ -139,15 +141,26 @@ async def find_ranges(
 
 
 async def read_range(
-    cluster: Cluster, ranges: TopicRanges, partition: int, offsets: range, chunk_records: int = CHUNK_RECORDS
+    cluster: Cluster,
+    ranges: TopicRanges,
+    partition: int,
+    offsets: range,
+    chunk_records: int = CHUNK_RECORDS,
+    *,
+    is_sample: bool = False,
 ) -> AsyncGenerator[RecordColumns[bytes, bytes], None]:
-    """Iterate over the committed records of a partition at these offsets. Raises OttlaError."""
+    """Iterate over the committed records of a partition at these offsets. Raises OttlaError.
+
+    A sample has only the first ``chunk_records`` records, and those of as many last offsets.
+    """
     if not offsets:
         return
     state, end = PartitionState(ranges.topic, ranges.topic_id, partition, offsets.start), Offset(offsets.stop)
     fetcher = Fetcher(cluster, _OPTIONS)
     reader = RecordReader(fetcher, cluster.clock, Decoding())
-    chunk, size = _empty(state), 0
+    chunk, size, count = _empty(state), 0, 0
+    if (window := max(WINDOW_MIN, len(offsets) * WINDOW_PER_OFFSET)) < _OPTIONS.partition_bytes:
+        state.window = window
     try:
         state.fetch_until = end
         fetcher.add([state])
@@ -164,6 +177,9 @@ async def read_range(
             )
             size += sum(map(len, filter(None, found.values)))
             if len(chunk.offsets) >= chunk_records or size >= CHUNK_BYTES:
+                count += len(chunk.offsets)
+                if is_sample and count >= chunk_records and chunk.offsets[-1] + 1 < end - chunk_records:
+                    fetcher.go_to({state: Offset(end - chunk_records)})
                 yield chunk
                 chunk, size = _empty(state), 0
         if chunk.offsets:

@@ -301,15 +301,9 @@ class Table:
         """Iterate over a sample of each partition: its first records and its last records."""
         sample = self._sample or SAMPLE
         for partition, offsets in ranges.ranges.items():
-            count, rest = 0, range(0)
-            async with aclosing(read_range(self._cluster, ranges, partition, offsets, sample)) as chunks:
-                async for chunk in chunks:
-                    yield chunk
-                    count += len(chunk.offsets)
-                    if count >= sample:
-                        rest = range(max(chunk.offsets[-1] + 1, offsets.stop - sample), offsets.stop)
-                        break
-            async with aclosing(read_range(self._cluster, ranges, partition, rest)) as chunks:
+            async with aclosing(
+                read_range(self._cluster, ranges, partition, offsets, sample, is_sample=True)
+            ) as chunks:
                 async for chunk in chunks:
                     yield chunk
 

@@ -1,6 +1,7 @@
 """Lists of columns keep the same promises as lists of records."""
 
 from typing import Any
+from unittest.mock import Mock
 
 import pytest
 
@@ -61,7 +62,7 @@ def test_partitions_that_are_lost_meanwhile_are_left_out() -> None:
     def columns(partition: int, offset: int) -> RecordColumns[bytes, bytes]:
         return RecordColumns("t", partition, [offset, offset + 1], [1, 1], [None, None], [b"x", b"y"], [(), ()])
 
-    unfinished, delivery = UnfinishedRecords(None, SystemClock()), ColumnDelivery()
+    unfinished, delivery = UnfinishedRecords(Mock(), SystemClock()), ColumnDelivery()
     with unfinished.collecting(delivery):
         for partition, offset in ((0, 5), (1, 5), (0, 7)):
             delivery.add(columns(partition, offset))
