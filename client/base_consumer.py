@@ -77,6 +77,7 @@ class BaseConsumer(ABC, Generic[K, V]):
         self._guard.needs_check = True
         self._unfinished.withdraw(self._fetcher.partitions)
         self._fetcher.shut()
+        self._reader.stop_learning()
 
     def decode_elsewhere(self) -> Decode | None:
         """Switch to delivering undecoded records, so that the blocking SDK can decode them in the caller's thread.
@@ -187,7 +188,8 @@ class BaseConsumer(ABC, Generic[K, V]):
     async def poll(self, timeout_s: Duration) -> ConsumerRecord[K, V] | None:
         """Return the next record, or None if there is none within ``timeout_s``.
 
-        The call marks the previous record as finished. Raises as iteration does.
+        The call marks the previous record as finished, even if your code has caught a timeout or an error of its work.
+        Only ``run`` knows how the work has ended, so prefer it in a group. Raises as iteration does.
         """
         return await self._next_record(self._holder(), seconds_from_zero("timeout_s", timeout_s))
 

@@ -324,8 +324,12 @@ class Client:
 
         Example:
 
+            def bill(record):
+                print(record.value)
+                consumer.stop()  # otherwise it waits for more records
+
             async with client.consumer("orders", group="billing", value=str) as consumer:
-                record = await consumer.poll(timeout_s=10)
+                await consumer.run(bill)
         """
         check_names((ConsumerOptions, GroupOptions), options, CONSUMER_ARGUMENTS)
         if group is None:
@@ -506,7 +510,8 @@ class Client:
 
         The lookup sees every write acknowledged before the call. If there is no value, it waits ``wait_s`` for one.
         ``value`` is a type or a codec (see ``serializers``). So is ``key_type``, which a structured key needs. Failures
-        of nodes are retried for ``timeout_s``. Raises UndecodableRecord, TopicNotFound or another OttlaError.
+        of nodes and of the schema registry are retried. The whole call takes at most ``wait_s`` plus ``timeout_s``.
+        Raises UndecodableRecord, TopicNotFound or another OttlaError.
 
         Example:
 

@@ -47,7 +47,8 @@ def _bytes_of(columns: RecordColumns[Any, Any]) -> int:
 class GroupConsumer(BaseConsumer[K, V]):
     """A consumer in a group, created by ``Client.consumer``.
 
-    Use it as a context manager, and call ``run`` or iterate over it, in one task.
+    Use it as a context manager, and call ``run``, in one task. You can also iterate over it, but a loop cannot
+    see the errors and timeouts that your code catches.
 
     With ``run``, a record is finished when its handler returns. In a loop, it is finished when the next one is
     requested, or when the block ends without an exception, unless the loop's task was cancelled, has failed or still
@@ -91,6 +92,7 @@ class GroupConsumer(BaseConsumer[K, V]):
         self._fetcher.needs = to_consume(subscribed.topics, group)
         if group is not None:  # it rejoins only when the handler has finished the records of the old history
             self._fetcher.forget = lambda keys: None
+            self._start.fetch_commits = self._commits.fetch
         self._watches_loops = True
         self._tasks = self._assigned.tasks
         self._started = self._gone = False

@@ -9,8 +9,10 @@ outcome is unknown, the id is not used for another append: that attempt may stil
 
 import asyncio
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum
+from functools import partial
 from itertools import repeat
 from typing import Any, Final, NamedTuple
 
@@ -36,8 +38,8 @@ from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.produce import InitProducerIdRequest, InitProducerIdResponse
 from ottla.protocol.requests import ErrorResponse
 
-from .cluster.backoff import backoff_s
 from .cluster.connection import ConnectionLost
+from .cluster.deadline import Deadline
 from .cluster.leader_requests import ask_leader
 from .cluster.metadata import Cluster, ClusterReplaced, Leader, is_unknown_request
 from .cluster.tasks import TaskSupervisor
@@ -47,6 +49,7 @@ from .errors import ConfigError, Conflict, DeliveryTimeout, OttlaError, TopicNot
 from .produce.appender import content_size, encode_with, header_list
 from .records import ConsumerRecord, timestamp_error
 from .serializers import UndecodableRecord, Unframed
+from .table_headers import ENVELOPE_TRUNCATE_KEY, TRUNCATE_KEY, TableHeader, table_of
 
 RESPONSE_TIMEOUT_S = 15.0
 """A leader responds within a few seconds, unless a quota delays it by up to ten."""
@@ -199,18 +202,24 @@ class KeyCalls:
         self, topic: str, key: object, decoding: Decoding, wait_s: Duration, timeout_s: Duration
     ) -> ConsumerRecord[Any, Any] | None:
         """Return a key's newest record, or None if it has no value within ``wait_s``. See ``Client.get``."""
-        clock, encoded = self._cluster.clock, await _encoded_key(topic, key, decoding)
-        end_s, limit_s = clock.monotonic() + seconds_from_zero("wait_s", wait_s), seconds_of("timeout_s", timeout_s)
+        clock, wait_s = self._cluster.clock, seconds_from_zero("wait_s", wait_s)
+        end_s, deadline = (
+            clock.monotonic() + wait_s,
+            Deadline(self._cluster, wait_s + seconds_of("timeout_s", timeout_s)),
+        )
+        encoded = await _encoded_key(topic, key, decoding, deadline)
         while True:
             left_s = end_s - clock.monotonic()
             wait_ms = int(min(left_s, POLL_S) * 1000) if left_s > 0 and self._polls < POLLS_MAX else 0
             self._polls += bool(wait_ms)
             try:
-                found, _ = await self._read(topic, encoded, None, 1, limit_s, wait_ms)
+                found, _ = await self._read(topic, encoded, None, 1, deadline, wait_ms)
             finally:
                 self._polls -= bool(wait_ms)
             if found and found[0].value is not None:
-                return (await _decoded(found, decoding))[0]
+                if not await self._is_truncated(found[0], deadline):
+                    return (await _decoded(found, decoding, deadline))[0]
+                wait_ms = 0  # the leader has a value, and so does not wait
             if (left_s := end_s - clock.monotonic()) < 0.001:
                 return None
             await asyncio.sleep(0 if wait_ms else min(left_s, POLL_PAUSE_S))
@@ -222,14 +231,15 @@ class KeyCalls:
         if type(start) is not int or not 0 <= start < 1 << 63:
             raise ConfigError(f"start is {start!r:.100}.", hint="Give an offset.")
         check_limit(limit, "records")
-        encoded, limit_s = await _encoded_key(topic, key, decoding), seconds_of("timeout_s", timeout_s)
+        deadline = Deadline(self._cluster, seconds_of("timeout_s", timeout_s))
+        encoded = await _encoded_key(topic, key, decoding, deadline)
         records: list[ConsumerRecord[Any, Any]] = []
         offset: int | None = start
         failovers = self._cluster.succession.failovers
         while offset is not None and (limit is None or len(records) < limit):
             count = HISTORY_PAGE_MAX if limit is None else min(HISTORY_PAGE_MAX, limit - len(records))
-            page, offset = await self.page(topic, encoded, decoding, offset, count, limit_s)
-            records += page
+            page, offset = await self._read(topic, encoded, offset, count, deadline)
+            records += await _decoded(page, decoding, deadline)
             if failovers != self._cluster.succession.failovers:  # the pages may be of two histories
                 records, offset, failovers = [], start, self._cluster.succession.failovers
         return records
@@ -241,26 +251,51 @@ class KeyCalls:
 
         If ``start`` is None, only the newest record is read.
         """
-        records, offset = await self._read(topic, key, start, limit, timeout_s)
-        return await _decoded(records, decoding), offset
+        deadline = Deadline(self._cluster, timeout_s)
+        records, offset = await self._read(topic, key, start, limit, deadline)
+        if start is None and records and await self._is_truncated(records[0], deadline):
+            records = [records[0]._replace(value=None)]
+        return await _decoded(records, decoding, deadline), offset
+
+    async def _is_truncated(self, record: ConsumerRecord[Any, Any], deadline: Deadline) -> bool:
+        """Return whether a record is a row of a captured table that a TRUNCATE has removed. See table_headers.py."""
+        if not record.headers or (table := table_of(record.headers)) is None:
+            return False
+        for key in (TRUNCATE_KEY, ENVELOPE_TRUNCATE_KEY):
+            markers, _ = await self._read(record.topic, key, None, 1, deadline)
+            newest = table_of(markers[0].headers) if markers else None
+            if newest is None or (newest.origin == table.origin and newest.generation <= table.generation):
+                continue
+            offset: int | None = 0  # the newest marker may be of a snapshot, or of another table in this topic
+            while not (found := any(_truncates(each, table) for each in markers)) and offset is not None:
+                markers, offset = await self._read(record.topic, key, offset, HISTORY_PAGE_MAX, deadline)
+            if found:
+                return True
+        return False
 
     async def _read(
-        self, name: str, key: bytes, start: int | None, limit: int, timeout_s: float, wait_ms: int = 0
+        self, name: str, key: bytes, start: int | None, limit: int, deadline: Deadline, wait_ms: int = 0
     ) -> tuple[list[ConsumerRecord[Any, Any]], int | None]:
-        retries = _Retries(self._cluster, name, timeout_s + wait_ms / 1000)
-        while True:
-            try:
-                topic, topic_id = await self._checked_topic(name)
-                partition = key_partition(key, len(topic.partitions))
-                result = await self._look_up(topic_id, KeyLookup(partition, key, start, limit), wait_ms)
-            except OttlaError as error:
-                await retries.pause(error)
-                wait_ms = 0
-                continue
+        waits_ms = iter((wait_ms,))  # a retry does not wait again
+
+        async def attempt() -> tuple[list[ConsumerRecord[Any, Any]], int | None]:
+            poll_ms = next(waits_ms, 0)
+            topic, topic_id = await self._checked_topic(name)
+            partition = key_partition(key, len(topic.partitions))
+            result = await self._look_up(topic_id, KeyLookup(partition, key, start, limit), poll_ms)
             return [
                 ConsumerRecord(name, partition, each.offset, each.timestamp_ms, key, each.value, each.headers)
                 for each in result.records
             ], result.offset
+
+        return await deadline.retry(f"the leader of {name}", attempt, partial(self._refresh, name))
+
+    async def _refresh(self, topic: str) -> None:
+        try:
+            await self._cluster.refresh((topic,))
+        except OttlaError as failed:
+            if isinstance(failed, ClusterReplaced):
+                raise
 
     async def _checked_topic(self, name: str) -> tuple[TopicMetadata, TopicId]:
         """Return a topic's metadata and id, after checking that no partition holds keys of other partitions.
@@ -291,14 +326,11 @@ class KeyCalls:
 
         Raises Conflict if it does not, and DeliveryTimeout if the outcome is unknown.
         """
-        retries, write = _Retries(self._cluster, batch.topic, timeout_s), _Write(batch)
+        write = _Write(batch)
         try:
-            while True:
-                try:
-                    partition, result = await self._attempt(write)
-                    break
-                except OttlaError as error:
-                    await retries.pause(error)
+            partition, result = await Deadline(self._cluster, timeout_s).retry(
+                f"the leader of {batch.topic}", partial(self._attempt, write), partial(self._refresh, batch.topic)
+            )
         except OttlaError as error:
             if write.sent_to is not None or write.may_be_copied:
                 raise DeliveryTimeout(f"it is unknown whether the records are stored: {error.args[0]}") from error
@@ -383,7 +415,7 @@ class KeyCalls:
                 return result
             self._cluster.hint(destination.topic_id, item.partition, result.leader, result.leader_epoch)
             result = self._cluster.succession.refusal(result.message) or _error_of(result.error, result.message)
-        if isinstance(result, ConnectionLost) or result.code == ErrorCode.REQUEST_TIMED_OUT.stable_code:
+        if result.code == ErrorCode.REQUEST_TIMED_OUT.stable_code:
             self._cluster.suspect(destination.broker)  # an isolated leader would keep naming itself in its metadata
         raise result
 
@@ -393,7 +425,12 @@ class KeyCalls:
         try:
             request.resolve(await self._exchange(destination, request))
         except OttlaError as error:
+            if isinstance(error, ConnectionLost):
+                self._cluster.suspect(destination.broker)
             request.resolve(repeat(error))
+            if all(each.cancelled() for each in request.results):  # no retry looks for the new leader
+                with suppress(OttlaError):
+                    await self._cluster.refresh()
 
     async def _exchange(self, destination: _Destination, request: _Request) -> Sequence[KeyResult]:
         broker, topic_id, wait_ms = destination
@@ -420,26 +457,10 @@ class KeyCalls:
         return response.results
 
 
-class _Retries:
-    """The backoff and the deadline for the retries of one call."""
-
-    def __init__(self, cluster: Cluster, topic: str, timeout_s: float) -> None:
-        self._cluster = cluster
-        self._topic = topic
-        self._until_s = cluster.clock.monotonic() + timeout_s
-        self._attempt = 0
-
-    async def pause(self, error: OttlaError) -> None:
-        """Back off, and refresh the topic's metadata. Raises ``error`` if it is not retriable or time runs out."""
-        pause_s, self._attempt = backoff_s(self._attempt, self._cluster.rng), self._attempt + 1
-        if not error.retriable or self._cluster.clock.monotonic() + pause_s > self._until_s:
-            raise error
-        await asyncio.sleep(pause_s)
-        try:
-            await self._cluster.refresh((self._topic,))
-        except OttlaError as failed:
-            if isinstance(failed, ClusterReplaced):
-                raise
+def _truncates(marker: ConsumerRecord[Any, Any], table: TableHeader) -> bool:
+    """Return whether a marker removes the rows of ``table``. That of a snapshot does not: they may follow later."""
+    new = table_of(marker.headers)
+    return new is not None and new.origin == table.origin and new.generation > table.generation and not new.is_copy
 
 
 def _error_of(code: ErrorCode, message: str) -> OttlaError:
@@ -451,20 +472,23 @@ def _error_of(code: ErrorCode, message: str) -> OttlaError:
     return error
 
 
-async def _encoded_key(topic: str, key: object, decoding: Decoding) -> bytes:
+async def _encoded_key(topic: str, key: object, decoding: Decoding, deadline: Deadline) -> bytes:
     encoded = encode_with(decoding.key, key, "key", topic)
     if not isinstance(encoded, bytes):
         raise TypeError(f"key is {type(key).__name__}, not bytes.")
-    return await _framed(encoded) or b""
+    return await deadline.with_registry(encoded.framed) if type(encoded) is Unframed else bytes(encoded)
 
 
 async def _framed(content: bytes | None) -> bytes | None:
     return None if content is None else await content.framed() if type(content) is Unframed else bytes(content)
 
 
-async def _decoded(records: list[ConsumerRecord[Any, Any]], decoding: Decoding) -> list[ConsumerRecord[Any, Any]]:
+async def _decoded(
+    records: list[ConsumerRecord[Any, Any]], decoding: Decoding, deadline: Deadline
+) -> list[ConsumerRecord[Any, Any]]:
     if records and decoding.learns:
-        await decoding.learn([records[0].key], [each.value for each in records], records[0].topic)
+        values = [each.value for each in records]
+        await deadline.with_registry(partial(decoding.learn, [records[0].key], values, records[0].topic))
     try:
         return [result for each in records if (result := decoded(decoding, each)) is not None]
     except UndecodableRecord as error:

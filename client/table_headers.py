@@ -32,6 +32,8 @@ KEY, TABLE, NULLS, OBSOLETE, TRUNCATE = "ottla.key", "ottla.table", "ottla.nulls
 BLOBS, UNSET, QUOTED = "ottla.blobs", "ottla.unset", "ottla.quoted"
 TRUNCATE_KEY = b"__ottla.truncate"
 """The key of a record with the header ``ottla.truncate``, since compacted topics need one."""
+ENVELOPE_TRUNCATE_KEY = b'{"__ottla.truncate":true}'
+"""That key in Debezium's format."""
 
 PLACEHOLDER = "__debezium_unavailable_value"
 PLACEHOLDERS: dict[str, Any] = {
@@ -70,6 +72,10 @@ class TableHeader(msgspec.Struct, frozen=True, omit_defaults=True):
     is_copy: bool = False
     """Whether the generation begins with a copy of all rows. Sinks show the old rows until that is complete."""
 
+    @property
+    def origin(self) -> tuple[str, str, str]:
+        return self.source, self.schema, self.table
+
 
 def header(headers: tuple[Header, ...], name: str) -> bytes | None:
     """Return the value of the last header with this name, or None."""
@@ -80,6 +86,16 @@ def header(headers: tuple[Header, ...], name: str) -> bytes | None:
 def parse_table(value: bytes) -> TableHeader:
     """Decode the header ``ottla.table``. Raises msgspec.MsgspecError."""
     return msgspec.json.decode(value, type=TableHeader)
+
+
+@lru_cache(maxsize=1024)
+def table_of(headers: tuple[Header, ...]) -> TableHeader | None:
+    """Return the table of a captured row, or None if the header is missing or invalid."""
+    described = header(headers, TABLE)
+    try:
+        return None if described is None else parse_table(described)
+    except (msgspec.MsgspecError, ValueError):
+        return None
 
 
 @lru_cache(maxsize=1024)

@@ -116,7 +116,8 @@ class _BaseConsumer(BlockingWrapper, Generic[K, V]):
     def poll(self, timeout_s: Duration) -> ConsumerRecord[K, V] | None:
         """Return the next record, or None if there is none within ``timeout_s``.
 
-        The call marks the previous record as finished. Raises as iteration does.
+        The call marks the previous record as finished, even if your code has caught a timeout or an error of its work.
+        Only ``run`` knows how the work has ended, so prefer it in a group. Raises as iteration does.
         """
         clock = self._inner._cluster.clock
         deadline_s = seconds_from_zero("timeout_s", timeout_s) + clock.monotonic()

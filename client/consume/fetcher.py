@@ -45,6 +45,7 @@ from ottla.protocol.offsets import EARLIEST, OffsetResult
 
 from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import ConnectionLost
+from ..cluster.deadline import Deadline
 from ..cluster.metadata import Cluster, ClusterReplaced
 from ..cluster.moves import Move
 from ..cluster.tasks import TaskSupervisor
@@ -298,6 +299,10 @@ class Fetcher:
     def has_full_delivery(self) -> bool:
         """Whether the current read has taken ``partition_bytes``. Taken batches free space, so they need a limit."""
         return self.read_ahead.taken_bytes >= self._options.partition_bytes
+
+    def deadline(self, at_least_s: float) -> Deadline:
+        """Return the deadline of a lookup that begins now."""
+        return Deadline(self._cluster, max(at_least_s, self._options.request_timeout_s))
 
     def check(self) -> None:
         if self._ended is not None:

@@ -1,5 +1,6 @@
 """Decodes fetched batches into the records that the user sees, each partition in order."""
 
+import asyncio
 import logging
 from bisect import bisect_left
 from collections.abc import AsyncGenerator, Callable, Iterable, Iterator, Sequence
@@ -10,6 +11,7 @@ from operator import length_hint
 from typing import Any, Literal, NamedTuple
 
 from ottla.common.clock import Clock
+from ottla.common.tasks import retrieve_exception
 from ottla.log.batch.pieces import Piece, decoded_pieces
 from ottla.log.batch.record_decoder import DecodedColumns
 from ottla.log.batch.records import RecordBatch
@@ -21,7 +23,7 @@ from ..errors import ConfigError, CorruptBatchError, OttlaError
 from ..records import ConsumerRecord, RecordColumns
 from ..serializers import AnyCodec, ClusterCodec, UndecodableRecord
 from .fetcher import Fetcher
-from .options import FetchedBatch, PartitionState
+from .options import FetchedBatch, PartitionState, consumer_closed
 
 log = logging.getLogger("ottla.client")
 
@@ -168,6 +170,7 @@ class RecordReader:
         self._plain = decoding == Decoding()
         self._learns = decoding.learns
         self._unlearnt = False  # the current batch has schemas that are not known yet
+        self._learning: asyncio.Task[bool] | None = None  # fetches them beyond the timeout of one read
         self._is_bare = self._plain  # the records of the current batch need no decoding
         self._opened: BatchIterator | None = None
         self._read_before = 0  # from earlier batches
@@ -294,13 +297,13 @@ class RecordReader:
 
         This also fetches the batch's schemas. If that fails, the next call tries again.
         """
+        until_s = None if timeout_s is None else self._clock.monotonic() + timeout_s
         if not self._unlearnt:
             self.free_batch()
             if (fetched := await self._fetcher.next(timeout_s)) is None:
                 return False
             self.open(fetched)
-        await self.learn()
-        return True
+        return await self.learn(until_s)
 
     def free_batch(self) -> None:
         """Free the current batch once it is fully read. This applies only to consumers with a memory limit."""
@@ -314,12 +317,45 @@ class RecordReader:
             self._opened = None
             opened.partition.end_batch()
 
-    async def learn(self) -> None:
-        """Fetch the schemas of the current batch, if they are not known yet. Raises OttlaError."""
-        if self._unlearnt and self._opened is not None:
-            topic = self._opened.partition.topic
-            self._is_bare = not await self._decoding.learn(*self._opened.contents, topic) or self._plain
-        self._unlearnt = False
+    async def learn(self, until_s: float | None = None) -> bool:
+        """Fetch the schemas of the current batch, if they are not known yet. Raises OttlaError.
+
+        Returns False at the monotonic time ``until_s``. The lookup then continues, so that short polls get its result.
+        """
+        if not self._unlearnt or (opened := self._opened) is None:
+            self._unlearnt = False
+            return True
+        left_s = None if until_s is None else max(0.0, until_s - self._clock.monotonic())
+        step = partial(self._decoding.learn, *opened.contents, opened.partition.topic)
+        if self._learning is None:
+            try:
+                async with asyncio.timeout(left_s):  # most batches have known schemas, and need no task
+                    return self._learnt(await step())
+            except (TimeoutError, OttlaError) as error:
+                if isinstance(error, OttlaError) and not error.retriable:
+                    raise
+            if self._fetcher.closed:
+                raise consumer_closed()
+            retries = self._fetcher.deadline(left_s or 0.0).with_registry(step)
+            self._learning = asyncio.create_task(retries, name="ottla-learn-schemas")
+            self._learning.add_done_callback(retrieve_exception)
+            return await self.learn(until_s)
+        await asyncio.wait([task := self._learning], timeout=left_s)
+        if not task.done():
+            return False
+        self._learning = None
+        if task.cancelled():
+            raise consumer_closed()
+        return self._learnt(task.result())
+
+    def _learnt(self, needs_decoding: bool) -> bool:
+        self._is_bare, self._unlearnt = not needs_decoding or self._plain, False
+        return True
+
+    def stop_learning(self) -> None:
+        if self._learning is not None:
+            self._learning.cancel()
+            self._learning = None
 
     async def fill(
         self, batch: list[ConsumerRecord[Any, Any]], max_records: int, max_wait: float | None, *, is_ahead: bool = False
@@ -343,7 +379,8 @@ class RecordReader:
                 if fetched is None:
                     return
                 self.open(fetched)
-                await self.learn()
+                if not await self.learn(deadline_s):
+                    return
         except Exception:  # interceptors may raise anything
             return  # return the records so far; the next read raises the error again
 
@@ -375,6 +412,7 @@ class RecordReader:
         if self._opened is not None:
             self._read_before += self._opened.taken
             self._opened, self._unlearnt = None, False
+            self.stop_learning()
         partition.end_batch()
         if batch.is_control or fetched.is_aborted:
             partition.moved_to(batch.next_offset)

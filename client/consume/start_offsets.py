@@ -6,15 +6,18 @@ record that is sent afterwards is skipped. Partitions that are created later are
 
 import asyncio
 import logging
-from collections.abc import Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from contextlib import suppress
 
 from ottla.log.model import Offset, TopicId, TopicIdPartition, TopicPartition
+from ottla.protocol.committed_offsets import FetchedOffset
 from ottla.protocol.message import PIECE
 from ottla.protocol.offsets import EARLIEST, LATEST, OffsetResult
 
+from ..cluster.deadline import Deadline
 from ..cluster.metadata import Cluster
 from ..cluster.moves import Move
-from ..errors import ConfigError, TopicNotFound
+from ..errors import ConfigError, OttlaError, TopicNotFound
 from .fetcher import LOOKUP_TIMEOUT_S
 from .offsets import list_offsets_of, offsets_for_time
 from .options import ConsumerOptions, PartitionState
@@ -36,6 +39,10 @@ class StartOffsets:
             raise ConfigError("start has a partition without its topic.", hint='Give pairs: {("orders", 0): 42}.')
         self._found: dict[TopicIdPartition, str | int] = {}
         self._earliest: dict[TopicIdPartition, Offset | None] = {}
+        # In a group: returns the committed offsets of some partitions.
+        self.fetch_commits: Callable[[list[TopicPartition]], Awaitable[dict[TopicPartition, FetchedOffset]]] | None = (
+            None
+        )
         cluster.succession.listen(self)
 
     def site_changed(self, move: Move | None) -> None:
@@ -133,21 +140,42 @@ class StartOffsets:
             self._found |= {TopicIdPartition(topic_id, number): offset for number, offset in found.items()}
 
     async def _look_up_ends(self, targets: dict[TopicPartition, TopicIdPartition]) -> None:
-        """Look up the end offsets for ``start="latest"``. The fetcher retries partitions whose lookup fails."""
-        timeout_s = min(LOOKUP_TIMEOUT_S, self._options.request_timeout_s)
-        ends = await list_offsets_of(
-            self._cluster, targets.values(), LATEST, timeout_s=timeout_s, committed=self._options.committed
-        )
-        late = []
-        for key, target in targets.items():
-            end = ends[target]
-            offset = end.offset if isinstance(end, OffsetResult) else None
-            self._found.setdefault(target, LATEST if offset is None else offset)
-            if not isinstance(end, OffsetResult) and end.retriable:  # reading raises the other errors
-                late.append((key, end))
-        if late:
-            message = 'In %d partitions "latest" is looked up later, and records until then are skipped. %s: %s'
-            log.warning(message, len(late), *late[0])
+        """Look up the end offsets for ``start="latest"``. Raises OttlaError if a leader stays unavailable.
+
+        A later lookup would skip the records that are sent until then. Only a committed offset makes it unnecessary.
+        """
+        deadline, missing = Deadline(self._cluster, self._options.request_timeout_s), dict(targets)
+        while missing:
+            timeout_s = min(LOOKUP_TIMEOUT_S, deadline.left_s)
+            ends = await list_offsets_of(
+                self._cluster, missing.values(), LATEST, timeout_s=timeout_s, committed=self._options.committed
+            )
+            errors: dict[TopicPartition, OttlaError] = {}
+            for key, target in missing.items():
+                if isinstance(end := ends[target], OttlaError) and end.retriable:
+                    errors[key] = end
+                else:  # reading raises the other errors
+                    offset = end.offset if isinstance(end, OffsetResult) else None
+                    self._found.setdefault(target, LATEST if offset is None else offset)
+            missing = await self._uncommitted({key: targets[key] for key in errors})
+            if missing and timeout_s < LOOKUP_TIMEOUT_S:
+                error = errors[first := min(missing)]
+                message = f'start is "latest", but the end of {first} is unknown: {error.args[0]}'
+                hint = error.hint or "Try again when the partition has a leader, or raise request_timeout_s."
+                raise OttlaError(message, code=error.code, hint=hint, retriable=True) from error
+
+    async def _uncommitted(
+        self, targets: dict[TopicPartition, TopicIdPartition]
+    ) -> dict[TopicPartition, TopicIdPartition]:
+        found: dict[TopicPartition, FetchedOffset] = {}
+        if targets and self.fetch_commits is not None:
+            with suppress(OttlaError):  # the next round asks again
+                found = await self.fetch_commits(list(targets))
+        return {
+            key: target
+            for key, target in targets.items()
+            if key not in found or found[key].offset is None or found[key].topic_id not in (None, target.topic_id)
+        }
 
     def state_of(self, topic: str, topic_id: TopicId, number: int, *, in_group: bool = False) -> PartitionState:
         target = TopicIdPartition(topic_id, number)

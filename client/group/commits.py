@@ -23,12 +23,15 @@ from ottla.protocol.message import PIECE, pieces
 
 from ..cluster.backoff import backoff_s
 from ..cluster.coordinator import GroupCoordinatorClient
+from ..cluster.deadline import timed_out
 from ..cluster.metadata import Cluster
 from ..cluster.moves import Moved
 from ..consume.options import PartitionState
 from ..errors import OttlaError, TopicNotFound, error_for
 from ..metrics import Latencies
 
+ATTEMPT_MIN_S = 1.0
+"""A commit that has spent its time waiting for earlier ones still gets an attempt."""
 ATTEMPT_S = 5.0
 SWITCH_S = 30.0
 """During a switch, a commit is retried for this much longer."""
@@ -182,7 +185,7 @@ class Commits:
             if not offsets:
                 return
             try:
-                return await self._commit_once(offsets)
+                return await self._commit_by(offsets, deadline_s)
             except (OttlaError, _PartitionsRefused) as failed:
                 error = failed.error if isinstance(failed, _PartitionsRefused) else failed
                 pause_s = backoff_s(attempt, self._cluster.rng)
@@ -194,6 +197,16 @@ class Commits:
             await asyncio.sleep(pause_s)
             if isinstance(error, TopicNotFound):
                 offsets = {key: position for key, position in offsets.items() if not self._is_deleted(key)}
+
+    async def _commit_by(self, offsets: Mapping[TopicPartition, OffsetAndMetadata], deadline_s: float) -> None:
+        """Make one attempt, which ends at the deadline even if the coordinator must be found or connected first."""
+        left_s = max(ATTEMPT_MIN_S, deadline_s - self._cluster.clock.monotonic())
+        try:
+            async with asyncio.timeout(left_s):
+                await self._commit_once(offsets)
+        except TimeoutError:
+            self._coordinator.forget()
+            raise timed_out("the group's coordinator", left_s) from None
 
     async def _commit_once(self, offsets: Mapping[TopicPartition, OffsetAndMetadata]) -> None:
         who = self._identity()

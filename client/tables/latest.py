@@ -7,7 +7,6 @@ removes the rows of earlier generations, and a column that is missing from a rec
 
 from collections import defaultdict
 from collections.abc import Iterator
-from functools import lru_cache
 from operator import attrgetter
 from typing import Any
 
@@ -21,12 +20,11 @@ from ..table_headers import (
     BLOBS,
     KEY,
     NULLS,
-    TABLE,
     TRUNCATE,
     TableHeader,
     header,
     parse_names,
-    parse_table,
+    table_of,
 )
 from .database_format import is_change_event
 from .formats import FormatDecoder, SchemaById
@@ -35,15 +33,6 @@ from .value_format import NOTES
 from .values import json_text, parse_json
 
 _Record = ConsumerRecord[bytes, bytes]
-
-
-@lru_cache(maxsize=1024)
-def _table(headers: tuple[Header, ...]) -> TableHeader | None:
-    described = header(headers, TABLE)
-    try:
-        return None if described is None else parse_table(described)
-    except (msgspec.MsgspecError, ValueError):  # the conversion reports it
-        return None
 
 
 class NewestRecords:
@@ -91,7 +80,7 @@ class NewestRecords:
         return json_text({name: value[name] for name in sorted(value) if value[name] is not None})
 
     def _note_generation(self, record: _Record) -> None:
-        if (table := _table(record.headers)) is not None:
+        if (table := table_of(record.headers)) is not None:
             origin = table.source, table.schema, table.table
             self._generations[origin] = max(self._generations.get(origin, 0), table.generation)
             if table.truncated:
@@ -104,7 +93,7 @@ class NewestRecords:
             later = _with_available_values(earlier, later)
         if not earlier.value or not later.value or not (self._merges or header(later.headers, KEY) is not None):
             return later
-        table, before = _table(later.headers), _table(earlier.headers)
+        table, before = table_of(later.headers), table_of(earlier.headers)
         if table and before and table.generation != before.generation:
             return later
         try:
@@ -131,7 +120,7 @@ class NewestRecords:
     def _is_current(self, record: _Record, truncated_ms: int | None) -> bool:
         if record.value is None:
             return False
-        if (table := _table(record.headers) if record.headers else None) is not None:
+        if (table := table_of(record.headers) if record.headers else None) is not None:
             return table.generation == self._generations[table.source, table.schema, table.table]
         return truncated_ms is None or record.timestamp_ms > truncated_ms
 

@@ -15,6 +15,8 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
+from ottla.client.table_headers import ENVELOPE_TRUNCATE_KEY
+
 Decimals = Literal["precise", "string", "double"]
 """Debezium's ``decimal.handling.mode``."""
 
@@ -23,7 +25,7 @@ DECIMALS = "ottla.decimals"
 """The header with the source's ``decimals``, unless that is ``precise``."""
 UNAVAILABLE = "ottla.unavailable"
 """The header with a JSON list of the columns whose value is unavailable. A real value may look like the placeholder."""
-TRUNCATE_KEY = '{"__ottla.truncate":true}'
+TRUNCATE_KEY = ENVELOPE_TRUNCATE_KEY.decode()
 """The key of the operation ``t``. Debezium's is null, which compacted topics refuse."""
 
 NON_FINITE_NUMBERS = {"NAN": "NaN", "POSITIVE_INFINITY": "Infinity", "NEGATIVE_INFINITY": "-Infinity"}

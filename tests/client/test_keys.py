@@ -4,11 +4,14 @@ import asyncio
 import pickle
 from dataclasses import dataclass
 
+import msgspec
 import pytest
 
 import ottla.client as ottla
 from ottla.client import keys, sync
+from ottla.client.table_headers import TABLE, TRUNCATE, TRUNCATE_KEY, TableHeader
 from ottla.client.testing import cluster
+from ottla.connect.connectors import debezium
 
 pytestmark = pytest.mark.slow
 
@@ -136,3 +139,28 @@ def test_the_blocking_sdk_has_the_same_calls(servers):
         assert [each.value for each in client.history("blocking", 7, value=str)] == ["first", "a", "b"]
         assert client.get("blocking", 7, value=str).key == 7
         assert client.get("blocking", 8, wait_s=0.01) is None
+
+
+@pytest.mark.parametrize("marker", [TRUNCATE_KEY, debezium.TRUNCATE_KEY.encode()])
+async def test_get_finds_no_row_of_a_truncated_table(client, marker):
+    await client.admin.create_topic(topic := f"rows-{len(marker)}", partitions=3, config=INDEXED)
+
+    async def write(key, table, generation, **more):
+        headers = {TABLE: msgspec.json.encode(TableHeader("shop", "public", table, generation, **more))}
+        is_marker = key == marker
+        await producer.send(
+            topic, None if is_marker else b"{}", key=key, headers=headers | ({TRUNCATE: b""} if is_marker else {})
+        )
+
+    async with client.producer() as producer:
+        await write(b"1", "orders", 1)
+        await write(marker, "other", 2, truncated=True)
+        await write(marker, "orders", 3, truncated=True, is_copy=True)
+        assert await client.get(topic, b"1")
+        await write(marker, "orders", 4, truncated=True)
+        assert await client.get(topic, b"1", wait_s=0.01) is None
+        await write(marker, "other", 5, truncated=True)
+        assert await client.get(topic, b"1") is None
+        await write(b"1", "orders", 4, truncated=True)
+        assert await client.get(topic, b"1")
+        assert len(await client.history(topic, b"1")) == 2

@@ -169,8 +169,7 @@ async def test_a_batch_continues_from_where_another_task_sought_while_it_filled(
             await until(lambda: consumer._reader.records_read == 5)
             await soon(consumer.seek("t", 0, offset=2))
             if cancelled:
-                read = consumer._reader.records_read
-                await until(lambda: consumer._reader.records_read == read + 3)
+                await until(lambda: consumer._reader.records_read == 5 + 3)
             if cancelled == 2:
                 fill(topic, 0, 6)
                 cluster.wake()

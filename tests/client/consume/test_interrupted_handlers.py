@@ -273,6 +273,19 @@ async def test_an_exception_that_is_caught_around_run_finishes_nothing(filled, e
     assert committed(cluster) == STUCK_AT
 
 
+async def test_a_timeout_in_the_handler_of_run_finishes_nothing(filled):
+    cluster, client = filled
+
+    async def handle(record):
+        async with asyncio.timeout(0):
+            await Handler()(record)
+
+    async with in_group(client) as consumer:
+        with pytest.raises(TimeoutError):
+            await consumer.run(handle)
+    assert committed(cluster) == STUCK_AT
+
+
 async def test_run_logs_an_error_of_reading(filled, caplog):
     async with in_group(filled[1], value=dict) as consumer:
         with pytest.raises(UndecodableRecord):
