@@ -436,7 +436,10 @@ class KeyCalls:
         broker, topic_id, wait_ms = destination
         items = tuple(request.items)
         message = AppendIfRequest(topic_id, items) if wait_ms is None else ReadKeysRequest(topic_id, items, wait_ms)
-        connection = await self._cluster.connection(broker, "fetch" if wait_ms else "main")
+        # A lookup must not spend its timeout behind an upload.
+        connection = await self._cluster.connection(
+            broker, "main" if wait_ms is None else "fetch" if wait_ms else "control"
+        )
         targets = (TopicIdPartition(topic_id, item.partition) for item in items)
         response, _ = await ask_leader(
             self._cluster,

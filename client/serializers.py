@@ -78,6 +78,10 @@ class ClusterCodec(Generic[T]):
     def for_topic(self, topic: str) -> Any:
         """Return the codec that encodes the records of one topic."""
 
+    def has_learnt(self, contents: Iterable[bytes | None], topic: str) -> bool:
+        """Return True only if ``learn`` would return True without a request."""
+        return False
+
     @abstractmethod
     async def learn(self, contents: Iterable[bytes | None], topic: str = "") -> bool:
         """Fetch what ``decode`` needs for these keys or values of a topic. Raises OttlaError.

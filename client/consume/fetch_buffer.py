@@ -37,7 +37,7 @@ class FetchBuffer:
         self._paused: dict[PartitionState, list[PrefetchItem]] = {}
         self._taken: dict[PartitionState, list[FetchedBatch]] = {}
         self.taken_bytes = 0  # since the last release
-        self._last_taken: FetchedBatch | None = None
+        self._last_taken: FetchedBatch | None = None  # set only if there are others to release
         self.taken_bytes_max = taken_bytes_max
         self.is_collecting = False  # while it is, taking a batch does not finish the earlier ones
         self.next_order = count().__next__
@@ -47,7 +47,7 @@ class FetchBuffer:
 
     def add(self, item: PrefetchItem) -> None:
         partition = item.partition
-        if partition.is_suspended and (isinstance(item, FetchedBatch) or partition in self._paused):
+        if (partition.paused or partition.held) and (isinstance(item, FetchedBatch) or partition in self._paused):
             self._paused.setdefault(partition, []).append(item)
             self.paused_bytes += _size(item)
             partition.buffered_bytes += _size(item)
@@ -113,9 +113,9 @@ class FetchBuffer:
             self._taken.pop(item.partition, None)
             self._release()
         if self.taken_bytes_max:
+            self._last_taken = item if self._taken else None
             self._taken.setdefault(item.partition, []).append(item)
             self.taken_bytes += size
-            self._last_taken = item
 
     def release_finished(self) -> None:
         """Free the taken batches, since their records are finished. The last one stays, which may have more."""
@@ -123,6 +123,7 @@ class FetchBuffer:
             newest = self._taken.get(last.partition, [])[-1:]
             self._release()
             self._taken.setdefault(last.partition, newest)
+        self.taken_bytes = 0
 
     def _release(self) -> None:
         self.taken_bytes, self._last_taken = 0, None
@@ -149,7 +150,7 @@ class FetchBuffer:
                     self._taken.setdefault(partition, []).append(item)
                 else:  # a seek skips it
                     self._taken.pop(partition, None)
-        if not is_last:
+        if not is_last and not all(partition.is_suspended for partition in offsets):
             self._sort()
         return missing
 

@@ -153,6 +153,13 @@ class Decoding(NamedTuple):
                 needed |= await codec.learn(contents, topic) if isinstance(codec, ClusterCodec) else True
         return needed
 
+    def has_learnt(self, keys: Iterable[bytes | None], values: Iterable[bytes | None], topic: str) -> bool:
+        """Return whether ``learn`` is known to need no request, and so no timer."""
+        key, value = self.key, self.value
+        if key is not None and isinstance(key, ClusterCodec) and not key.has_learnt(keys, topic):
+            return False
+        return not isinstance(value, ClusterCodec) or value.has_learnt(values, topic)
+
     def check(self) -> None:
         if self.on_error not in ("raise", "skip") and not callable(self.on_error):
             raise ConfigError(f"on_error is {self.on_error!r:.100}.", hint='Give "raise", "skip" or a function.')
@@ -325,11 +332,14 @@ class RecordReader:
         if not self._unlearnt or (opened := self._opened) is None:
             self._unlearnt = False
             return True
+        if self._decoding.has_learnt(*opened.contents, opened.partition.topic):
+            self.stop_learning()
+            return self._learnt(needs_decoding=True)
         left_s = None if until_s is None else max(0.0, until_s - self._clock.monotonic())
         step = partial(self._decoding.learn, *opened.contents, opened.partition.topic)
         if self._learning is None:
             try:
-                async with asyncio.timeout(left_s):  # most batches have known schemas, and need no task
+                async with asyncio.timeout(left_s):  # most lookups succeed in time, and need no task
                     return self._learnt(await step())
             except (TimeoutError, OttlaError) as error:
                 if isinstance(error, OttlaError) and not error.retriable:

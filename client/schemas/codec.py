@@ -87,9 +87,9 @@ class SchemaCache:
 
         The ids are from records of ``topic``, whose subjects select the registry's schema context.
         """
-        await asyncio.gather(*(self._learn(schema_id, topic) for schema_id in ids if self._lacks(schema_id, topic)))
+        await asyncio.gather(*(self._learn(schema_id, topic) for schema_id in ids if self.lacks(schema_id, topic)))
 
-    def _lacks(self, schema_id: int, topic: str) -> bool:
+    def lacks(self, schema_id: int, topic: str) -> bool:
         if schema_id in self._colliding:
             return topic not in self._colliding[schema_id]
         return schema_id not in self._known or schema_id in self._doubted
@@ -276,6 +276,11 @@ def partial_subject(subject: Subject, form: RecordFormatCodec[Any], what: str) -
     return lambda topic: form.name if subject == "record" else f"{topic}-{form.name}"
 
 
+def _ids_in(contents: Iterable[bytes | None]) -> list[int]:
+    ids = {data[1:PREFIX_SIZE] for data in contents if data}
+    return [int.from_bytes(each, "big") for each in ids if len(each) == PREFIX_SIZE - 1]
+
+
 class BoundCodec(ClusterCodec[T]):
     """A schema codec that is bound to a cluster's registry, for the keys or values of one producer or consumer."""
 
@@ -307,9 +312,11 @@ class BoundCodec(ClusterCodec[T]):
         return found
 
     async def learn(self, contents: Iterable[bytes | None], topic: str = "") -> bool:
-        ids = {data[1:PREFIX_SIZE] for data in contents if data}
-        await self._registry.learn((int.from_bytes(each, "big") for each in ids if len(each) == PREFIX_SIZE - 1), topic)
+        await self._registry.learn(_ids_in(contents), topic)
         return True
+
+    def has_learnt(self, contents: Iterable[bytes | None], topic: str) -> bool:
+        return not any(self._registry.lacks(each, topic) for each in _ids_in(contents))
 
     def decode(self, data: bytes, /) -> T:
         """Decode a key or value. ``learn`` must have fetched its schema before. Raises ValueError."""

@@ -7,6 +7,7 @@ import asyncio
 from collections import Counter
 from contextlib import suppress
 from itertools import count
+from random import Random
 
 import pytest
 
@@ -115,6 +116,7 @@ async def read(consumer, way, handle, is_done):
                 break
 
 
+@pytest.mark.quick_cases(kind=2)
 @both_apis
 @KINDS
 @pytest.mark.parametrize("way", ["loop", "poll", "batches", "columns", "run", "concurrent"])
@@ -193,6 +195,24 @@ async def test_paused_partitions_that_do_not_fit_into_the_buffer(client, traffic
             traffic.note(await consumer.poll(SECONDS_MAX))
             assert consumer.metrics().buffered_bytes <= 2.1 * buffer
     traffic.check(2 * buffer)
+
+
+@both_apis
+async def test_random_pauses_and_seeks_lose_and_repeat_nothing(client, traffic, seed):
+    random, positions = Random(seed), traffic.positions
+    async with consumer_of(client, "alone", prefetch_bytes=random.choice([15_000, 60_000, BUFFER])) as consumer:
+        for _ in range(200):
+            number, step = random.randrange(PARTITIONS), random.randrange(6)
+            if step == 0 or positions[number] == RECORDS:
+                positions[number] = (positions[number] + random.randint(-3, 12)) % RECORDS
+                await consumer.seek("t", number, positions[number])
+            elif step < 3:
+                consumer.pause(*random.sample(range(PARTITIONS), 3))
+            else:
+                consumer.resume(number)
+                for record in await anext(consumer.batches(9, 0)) if step == 3 else [await consumer.poll(SECONDS_MAX)]:
+                    traffic.note(record)
+            assert consumer.position(number) in (None, positions[number])
 
 
 @both_apis

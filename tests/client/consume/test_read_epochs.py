@@ -95,8 +95,7 @@ async def test_an_epoch_of_which_compaction_left_nothing_is_no_truncation() -> N
         async with client.consumer("t") as consumer:
             assert [(await soon(anext(consumer))).offset for _ in range(8)] == list(range(8))
             del topic.partitions[0].batches[1]
-            consumer.pause()  # drops the records that were read ahead
-            consumer.resume()
+            await consumer.seek("t", 0, 6)  # drops the records that were read ahead
             assert [(await soon(anext(consumer))).offset for _ in range(5)] == list(range(10, 15))
 
 
