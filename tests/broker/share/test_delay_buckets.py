@@ -116,6 +116,17 @@ def test_due_jobs_stay_in_their_buckets_while_too_many_wait_for_a_retry(monkeypa
     assert sorted(partition.work_off()) == list(range(200))
 
 
+def test_a_clock_that_is_set_back_repeats_no_finished_job():
+    partition = Partition([(None, 5_000)] * 3 + [(None, 900)])
+    assert partition.work_off() == [3]
+    partition.now_ms = 700
+    partition.log.append((None, 800))
+    assert partition.work_off() == []
+    partition.fail_over()
+    partition.now_ms = 1_000
+    assert partition.work_off() == [4]
+
+
 def test_a_cluster_of_an_older_level_stores_no_buckets():
     partition = Partition([(None, 5_000), (None, 0)] * 20, stores_buckets=False)
     assert len(partition.work_off()) == 20
