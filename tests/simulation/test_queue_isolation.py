@@ -8,6 +8,7 @@ import ottla.client as ottla
 from ottla.broker.share import delay_buckets, in_flight_state, log_reader
 from ottla.client.administration.configs import alter_group_configs
 from ottla.client.queue.leasing import LeaseManager
+from tests.helpers.polling import until
 
 from .signals import check
 from .world import CLIENT
@@ -123,7 +124,8 @@ def test_a_job_reaches_each_topic_of_a_cycle_once(routes, copies):
         workers = [asyncio.create_task(reject_all(topic)) for topic in routes]
         for rounds in (1, 2):  # a dead letter that is sent as a new job begins again
             await producer.send("jobs", b"bad", headers=seen[-1].headers if seen else ())
-            await asyncio.sleep(3)
+            await until(lambda count=len(routes) * rounds: len(seen) >= count)
+            await asyncio.sleep(2)  # for a further round of the cycle
             assert [job.topic for job in seen] == list(routes) * rounds
         assert not any([(await client.admin.describe_queue(topic, topic)).dying for topic in routes])
         for worker in workers:
