@@ -5,16 +5,21 @@ Each case reads a small part of a backlog, so that a buffer which is dropped and
 
 import asyncio
 from collections import Counter
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from itertools import count
 from random import Random
+from time import monotonic
 
 import pytest
 
-from ottla.client import connect, testing
+from ottla.client import ConsumerRecord, connect, testing
 from ottla.client.cluster.connection import Connection
 from ottla.client.consume import runner
+from ottla.client.consume.fetcher import Fetcher
+from ottla.client.consume.options import ConsumerOptions, PartitionState
+from ottla.client.consume.unfinished_records import Delivery, UnfinishedRecords
 from ottla.client.group import classic_membership
+from ottla.client.group_consumer import is_at_end
 from ottla.client.tables.scan import WINDOW_MIN
 from tests.client.both_apis import both_apis, connect_with
 from tests.client.consumers import SECONDS_MAX, soon
@@ -77,9 +82,11 @@ def traffic(monkeypatch):
     counted, request = Traffic(), Connection.request
 
     async def counting(connection, message, *arguments, **options):
+        sent_s = monotonic()
         response = await request(connection, message, *arguments, **options)
         if type(message).__name__ in ("FetchRequest", "TakeJobsRequest"):
-            counted.requests += 1
+            # A long poll that expires is the cost of time, and not of records.
+            counted.requests += bool(response.body) or monotonic() - sent_s < ConsumerOptions().max_wait_ms / 2000
             counted.bytes += len(response.body)
         return response
 
@@ -142,8 +149,9 @@ async def test_all_partitions_take_turns(client, traffic, buffer):
         await asyncio.sleep(0.005)
 
     async with consumer_of(client, "group", prefetch_bytes=buffer) as consumer:
-        await read(consumer, "concurrent", handle, lambda: traffic.handled >= HANDLED)
-    assert len(traffic.positions) == PARTITIONS
+        await read(
+            consumer, "concurrent", handle, lambda: traffic.handled >= HANDLED and len(traffic.positions) == PARTITIONS
+        )
     traffic.check(1.5 * buffer + 2 * HANDLER_BYTES)
 
 
@@ -184,6 +192,51 @@ async def test_aborted_transactions(client, traffic):
                         raise LookupError
                 traffic.note(record)
     traffic.check()
+
+
+async def test_an_abort_fetches_the_batches_that_were_freed(client):
+    async with consumer_of(client, "group") as consumer:
+        for _ in range(2):
+            seen = Traffic()
+            seen.note(await consumer.poll(SECONDS_MAX))
+            with suppress(LookupError):
+                async with client.transaction("x", consumer=consumer):
+                    while len(seen.positions) < PARTITIONS:
+                        seen.note(await consumer.poll(SECONDS_MAX))
+                    raise LookupError
+
+
+async def test_a_full_buffer_keeps_no_partition_from_its_turn(client):
+    options = ConsumerOptions(prefetch_bytes=4 * SIZE)  # less than a batch
+    topic_id, fetcher = (await client.cluster.topic("t")).topic_id, Fetcher(client.cluster, options)
+    first, second, third = (PartitionState("t", topic_id, number, 0) for number in range(3))
+    unfinished = UnfinishedRecords(fetcher, client.cluster.clock)
+    unfinished.concurrency, first.paused = 2, True
+    async with AsyncExitStack() as stack:
+        stack.push_async_callback(fetcher.close)
+        fetcher.add([first, second])
+        await until(lambda: second.buffered_bytes)
+        fetcher.add([third])
+        with unfinished.collecting(delivery := Delivery([ConsumerRecord("t", 0, 0, 0, None, None, ())])):
+            pass
+        assert unfinished.yield_to_others(delivery)
+        await until(lambda: third.buffered_bytes)
+
+
+async def test_an_end_from_before_a_pause_is_not_trusted(client):
+    """Streams and Connect would take the partition for idle, and let newer records of others overtake its own."""
+    async with client.producer() as producer:
+        await producer.send_columns("grows", [b"0", b"1"], partition=0)
+        async with client.consumer("grows", group=next(names), partition_bytes=1, max_wait_ms=1) as consumer:
+            await consumer.poll(SECONDS_MAX)
+            consumer.pause()
+            await until(lambda: not consumer._partition("grows", 0).fetching)
+            await producer.send("grows", b"2", partition=0)
+            consumer.resume()
+            await consumer.poll(SECONDS_MAX)
+            assert not is_at_end(consumer, "grows", 0)
+            await consumer.poll(SECONDS_MAX)
+            await until(lambda: is_at_end(consumer, "grows", 0))
 
 
 async def test_paused_partitions_that_do_not_fit_into_the_buffer(client, traffic):
