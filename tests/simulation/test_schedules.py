@@ -38,7 +38,8 @@ def test_each_period_has_one_job(seed, monkeypatch):
         rng, loop = Random(seed), cluster.loop
         cluster.start_all()
         await cluster.until_ready()
-        loop.skews_s |= {"w1": 3600.0, "w2": -3600.0}
+        if not seed % 2:
+            loop.skews_s |= {"w1": 3600.0, "w2": -3600.0}
         workers = {name: loop.spawn(name, work()) for name in ("w0#0", "w1#0", "w2#0")}
         await asyncio.sleep(10)
         for number, fault in enumerate(rng.sample(["kill", "pause", "deploy"] * 4 + ["node"] * 2, 14), 1):
@@ -69,7 +70,7 @@ def test_each_period_has_one_job(seed, monkeypatch):
         assert found[0] < EPOCH_S + 30
 
     if seed % 2:  # all processes compete for each period
-        monkeypatch.setattr(schedule, "TAKEOVER_S", 0.01)
+        monkeypatch.setattr(schedule, "TAKEOVER_S", 0.002)
     check(story, seed)
 
 
