@@ -124,7 +124,7 @@ def test_a_job_reaches_each_topic_of_a_cycle_once(routes, copies):
         workers = [asyncio.create_task(reject_all(topic)) for topic in routes]
         for rounds in (1, 2):  # a dead letter that is sent as a new job begins again
             await producer.send("jobs", b"bad", headers=seen[-1].headers if seen else ())
-            await until(lambda count=len(routes) * rounds: len(seen) >= count)
+            await until(lambda rounds=rounds: len(seen) >= len(routes) * rounds)
             await asyncio.sleep(2)  # for a further round of the cycle
             assert [job.topic for job in seen] == list(routes) * rounds
         assert not any([(await client.admin.describe_queue(topic, topic)).dying for topic in routes])
