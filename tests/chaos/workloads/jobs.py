@@ -150,7 +150,7 @@ class JobsWorkload:
         how = dice.choice([ACK, ACK, ACK, ACK, RETRY, REJECT, GIVE_BACK, RENEW, None])
         if how is None:
             queue._in_progress.pop(job, None)  # the worker hangs, and its lock is not renewed any more
-            queue._suspects.discard(job)  # or it would wait for that job, and never take another
+            queue._suspects.pop(job, None)  # or it would wait for that job, and never take another
             return
         await self._settle(process, job, how, about)
         if how == RENEW:
