@@ -23,7 +23,7 @@ from .interrupts import hide_sdk_frames
 from .keys import NO_CONDITIONS, After, KeyCalls, conditional_batch
 from .metrics import ProducerCounters, ProducerMetrics
 from .produce.accumulator import Accumulator, DeliveryProgress, SharedResult
-from .produce.appender import Appender, PendingBatch, header_list
+from .produce.appender import Appender, PendingBatch, header_list, set_result
 from .produce.encoding import (
     EncodedColumns,
     HeadersLike,
@@ -36,6 +36,7 @@ from .produce.options import ProducerOptions, with_delivery
 from .produce.partitioner import StickyChoice, partition_for_key
 from .produce.record_placement import EncodedRecord, EncodedRecords, Placement, ProducerTopic, Staging, TopicPruner
 from .produce.sender import Sender
+from .produce.split_batches import BatchSplit
 from .produce.transactional_id import CurrentTransaction
 from .produce.unflushed import warn_at_end, warn_of_unflushed
 from .produce.waiters import Waiter
@@ -643,17 +644,40 @@ class Producer(SendsColumns[K, V]):
 
     def _on_stored(self, batch: PendingBatch, base_offset: int | None, log_append_time_ms: int | None) -> None:
         topic = self._placement.names[batch.target.topic_id]
-        self._tally.stored(len(batch.waiters), self._cluster.clock.monotonic() - batch.begun_s)
-        if self._transaction is not None:
-            self._transaction.has_writes = True
-            if base_offset is not None:
-                ends = self._transaction.ends
-                ends[batch.target] = max(ends.get(batch.target, 0), base_offset + len(batch.waiters))
-        if self._due_ages_ms:
-            self._check_delays(topic)
-        batch.set_results(RecordMetadata, topic, base_offset, log_append_time_ms)
+        if batch.split is None:
+            count = len(batch.waiters)
+            self._count_stored(topic, batch, count, None if base_offset is None else base_offset + count)
+            batch.set_results(RecordMetadata, topic, base_offset, log_append_time_ms)
+        else:
+            self._report_split(topic, batch, batch.split)
         self._appender.note_resolved(topic, batch)
         self._progress.note()
+
+    def _count_stored(self, topic: str, batch: PendingBatch, count: int, end: int | None) -> None:
+        self._tally.stored(count, self._clock.monotonic() - batch.begun_s)
+        if self._transaction is not None:
+            self._transaction.has_writes = True
+            if end is not None:
+                ends = self._transaction.ends
+                ends[batch.target] = max(ends.get(batch.target, 0), end)
+        if self._due_ages_ms:
+            self._check_delays(topic)
+
+    def _report_split(self, topic: str, batch: PendingBatch, split: BatchSplit) -> None:
+        """Give each record of a batch that was sent in parts its own outcome."""
+        outcomes: dict[int, object] = dict(split.refused)
+        times = batch.builder.timestamps()
+        for index, (offset, appended_ms) in split.stored.items():
+            outcomes[index] = RecordMetadata(topic, batch.target.partition, offset, appended_ms or times[index])
+        if split.stored:
+            self._count_stored(topic, batch, len(split.stored), split.stored[max(split.stored)].offset + 1)
+        if batch.receipt is not None:
+            batch.receipt.complete(outcomes.__getitem__, batch.lazy_count)
+        for index, errors in split.calls(batch.waiters):
+            if errors:
+                self._failures.report(topic, [*[None] * (len(errors) - 1), batch.waiters[index]], errors[0])
+            else:
+                set_result(batch.waiters[index], outcomes[index])
 
     def _check_delays(self, topic: str) -> None:
         if (age_ms := self._due_ages_ms.pop(topic, None)) is not None:
@@ -661,7 +685,12 @@ class Producer(SendsColumns[K, V]):
 
     def _on_failed(self, batch: PendingBatch, error: OttlaError) -> None:
         topic = self._placement.names.get(batch.target.topic_id, batch.target.topic_id)
-        self._failures.report_batch(topic, batch, advise_grants(error, to_produce(topic)))
+        error = advise_grants(error, to_produce(topic))
+        if batch.split is None or self._transaction is not None:
+            self._failures.report_batch(topic, batch, error)
+        else:
+            batch.split.give_up(error)
+            self._report_split(topic, batch, batch.split)
         self._appender.note_resolved(topic, batch)
         self._progress.note()
 

@@ -12,6 +12,7 @@ import asyncio
 from collections import deque
 from collections.abc import Callable, Mapping
 from contextlib import suppress
+from itertools import islice
 from typing import NamedTuple
 from weakref import WeakKeyDictionary
 
@@ -25,8 +26,15 @@ from ottla.log.batch.compression import Compression
 from ottla.log.batch.pieces import decoded_pieces
 from ottla.log.batch.rebuilding import recompressed
 from ottla.log.batch.records import RecordBatch
-from ottla.log.batch.validation import BatchRules, InvalidRecords, needs_validation, validate_records, validated_header
-from ottla.log.errors import CorruptBatch, DecompressionLimitExceeded, InvalidBatch, LogError
+from ottla.log.batch.validation import (
+    RECORD_ERRORS_MAX,
+    BatchRules,
+    InvalidRecords,
+    needs_validation,
+    validate_records,
+    validated_header,
+)
+from ottla.log.errors import CorruptBatch, DecompressionLimitExceeded, LogError
 from ottla.log.model import Buffer
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import MAX_FRAME_BYTES
@@ -37,7 +45,7 @@ from ..errors import ApiError
 from ..metrics.client_traffic import ClientName
 from ..replication.replica import Replica
 from ..resources.memory_budget import MemoryBudget
-from .schema_validator import SchemaIdentifier, SchemaValidator, named_in
+from .schema_validator import InvalidSchema, SchemaIdentifier, SchemaValidator, named_in, records_naming
 
 log = structlog.get_logger(__name__)
 
@@ -266,8 +274,17 @@ class BatchValidator:
         if prepared is None:
             prepared = await self._prepare_in_executor(batch, rules, replica.partition)
         if prepared.schemas is not None and (refused := await self._schemas.check(replica, prepared.schemas)):
+            if isinstance(refused, InvalidSchema):
+                await self._name_records(batch, refused)
             return refused
         return self._count(prepared, replica, source)
+
+    async def _name_records(self, batch: Buffer, refused: InvalidSchema) -> None:
+        """Name all records with the refused schema, or the producer would need a request to find each of them."""
+        parsed = RecordBatch.parse(batch)
+        if parsed.record_count > 1 and parsed.decompressed_bytes_max() <= UNRESERVED_BYTES_MAX:
+            indexes = islice(records_naming(memoryview(batch), refused.named), RECORD_ERRORS_MAX)
+            refused.record_errors = await self._run_blocking(lambda: [(index, refused.reason) for index in indexes])
 
     async def _prepare_in_executor(self, batch: Buffer, rules: BatchRules, partition: int) -> _Prepared:
         """Run ``_prepare`` in a thread. Memory is reserved first if the batch decompresses to more than a few MB."""
@@ -341,16 +358,26 @@ class BatchValidator:
         return _Prepared(ready, schemas, checked is not batch.buffer)
 
 
+_MISPLACED = (
+    "the topic has key.index, and a key in partition {} belongs to partition {}. "
+    "Name no partition, and use the partitioner of Kafka's Java client; in librdkafka: partitioner=murmur2_random"
+)
+
+
 def _check_partition(batch: RecordBatch, partition: int, partitions: int) -> None:
-    """Raise InvalidBatch if a key belongs to another partition, where a lookup would not find this record."""
-    for piece in decoded_pieces(batch):
-        if wrong := misplaced_keys(piece.columns.keys, partition, partitions).values():
-            raise InvalidBatch(
-                "INVALID_RECORD",
-                f"the topic has key.index, and a key in partition {partition} belongs to partition {min(wrong)}. "
-                "Name no partition, and use the partitioner of Kafka's Java client; in librdkafka: "
-                "partitioner=murmur2_random",
-            )
+    """Raise InvalidRecords if a key belongs to another partition, where a lookup would not find this record."""
+    errors: list[tuple[int, str]] = []
+    first = count = 0
+    for columns, _ in decoded_pieces(batch):
+        if homes := misplaced_keys(columns.keys, partition, partitions):
+            wrong = [(index, homes[key]) for index, key in enumerate(columns.keys, first) if key in homes]
+            count += len(wrong)
+            errors += [
+                (at, _MISPLACED.format(partition, home)) for at, home in wrong[: RECORD_ERRORS_MAX - len(errors)]
+            ]
+        first += len(columns.keys)
+    if errors:
+        raise InvalidRecords("INVALID_RECORD", errors, count, batch.record_count)
 
 
 def _parsed(data: Buffer) -> RecordBatch | None:

@@ -47,6 +47,21 @@ def named_in(batch: memoryview, config: LogConfig) -> list[SchemaIdentifier]:
     return list(found.values())
 
 
+def records_naming(batch: memoryview, named: SchemaIdentifier) -> Iterator[int]:
+    """Yield the index of each record that names the same schema as ``named``. Raises CorruptBatch."""
+    first = 0
+    for columns, _ in decoded_pieces(RecordBatch.parse(batch)):
+        contents = columns.keys if named.what == "key" else columns.values
+        for index, (data, headers) in enumerate(zip(contents, columns.headers, strict=True), first):
+            if data is not None and _schema_of(named.what, data, headers) == named.schema:
+                yield index
+        first += len(contents)
+
+
+def _schema_of(what: Any, data: bytes, headers: Any) -> int | UUID | None:
+    return (guid_in(headers, what) if headers else None) or id_in(data)
+
+
 def _named_in_piece(columns: DecodedColumns, config: LogConfig) -> list[SchemaIdentifier]:
     found: dict[tuple[RecordPart, int | UUID | None], SchemaIdentifier] = {}
     with_headers = any(columns.headers)
@@ -58,7 +73,7 @@ def _named_in_piece(columns: DecodedColumns, config: LogConfig) -> list[SchemaId
             continue
         for number, (data, headers) in enumerate(zip(contents, columns.headers, strict=True)):
             if data is not None:
-                schema = (headers and guid_in(headers, what)) or id_in(data)
+                schema = _schema_of(what, data, headers)
                 found.setdefault((what, schema), SchemaIdentifier(what, schema, number))  # type: ignore[arg-type]
     return list(found.values())
 
@@ -70,6 +85,16 @@ def _named_in_data(what: RecordPart, contents: list[bytes | None]) -> Iterator[S
     for prefix, number in first.items():
         if prefix is not None:
             yield SchemaIdentifier(what, id_in(prefix), number)
+
+
+class InvalidSchema(ApiError):
+    """A batch is refused for the schema ``named``. ``reason`` is the message for each record that has it."""
+
+    def __init__(self, replica: Replica, named: SchemaIdentifier, problem: str) -> None:
+        rule = f"takes only records with a registered schema: the {named.what}"
+        self.named, self.reason = named, f"the topic {rule} {problem}"
+        message = f"{replica.name} {rule} of record {named.offset} in the batch {problem}"
+        super().__init__(ErrorCode.INVALID_RECORD, message, [(named.offset, self.reason)])
 
 
 class SchemaValidator:
@@ -91,9 +116,8 @@ class SchemaValidator:
     async def check(self, replica: Replica, named: list[SchemaIdentifier]) -> ApiError | None:
         """Return why a batch with these schemas is refused, or None."""
         for used in named:
-            where = f"the {used.what} of record {used.offset} in the batch"
             if used.schema is None:
-                return _refused(replica, used, f"{where} has no schema id")
+                return InvalidSchema(replica, used, "has no schema id")
             if self.knows(replica, [used]):
                 continue
             subjects = await self._subjects(used.schema)
@@ -102,7 +126,7 @@ class SchemaValidator:
             strategy = getattr(replica.log.config, f"confluent_{used.what}_subject_name_strategy")
             if not any(_fits(subject, replica.name.topic, used.what, strategy) for subject in subjects):
                 # Its subjects are not named, because they may be those of another team.
-                return _refused(replica, used, f"{where} has the schema {used.schema}, which is not one of this topic")
+                return InvalidSchema(replica, used, f"has the schema {used.schema}, which is not one of this topic")
             if len(self._valid) >= VALID_MAX:
                 self._valid.clear()
             self._valid[replica.topic_id, used.what, used.schema] = self._now_s() + VALID_S
@@ -140,8 +164,3 @@ def _fits(subject: str, topic: str, what: RecordPart, strategy: str) -> bool:
     if strategy == BY_RECORD:
         return True  # the subject has the name of the record, whatever that is
     return subject.startswith(f"{topic}-") if strategy == BY_BOTH else subject == f"{topic}-{what}"
-
-
-def _refused(replica: Replica, named: SchemaIdentifier, reason: str) -> ApiError:
-    message = f"{replica.name} takes only records with a registered schema: {reason}"
-    return ApiError(ErrorCode.INVALID_RECORD, message, [(named.offset, message)])

@@ -22,6 +22,8 @@ These rules preserve order and exactly-once delivery:
   new batches, and changes to it once all batches with the old id are resolved.
 - A batch that is refused because of that gap returns to ``waiting``, for the new id, only if none of its attempts may
   have been stored.
+- A batch that is refused for some of its records keeps its place, and is sent in parts (split_batches.py). The failed
+  records leave a gap, unless no later batch has a sequence yet. The batches behind that gap cannot have been stored.
 - If a topic was deleted and recreated, its batches move to the new topic, unless they may have been stored. Batches
   that were created for the new topic wait until the old ones have moved or are resolved.
 - A transaction has one producer id. After a gap it cannot be committed, so its batches get no new id.
@@ -31,7 +33,7 @@ import asyncio
 import math
 from bisect import bisect_right
 from collections import deque
-from collections.abc import Callable, Iterable, Sequence
+from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from itertools import repeat
 from typing import Any, TypeVar
@@ -41,7 +43,7 @@ from ottla.log.batch.compression import Compression
 from ottla.log.model import ProducerIdAndEpoch, TopicIdPartition
 from ottla.protocol.message import PIECE
 
-from ..errors import BufferFull, DeliveryTimeout
+from ..errors import BufferFull, DeliveryTimeout, OttlaError
 from .appender import (
     FRAMING_BYTES,
     RECORD_OVERHEAD_BYTES,
@@ -52,6 +54,7 @@ from .appender import (
     PendingBatch,
 )
 from .encoding import EncodedColumns
+from .split_batches import BatchSplit
 from .waiters import Waiter
 
 # --- batches and partition queues -------------------------------------------------------------------------------------
@@ -90,6 +93,7 @@ class PartitionQueue:
     has_gap: bool = False  # a batch was given up, so ``identity`` must not be used for new ones
     next_sequence: int = 0
     next_ordinal: int = 0
+    behind_gap: range = range(0)  # the ordinals of batches that follow sequences which were certainly never stored
     muted_until_s: float = 0.0
     failures: int = 0  # in a row
     acknowledged_end: int = 0  # the offset after the last acknowledged batch
@@ -447,18 +451,66 @@ class Accumulator:
         if queue.sent[0] is not batch:
             self._end_flight(batch)
             return True
-        if batch.maybe_stored or self.limits.transactional:
+        if (batch.maybe_stored and batch.ordinal not in queue.behind_gap) or self.limits.transactional:
             return False
         self._end_flight(batch)
-        queue.failures += 1
-        queue.muted_until_s = max(queue.muted_until_s, until_s)
+        if batch.ordinal not in queue.behind_gap:
+            queue.failures += 1
+            queue.muted_until_s = max(queue.muted_until_s, until_s)
         self._leave_gap(queue)
+        self._wait_again(queue, batch)
+        return True
+
+    def _wait_again(self, queue: PartitionQueue, batch: PendingBatch) -> None:
         queue.sent.remove(batch)
         batch.identity = batch.sequence = batch.data = None
-        batch.attempts = 0
+        batch.attempts, batch.maybe_stored = 0, False
         behind = sum(1 for other in queue.waiting if other.number < batch.number)
         queue.waiting.insert(behind, batch)
+
+    def is_unresolved(self, batch: PendingBatch) -> bool:
+        return batch.number in self._unresolved
+
+    def part_refused(self, batch: PendingBatch, errors: Mapping[int, OttlaError]) -> bool:
+        """Handle a refusal of an unresolved batch's size or records, as ``BatchSplit.note_refused`` does.
+
+        Returns False if the caller must give the batch up. Otherwise the batch is resolved if no record is left.
+        """
+        split = batch.split = batch.split or BatchSplit(batch.record_count)
+        if not split.note_refused(errors, maybe_stored=batch.maybe_stored and self.limits.idempotent):
+            return False
+        self._after_part(self._end_flight(batch), batch)
         return True
+
+    def part_stored(self, batch: PendingBatch, base_offset: int, log_append_time_ms: int | None) -> None:
+        """Handle the acknowledgement of a part of an unresolved batch. The batch is resolved if no record is left."""
+        assert batch.split is not None
+        queue, count = self._end_flight(batch), batch.split.part_count
+        queue.acknowledged_end, queue.failures, queue.muted_until_s = base_offset + count, 0, 0.0
+        batch.split.note_stored(base_offset, log_append_time_ms)
+        batch.maybe_stored = False
+        if batch.sequence is not None:
+            batch.sequence = (batch.sequence + count) % SEQUENCE_COUNT
+        self._after_part(queue, batch)
+
+    def _after_part(self, queue: PartitionQueue, batch: PendingBatch) -> None:
+        batch.data = None
+        if batch.record_count:
+            return
+        later = queue.sent[queue.sent.index(batch) + 1 :]
+        if batch.sequence is None:
+            pass
+        elif queue.next_ordinal == batch.ordinal + 1:
+            queue.next_sequence = batch.sequence  # a new producer id for each invalid record would fill the brokers
+        elif not later or later[0].ordinal != batch.ordinal + 1:
+            self._leave_gap(queue)
+        elif later[0].sequence != batch.sequence:
+            self._leave_gap(queue)
+            queue.behind_gap = range(batch.ordinal + 1, queue.next_ordinal)
+            for each in later:
+                if not each.in_flight:
+                    self._wait_again(queue, each)
+        self._resolve(queue, batch)
 
     def give_up(self, batch: PendingBatch) -> bool:
         """Abandon the batch. Returns False if it was already resolved."""

@@ -13,6 +13,7 @@ cpdef i64 content_size(content, what) except -1
 cpdef i64 header_size(name, content) except -1
 
 cpdef _result(kind, topic, partition, base_offset, log_append_time_ms, list times, i64 index)
+cpdef set_result(waiter, result)
 
 cdef object _thread_id, _new_future
 cdef list _forks
@@ -39,7 +40,7 @@ cdef class PendingBatch:
     cdef public BufferMemory memory
     cdef public BatchBuilder builder
     cdef public object attempts, begun_s, data, identity, in_flight, maybe_stored, number, ordinal, sequence
-    cdef public object receipt, target, transactional
+    cdef public object receipt, split, target, transactional
 
     @cython.locals(apart_ms=i64, limit_ms=i64)
     cpdef bint is_near(self, i64 timestamp_ms) except -1

@@ -32,6 +32,7 @@ from ..errors import BufferFull, RequestFailed
 from ..metrics import ProducerCounters
 from ..records import TEN_DIGITS, timestamp_error
 from ..serializers import AnyCodec, ClusterCodec, UnencodableRecord, Unframed
+from .split_batches import BatchSplit
 from .waiters import UNOBSERVED, LazyFuture, LazyWaiter, Receipt, Waiter
 
 # --- codecs -----------------------------------------------------------------------------------------------------------
@@ -158,6 +159,14 @@ def _result(
     return new_tuple(kind, (topic, partition, offset, stored_ms))
 
 
+def set_result(waiter: Any, result: object) -> None:
+    """Give a stored record's result to its waiter."""
+    if type(waiter) is not Future and isinstance(waiter, Waiter):
+        waiter.settle(result)
+    elif not waiter.done():
+        waiter.set_result(result)
+
+
 class PendingBatch:
     """A record batch of one partition.
 
@@ -182,6 +191,7 @@ class PendingBatch:
         "receipt",
         "sequence",
         "size_bytes",
+        "split",
         "started_ms",
         "target",
         "transactional",
@@ -217,6 +227,7 @@ class PendingBatch:
         self.attempts = 0
         self.in_flight = False
         self.maybe_stored = False  # some attempt ended without a definite refusal
+        self.split: BatchSplit | None = None  # after a refusal, it is sent in parts
 
     def fits(self, size: int, limit: int) -> bool:
         """Return whether the batch stays within ``limit`` with another ``size`` bytes. The first record always fits."""
@@ -262,23 +273,21 @@ class PendingBatch:
         for index, waiter in enumerate(self.waiters):
             if waiter is None or waiter is unobserved:
                 continue
-            result = _result(kind, topic, partition, base_offset, log_append_time_ms, times, index)
-            if type(waiter) is not Future and isinstance(waiter, Waiter):
-                waiter.settle(result)
-            elif not waiter.done():
-                waiter.set_result(result)
+            set_result(waiter, _result(kind, topic, partition, base_offset, log_append_time_ms, times, index))
 
     @property
     def record_count(self) -> int:
-        return len(self.waiters)
+        """The number of records that are still to be stored."""
+        return len(self.waiters if self.split is None else self.split.left)
 
     def encoded(self) -> bytes:
-        """Return the encoded batch, which is built once for each producer id and sequence."""
+        """Return the encoded batch, or its current part. It is built once for each producer id and sequence."""
         if self.data is None:
+            builder = self.builder if self.split is None else self.builder.only(self.split.part)
             if self.identity is None:
-                self.data = self.builder.build()
+                self.data = builder.build()
             else:
-                self.data = self.builder.build(
+                self.data = builder.build(
                     self.identity.producer_id,
                     self.identity.producer_epoch,
                     base_sequence=self.sequence,
@@ -404,7 +413,6 @@ class Appender:
         elif (type(timestamp_ms) is not int or not TEN_DIGITS.stop <= timestamp_ms < 1 << 63) and (
             reason := timestamp_error(timestamp_ms)
         ):
-            # An invalid timestamp would fail all records of its batch.
             raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, f"timestamp_ms is {timestamp_ms!r:.100}, {reason}.")
         if partition is not None and type(partition) is not int:
             raise TypeError(f"partition is {type(partition).__name__}, not int.")

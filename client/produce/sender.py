@@ -11,6 +11,8 @@ The result of a batch decides what happens to it:
 - After a retriable error or a lost connection it is retried with backoff, or at once if the error comes with another
   leader. Unless the error is known to precede the append, the batch counts as possibly stored from then on.
 - OUT_OF_ORDER_SEQUENCE_NUMBER and UNKNOWN_PRODUCER_ID go to the accumulator's rules for gaps (accumulator.py).
+- After a refusal of its size or of some records, the others are sent again (split_batches.py). A transaction cannot
+  commit without a record, so its batches are split only for their size.
 - Any other error fails it, and so does the delivery timeout. Without ``wait_for_space``, a full disk fails a batch
   that is certainly not stored.
 - After the client has moved to a new primary, all batches start again with a new producer id (moved_batches.py).
@@ -55,6 +57,7 @@ from ..errors import AuthenticationFailed, DeliveryTimeout, NotAuthorized, Ottla
 from .accumulator import Accumulator
 from .appender import PendingBatch
 from .moved_batches import may_be_copied, report_lost_records
+from .split_batches import RECORD_ERRORS, SIZE_ERRORS
 from .transactional_id import CurrentTransaction
 
 log = logging.getLogger("ottla.client")
@@ -102,6 +105,7 @@ class Sender:
 
     ``on_stored`` gets the batch, its base offset and its log append time, if the topic uses that. ``on_failed`` gets
     the batch and the error. ``successor`` returns the partition to which a partition's records belong now, or None.
+    A batch with a ``split`` has the outcomes of its records there.
     ``transaction`` is the one to which all batches belong, if there is one.
     """
 
@@ -422,8 +426,13 @@ class Sender:
         for batch, result in zip(batches, results, strict=True):
             if result.error is ErrorCode.NONE:
                 self._problems.pop(batch.target, None)
-                if self._accumulator.succeeded(batch, result.base_offset):
+                if batch.split is not None:
+                    self._part_stored(batch, result)
+                elif self._accumulator.succeeded(batch, result.base_offset):
                     self._on_stored(batch, result.base_offset, result.log_append_time_ms)
+                continue
+            if result.error in RECORD_ERRORS:
+                self._records_refused(batch, result)
                 continue
             self._cluster.hint(result.topic_id, result.partition, result.leader, result.leader_epoch)
             leader = self._cluster.leader(*batch.target)
@@ -434,6 +443,31 @@ class Sender:
             if any(self._accumulator.failures(batch.target) >= SUSPECT_FAILURES for batch in batches):
                 self._cluster.suspect(broker)
             self._jobs.start("check", self._check_metadata(batches))
+
+    def _part_stored(self, batch: PendingBatch, result: ProduceResult) -> None:
+        assert result.base_offset is not None
+        if self._accumulator.is_unresolved(batch):
+            self._accumulator.part_stored(batch, result.base_offset, result.log_append_time_ms)
+            if not batch.record_count:
+                self._on_stored(batch, None, None)
+
+    def _records_refused(self, batch: PendingBatch, result: ProduceResult) -> None:
+        if not self._accumulator.is_unresolved(batch):
+            return
+        self._jobs.start_once("refresh", self._refresh)  # the topic may have a lower limit, or more partitions
+        count = batch.record_count if batch.split is None else batch.split.part_count
+        shown, message = self._shown(batch.target), result.message or result.error.name
+        errors = _named_errors(shown, result, count)
+        if count == 1:
+            errors = {0: error_for(result.error, f"{shown}: {message}")}
+        if self._transaction is None or (result.error in SIZE_ERRORS and not errors):
+            if self._accumulator.part_refused(batch, errors):
+                if not batch.record_count:
+                    self._on_stored(batch, None, None)
+                return
+            message = f"{message.rstrip('.')}. An earlier attempt got no result, and may have been stored."
+        self._accumulator.give_up(batch)
+        self._on_failed(batch, error_for(result.error, f"{shown}: {message}"))
 
     async def _check_metadata(self, batches: list[PendingBatch]) -> None:
         if await self._try_refresh():
@@ -464,6 +498,8 @@ class Sender:
         elif error in _GAP:
             if accumulator.refused_for_gap(batch, until_s=until_s):
                 return
+            if batch.split is not None and batch.maybe_stored and accumulator.give_up(batch):
+                self._on_failed(batch, self._in_doubt(batch, "the topic has refused the retry"))
         elif error.retriable:
             is_refused = error in _NEVER_STORED or is_full or message.endswith(NO_REPLICA)
             accumulator.retry(batch, maybe_stored=not is_refused, until_s=until_s)
@@ -573,6 +609,16 @@ class Sender:
     async def close(self) -> None:
         """End the tasks of a sender that has stopped."""
         await self._jobs.close()
+
+
+def _named_errors(target: str, result: ProduceResult, record_count: int) -> dict[int, OttlaError]:
+    """Return the error of each record that a refusal names, by its index."""
+    by_reason = {}
+    for reason in {reason for _, reason in result.record_errors}:
+        # As in Kafka, one invalid timestamp decides the code of the whole batch.
+        is_other = result.error is ErrorCode.INVALID_TIMESTAMP and "timestamp" not in reason
+        by_reason[reason] = error_for(ErrorCode.INVALID_RECORD if is_other else result.error, f"{target}: {reason}")
+    return {index: by_reason[reason] for index, reason in result.record_errors if 0 <= index < record_count}
 
 
 def unsent(target: str, bug: Exception) -> OttlaError:

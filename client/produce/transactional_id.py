@@ -33,6 +33,7 @@ from ..cluster.tasks import CallbackFailed
 from ..consume.options import check_name
 from ..errors import CommitUnknown, ConfigError, Fenced, NotAuthorized, OttlaError, TransactionAborted, error_for
 from ..serializers import UnencodableRecord
+from .split_batches import RECORD_ERRORS
 
 log = logging.getLogger("ottla.client")
 
@@ -340,11 +341,8 @@ async def time_out(cluster: Cluster, known: ListedTransaction) -> None:
 # --- open transaction -------------------------------------------------------------------------------------------------
 
 _REFUSED_AGAIN = {
-    ErrorCode.INVALID_RECORD.stable_code,
-    ErrorCode.INVALID_TIMESTAMP.stable_code,
+    *(error.stable_code for error in RECORD_ERRORS),
     ErrorCode.INVALID_TOPIC_EXCEPTION.stable_code,
-    ErrorCode.MESSAGE_TOO_LARGE.stable_code,
-    ErrorCode.RECORD_LIST_TOO_LARGE.stable_code,
     ErrorCode.UNKNOWN_TOPIC_OR_PARTITION.stable_code,
     CallbackFailed.code,
     NOT_PRIMARY,

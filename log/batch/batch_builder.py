@@ -171,6 +171,17 @@ class BatchBuilder:
         self._fill_times()
         return self._times
 
+    def only(self, indexes: Sequence[int]) -> "BatchBuilder":
+        """Return a builder with the records at these indexes."""
+        self._fill_keys()
+        times = self.timestamps()
+        part = BatchBuilder(self._compression, self._level)
+        for at, index in enumerate(indexes):
+            part.add(self._keys[index], self._values[index], (), times[index])
+            if index in self._headers:
+                part._headers[at] = self._headers[index]
+        return part
+
     @property
     def record_count(self) -> int:
         return len(self._values)

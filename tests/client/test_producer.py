@@ -168,7 +168,7 @@ async def test_a_silent_leader_is_left_once_another_leads() -> None:
 async def test_a_refused_batch_fails_and_what_was_behind_it_continues_under_a_new_id() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
-        cluster.script.extend([None, ErrorCode.INVALID_RECORD])
+        cluster.script.extend([None, ErrorCode.POLICY_VIOLATION])
         async with small(client) as producer:
             results = await send_many(producer, 40)
         failed = [number for number, result in enumerate(results) if isinstance(result, BaseException)]

@@ -107,7 +107,7 @@ async def test_one_refused_batch_fails_all_of_the_call() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         async with client.producer(batch_size=200) as producer:
-            cluster.script.extend([None, ErrorCode.INVALID_RECORD])
+            cluster.script.extend([None, ErrorCode.POLICY_VIOLATION])
             several = producer.send_columns_nowait("t", [b"%d" % number for number in range(100)])
             with pytest.raises(RequestFailed):
                 await soon(several)

@@ -81,7 +81,7 @@ async def test_callbacks_run_in_the_order_of_the_records(producer) -> None:
 
 
 async def test_each_failure_is_counted_and_set_whether_or_not_the_future_was_used(producer, brokers, caplog) -> None:
-    brokers.script.append(ErrorCode.INVALID_RECORD)
+    brokers.script.append(ErrorCode.POLICY_VIOLATION)
     futures = send_some(producer)
     assert not futures[1].done()
     assert futures[2].cancel()
