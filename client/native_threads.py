@@ -6,11 +6,12 @@ queries. Heartbeats would also stop while another greenlet computes. So the SDK 
 """
 
 import _queue
+import _thread
 import asyncio
-import logging
 import sys
 import threading
 import time
+from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, suppress
@@ -38,6 +39,16 @@ def _original(name: str) -> Any:
     return monkey.get_original("_thread", name) if monkey is not None and is_patched else None
 
 
+def is_under_gevent() -> bool:
+    """Return whether gevent has patched threading."""
+    return _original("allocate_lock") is not None
+
+
+def native_local() -> Any:
+    """Return an object whose attributes belong to the operating system's thread, even under gevent."""
+    return (_original("_local") or threading.local)()
+
+
 def native_lock() -> AbstractContextManager[Any]:
     """Return an OS-level lock, even under gevent. Code that holds it must not wait for a greenlet."""
     return (_original("allocate_lock") or threading.Lock)()
@@ -62,13 +73,48 @@ def start_thread(function: Callable[[], object], name: str) -> Callable[[float],
     return lambda timeout_s: running.acquire(timeout=timeout_s)
 
 
+def start_bare_thread(function: Callable[[], object]) -> None:
+    """Call a function in a new daemon thread. Unlike ``Thread.start``, this is atomic and takes no lock."""
+    (_original("start_new_thread") or _thread.start_new_thread)(function, ())
+
+
+class SerialCalls:
+    """Calls functions in order, in a thread that exists only while there are any. They must not raise."""
+
+    def __init__(self) -> None:
+        self.forget()
+
+    def forget(self) -> None:
+        """Drop all calls, as a forked process must."""
+        self.pending: deque[Callable[[], object]] = deque()  # including the running one
+        self._running: Any = native_lock()
+
+    def add(self, function: Callable[[], object]) -> None:
+        """Queue a call, without waiting for anything."""
+        self.pending.append(function)
+        if self._running.acquire(blocking=False):
+            try:
+                start_bare_thread(self._run)
+            except RuntimeError:  # at exit, Python 3.12 starts no thread
+                self._run()
+
+    def _run(self) -> None:
+        while True:
+            while self.pending:
+                self.pending[0]()
+                self.pending.popleft()
+            self._running.release()
+            if not self.pending or not self._running.acquire(blocking=False):
+                return
+
+
 def in_callers_thread(finish: Callable[[T], object]) -> Callable[[T], object]:
     """Return a wrapper of ``finish`` that another thread can call, once, to wake a waiter in this thread.
 
     Without gevent, this is ``finish`` itself. Under gevent the waiter is a greenlet, which only its own thread can
     wake, so the wrapper schedules ``finish`` there. Until then, a dummy timer keeps the hub from raising LoopExit.
     """
-    if "gevent.monkey" not in sys.modules or _original("allocate_lock") is None:
+    if "gevent.monkey" not in sys.modules or not is_under_gevent():
         return finish
     gevent = sys.modules["gevent"]
     hub_loop = gevent.get_hub().loop
@@ -114,17 +160,7 @@ class SteadyClock(SystemClock):
 
 def new_event_loop() -> asyncio.AbstractEventLoop:
     """Create and install an event loop for the calling thread, which must have been started by ``start_thread``."""
-    logger, thread = logging.getLogger("asyncio"), threading.get_ident()
-
-    def is_of_other_thread(record: logging.LogRecord) -> bool:
-        return threading.get_ident() != thread
-
-    # asyncio logs its selector. If a log handler makes the first send, it holds its lock while it waits for this loop.
-    logger.addFilter(is_of_other_thread)
-    try:
-        loop = asyncio.new_event_loop()
-    finally:
-        logger.removeFilter(is_of_other_thread)
+    loop = asyncio.new_event_loop()
     if isinstance(loop, asyncio.BaseEventLoop):  # uvloop has a clock of its own
         loop.time = SteadyClock().monotonic  # type: ignore[method-assign]
     loop.set_default_executor(_ThreadPerCall())

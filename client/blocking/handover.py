@@ -11,7 +11,6 @@ import logging
 import threading
 import time
 from collections import deque
-from concurrent.futures import Future, _base
 from contextlib import suppress
 from itertools import repeat
 from typing import Any, TypeVar
@@ -20,6 +19,7 @@ from ..errors import BufferFull, OttlaError
 from ..native_threads import SteadyClock, in_callers_thread
 from ..produce.waiters import LazyWaiter, Receipt, Waiter
 from ..producer import Encoded, HandedOver, RecordMetadata
+from .futures import CANCELLED, UNRESOLVED, CallFuture
 from .threads import STOP_TIMEOUT_S, LoopThread, flush_if_terminated, has_exited
 
 log = logging.getLogger("ottla.client")
@@ -100,8 +100,7 @@ class Handover:
     def note_awaited(self) -> None:
         """Tell the producer that a caller is waiting, so that queued records skip the linger on an idle connection."""
         self._is_awaited = True
-        if self._take not in self._due:
-            self._wake()
+        self._wake()  # even if a call is due: this may be a signal handler, whose thread has yet to wake the loop
 
     def refuse_in_loop(self) -> None:
         if self._background.is_caller():
@@ -109,6 +108,7 @@ class Handover:
 
     def note_cancelled(self) -> None:
         with suppress(OttlaError, RuntimeError):  # the client is closed
+            self._wake()  # the caller may have been interrupted before it did
             self._background.call_soon(self._inner._note_cancelled)
 
     def note_resolved(self, count: int) -> None:
@@ -132,7 +132,7 @@ class Handover:
             self._background.call_once(self._take)
         except Exception as error:
             with suppress(IndexError):  # other threads may rely on this call
-                while True:
+                while self._background.loop is None:  # otherwise a signal handler has raised it
                     self._records.popleft()[0].settle(error)
             raise
 
@@ -184,8 +184,6 @@ class Handover:
 
 # --- waiters ----------------------------------------------------------------------------------------------------------
 
-_UNRESOLVED: Any = object()
-
 
 class _BlockedCall(Waiter):
     """The waiter of a thread that is blocked in ``send``. It uses a lock, which wakes it sooner than a future."""
@@ -208,131 +206,46 @@ class _BlockedCall(Waiter):
         return not self.is_raised
 
 
-class _LazyAttribute:
-    """A descriptor that creates an attribute of a ``SendFuture`` at its first use, and is then shadowed by it."""
+class SendFuture(CallFuture[T], LazyWaiter):
+    """The future of ``send_nowait``. While nobody listens, it reads its outcome from its batch's receipt.
 
-    def __set_name__(self, owner: type, name: str) -> None:
-        self._name = name
-
-    def __get__(self, future: "SendFuture[Any] | None", owner: type | None = None) -> Any:
-        if future is None:
-            return self
-        future._observe()
-        return vars(future)[self._name]
-
-
-class SendFuture(Future[T], LazyWaiter):
-    """A ``concurrent.futures.Future`` whose condition and lists exist only once somebody uses them.
-
-    Creating them costs several times as much as the rest of a send, and most futures are never used. The event loop
-    stores ``_outcome`` or ``_receipt``, and then reads ``_notify``. An observer stores ``_notify``, and then reads the
-    other two. So at least one of the two threads publishes the outcome in the ``Future``, holding its condition.
+    The event loop stores ``_receipt``, and then reads ``_listeners``. A caller does so in the opposite order.
     """
 
-    _outcome: Any = _UNRESOLVED  # the result or the exception
     _receipt: Receipt | None = None
     _index = 0
-    _notify: Any = None  # publishes the outcome of a future that was observed while it was pending
-    _is_cancelled = False  # the loop must not use the condition, which under gevent belongs to the caller's thread
-
-    _condition: Any = _LazyAttribute()
-    _state: Any = _LazyAttribute()
-    _result: Any = _LazyAttribute()
-    _exception: Any = _LazyAttribute()
-    _waiters: Any = _LazyAttribute()
-    _done_callbacks: Any = _LazyAttribute()
 
     def __init__(self, handover: Handover) -> None:
         self._handover = handover
 
     def settle(self, outcome: object) -> None:
-        self._outcome = outcome
         if self._receipt is None:
             self._handover.resolved += self.record_count
-        if self._notify is not None:
-            self._notify(self)
+        super().settle(outcome)
 
     def link(self, receipt: Receipt, index: int) -> None:
         self._index = index
         self._receipt = receipt
         if receipt.on_complete is None:
             receipt.on_complete = self._handover.note_resolved
-        if self._notify is not None:
+        if self._listeners is not None:
             receipt.watch(self, index)
 
+    def is_abandoned(self) -> bool:
+        return self._decided is CANCELLED
+
     def _current_outcome(self) -> Any:
-        if self._outcome is _UNRESOLVED and self._receipt is not None:
-            return self._receipt.outcome(self._index, _UNRESOLVED)
+        if self._outcome is UNRESOLVED and self._receipt is not None:
+            return self._receipt.outcome(self._index, UNRESOLVED)
         return self._outcome
 
-    def is_abandoned(self) -> bool:
-        return self._is_cancelled
+    def _note_observed(self) -> None:
+        if self._receipt is not None:
+            self._receipt.watch(self, self._index)
 
-    def _observe(self) -> None:
-        attributes = vars(self)
-        condition = attributes.get("_creating") or attributes.setdefault("_creating", threading.Condition())
-        with condition:
-            if "_condition" in attributes:
-                return
-            if self._current_outcome() is _UNRESOLVED:
-                self._notify = in_callers_thread(SendFuture._publish)
-                if self._receipt is not None:
-                    self._receipt.watch(self, self._index)
-            outcome = self._current_outcome()
-            is_error = isinstance(outcome, BaseException)
-            self._result = None if is_error or outcome is _UNRESOLVED else outcome
-            self._exception = outcome if is_error else None
-            self._waiters, self._done_callbacks = [], []
-            self._state = _base.PENDING if outcome is _UNRESOLVED else _base.FINISHED
-            self._condition = condition
-        if outcome is not _UNRESOLVED and self._notify is not None:
-            self._notify(self)  # the loop may have missed it, and under gevent it holds a timer
+    def _note_awaited(self) -> None:
+        self._handover.refuse_in_loop()
+        self._handover.note_awaited()
 
-    def _publish(self) -> None:
-        with self._condition:
-            if self._state != _base.PENDING:
-                return
-            self._state = _base.RUNNING  # so that ``cancel`` is too late
-        if isinstance(self._outcome, BaseException):
-            self.set_exception(self._outcome)
-        else:
-            self.set_result(self._outcome)
-
-    def done(self) -> bool:
-        is_resolved = self._current_outcome() is not _UNRESOLVED
-        return is_resolved if self._notify is None else super().done()
-
-    def result(self, timeout: float | None = None) -> T:
-        """Wait for the result and return it. Raises the error of the record, CancelledError or TimeoutError."""
-        outcome: T = self._current_outcome()
-        if outcome is _UNRESOLVED:
-            self._note_awaited(timeout)
-        elif self._notify is None and not isinstance(outcome, BaseException):
-            return outcome
-        return super().result(timeout)
-
-    def exception(self, timeout: float | None = None) -> BaseException | None:
-        """Wait for the outcome, and return the error or None. Raises CancelledError or TimeoutError."""
-        outcome = self._current_outcome()
-        if outcome is _UNRESOLVED:
-            self._note_awaited(timeout)
-        elif self._notify is None:
-            return outcome if isinstance(outcome, BaseException) else None
-        return super().exception(timeout)
-
-    def _note_awaited(self, timeout: float | None) -> None:
-        if timeout != 0 and not self._is_cancelled:
-            self._handover.refuse_in_loop()
-            self._handover.note_awaited()
-
-    def cancel(self) -> bool:
-        """Stop waiting for the outcome. The record may still be sent, and its failure is then logged."""
-        if not super().cancel():
-            return False
-        with self._condition:
-            is_first = not self._is_cancelled
-            self._is_cancelled = True
-        if is_first:
-            self.set_running_or_notify_cancel()  # wakes ``wait`` and ``as_completed``
-            self._handover.note_cancelled()
-        return True
+    def _note_cancelled(self) -> None:
+        self._handover.note_cancelled()

@@ -1,5 +1,8 @@
 """The threads of the blocking SDK: one for a client's event loop, and one for each consumer with callbacks.
 
+Ctrl-C may end a caller at any point, and a signal handler may call the SDK at any point. So the event loop waits for no
+lock that a caller takes (futures.py, deferred_logs.py), and a call relies on no other call to wake or to start it.
+
 Decision 0013 lists all threads of the SDK.
 """
 
@@ -14,6 +17,7 @@ import os
 import sys
 import threading
 import weakref
+from _thread import RLock
 from collections.abc import Awaitable, Callable, Coroutine
 from concurrent.futures import Future
 from contextlib import suppress
@@ -21,8 +25,10 @@ from types import FrameType
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ..errors import OttlaError
-from ..native_threads import SimpleQueue, calling_thread, in_callers_thread, native_lock, new_event_loop, start_thread
+from ..native_threads import SimpleQueue, calling_thread, native_lock, new_event_loop, start_bare_thread, start_thread
 from ..signals import flush_at_sigterm
+from .deferred_logs import defer_logs, to_stderr, wait_for_logs
+from .futures import CANCELLED, CallFuture
 
 log = logging.getLogger("ottla.client")
 
@@ -46,7 +52,9 @@ class LoopThread:
         self._loop: asyncio.AbstractEventLoop | None = None
         self._join: Callable[[float], object] | None = None
         self.stopped = False
-        self._starting = native_lock()
+        self._starting = RLock()  # taken by callers; a signal handler's own thread may hold it
+        self._creating = native_lock()  # taken by the threads that they start
+        self._calls: set[_LoopCall[Any]] = set()  # the unfinished ones
         self.due: dict[Callable[[], None], None] = {}
         """The functions that ``call_once`` has scheduled. A lookup here tells any thread that a call will follow."""
         _instances.add(self)
@@ -62,12 +70,15 @@ class LoopThread:
         Raises what the coroutine raises, TimeoutError, and OTTLA-BLOCKING-IN-LOOP if the caller is a coroutine.
         """
         self.check_caller()
-        future = self.begin(make)
+        call = _LoopCall(make)
         try:
-            return future.result(timeout_s)
+            self._submit(call)
+            return call.result(timeout_s)
         except BaseException:
-            future.cancel()
+            call.cancel()
             raise
+        finally:
+            wait_for_logs()
 
     def is_caller(self) -> bool:
         """Whether the current code runs inside this event loop, as a future's callback does."""
@@ -80,8 +91,18 @@ class LoopThread:
 
     def begin(self, make: Callable[[], Awaitable[T]]) -> "Future[T]":
         """Start a coroutine in the loop, and return its future. Coroutines start in the order of the calls."""
-        loop = self._started()
-        return _submit(loop, _on_behalf_of(threading.current_thread(), make), self._call_due)
+        call = _LoopCall(make)
+        self._submit(call)
+        return call
+
+    def _submit(self, call: "_LoopCall[Any]") -> None:
+        call.loop = self._started()
+        self._calls.add(call)
+        self.call_soon(functools.partial(self._begin_call, call))
+
+    def _begin_call(self, call: "_LoopCall[Any]") -> None:
+        self._call_due()
+        call.begin(self._calls.discard)
 
     def call(self, function: Callable[[], T]) -> T:
         """Call a function in the loop's thread and wait for its result."""
@@ -114,15 +135,24 @@ class LoopThread:
             self.run(make)
 
     def call_soon(self, function: Callable[[], object]) -> None:
-        self._started().call_soon_threadsafe(function)
+        loop = self._loop or self._started()
+        try:
+            loop.call_soon_threadsafe(function)
+        except RuntimeError:
+            if not loop.is_closed():
+                raise
+            raise OttlaError(CLOSED, code="OTTLA-CLOSED") from None
 
     def call_once(self, function: Callable[[], None]) -> None:
-        """Run ``function`` in the loop before any coroutine that is submitted later. It must not be in ``due`` yet."""
+        """Run ``function`` in the loop before any coroutine that is submitted later, once for all calls until then."""
         try:
             self.due[function] = None
-            self._started().call_soon_threadsafe(self._call_due)
-        except BaseException:  # after Ctrl-C, later calls must wake the loop again
-            self.due.pop(function, None)
+            self.call_soon(self._call_due)
+        except BaseException:
+            try:
+                self.call_soon(self._call_due)  # after Ctrl-C, since other callers may have seen it in ``due``
+            except Exception:
+                self.due.pop(function, None)
             raise
 
     def _call_due(self) -> None:
@@ -131,26 +161,37 @@ class LoopThread:
             function()
 
     def _started(self) -> asyncio.AbstractEventLoop:
-        if (loop := self._loop) is not None:  # without the lock, which a signal handler's own thread may hold
-            return loop
-        with self._starting:
+        while (loop := self._loop) is None:
             if self.stopped:
                 raise _created_before_fork() if self._lost_by_fork else OttlaError(CLOSED, code="OTTLA-CLOSED")
-            if self._loop is None:
-                self._loop = self._start()
-            return self._loop
-
-    def _start(self) -> asyncio.AbstractEventLoop:
-        created: SimpleQueue[asyncio.AbstractEventLoop | Exception] = SimpleQueue()
-        self._join = start_thread(functools.partial(_run_loop, created.put), "ottla-client")
-        if isinstance(loop := created.get(), Exception):
-            raise loop
-        _watch_exit(os.getpid())
+            _watch_exit(os.getpid())
+            failure: SimpleQueue[Exception | None] = SimpleQueue()
+            with self._starting:
+                start_bare_thread(functools.partial(self._start, failure.put))
+                if (error := failure.get()) is not None:
+                    raise error
         return loop
+
+    def _start(self, report: Callable[[Exception | None], None]) -> None:
+        """Start the loop unless it runs. This has a thread of its own, where no signal handler can interrupt it."""
+        created: SimpleQueue[asyncio.AbstractEventLoop | Exception] = SimpleQueue()
+        try:
+            with self._creating:
+                if self._loop is None and not self.stopped:
+                    self._join = start_thread(functools.partial(_run_loop, created.put, self._calls), "ottla-client")
+                    if isinstance(loop := created.get(), Exception):
+                        raise loop
+                    self._loop = loop
+            if self.stopped:
+                self.stop()
+        except Exception as error:
+            report(error)
+        else:
+            report(None)
 
     def lose_thread(self) -> None:
         """Handle a fork in the child, which has no copy of the thread: a loop that was running counts as stopped."""
-        self._starting = native_lock()  # another thread may have held the old one
+        self._starting, self._creating = RLock(), native_lock()  # other threads may have held the old ones
         self.due.clear()
         if self._loop is not None:
             self.stopped = self._lost_by_fork = True
@@ -161,12 +202,13 @@ class LoopThread:
 
     def stop(self) -> None:
         """End the loop and its thread. Idempotent."""
-        with self._starting:
-            self.stopped = True
-            loop, self._loop = self._loop, None
+        self.stopped = True
+        loop, self._loop = self._loop, None
         if loop is not None and self._join is not None:
-            loop.call_soon_threadsafe(self._stop_loop, loop)
+            with suppress(RuntimeError):  # another call has stopped it
+                loop.call_soon_threadsafe(self._stop_loop, loop)
             self._join(STOP_TIMEOUT_S)
+            wait_for_logs()
 
     def _stop_loop(self, loop: asyncio.AbstractEventLoop) -> None:
         loop.stop()
@@ -175,7 +217,8 @@ class LoopThread:
             mirror._before_stop()
 
 
-def _run_loop(publish: Callable[[asyncio.AbstractEventLoop | Exception], None]) -> None:
+def _run_loop(publish: Callable[[asyncio.AbstractEventLoop | Exception], None], calls: "set[_LoopCall[Any]]") -> None:
+    defer_logs()
     try:
         loop = new_event_loop()  # in this thread, because gevent binds a selector to the thread that creates it
     except Exception as error:
@@ -194,42 +237,33 @@ def _run_loop(publish: Callable[[asyncio.AbstractEventLoop | Exception], None]) 
             transport.abort()
         loop.run_until_complete(loop.shutdown_asyncgens())
         loop.close()
+        for call in calls.copy():
+            call.settle(OttlaError(CLOSED, code="OTTLA-CLOSED"))
 
 
-def _submit(loop: asyncio.AbstractEventLoop, work: Coroutine[Any, Any, T], first: Callable[[], None]) -> "Future[T]":
-    """Schedule ``first()`` and then the coroutine ``work`` in the loop, and return a future of the result.
+class _LoopCall(CallFuture[T]):
+    """The future of the coroutine ``make()``. Cancelling it cancels the task."""
 
-    Unlike the future of ``run_coroutine_threadsafe``, this one can wake a waiting gevent greenlet.
-    """
-    future: Future[T] = Future()
-    task: asyncio.Task[T] | None = None
+    loop: asyncio.AbstractEventLoop | None = None
+    _task: "asyncio.Task[T] | None" = None
 
-    def begin(finish: Callable[[Any], object]) -> None:
-        nonlocal task
-        first()
-        task = loop.create_task(work)
-        task.add_done_callback(finish)
+    def __init__(self, make: Callable[[], Awaitable[T]]) -> None:
+        self._work = [(threading.current_thread(), make)]  # emptied, so that the future keeps no consumer alive
 
-    def pass_on_cancellation(done: "Future[T]") -> None:
-        if done.cancelled():
+    def begin(self, on_done: "Callable[[_LoopCall[T]], None]") -> None:
+        def finish(task: "asyncio.Task[T]") -> None:
+            on_done(self)
+            error = CANCELLED if task.cancelled() else task.exception()
+            self.settle(task.result() if error is None else error)
+
+        assert self.loop is not None
+        self._task = self.loop.create_task(_on_behalf_of(*self._work.pop()))
+        self._task.add_done_callback(finish)
+
+    def _note_cancelled(self) -> None:
+        if self.loop is not None:
             with suppress(RuntimeError):  # the loop is closed
-                loop.call_soon_threadsafe(lambda: task and task.cancel())
-
-    future.add_done_callback(pass_on_cancellation)
-    loop.call_soon_threadsafe(begin, in_callers_thread(functools.partial(_resolve, future)))
-    return future
-
-
-def _resolve(future: "Future[T]", task: "asyncio.Task[T]") -> None:
-    error = None if task.cancelled() else task.exception()
-    if task.cancelled():
-        future.cancel()
-    if not future.set_running_or_notify_cancel():
-        return
-    if error is None:
-        future.set_result(task.result())
-    else:
-        future.set_exception(error)
+                self.loop.call_soon_threadsafe(lambda: self._task and self._task.cancel())
 
 
 async def _on_behalf_of(caller: threading.Thread, make: Callable[[], Awaitable[T]]) -> T:
@@ -271,6 +305,7 @@ def flush_if_terminated() -> None:
 
 
 def _before_exit() -> None:
+    wait_for_logs()
     for background in list(_instances):
         for mirror in [] if background.loop is None else list(background.mirrors):
             mirror._before_exit()
@@ -285,14 +320,7 @@ def _after_exit_handlers() -> None:
     """Flush the records that the program's exit handlers have sent, if they were registered after this one."""
     _before_exit()
     has_exited.append(True)
-    log.addFilter(_to_stderr)
-
-
-def _to_stderr(record: logging.LogRecord) -> bool:
-    """A log filter that diverts records to stderr, since ``logging.shutdown`` may hold the lock of a log handler."""
-    if logging.lastResort is not None and record.levelno >= logging.lastResort.level:
-        logging.lastResort.emit(record)
-    return False
+    log.addFilter(to_stderr)  # the process may end before another thread has called the handlers
 
 
 def _created_before_fork() -> OttlaError:
@@ -317,7 +345,6 @@ class CallbackThread:
         self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._thread: threading.Thread | None = None
         self._join: Callable[[float], object] | None = None
-        self._starting = native_lock()
         self._stopped = False
         self._turn: asyncio.Lock | None = None
         self._running: asyncio.Future[_Outcome] | None = None  # the current call, even if its caller was cancelled
@@ -366,12 +393,11 @@ class CallbackThread:
         running.set_result(outcome)
 
     def _put(self, work: Callable[[], None]) -> None:
-        with self._starting:
-            if self._stopped:
-                raise OttlaError("the consumer is closed.", code="OTTLA-CLOSED")
-            if self._join is None:
-                self._join = start_thread(self._run, "ottla-callbacks")
+        if not self._stopped:
+            self._join = self._join or start_thread(self._run, "ottla-callbacks")
             self._calls.put(work)
+        if self._stopped:  # also if it was stopped meanwhile, since the thread may end before this work
+            raise OttlaError("the consumer is closed.", code="OTTLA-CLOSED")
 
     def _run(self) -> None:
         self._thread = threading.current_thread()
@@ -389,13 +415,10 @@ class CallbackThread:
 
     def stop(self) -> None:
         """End the thread. Waits for its end only if no callback is running. Idempotent."""
-        with self._starting:
-            join = None if self._stopped else self._join
-            self._stopped = True
-        if join is not None:
-            self._calls.put(None)
-            if self._running is None:
-                join(STOP_TIMEOUT_S)
+        was_stopped, self._stopped = self._stopped, True
+        self._calls.put(None)
+        if not was_stopped and self._join is not None and self._running is None:
+            self._join(STOP_TIMEOUT_S)
 
 
 _Outcome = tuple[Any, Exception | None]

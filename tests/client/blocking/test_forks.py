@@ -162,7 +162,7 @@ STARTING = """
 import os, signal, sys
 import ottla.client.sync as ottla
 client = ottla.connect(sys.argv[1])
-client._background._starting.acquire()  # as another thread does at the client's first call
+client._background._creating.acquire()  # as another thread does at the client's first call
 if child := os.fork():
     sys.exit(os.waitstatus_to_exitcode(os.waitpid(child, 0)[1]))
 signal.alarm(50)

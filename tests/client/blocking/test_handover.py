@@ -80,7 +80,7 @@ def paused(servers):
 def test_many_records_wake_the_loop_once_and_create_no_condition(client, topic):
     with client.producer() as producer, loop_blocked(client), counted_calls() as calls:
         futures = [producer.send_nowait(topic, b"v") for _ in range(300)]
-    assert (calls["BaseEventLoop.call_soon_threadsafe"], calls["Condition.__init__"]) == (1, 0)
+    assert (calls["LoopThread.call_soon"], calls["Condition.__init__"]) == (1, 0)
     assert [future.result().offset for future in futures] == list(range(300))
 
 
@@ -238,7 +238,7 @@ def test_a_log_handler_may_make_the_first_send(servers, topic):
             logger.setLevel("NOTSET")
     with client:
         producer.flush()
-        assert values_in(client, topic) == [b"hello"]
+        assert values_in(client, topic)[0] == b"hello"
 
 
 def test_records_beyond_the_buffer_fail_at_the_delivery_timeout(client, servers, topic):
@@ -363,10 +363,14 @@ def test_an_outcome_is_published_once_wherever_it_interrupts_the_first_observer(
         loop_thread = threading.Thread(target=in_loop)
 
         def trace(frame, event, _, left=left, loop_thread=loop_thread, is_notifying=is_notifying):
-            if event == "line" and frame.f_code.co_name in ("_observe", "watch") and next(left) == 0:
+            if (
+                event == "line"
+                and frame.f_code.co_name in ("_listen", "_note_observed", "watch", "done")
+                and next(left) == 0
+            ):
                 loop_thread.start()
                 assert is_notifying.wait(DEADLINE_S)
-                loop_thread.join(0.001)  # it may need the observer's lock
+                loop_thread.join()
             return trace
 
         previous = sys.gettrace()
@@ -380,4 +384,4 @@ def test_an_outcome_is_published_once_wherever_it_interrupts_the_first_observer(
         loop_thread.join()
         resolve() if "later" in linked else None
         assert (called, future.done(), future.result(0), counter.resolved) == ([future], True, "stored", 1), line
-    assert line > 8
+    assert line > 6

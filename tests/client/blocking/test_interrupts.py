@@ -35,7 +35,7 @@ def test_the_frames_in_which_the_sdk_waits_are_hidden(servers: LocalCluster, kin
             reader.run(print)
 
     def waits(names: list[str]) -> bool:
-        return names[names.index("program") + 1 :][:1] == ["run"] and names[-1] == "wait"
+        return names[names.index("program") + 1 :][:1] == ["run"] and names[-1] == "_wait"
 
     def press_ctrl_c() -> None:
         wait_until(lambda: [frame.name for frame in traceback.extract_stack(sys._current_frames()[main])], accept=waits)
