@@ -158,9 +158,8 @@ class SteadyClock(SystemClock):
         monotonic = staticmethod(partial(time.clock_gettime, time.CLOCK_MONOTONIC))  # a send reads it seven times
 
 
-def new_event_loop() -> asyncio.AbstractEventLoop:
-    """Create and install an event loop for the calling thread, which must have been started by ``start_thread``."""
-    loop = asyncio.new_event_loop()
+def install_event_loop(loop: asyncio.AbstractEventLoop) -> asyncio.AbstractEventLoop:
+    """Make a new event loop that of the calling thread, which must have been started by ``start_thread``."""
     if isinstance(loop, asyncio.BaseEventLoop):  # uvloop has a clock of its own
         loop.time = SteadyClock().monotonic  # type: ignore[method-assign]
     loop.set_default_executor(_ThreadPerCall())

@@ -23,7 +23,7 @@ from .interrupts import hide_sdk_frames
 from .keys import NO_CONDITIONS, After, KeyCalls, conditional_batch
 from .metrics import ProducerCounters, ProducerMetrics
 from .produce.accumulator import Accumulator, DeliveryProgress, SharedResult
-from .produce.appender import Appender, PendingBatch, header_list, set_result
+from .produce.appender import Appender, OpenBatches, PendingBatch, header_list, set_result
 from .produce.encoding import (
     EncodedColumns,
     HeadersLike,
@@ -508,12 +508,14 @@ class Producer(SendsColumns[K, V]):
             self._stage(known, record)
             return
         batch = self._placement.append(known, layout, record)
+        sender = self._started()
         if len(batch.waiters) == 1:
-            self._wake()
+            sender.wake()
         assert known.metadata is not None
         partition = None if record.key is None and record.partition is None else batch.target.partition
         limit = self._accumulator.batch_bytes(batch.target, layout.max_message_bytes)
-        self._appender.note_open(topic, known.metadata, partition, batch, limit)
+        fresh = OpenBatches(known.metadata, layout.targets, layout.max_message_bytes, sender.append)
+        self._appender.note_open(topic, fresh, partition, batch, limit)
 
     def _stage(self, topic: ProducerTopic, records: EncodedRecord | EncodedRecords) -> None:
         self._appender.forget(topic.name)
@@ -564,21 +566,21 @@ class Producer(SendsColumns[K, V]):
 
     def _take(self, records: HandedOver, *, is_awaited: bool) -> None:
         """Buffer the blocking SDK's records in order, as space allows. Errors go to each record's waiter."""
-        if is_awaited and self._sender is not None:
-            self._sender.step_after(partial(self._take_now, records, is_awaited))
-        else:
-            self._take_now(records, is_awaited)
-
-    def _take_now(self, records: HandedOver, is_awaited: bool) -> None:
-        if not self._held and not self._progress.held_back:
-            try:  # noqa: SIM105, since suppress() would slow down each call of ``send``
+        sender = self._sender if is_awaited else None
+        if sender is not None:
+            sender.postpone_wake()
+        try:
+            if not self._held and not self._progress.held_back:
                 self._buffer_all(records)
-            except BufferFull:
-                pass
+        except BufferFull:
+            pass
+        finally:
+            if sender is not None:
+                sender.send_awaited()
         if records:
             task = asyncio.create_task(self._take_later(records), name="ottla-backpressure")
             self._held[task] = records
-        if is_awaited:
+        if is_awaited and (sender is None or self._staging.held_bytes):
             self._note_awaited()
 
     async def _take_later(self, records: HandedOver) -> None:
@@ -602,7 +604,8 @@ class Producer(SendsColumns[K, V]):
         """Move the blocking SDK's ``records`` into the buffer. Invalid ones fail. After BufferFull, the rest stay."""
         while records:
             try:
-                self._started()
+                if self._sender is None or self._closing:
+                    self._started()
                 self._appender.add_all(records)
                 if records:
                     waiter, _, columns = records[0]
@@ -645,9 +648,9 @@ class Producer(SendsColumns[K, V]):
     def _on_stored(self, batch: PendingBatch, base_offset: int | None, log_append_time_ms: int | None) -> None:
         topic = self._placement.names[batch.target.topic_id]
         if batch.split is None:
+            batch.set_results(RecordMetadata, topic, base_offset, log_append_time_ms)  # first: a thread wakes slowly
             count = len(batch.waiters)
             self._count_stored(topic, batch, count, None if base_offset is None else base_offset + count)
-            batch.set_results(RecordMetadata, topic, base_offset, log_append_time_ms)
         else:
             self._report_split(topic, batch, batch.split)
         self._appender.note_resolved(topic, batch)

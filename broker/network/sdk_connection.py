@@ -346,11 +346,7 @@ class SdkConnection:
             if len(targets) > WIDE_PARTITIONS:
                 self._pause_s = NEXT_TURN_S
         if request.acks == ACKS_NONE and (keys := self._new_partitions(request)):
-            self._postponed = (
-                keys,
-                timing,
-                partial(self._begin_produce, number, correlation_id, request, body, size, timing),
-            )
+            self._postpone(keys, number, correlation_id, request, body, size, timing)
             return
         on_done: Callable[[ProduceResponse], None] = partial(self._produced, number, timing)
         if checks is not None and (mode := checks.caller.mode) != "open":
@@ -388,6 +384,18 @@ class SdkConnection:
             on_done = partial(self._respond_throttled, wait_s, number, timing, on_done)
         pending.when_done(on_done)
 
+    def _postpone(
+        self,
+        keys: list[TopicIdPartition],
+        number: int,
+        correlation_id: int,
+        request: ProduceRequest,
+        body: memoryview,
+        size: int,
+        timing: RequestTiming,
+    ) -> None:
+        self._postponed = keys, timing, lambda: self._begin_produce(number, correlation_id, request, body, size, timing)
+
     def _produce_pause_s(self, cpu_s: float, timing: RequestTiming) -> float:
         """Charge a Produce's CPU time to the request quota, and return how long to delay its response."""
         pause_s = max(self._quota.produces.pause_s, self._quota.use(REQUESTS, 100 * cpu_s))
@@ -417,7 +425,8 @@ class SdkConnection:
         self._throttle_timers.add(timer)
 
     def _appended(self, number: int, timing: RequestTiming, response: ProduceResponse) -> None:
-        self._release(*self._producing.pop(number)[2:])
+        _, _, size, total = self._producing.pop(number)
+        self._release(size, total)
         self._api.note_unacknowledged(self._source, response)
         timing.count_errors(errors_in(response))
         timing.ready_s = self._now_s()

@@ -8,15 +8,16 @@ No lock is needed: an operation on a deque or a dict is atomic. So a signal hand
 """
 
 import logging
-import threading
+import sys
 import time
+from asyncio import _get_running_loop
 from collections import deque
 from contextlib import suppress
 from itertools import repeat
 from typing import Any, TypeVar
 
 from ..errors import BufferFull, OttlaError
-from ..native_threads import SteadyClock, in_callers_thread
+from ..native_threads import SimpleQueue, SteadyClock
 from ..produce.waiters import LazyWaiter, Receipt, Waiter
 from ..producer import Encoded, HandedOver, RecordMetadata
 from .futures import CANCELLED, UNRESOLVED, CallFuture
@@ -83,24 +84,38 @@ class Handover:
 
     def send(self, record: Encoded) -> RecordMetadata:
         """Pass a record to the event loop, and block until it is acknowledged or fails. Ctrl-C cancels the wait."""
-        self._background.check_caller()
-        call = _BlockedCall()
+        if _get_running_loop() is not None:
+            self._background.check_caller()
+        call, outcomes = _BlockedCall(), _GreenletOutcome() if "gevent.monkey" in sys.modules else SimpleQueue()
+        call.settle = outcomes.put  # type: ignore[method-assign, assignment]
         try:
             self._records.append((call, *record))
             self.note_awaited()
-            call.wait()
+            outcome: RecordMetadata | BaseException = outcomes.get()
         except BaseException:
             call.is_raised = False
             self.note_cancelled()
             raise
-        if isinstance(call.outcome, BaseException):
-            raise call.outcome
-        return call.outcome
+        if isinstance(outcome, BaseException):
+            raise outcome
+        return outcome
 
     def note_awaited(self) -> None:
         """Tell the producer that a caller is waiting, so that queued records skip the linger on an idle connection."""
         self._is_awaited = True
-        self._wake()  # even if a call is due: this may be a signal handler, whose thread has yet to wake the loop
+        # Even if a call is due: this may be a signal handler, whose thread has yet to wake the loop.
+        wake_up, is_woken = self._background.wake_up, False
+        try:
+            if wake_up is not None:
+                self._due[self._take] = None
+                wake_up()
+                is_woken = True
+        except OSError as error:
+            if error.errno is None:  # a signal handler's TimeoutError
+                raise
+        finally:
+            if not is_woken:
+                self._wake()
 
     def refuse_in_loop(self) -> None:
         if self._background.is_caller():
@@ -131,15 +146,24 @@ class Handover:
         try:
             self._background.call_once(self._take)
         except Exception as error:
-            with suppress(IndexError):  # other threads may rely on this call
-                while self._background.loop is None:  # otherwise a signal handler has raised it
-                    self._records.popleft()[0].settle(error)
+            if self._background.loop is None:  # otherwise a signal handler has raised it
+                self.fail_untaken(error)  # other threads may rely on this call
             raise
+
+    def fail_untaken(self, error: Exception) -> None:
+        with suppress(IndexError):
+            while True:
+                self._records.popleft()[0].settle(error)
 
     def _take_all(self) -> None:
         is_awaited, self._is_awaited = self._is_awaited, False  # first, since callers set it after their record
         self._untaken_bytes = 0
-        records = deque(map(deque.popleft, repeat(self._records, len(self._records))))
+        queued = self._records
+        records: HandedOver = deque()
+        if len(queued) == 1:
+            records.append(queued.popleft())
+        else:
+            records.extend(map(deque.popleft, repeat(queued, len(queued))))
         self._inner._take(records, is_awaited=is_awaited)
 
     def check_backlog(self) -> None:
@@ -186,24 +210,23 @@ class Handover:
 
 
 class _BlockedCall(Waiter):
-    """The waiter of a thread that is blocked in ``send``. It uses a lock, which wakes it sooner than a future."""
+    """The waiter of a thread that is blocked in ``send``. That replaces ``settle``, to be woken without Python code."""
 
     is_raised = True
-    outcome: RecordMetadata | BaseException
-
-    def __init__(self) -> None:
-        lock = threading.Lock()
-        lock.acquire()
-        self.wait = lock.acquire
-        self._notify = in_callers_thread(type(lock).release)
-        self._lock = lock
-
-    def settle(self, outcome: Any) -> None:
-        self.outcome = outcome
-        self._notify(self._lock)
 
     def is_abandoned(self) -> bool:
         return not self.is_raised
+
+
+class _GreenletOutcome:
+    """Takes the place of a SimpleQueue for one outcome, and blocks only the calling greenlet."""
+
+    def __init__(self) -> None:
+        self._future = CallFuture[Any]()
+        self.put = self._future.settle
+
+    def get(self) -> Any:
+        return self._future._wait(None)
 
 
 class SendFuture(CallFuture[T], LazyWaiter):

@@ -31,12 +31,15 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
     """Sends records through a producer or a transaction of the asyncio SDK."""
 
     def __init__(self, inner: Any, background: LoopThread) -> None:
-        super().__init__(inner, background)
         self._handover = Handover(inner, background, self)
+        super().__init__(inner, background)
         self._encodes = inner._encoding is not None
 
     def _before_stop(self) -> None:
         self._inner._stop()
+
+    def _after_stop(self, error: Exception) -> None:
+        self._handover.fail_untaken(error)
 
     def send(
         self,

@@ -25,9 +25,17 @@ from types import FrameType
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ..errors import OttlaError
-from ..native_threads import SimpleQueue, calling_thread, native_lock, new_event_loop, start_bare_thread, start_thread
+from ..native_threads import (
+    SimpleQueue,
+    calling_thread,
+    install_event_loop,
+    native_lock,
+    start_bare_thread,
+    start_thread,
+)
 from ..signals import flush_at_sigterm
 from .deferred_logs import defer_logs, to_stderr, wait_for_logs
+from .event_loop import DirectLoop, create_loop
 from .futures import CANCELLED, CallFuture
 
 log = logging.getLogger("ottla.client")
@@ -57,6 +65,8 @@ class LoopThread:
         self._calls: set[_LoopCall[Any]] = set()  # the unfinished ones
         self.due: dict[Callable[[], None], None] = {}
         """The functions that ``call_once`` has scheduled. A lookup here tells any thread that a call will follow."""
+        self.wake_up: Callable[[], object] | None = None
+        """If the running loop has one, the fastest way to make it call the functions in ``due``. Raises OSError."""
         _instances.add(self)
 
     @property
@@ -178,10 +188,11 @@ class LoopThread:
         try:
             with self._creating:
                 if self._loop is None and not self.stopped:
-                    self._join = start_thread(functools.partial(_run_loop, created.put, self._calls), "ottla-client")
+                    self._join = start_thread(functools.partial(self._run, created.put), "ottla-client")
                     if isinstance(loop := created.get(), Exception):
                         raise loop
                     self._loop = loop
+                    self.wake_up = loop.wake_up if isinstance(loop, DirectLoop) else None
             if self.stopped:
                 self.stop()
         except Exception as error:
@@ -189,10 +200,28 @@ class LoopThread:
         else:
             report(None)
 
+    def _run(self, publish: Callable[[asyncio.AbstractEventLoop | Exception], None]) -> None:
+        defer_logs()
+        try:  # in this thread, because gevent binds a selector to the thread that creates it
+            loop = install_event_loop(create_loop(self._call_due))
+        except Exception as error:
+            publish(error)
+            return
+        publish(loop)
+        try:
+            _run_loop(loop)
+        finally:  # for calls that have raced with ``stop``
+            self.due.clear()
+            for call in self._calls.copy():
+                call.settle(OttlaError(CLOSED, code="OTTLA-CLOSED"))
+            for mirror in list(self.mirrors):
+                mirror._after_stop(OttlaError(CLOSED, code="OTTLA-CLOSED"))
+
     def lose_thread(self) -> None:
         """Handle a fork in the child, which has no copy of the thread: a loop that was running counts as stopped."""
         self._starting, self._creating = RLock(), native_lock()  # other threads may have held the old ones
         self.due.clear()
+        self.wake_up = None
         if self._loop is not None:
             self.stopped = self._lost_by_fork = True
             _inherited.append((self._loop, [mirror._inner for mirror in self.mirrors]))
@@ -202,7 +231,7 @@ class LoopThread:
 
     def stop(self) -> None:
         """End the loop and its thread. Idempotent."""
-        self.stopped = True
+        self.stopped, self.wake_up = True, None
         loop, self._loop = self._loop, None
         if loop is not None and self._join is not None:
             with suppress(RuntimeError):  # another call has stopped it
@@ -217,14 +246,7 @@ class LoopThread:
             mirror._before_stop()
 
 
-def _run_loop(publish: Callable[[asyncio.AbstractEventLoop | Exception], None], calls: "set[_LoopCall[Any]]") -> None:
-    defer_logs()
-    try:
-        loop = new_event_loop()  # in this thread, because gevent binds a selector to the thread that creates it
-    except Exception as error:
-        publish(error)
-        return
-    publish(loop)
+def _run_loop(loop: asyncio.AbstractEventLoop) -> None:
     try:
         loop.run_forever()
     finally:
@@ -237,8 +259,6 @@ def _run_loop(publish: Callable[[asyncio.AbstractEventLoop | Exception], None], 
             transport.abort()
         loop.run_until_complete(loop.shutdown_asyncgens())
         loop.close()
-        for call in calls.copy():
-            call.settle(OttlaError(CLOSED, code="OTTLA-CLOSED"))
 
 
 class _LoopCall(CallFuture[T]):

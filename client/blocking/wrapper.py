@@ -30,6 +30,9 @@ class BlockingWrapper:
     def _before_stop(self) -> None:
         """Called in the background event loop just before it stops and cancels its tasks."""
 
+    def _after_stop(self, error: Exception) -> None:
+        """Called when the event loop is closed, to fail the work that has not reached it."""
+
     def __enter__(self) -> Self:
         self._background.run(self._inner.__aenter__)
         return self

@@ -11,7 +11,7 @@ from ottla.common.durations import Duration
 from ottla.protocol.error_codes import ErrorCode
 
 from ..errors import ConfigError, RecordTooLarge, RequestFailed
-from ..produce.accumulator import smallest_batch_bytes
+from ..produce.appender import smallest_batch_bytes
 from ..produce.encoding import HeadersLike, OutgoingColumns, RecordEncoding, encode_columns
 from ..produce.options import with_delivery
 from ..produce.record_placement import MAX_MESSAGE_BYTES

@@ -34,11 +34,11 @@ import math
 from bisect import bisect_right
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from itertools import repeat
 from typing import Any, TypeVar
 
-from ottla.log.batch.batch_format import HEADER_SIZE, SEQUENCE_COUNT, Header
+from ottla.log.batch.batch_format import SEQUENCE_COUNT, Header
 from ottla.log.batch.compression import Compression
 from ottla.log.model import ProducerIdAndEpoch, TopicIdPartition
 from ottla.protocol.message import PIECE
@@ -78,26 +78,26 @@ class BatchLimits:
     grows: bool = False
 
 
-@dataclass(slots=True)
 class PartitionQueue:
     """The undelivered batches of one partition, and the state of its sequence numbers."""
 
-    target: TopicIdPartition
-    waiting: deque[PendingBatch] = field(default_factory=deque)
-    sent: list[PendingBatch] = field(default_factory=list)
-    # The batches of ``sent`` that await a response. Invariant: in_flight <= len(sent); the rest await a retry.
-    in_flight: int = 0
-    # The producer id of this partition's sequence. It may be older than ``Accumulator.identity``, since a gap in
-    # another partition does not affect it.
-    identity: ProducerIdAndEpoch | None = None
-    has_gap: bool = False  # a batch was given up, so ``identity`` must not be used for new ones
-    next_sequence: int = 0
-    next_ordinal: int = 0
-    behind_gap: range = range(0)  # the ordinals of batches that follow sequences which were certainly never stored
-    muted_until_s: float = 0.0
-    failures: int = 0  # in a row
-    acknowledged_end: int = 0  # the offset after the last acknowledged batch
-    replaces: "list[PartitionQueue]" = field(default_factory=list)  # of deleted topics with the same name
+    def __init__(self, target: TopicIdPartition) -> None:
+        self.target = target
+        self.waiting: deque[PendingBatch] = deque()
+        self.sent: list[PendingBatch] = []
+        # The batches of ``sent`` that await a response. Invariant: in_flight <= len(sent); the rest await a retry.
+        self.in_flight = 0
+        # The producer id of this partition's sequence. It may be older than ``Accumulator.identity``, since a gap in
+        # another partition does not affect it.
+        self.identity: ProducerIdAndEpoch | None = None
+        self.has_gap = False  # a batch was given up, so ``identity`` must not be used for new ones
+        self.next_sequence = 0
+        self.next_ordinal = 0
+        self.behind_gap = range(0)  # the ordinals of batches that follow sequences which were certainly never stored
+        self.muted_until_s = 0.0
+        self.failures = 0  # in a row
+        self.acknowledged_end = 0  # the offset after the last acknowledged batch
+        self.replaces: list[PartitionQueue] = []  # of deleted topics with the same name
 
     @property
     def is_empty(self) -> bool:
@@ -147,11 +147,6 @@ def _add_columns(
     batch.buffered_bytes += cost
     batch.memory.used_bytes += cost
     return end
-
-
-def smallest_batch_bytes(size: int) -> int:
-    """Return an upper bound for the size of a batch with a single record of ``size`` bytes."""
-    return HEADER_SIZE + size + FRAMING_BYTES
 
 
 # --- accumulator ------------------------------------------------------------------------------------------------------
@@ -250,7 +245,6 @@ class Accumulator:
         headers: Sequence[Header],
         timestamp_ms: int,
         waiter: object,
-        *,
         size: int,
         now_s: float,
         batch_bytes_max: int,
@@ -337,7 +331,7 @@ class Accumulator:
         return at_s
 
     def drain(
-        self, now_s: float, max_bytes: int, targets: Iterable[TopicIdPartition], *, is_idle: bool = False
+        self, now_s: float, max_bytes: int, targets: Iterable[TopicIdPartition], is_idle: bool = False
     ) -> list[PendingBatch]:
         """Return the next ready batch of each of these partitions, up to ``max_bytes`` in total, or one larger batch.
 
@@ -349,7 +343,8 @@ class Accumulator:
         free_bytes = max_bytes
         for target in targets:
             queue = self._unfinished.get(target)
-            if queue is None or (batch := self._next(queue, now_s, is_idle)) is None:
+            batch = None if queue is None else self._next(queue, now_s, is_idle)
+            if queue is None or batch is None:
                 continue
             # The first batch is always taken, or one above ``max_bytes`` would never be sent.
             if taken and (batch.size_bytes > free_bytes or len(taken) == PIECE):
@@ -410,7 +405,7 @@ class Accumulator:
     def _number(self, queue: PartitionQueue, batch: PendingBatch) -> None:
         identity = self._identity_for(queue)
         assert identity is not None
-        if queue.identity != identity:
+        if queue.identity is not identity and queue.identity != identity:
             queue.identity, queue.next_sequence, queue.has_gap = identity, 0, False
         batch.identity, batch.sequence = identity, queue.next_sequence
         queue.next_sequence = (queue.next_sequence + batch.record_count) % SEQUENCE_COUNT
@@ -657,13 +652,17 @@ class DeliveryProgress:
 
     def __init__(self) -> None:
         self._changed = asyncio.Event()
+        self._is_awaited = False
         self._turn = asyncio.Lock()
         self.held_back = 0  # the calls that wait for space in the buffer
 
     def note(self) -> None:
-        self._changed.set()
+        if self._is_awaited:
+            self._is_awaited = False
+            self._changed.set()
 
     async def wait(self) -> None:
+        self._is_awaited = True
         self._changed.clear()
         await self._changed.wait()
 

@@ -11,6 +11,7 @@ cpdef encode_with(codec, value, what, topic)
 cpdef tuple header_list(headers)
 cpdef i64 content_size(content, what) except -1
 cpdef i64 header_size(name, content) except -1
+cpdef i64 smallest_batch_bytes(i64 size) except -1
 
 cpdef _result(kind, topic, partition, base_offset, log_append_time_ms, list times, i64 index)
 cpdef set_result(waiter, result)
@@ -49,12 +50,16 @@ cdef class PendingBatch:
     cpdef add(self, key, value, headers, timestamp_ms, waiter, i64 size)
     @cython.locals(index=i64, times=list)
     cpdef set_results(self, kind, topic, base_offset, log_append_time_ms)
+    # also for each batch: encoded
 
 
 @cython.final
 cdef class OpenBatches:
     cdef dict batches
-    cdef object metadata, partition_count
+    cdef tuple targets
+    cdef object append, batch_bytes_max, metadata, partition_count
+
+    cdef bint accepts(self, partition, i64 size) except -1
 
 
 @cython.final
@@ -73,6 +78,6 @@ cdef class Appender:
     cdef _link(self, waiter, PendingBatch batch)
     cdef _partition(self, key, count)
     @cython.locals(known=OpenBatches)
-    cpdef note_open(self, topic, metadata, partition, batch, limit)
+    cpdef note_open(self, topic, OpenBatches fresh, partition, batch, limit)
     @cython.locals(known=OpenBatches)
     cpdef note_resolved(self, topic, batch)

@@ -1,6 +1,6 @@
 """What a producer does for each record: encode and check it, hash its key, add it to a batch, and resolve its future.
 
-This is the only compiled module in client/. Whatever happens once per batch is in accumulator.py and
+This module is compiled, as are accumulator.py and sender.py. Whatever happens once per batch is in accumulator.py and
 record_placement.py. ``Appender`` adds a record to a cached batch with space, or else calls those modules. They tell
 it which batch the record has joined, and it caches that batch for the partition's next records.
 
@@ -125,6 +125,11 @@ SHORT_FRAMING_BYTES = 14
 SHORT_BYTES, SHORT_MS = 8_000, 8_000
 SPAN_MS_MAX = 10**14
 """Timestamps further apart get separate batches: one may be in microseconds, for which brokers refuse its batch."""
+
+
+def smallest_batch_bytes(size: int) -> int:
+    """Return an upper bound for the size of a batch with a single record of ``size`` bytes."""
+    return HEADER_SIZE + size + FRAMING_BYTES
 
 
 class BufferMemory:
@@ -303,14 +308,28 @@ class OpenBatches:
     """A cache of one topic's open batches. It is valid only while ``metadata`` is the topic's current metadata.
 
     ``batches`` maps a partition to its open batch and size limit. The entry None is for records without a key.
+    ``append`` is ``Sender.append``, which takes one of the ``targets`` and ``batch_bytes_max``.
     """
 
-    __slots__ = ("batches", "metadata", "partition_count")
+    __slots__ = ("append", "batch_bytes_max", "batches", "metadata", "partition_count", "targets")
 
-    def __init__(self, metadata: TopicMetadata) -> None:
+    def __init__(
+        self,
+        metadata: TopicMetadata,
+        targets: tuple[TopicIdPartition, ...],
+        batch_bytes_max: int,
+        append: Callable[..., tuple[PendingBatch, int]],
+    ) -> None:
         self.metadata = metadata
+        self.targets = targets
+        self.batch_bytes_max = batch_bytes_max
+        self.append = append
         self.partition_count = len(metadata.partitions)
         self.batches: dict[int | None, tuple[PendingBatch, int]] = {}
+
+    def accepts(self, partition: int, size: int) -> bool:
+        """Whether a record may start a batch without the checks of the slow path."""
+        return 0 <= partition < self.partition_count and smallest_batch_bytes(size) <= self.batch_bytes_max
 
 
 _thread_id = _thread.get_ident
@@ -331,7 +350,7 @@ class Appender:
     """Adds a producer's encoded records to its open batches.
 
     ``start`` returns the producer's event loop, or raises if the caller may not send. ``place`` is the slow path,
-    called for a record that fits no open batch. A ``partitioner`` of None means the default one.
+    called for a record that the cache cannot place. A ``partitioner`` of None means the default one.
     """
 
     def __init__(
@@ -422,6 +441,8 @@ class Appender:
                 partition = self._partition(key, known.partition_count)
             if (found := known.batches.get(partition)) is not None:
                 batch, limit = found
+        else:
+            known = None
         if batch is not None and not batch.is_closed and batch.fits(size, limit) and batch.is_near(timestamp_ms):
             if waiter is None or isinstance(waiter, LazyWaiter):
                 batch.add(key, value, fields, timestamp_ms, UNOBSERVED, size)
@@ -431,7 +452,12 @@ class Appender:
         else:
             if waiter is None:
                 waiter = Future(loop=self._loop)
-            self._place(topic, key, value, fields, partition, timestamp_ms, size, waiter)
+            if known is not None and partition is not None and known.accepts(partition, size):
+                known.batches[partition] = known.append(
+                    known.targets[partition], key, value, fields, timestamp_ms, waiter, size, known.batch_bytes_max
+                )
+            else:
+                self._place(topic, key, value, fields, partition, timestamp_ms, size, waiter)
         tally = self._tally
         tally.sent += 1
         tally.sent_bytes += size
@@ -466,13 +492,14 @@ class Appender:
     def _partition(self, key: bytes, count: int) -> int:
         return key_partition(key, count) if self._partitioner is None else as_integer(self._partitioner(key, count))
 
-    def note_open(
-        self, topic: str, metadata: TopicMetadata, partition: int | None, batch: PendingBatch, limit: int
-    ) -> None:
-        """Cache ``batch`` as the partition's open batch, which later records join until it has ``limit`` bytes."""
+    def note_open(self, topic: str, fresh: OpenBatches, partition: int | None, batch: PendingBatch, limit: int) -> None:
+        """Cache ``batch`` as the partition's open batch, which later records join until it has ``limit`` bytes.
+
+        ``fresh`` becomes the topic's cache unless that has the same metadata.
+        """
         known = self._topics.get(topic)
-        if known is None or known.metadata is not metadata:
-            known = self._topics[topic] = OpenBatches(metadata)
+        if known is None or known.metadata is not fresh.metadata:
+            known = self._topics[topic] = fresh
         known.batches[partition] = batch, limit
 
     def note_resolved(self, topic: str, batch: PendingBatch) -> None:

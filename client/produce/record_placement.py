@@ -22,9 +22,8 @@ from .accumulator import (
     DeliveryProgress,
     SendWaiter,
     SharedResult,
-    smallest_batch_bytes,
 )
-from .appender import RECORD_OVERHEAD_BYTES, PendingBatch
+from .appender import RECORD_OVERHEAD_BYTES, PendingBatch, smallest_batch_bytes
 from .encoding import EncodedColumns
 from .failures import FailureReporter
 from .options import ProducerOptions

@@ -24,12 +24,11 @@ batch is resolved in the end, also after an unexpected exception or ``close``, s
 import asyncio
 import logging
 import math
-from collections import defaultdict
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Sequence
 from copy import copy
-from dataclasses import dataclass
 from functools import partial
 
+from ottla.log.batch.batch_format import Header
 from ottla.log.errors import StorageFull
 from ottla.log.model import BrokerId, ProducerIdAndEpoch, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
@@ -86,18 +85,19 @@ _NEVER_STORED = frozenset(
     }
 )
 """Retriable errors from before the append. After any other failure the batch may or may not be stored."""
+_NO_ERROR = ErrorCode.NONE
 _GAP = frozenset({ErrorCode.OUT_OF_ORDER_SEQUENCE_NUMBER, ErrorCode.UNKNOWN_PRODUCER_ID})
 
 
-@dataclass(eq=False, slots=True)
 class InFlightRequest:
     """A Produce request whose batches have no outcome yet."""
 
-    broker: BrokerId
-    connection: Connection
-    batches: list[PendingBatch]
-    overdue_s: float  # when a task starts to watch it; infinity if none is needed, or one does
-    watching: asyncio.Task[None] | None = None  # that task
+    def __init__(self, broker: BrokerId, connection: Connection, batches: list[PendingBatch], overdue_s: float) -> None:
+        self.broker = broker
+        self.connection = connection
+        self.batches = batches
+        self.overdue_s = overdue_s  # when a task starts to watch it; infinity if none is needed, or one does
+        self.watching: asyncio.Task[None] | None = None  # that task
 
 
 class Sender:
@@ -140,7 +140,7 @@ class Sender:
         self._transaction = transaction
         self._problems: dict[TopicIdPartition, str] = {}  # the last error of each partition that is retried
         self._logged = False  # whether one of them was logged
-        self._requests: defaultdict[BrokerId, list[InFlightRequest]] = defaultdict(list)
+        self._requests: dict[BrokerId, list[InFlightRequest]] = {}
         self._connections: dict[BrokerId, Connection | None] = {}  # saves the lookup by address
         self.waiting_callers = 0
         self._loop = asyncio.get_running_loop()
@@ -166,13 +166,32 @@ class Sender:
             self._scheduled = True
             self._loop.call_soon(self._step)
 
-    def step_after(self, buffer: Callable[[], None]) -> None:
-        """Call ``buffer``, which adds records, then send the ready batches without waiting for the event loop."""
+    def postpone_wake(self) -> None:
+        """Make ``wake`` do nothing until ``send_awaited``, which must follow before the event loop runs."""
         self._scheduled = True
-        try:
-            buffer()
-        finally:
-            self._step()
+
+    def send_awaited(self) -> None:
+        """Mark all batches as awaited, and send the ready ones without waiting for the event loop."""
+        self._accumulator.note_awaited()
+        self._step()
+
+    def append(
+        self,
+        target: TopicIdPartition,
+        key: bytes | None,
+        value: bytes | None,
+        headers: Sequence[Header],
+        timestamp_ms: int,
+        waiter: object,
+        size: int,
+        batch_bytes_max: int,
+    ) -> tuple[PendingBatch, int]:
+        """Buffer a record as ``Accumulator.append`` does, and wake up. Returns its batch, and the limit of that."""
+        accumulator, now_s = self._accumulator, self._cluster.clock.monotonic()
+        batch = accumulator.append(target, key, value, headers, timestamp_ms, waiter, size, now_s, batch_bytes_max)
+        if not self._scheduled and len(batch.waiters) == 1:
+            self.wake()
+        return batch, accumulator.batch_bytes(target, batch_bytes_max)
 
     def _step(self) -> None:
         self._scheduled = False
@@ -292,7 +311,7 @@ class Sender:
     # --- sending -----------------------------------------------------------------------------------------------------
 
     def _send_to(self, broker: BrokerId, targets: list[TopicIdPartition], now_s: float, is_busy: bool) -> None:
-        requests = self._requests[broker]
+        requests = self._requests.setdefault(broker, [])
         connection = self._connections.get(broker)
         if connection is None or not connection.usable:
             connection = self._connections[broker] = self._cluster.open_connection(broker)
@@ -351,9 +370,9 @@ class Sender:
         return ProduceRequest(
             self._acks,
             int(self._request_timeout_s * 1000),
-            tuple([ProducePartition(*batch.target, len(part)) for batch, part in zip(batches, parts, strict=True)]),
-            transactional_id="" if transaction is None else transaction.transactional_id,
-            begins=transaction is not None,
+            tuple([ProducePartition(*batch.target, len(parts[index])) for index, batch in enumerate(batches)]),
+            "" if transaction is None else transaction.transactional_id,
+            transaction is not None,
         )
 
     async def _write_without_acks(self, request: InFlightRequest, message: ProduceRequest, parts: list[bytes]) -> None:
@@ -423,8 +442,9 @@ class Sender:
         self, broker: BrokerId, batches: list[PendingBatch], results: tuple[ProduceResult, ...]
     ) -> None:
         stale = False
-        for batch, result in zip(batches, results, strict=True):
-            if result.error is ErrorCode.NONE:
+        for index, batch in enumerate(batches):
+            result = results[index]
+            if result.error is _NO_ERROR:
                 self._problems.pop(batch.target, None)
                 if batch.split is not None:
                     self._part_stored(batch, result)
@@ -440,7 +460,7 @@ class Sender:
             stale = stale or (not hinted and result.error not in _GAP)
             self._failed_one(batch, result.error, result.message, hinted=hinted)
         if stale:
-            if any(self._accumulator.failures(batch.target) >= SUSPECT_FAILURES for batch in batches):
+            if max([self._accumulator.failures(each.target) for each in batches]) >= SUSPECT_FAILURES:
                 self._cluster.suspect(broker)
             self._jobs.start("check", self._check_metadata(batches))
 

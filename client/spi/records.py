@@ -1,8 +1,7 @@
 """Exports what is needed to encode records as a producer does: codecs, size limits, timestamps and partitioners."""
 
 from ..consume.times import parse_time
-from ..produce.accumulator import smallest_batch_bytes
-from ..produce.appender import content_size, header_list, header_size
+from ..produce.appender import content_size, header_list, header_size, smallest_batch_bytes
 from ..produce.encoding import OutgoingColumns, encode_columns
 from ..produce.partitioner import Partitioner, partition_for_key
 from ..produce.record_placement import MAX_MESSAGE_BYTES

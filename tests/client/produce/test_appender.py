@@ -40,7 +40,7 @@ async def test_only_the_first_record_of_a_batch_reaches_the_accumulator(client, 
         with counted_calls() as calls:
             futures = [producer.send_nowait("t", key * 3, key, headers) for key in keys]
     assert [future.result().partition for future in futures] == [partition_for_key(key, 3) for key in keys]
-    assert calls["Accumulator.append"] == 3
+    assert calls["Accumulator.append"] == (0 if IS_COMPILED else 3)
     per_record = [name for name, count in calls.items() if count >= len(keys) and "EventLoop" not in name]
     assert len(per_record) <= (1 if IS_COMPILED else 14), per_record
 
