@@ -23,7 +23,6 @@ from ottla.common.compiled import IS_COMPILED
 from ottla.common.scheduling import RunBlocking
 from ottla.log.batch.batch_format import CODEC_MASK, MAX_DECOMPRESSED_BYTES
 from ottla.log.batch.compression import Compression
-from ottla.log.batch.pieces import decoded_pieces
 from ottla.log.batch.rebuilding import recompressed
 from ottla.log.batch.records import RecordBatch
 from ottla.log.batch.validation import (
@@ -36,6 +35,7 @@ from ottla.log.batch.validation import (
 )
 from ottla.log.errors import CorruptBatch, DecompressionLimitExceeded, LogError
 from ottla.log.model import Buffer
+from ottla.log.segment.key_entries import BatchKeys
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import MAX_FRAME_BYTES
 from ottla.protocol.key_hash import misplaced_keys
@@ -144,6 +144,8 @@ ON_LOOP_BYTES_MAX = 32 << 10
 """Records of this size, after decompression, are validated and compressed in about a millisecond."""
 WALKED_BYTES_MAX = 2 << 20
 """The compiled build validates uncompressed records of this size in about a millisecond."""
+WALKED_KEYS_MAX = 5_000
+"""It finds the partitions of so many keys in about a millisecond too."""
 UNRESERVED_BYTES_MAX = 4 << 20
 WAITING_MAX = 10_000
 """Limit of a partition's waiting batches. Above it, producers get a retriable error."""
@@ -314,7 +316,11 @@ class BatchValidator:
         max_bytes = ON_LOOP_BYTES_MAX
         if len(data) > max_bytes:
             max_bytes = WALKED_BYTES_MAX
-            is_only_walked = batch is not None and not batch.attributes & CODEC_MASK and not rules.needs_more
+            is_only_walked = (
+                batch is not None
+                and not batch.attributes & CODEC_MASK
+                and (not rules.needs_more or _checks_few_keys(batch, rules))
+            )
             if not (IS_COMPILED and is_only_walked and len(data) <= max_bytes):
                 return None
         try:
@@ -358,6 +364,12 @@ class BatchValidator:
         return _Prepared(ready, schemas, checked is not batch.buffer)
 
 
+def _checks_few_keys(batch: RecordBatch, rules: BatchRules) -> bool:
+    """Whether all that a batch needs beyond the walk over its records is a short check of its keys."""
+    config = rules.config
+    return not config.checks_schemas and config.compression_type == "producer" and batch.record_count <= WALKED_KEYS_MAX
+
+
 _MISPLACED = (
     "the topic has key.index, and a key in partition {} belongs to partition {}. "
     "Name no partition, and use the partitioner of Kafka's Java client; in librdkafka: partitioner=murmur2_random"
@@ -367,15 +379,14 @@ _MISPLACED = (
 def _check_partition(batch: RecordBatch, partition: int, partitions: int) -> None:
     """Raise InvalidRecords if a key belongs to another partition, where a lookup would not find this record."""
     errors: list[tuple[int, str]] = []
-    first = count = 0
-    for columns, _ in decoded_pieces(batch):
-        if homes := misplaced_keys(columns.keys, partition, partitions):
-            wrong = [(index, homes[key]) for index, key in enumerate(columns.keys, first) if key in homes]
-            count += len(wrong)
-            errors += [
-                (at, _MISPLACED.format(partition, home)) for at, home in wrong[: RECORD_ERRORS_MAX - len(errors)]
-            ]
-        first += len(columns.keys)
+    reader, count = BatchKeys(batch), 0
+    while not reader.is_done:
+        reader.step()
+        if homes := misplaced_keys(reader.keys, partition, partitions):
+            for key, offset in zip(reader.keys, reader.offsets, strict=True):
+                count += key in homes
+                if key in homes and count <= RECORD_ERRORS_MAX:
+                    errors.append((offset - batch.base_offset, _MISPLACED.format(partition, homes[key])))
     if errors:
         raise InvalidRecords("INVALID_RECORD", errors, count, batch.record_count)
 

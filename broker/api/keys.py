@@ -20,7 +20,8 @@ from ottla.log.batch.pieces import decoded_pieces
 from ottla.log.batch.records import RecordBatch
 from ottla.log.errors import LogError
 from ottla.log.model import Offset, TopicId
-from ottla.log.segment.key_runs import TOMBSTONE, IndexEntry
+from ottla.log.segment.key_entries import TOMBSTONE
+from ottla.log.segment.key_runs import IndexEntry
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.key_hash import key_partition
 from ottla.protocol.keys import (

@@ -36,28 +36,29 @@ import structlog
 
 from ottla.common.clock import Clock
 from ottla.common.scheduling import RunBlocking, TurnLimit
-from ottla.log.batch.pieces import Piece, decoded_pieces
-from ottla.log.batch.records import RecordBatch, whole_batches_in
+from ottla.log.batch.records import whole_batches_in
 from ottla.log.environment.storage import File, Storage
 from ottla.log.errors import CorruptBatch, CorruptLog, LogError
 from ottla.log.model import Offset
-from ottla.log.segment.key_runs import (
+from ottla.log.segment.key_entries import (
     DIGEST_BYTES,
     ENTRY,
+    BatchKeys,
+    digest_of,
+    sorted_entries,
+    split_entries,
+)
+from ottla.log.segment.key_runs import (
     SUFFIX,
-    TOMBSTONE,
-    TRANSACTIONAL,
     DamagedRun,
     IndexEntry,
     KeyRun,
     RunExtent,
     RunSearch,
-    digest_of,
     merged_extent,
     merged_pieces,
     read_pieces,
     read_run,
-    split_entries,
     write_run,
 )
 from ottla.protocol.error_codes import ErrorCode
@@ -73,7 +74,7 @@ T = TypeVar("T")
 
 READ_BYTES = 128 << 10
 RECORDS_PER_TURN = 5_000
-"""The records that all indexes of a node decode in one turn of the event loop. Each takes about two microseconds."""
+"""The records that all indexes of a node decode in one turn of the event loop. Each takes about a microsecond."""
 BATCH_COST = 10
 """The overhead of a batch, counted as this many records against RECORDS_PER_TURN."""
 TAIL_ENTRIES, ALL_TAILS_ENTRIES = 16_384, 500_000
@@ -156,7 +157,7 @@ class KeyIndex:
         self._runs: list[KeyRun] = []
         self._tail = bytearray()  # entries in the order of their offsets
         self._tail_start, self._tail_log_bytes, self._misplaced = self.end, 0, -1
-        self._unfinished: tuple[RecordBatch, Iterator[Piece]] | None = None  # the batch that contains ``end``
+        self._unfinished: BatchKeys | None = None  # the batch that contains ``end``
         self._seen = self._log_state()
         self._version = 0
         self._step_left = 0  # the records that the current step may still decode
@@ -361,7 +362,7 @@ class KeyIndex:
         self._follow_log()
         own, self._step_left = self.replica.log, RECORDS_PER_TURN
         if self._unfinished is not None:
-            self._add_batch(*self._unfinished)
+            self._add_batch(self._unfinished)
             return
         if self._serials is None or self.end >= own.log_end_offset:
             return
@@ -376,7 +377,7 @@ class KeyIndex:
                 self.end = batch.next_offset
                 self._wake(self._waiters)
             else:
-                self._add_batch(batch, decoded_pieces(batch))
+                self._add_batch(BatchKeys(batch))
             if self._step_left <= 0:
                 return
 
@@ -384,31 +385,25 @@ class KeyIndex:
         self._step_left -= records
         self._context.turns.count(records)
 
-    def _add_batch(self, batch: RecordBatch, pieces: Iterator[Piece]) -> None:
+    def _add_batch(self, batch: BatchKeys) -> None:
         self._unfinished = None
-        for piece in pieces:
-            self._add_piece(piece, TRANSACTIONAL if batch.is_transactional else 0)
-            if self._step_left <= 0 and piece.next_offset < batch.next_offset:
-                self._unfinished = batch, pieces
+        while not batch.is_done:
+            self._count(1 + batch.step())
+            self._add_keys(batch)
+            if self._step_left <= 0 and not batch.is_done:
+                self._unfinished = batch
                 return
 
-    def _add_piece(self, piece: Piece, flags: int) -> None:
-        columns, first, pack = piece.columns, self.end, ENTRY.pack
-        rows = zip(columns.keys, columns.offsets, columns.values, strict=True)
-        entries = [
-            pack(digest_of(key), offset, flags | TOMBSTONE if value is None else flags)
-            for key, offset, value in rows
-            if key is not None and offset >= first
-        ]
-        self._tail += b"".join(entries)
-        self.end = max(first, piece.next_offset)
-        self._context.indexed_records += len(entries)
-        self._count(1 + len(columns.offsets) + sum(map(len, columns.headers)))
+    def _add_keys(self, batch: BatchKeys) -> None:
+        entries = batch.entries(self.end)
+        self._tail += entries
+        self.end = max(self.end, batch.next_offset)
+        self._context.indexed_records += len(entries) // ENTRY.size
         partitions = self.replica.log.config.key_partitions
-        if partitions > 1 and (wrong := misplaced_keys(columns.keys, self.replica.partition, partitions)):
-            self._note_misplaced(max(at for key, at in zip(columns.keys, columns.offsets, strict=True) if key in wrong))
+        if partitions > 1 and (wrong := misplaced_keys(batch.keys, self.replica.partition, partitions)):
+            self._note_misplaced(max(at for key, at in zip(batch.keys, batch.offsets, strict=True) if key in wrong))
         if self._waiters:
-            self._wake(self._waiters.keys() & {entry[:DIGEST_BYTES] for entry in entries})
+            self._wake(self._waiters.keys() & {entry[:DIGEST_BYTES] for entry in split_entries(entries)})
 
     def add_appended(self, digest: bytes, entry: IndexEntry, size: int) -> None:
         """Index a single-record batch that was just appended, so that the next conditional append need not read it."""
@@ -492,7 +487,7 @@ class KeyIndex:
         entries, epoch = len(tail) // ENTRY.size, -1 if known is None else known
         summary = self._tail_log_bytes, self._misplaced, self._seen[2]
         extent = RunExtent(self._tail_start, self.end, epoch, entries, *summary)
-        if (run := await self._write((sorted(split_entries(each)) for each in [tail]), extent)) is not None:
+        if (run := await self._write(map(sorted_entries, [tail]), extent)) is not None:
             self._runs = [*self._runs, run]
             del self._tail[: len(tail)]
             self._tail_start, self._tail_log_bytes = extent.end, self._tail_log_bytes - extent.log_bytes

@@ -18,7 +18,8 @@ from ottla.log.batch.records import RecordBatch, whole_batches_in
 from ottla.log.errors import CorruptBatch, CorruptLog, LogError
 from ottla.log.model import Offset
 from ottla.log.partition.producer_state import OpenTransaction
-from ottla.log.segment.key_runs import TRANSACTIONAL, IndexEntry, digest_of
+from ottla.log.segment.key_entries import TRANSACTIONAL, digest_of
+from ottla.log.segment.key_runs import IndexEntry
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.keys import HISTORY_PAGE_MAX, KeyRecord
 

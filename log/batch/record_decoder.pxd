@@ -9,7 +9,7 @@ from ottla.log.primitives cimport i64
 cdef (i64, i64) _one_by_one(batch, bytes data, i64 position, i64 count, i64 previous, columns)
 
 @cython.locals(byte=i64, more=i64, number=object)
-cdef (i64, i64) _int32(bytes data, i64 position)
+cpdef (i64, i64) read_int32(bytes data, i64 position)
 
 @cython.locals(size=i64)
 cdef tuple _nullable_bytes(bytes data, i64 position)

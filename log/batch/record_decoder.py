@@ -84,7 +84,7 @@ def _one_by_one(
             length = length & 0x7F | more << 7
             position += 2
         else:
-            size, position = _int32(data, position)
+            size, position = read_int32(data, position)
             length = 2 * size
         end = position + (length >> 1)
         time = data[position + 1]  # the byte before it has the record's attributes, all unused
@@ -108,7 +108,7 @@ def _one_by_one(
             offset = (offset & 0x7F | more << 7) >> 1
             position += 2
         else:
-            offset, position = _int32(data, position)
+            offset, position = read_int32(data, position)
         size = data[position]
         if size == 1:
             keys.append(None)
@@ -152,7 +152,7 @@ def _one_by_one(
     return position, previous
 
 
-def _int32(data: bytes, position: int) -> tuple[int, int]:
+def read_int32(data: bytes, position: int) -> tuple[int, int]:
     """Decode a varint that must be between -1 and INT32_MAX. Returns it and the position after it."""
     byte = data[position]
     if byte == 1:
@@ -168,7 +168,7 @@ def _int32(data: bytes, position: int) -> tuple[int, int]:
 
 
 def _nullable_bytes(data: bytes, position: int) -> tuple[bytes | None, int]:
-    size, position = _int32(data, position)
+    size, position = read_int32(data, position)
     return (None, position) if size < 0 else (data[position : position + size], position + size)
 
 
@@ -177,7 +177,7 @@ def _read_headers(data: bytes, position: int, headers: list[Header], first: list
 
     ``first`` caches the batch's first header at each index, since later records mostly repeat that header or its name.
     """
-    count, position = _int32(data, position)
+    count, position = read_int32(data, position)
     if not 0 <= count <= len(data) - position:  # a header takes at least two bytes, so the loop stays within the data
         raise CorruptBatch(f"a header count of {count} is impossible")
     for index in range(count):
@@ -194,12 +194,12 @@ def _read_headers(data: bytes, position: int, headers: list[Header], first: list
                 name = header[0]
                 position += len(encoded_name)
         if name is None:
-            size, start = _int32(data, position)
+            size, start = read_int32(data, position)
             if size < 0:
                 raise CorruptBatch("a header has a null key")
             position = start + size
             name = data[start:position].decode("utf-8", "replace")  # as in Java's client; brokers accept any bytes
-        size, start = _int32(data, position)
+        size, start = read_int32(data, position)
         end = start if size < 0 else start + size
         header = name, None if size < 0 else data[start:end]
         headers.append(header)

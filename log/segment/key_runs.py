@@ -17,7 +17,6 @@ import struct
 from bisect import bisect_left, bisect_right
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
-from hashlib import blake2b
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
@@ -25,12 +24,10 @@ from zlib import crc32
 
 from ..environment.storage import File, Storage
 from ..model import Offset
+from .key_entries import ENTRY, split_entries
 
 SUFFIX = ".keys"
 VERSION = 1
-DIGEST_BYTES = 16
-ENTRY = struct.Struct(f">{DIGEST_BYTES}sqB")
-TOMBSTONE, TRANSACTIONAL = 1, 2
 BLOCK_ENTRIES = 80
 BLOCKS_AT_ONCE = 32
 """The blocks of each run that a merge reads in one step."""
@@ -38,7 +35,6 @@ BLOCKS_AT_ONCE = 32
 _CRC = struct.Struct(">I")
 _FOOTER = struct.Struct(">Bqqiqqqi")
 _BLOCK_BYTES = BLOCK_ENTRIES * ENTRY.size + _CRC.size
-_ONE_ENTRY = struct.Struct(f"{ENTRY.size}s")
 
 
 class DamagedRun(Exception):
@@ -73,16 +69,6 @@ class KeyRun(NamedTuple):
 
     path: Path
     extent: RunExtent
-
-
-def digest_of(key: bytes) -> bytes:
-    """Return a key's BLAKE2b digest, which the index stores in its place. Finding a collision takes 2^64 attempts."""
-    return blake2b(key, digest_size=DIGEST_BYTES).digest()
-
-
-def split_entries(data: bytes) -> list[bytes]:
-    """Split concatenated entries into a list with one item for each."""
-    return [entry for (entry,) in _ONE_ENTRY.iter_unpack(data)]
 
 
 def _sealed(path: Path, position: int, data: bytes) -> bytes:

@@ -8,13 +8,12 @@ import pytest
 
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.segment import key_runs
+from ottla.log.segment.key_entries import ENTRY, digest_of
 from ottla.log.segment.key_runs import (
-    ENTRY,
     DamagedRun,
     KeyRun,
     RunExtent,
     RunSearch,
-    digest_of,
     merged_extent,
     merged_pieces,
     read_pieces,
