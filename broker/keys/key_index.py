@@ -466,7 +466,7 @@ class KeyIndex:
         log_bytes_max = min(TAIL_LOG_BYTES, ALL_TAILS_LOG_BYTES // indexes)
         return max(len(self._tail) / ENTRY.size / entries_max, min(1, self._tail_log_bytes / log_bytes_max))
 
-    async def _write(self, pieces: Iterable[list[bytes]], extent: RunExtent) -> KeyRun | None:
+    async def _write(self, pieces: Iterable[bytes], extent: RunExtent) -> KeyRun | None:
         """Write a run and return it. If the index was invalidated meanwhile, delete the file and return None."""
         assert self._serials is not None
         path = self.replica.log.directory / f"{self.replica.topic_id}.{next(self._serials)}{SUFFIX}"

@@ -1,8 +1,8 @@
 """What a producer does for each record: encode and check it, hash its key, add it to a batch, and resolve its future.
 
-This module is compiled, as are accumulator.py and sender.py. Whatever happens once per batch is in accumulator.py and
-record_placement.py. ``Appender`` adds a record to a cached batch with space, or else calls those modules. They tell
-it which batch the record has joined, and it caches that batch for the partition's next records.
+Whatever happens once per batch is in accumulator.py and sender.py, which are compiled too. ``Appender`` adds a record
+to a cached batch with space, or has the sender start one if it knows the partition. The slow path (record_placement.py)
+handles all other records, and tells it which batch to cache for the partition's next ones.
 
 A cached batch is used until it is closed or full, or the topic's metadata changes.
 """

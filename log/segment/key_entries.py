@@ -4,6 +4,7 @@ key_runs.py has the layout of an entry. This module is apart from it because it 
 """
 
 import struct
+from array import array
 from hashlib import blake2b
 
 from ottla.common.compiled import IS_COMPILED
@@ -17,9 +18,10 @@ from ..model import Offset
 DIGEST_BYTES = 16
 ENTRY = struct.Struct(f">{DIGEST_BYTES}sqB")
 TOMBSTONE, TRANSACTIONAL = 1, 2
-BUCKET_BITS_MAX = 16
+RADIX_BYTES = 4
 STEP_RECORDS, STEP_KEY_BYTES = 1_000, 64 << 10
 
+_is_compiled = IS_COMPILED  # a C variable in the compiled form
 _AFTER_DIGEST = struct.Struct(">qB")
 _new_hash = blake2b(digest_size=DIGEST_BYTES).copy  # a third faster than the constructor with its keyword
 _update, _digest = blake2b.update, blake2b.digest
@@ -98,12 +100,23 @@ class BatchKeys:
 
     def entries(self, first: int) -> bytes:
         """Return the concatenated index entries of the last step, from the offset ``first`` on."""
-        parts = []
+        entries = bytearray(len(self.keys) * ENTRY.size)
+        end = 0
         for index, offset in enumerate(self.offsets):
             if offset >= first:
-                parts.append(digest_of(self.keys[index]))
-                parts.append(_AFTER_DIGEST.pack(offset, self._flags[index]))
-        return b"".join(parts)
+                end = _copy(digest_of(self.keys[index]), 0, DIGEST_BYTES, entries, end)
+                end = _copy(_AFTER_DIGEST.pack(offset, self._flags[index]), 0, _AFTER_DIGEST.size, entries, end)
+        return bytes(entries[:end])
+
+
+def _copy(source: bytes, start: int, size: int, target: bytearray, at: int) -> int:
+    """Copy a few bytes to position ``at`` of ``target``, and return the position after them."""
+    if _is_compiled:  # a slice would be an object
+        for index in range(size):
+            target[at + index] = source[start + index]
+    else:
+        target[at : at + size] = source[start : start + size]
+    return at + size
 
 
 def split_entries(data: bytes) -> list[bytes]:
@@ -111,21 +124,42 @@ def split_entries(data: bytes) -> list[bytes]:
     return [data[at : at + ENTRY.size] for at in range(0, len(data), ENTRY.size)]
 
 
-def sorted_entries(data: bytes) -> list[bytes]:
-    """Split concatenated entries, and sort them.
+def sorted_entries(data: bytes) -> bytes:
+    """Sort concatenated entries."""
+    return _radix_sorted(data) if _is_compiled else _compared(data)
 
-    Digests are evenly distributed. So the compiled build saves most comparisons with a bucket sort by their first bits.
-    """
-    if not IS_COMPILED:
-        return sorted(split_entries(data))
+
+def _compared(data: bytes) -> bytes:
+    return b"".join(sorted(split_entries(data)))
+
+
+def _radix_sorted(data: bytes) -> bytes:
+    """Sort by the first RADIX_BYTES without creating objects. Only entries that then are out of order are compared."""
     count = len(data) // ENTRY.size
-    shift = BUCKET_BITS_MAX - min(BUCKET_BITS_MAX, int.bit_length(count // 8))
-    buckets: list[list[bytes]] = [[] for _ in range(1 << BUCKET_BITS_MAX - shift)]
-    for at in range(0, len(data), ENTRY.size):
-        bucket = buckets[(data[at] << 8 | data[at + 1]) >> shift]
-        bucket.append(data[at : at + ENTRY.size])
-    entries = []
-    for bucket in buckets:
-        bucket.sort()
-        entries += bucket
-    return entries
+    order, spare = array("q", bytes(8 * count + 8)), array("q", bytes(8 * count + 8))  # the positions of entries
+    for index in range(count):
+        order[index] = index * ENTRY.size
+    for digit in range(RADIX_BYTES - 1, -1, -1):
+        starts = array("q", bytes(8 * 257))
+        for index in range(count):
+            starts[data[index * ENTRY.size + digit] + 1] += 1
+        for byte in range(256):
+            starts[byte + 1] += starts[byte]
+        for index in range(count):
+            byte = data[order[index] + digit]
+            spare[starts[byte]] = order[index]
+            starts[byte] += 1
+        order, spare = spare, order
+    result, first, end, is_sorted = bytearray(len(data)), 0, 0, True  # from ``first`` on, those bytes are equal
+    for index in range(count):
+        at, following, same = order[index], order[index + 1], 0
+        end = _copy(data, at, ENTRY.size, result, end)
+        while index + 1 < count and same < ENTRY.size - 1 and data[at + same] == data[following + same]:
+            same += 1
+        if same >= RADIX_BYTES:
+            is_sorted = is_sorted and data[at + same] <= data[following + same]
+            continue
+        if not is_sorted:
+            result[first:end] = _compared(bytes(result[first:end]))
+        first, is_sorted = end, True
+    return bytes(result)

@@ -14,7 +14,7 @@ reasons for a format of our own.
 """
 
 import struct
-from bisect import bisect_left, bisect_right
+from bisect import bisect_left
 from collections.abc import Iterable, Iterator, Sequence
 from contextlib import closing
 from itertools import islice
@@ -24,7 +24,7 @@ from zlib import crc32
 
 from ..environment.storage import File, Storage
 from ..model import Offset
-from .key_entries import ENTRY, split_entries
+from .key_entries import ENTRY, sorted_entries
 
 SUFFIX = ".keys"
 VERSION = 1
@@ -85,23 +85,23 @@ def _checked(path: Path, position: int, sealed: bytes, size: int) -> bytes:
 # --- writing ----------------------------------------------------------------------------------------------------------
 
 
-def write_run(storage: Storage, path: Path, pieces: Iterable[list[bytes]], extent: RunExtent) -> Iterator[None]:
+def write_run(storage: Storage, path: Path, pieces: Iterable[bytes], extent: RunExtent) -> Iterator[None]:
     """Write and sync a new file with sorted entries. Blocks, and yields after each piece. Raises OSError."""
     with closing(storage.open(path, create=True)) as file:
-        position, pending = 0, list[bytes]()
+        position, pending, block_bytes = 0, b"", BLOCK_ENTRIES * ENTRY.size
 
-        def append(count: int) -> None:
-            nonlocal position
+        def append(size: int) -> None:
+            nonlocal position, pending
             blocks = []
-            for first in range(0, count, BLOCK_ENTRIES):
-                blocks.append(_sealed(path, position, b"".join(pending[first : first + BLOCK_ENTRIES])))
+            for first in range(0, size, block_bytes):
+                blocks.append(_sealed(path, position, pending[first : first + block_bytes]))
                 position += len(blocks[-1])
             file.append(b"".join(blocks))
-            del pending[:count]
+            pending = pending[size:]
 
         for piece in pieces:
             pending += piece
-            append(len(pending) - len(pending) % BLOCK_ENTRIES)
+            append(len(pending) - len(pending) % block_bytes)
             yield
         append(len(pending))
         file.append(_sealed(path, position, _FOOTER.pack(VERSION, *extent)))
@@ -109,32 +109,32 @@ def write_run(storage: Storage, path: Path, pieces: Iterable[list[bytes]], exten
     storage.sync_directory(path.parent)  # a power cut must not take this file after those that it replaces are deleted
 
 
-def read_pieces(storage: Storage, run: KeyRun) -> Iterator[list[bytes]]:
-    """Yield all entries of a key index file, in sorted lists. Does blocking I/O. Raises DamagedRun and OSError."""
+def read_pieces(storage: Storage, run: KeyRun) -> Iterator[bytes]:
+    """Yield all entries of a key index file, in sorted pieces. Does blocking I/O. Raises DamagedRun and OSError."""
     for first in range(0, run.extent.entries, BLOCKS_AT_ONCE * BLOCK_ENTRIES):
         start = first // BLOCK_ENTRIES * _BLOCK_BYTES
         data, blocks = storage.read_range(run.path, start, BLOCKS_AT_ONCE * _BLOCK_BYTES), []
         for number, entry in enumerate(islice(range(first, run.extent.entries, BLOCK_ENTRIES), BLOCKS_AT_ONCE)):
             at, size = number * _BLOCK_BYTES, min(BLOCK_ENTRIES, run.extent.entries - entry) * ENTRY.size
             blocks.append(_checked(run.path, start + at, data[at : at + size + _CRC.size], size))
-        yield split_entries(b"".join(blocks))
+        yield b"".join(blocks)
 
 
-def merged_pieces(storage: Storage, runs: Sequence[KeyRun]) -> Iterator[list[bytes]]:
-    """Merge the entries of several runs, and yield them as sorted lists. Blocks. Raises DamagedRun and OSError."""
+def merged_pieces(storage: Storage, runs: Sequence[KeyRun]) -> Iterator[bytes]:
+    """Merge the entries of several runs, and yield them in sorted pieces. Blocks. Raises DamagedRun and OSError."""
     readers = [read_pieces(storage, run) for run in runs]
-    windows = [list[bytes]() for _ in runs]
+    windows = [b""] * len(runs)
     while True:
-        windows = [window or next(reader, []) for window, reader in zip(windows, readers, strict=True)]
-        if (last := min((window[-1] for window in windows if window), default=None)) is None:
+        windows = [window or next(reader, b"") for window, reader in zip(windows, readers, strict=True)]
+        if (last := min((window[-ENTRY.size :] for window in windows if window), default=None)) is None:
             return
-        piece = []
-        for window in windows:
-            count = bisect_right(window, last)
-            piece += window[:count]
-            del window[:count]
-        piece.sort()
-        yield piece
+        ends = [_count_below(window, last + b"\0") * ENTRY.size for window in windows]  # including ``last``
+        yield sorted_entries(b"".join([window[:end] for window, end in zip(windows, ends, strict=True)]))
+        windows = [window[end:] for window, end in zip(windows, ends, strict=True)]
+
+
+def _count_below(entries: bytes, limit: bytes) -> int:
+    return bisect_left(range(0, len(entries), ENTRY.size), limit, key=lambda at: entries[at : at + ENTRY.size])
 
 
 def merged_extent(runs: Sequence[KeyRun]) -> RunExtent:
@@ -193,8 +193,7 @@ class RunSearch:
             elif wanted > (last := block[-ENTRY.size :]):
                 low, low_value = number + 1, int.from_bytes(last[:8])
             else:
-                starts = range(0, len(block), ENTRY.size)
-                return number * BLOCK_ENTRIES + bisect_left(starts, wanted, key=lambda at: block[at : at + ENTRY.size])
+                return number * BLOCK_ENTRIES + _count_below(block, wanted)
         return min(low * BLOCK_ENTRIES, self._count)
 
     def _entry(self, position: int, digest: bytes) -> IndexEntry | None:

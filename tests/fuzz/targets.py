@@ -17,6 +17,7 @@ from ottla.log.config import LogConfig
 from ottla.log.environment.system_file import SystemFile
 from ottla.log.errors import CorruptBatch
 from ottla.log.partition.recent_batches import BATCH_BYTES_MAX, RecentBatches, RecentBudget
+from ottla.log.segment.key_entries import ENTRY, BatchKeys, sorted_entries
 from ottla.protocol.primitives import Cursor, Malformed
 
 from . import messages, parsers
@@ -95,6 +96,14 @@ def build(some: list[Any], singles: int, numbers: list[Any]) -> bytes:
     if some[singles:]:
         builder.extend(*zip(*some[singles:], strict=True))
     return builder.build(*numbers)
+
+
+def index_entries(data: Any) -> object:
+    reader, entries = BatchKeys(RecordBatch.parse(data)), b""
+    while not reader.is_done:
+        reader.step()
+        entries += reader.entries(0)
+    return entries, reader.next_offset
 
 
 def replicated_input(rng: Random) -> tuple[Any, ...]:
@@ -176,6 +185,8 @@ TARGETS = {
     "layouts": Target(layout_input, unpack_and_pack),
     "batches": Target(batches_input, split_batches),
     "decoder": Target(lambda rng: (any_buffer(rng, batch(rng)),), lambda data: list(RecordBatch.parse(data).records())),
+    "batch_keys": Target(lambda rng: (any_buffer(rng, batch(rng)),), index_entries),
+    "key_sort": Target(lambda rng: (bytes(rng.choices(b"\0\xff", k=ENTRY.size * rng.randrange(40))),), sorted_entries),
     "builder": Target(builder_input, build),
     "validation": Target(
         lambda rng: (any_buffer(rng, batch(rng)), rng.choice(CONFIGS)),

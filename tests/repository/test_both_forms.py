@@ -21,10 +21,11 @@ DATA_PATH_TESTS = {
     "broker": ["broker/api", "broker/replication", *(f"broker/kafka/test_{name}.py" for name in KAFKA_TESTS)],
     "client": [
         *(f"client/produce/test_{name}.py" for name in ("appender", "partitioner", "send_columns", "waiters")),
+        "client/produce/test_refused_records.py",
         "client/consume/test_columns.py",
     ],
 }
-"""The tests that CI runs in both forms. The SDK's cover its appender, and how it hashes, encodes and decodes."""
+"""The tests that CI runs in both forms. The SDK's cover its batches, and how it hashes, encodes and decodes."""
 PACKAGES = ("log", "protocol", "wire", "broker")
 
 

@@ -47,7 +47,7 @@ def interrupted(call, handler, seen):
 
     sys.settrace(trace)
     try:
-        call()
+        next(call() for _ in [0])  # a raise at the end of an except block leaves exc_info set; a generator has its own
     except KeyboardInterrupt:
         pass
     finally:

@@ -28,7 +28,10 @@ def written(path: Path, keys: list[int], start: int = 0) -> KeyRun:
     entries = sorted(ENTRY.pack(digest_of(b"%d" % key), offset, 0) for offset, key in enumerate(keys, start))
     list(
         write_run(
-            STORAGE, path, [entries[:7], entries[7:]], RunExtent(start, start + len(keys), 1, len(keys), 0, -1, 1)
+            STORAGE,
+            path,
+            map(b"".join, [entries[:7], entries[7:]]),
+            RunExtent(start, start + len(keys), 1, len(keys), 0, -1, 1),
         )
     )
     return read_run(STORAGE, path)
