@@ -86,8 +86,9 @@ class Handover:
         """Pass a record to the event loop, and block until it is acknowledged or fails. Ctrl-C cancels the wait."""
         if _get_running_loop() is not None:
             self._background.check_caller()
-        call, outcomes = _BlockedCall(), _GreenletOutcome() if "gevent.monkey" in sys.modules else SimpleQueue()
-        call.settle = outcomes.put  # type: ignore[method-assign, assignment]
+        call = _BlockedCall()
+        outcomes: Any = _GreenletOutcome() if "gevent.monkey" in sys.modules else SimpleQueue()
+        call.settle = outcomes.put  # type: ignore[method-assign]
         try:
             self._records.append((call, *record))
             self.note_awaited()

@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given, settings, strategies as st
 
 from ottla.client.errors import BufferFull
-from ottla.client.produce.accumulator import Accumulator, PendingBatch
+from ottla.client.produce.accumulator import Accumulator
+from ottla.client.produce.appender import PendingBatch
 from ottla.log.batch.records import RecordBatch
 from ottla.log.errors import LogError, OutOfOrderSequence, UnknownProducerId
 from ottla.log.model import Offset, ProducerEpoch, ProducerId, ProducerIdAndEpoch, TopicId, TopicIdPartition
