@@ -13,7 +13,7 @@ from typing import Any
 import pytest
 
 import ottla.client as asyncio_sdk
-from ottla.client import admin, client, consumer, group_consumer, producer, sync, transaction
+from ottla.client import admin, client, consumer, group_consumer, producer, schedule, sync, transaction
 from ottla.client.blocking.threads import LoopThread
 from ottla.client.cluster.late_imports import LateAttribute
 from ottla.client.consume.unfinished_records import Delivery
@@ -37,6 +37,7 @@ PAIRS = [
     (group_consumer.GroupConsumer, sync.GroupConsumer),
     (client.Client, sync.Client),
     (queue.Queue, sync.Queue),
+    (schedule.Schedule, sync.Schedule),
 ]
 NOT_FOR_USERS = {
     consumer.Consumer: {"handed_over", "decode_elsewhere", "stretches_to_end", "limit_memory"}
