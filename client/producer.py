@@ -14,6 +14,7 @@ from typing import Any, Generic, NamedTuple, Self, TypeVar, cast
 from ottla.common.durations import Duration, seconds_from_zero
 from ottla.common.tasks import wait_at_most
 
+from .cluster.deadline import Deadline
 from .cluster.delays import due_ms_of, warn_of_delay
 from .cluster.metadata import Cluster
 from .cluster.tasks import despite_cancellation
@@ -379,11 +380,14 @@ class Producer(SendsColumns[K, V]):
         self._started()
         if self._options.partitioner is not partition_for_key:
             raise ConfigError("after needs the default partitioner.", hint="Leave partitioner out.")
-        batch = await conditional_batch(records, after, self._options.compression, self._clock.now_ms())
+        deadline, now_ms = Deadline(self._cluster, self._options.delivery_timeout_s), self._clock.now_ms()
+        batch = await deadline.with_registry(
+            lambda: conditional_batch(records, after, self._options.compression, now_ms)
+        )
         if self._held or self._tally.sent > self._tally.acknowledged + self._tally.failed:
             await self._drain()
         began_s = self._clock.monotonic()
-        stored = await self._key_calls.append(batch, self._options.delivery_timeout_s)
+        stored = await self._key_calls.append(batch, deadline.left_s)
         self._check_delays(batch.topic)
         self._tally.sent += len(records)
         self._tally.sent_bytes += batch.size

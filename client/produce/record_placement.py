@@ -3,6 +3,7 @@
 import asyncio
 from collections import defaultdict, deque
 from collections.abc import Callable, Sequence
+from functools import partial
 from itertools import accumulate
 from typing import NamedTuple
 
@@ -12,7 +13,7 @@ from ottla.log.batch.compression import Compression
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.metadata import TopicMetadata
 
-from ..cluster.backoff import backoff_s
+from ..cluster.deadline import Deadline
 from ..cluster.metadata import Cluster
 from ..errors import BufferFull, OttlaError, RecordTooLarge, TopicNotFound, no_partition
 from ..grants import advise_grants, to_produce
@@ -277,14 +278,10 @@ async def framed(record: EncodedRecord | EncodedRecords) -> EncodedRecord | Enco
     Raises OttlaError if an id cannot be obtained.
     """
     if isinstance(record, EncodedRecord):
-        if type(record.value) is not Unframed and type(record.key) is not Unframed:
-            return record
         key, value = await _one(record.key), await _one(record.value)
         grown = _size(key) - _size(record.key) + _size(value) - _size(record.value)
         return record._replace(key=key, value=value, size=record.size + grown)
     columns = record.columns
-    if columns.is_framed:
-        return record
     values = [await _one(each) for each in columns.values]
     keys = None if columns.keys is None else [await _one(each) for each in columns.keys]
     sizes = [
@@ -294,6 +291,12 @@ async def framed(record: EncodedRecord | EncodedRecords) -> EncodedRecord | Enco
         sizes = [size + _size(new) - _size(old) for size, new, old in zip(sizes, keys, columns.keys, strict=True)]
     result = columns._replace(values=values, keys=keys, sizes=sizes, largest=max(sizes, default=0), is_framed=True)
     return record._replace(columns=result)
+
+
+def _is_framed(record: EncodedRecord | EncodedRecords) -> bool:
+    if isinstance(record, EncodedRecord):
+        return type(record.value) is not Unframed and type(record.key) is not Unframed
+    return record.columns.is_framed
 
 
 async def _one(content: bytes | None) -> bytes | None:
@@ -345,11 +348,11 @@ class Staging:
             topic.opening = asyncio.create_task(self._open_topic(topic), name=f"open-{topic.name}")
 
     async def _open_topic(self, topic: ProducerTopic) -> None:
-        deadline_s = self._cluster.clock.monotonic() + self._options.delivery_timeout_s
+        deadline = Deadline(self._cluster, self._options.delivery_timeout_s)
         try:
             creates = topic.name not in self._cluster.never_created
             await self._cluster.topic(topic.name, auto_create=creates, timeout_s=self._options.delivery_timeout_s)
-            await self._append_staged(topic, deadline_s)
+            await self._append_staged(topic, deadline)
         except OttlaError as error:
             self.fail(topic, advise_grants(error, to_produce(topic.name)))
         except Exception as error:  # a bug, which the waiting senders must learn of
@@ -358,15 +361,15 @@ class Staging:
         finally:
             topic.opening = None
 
-    async def _append_staged(self, topic: ProducerTopic, deadline_s: float) -> None:
-        attempt = 0
+    async def _append_staged(self, topic: ProducerTopic, deadline: Deadline) -> None:
         while topic.staged:
             layout = self._placement.layout(topic)
             if layout is None:
                 raise TopicNotFound(f"there is no topic {topic.name}.")
             record = topic.staged[0]
             try:
-                record = await framed(record)
+                if not _is_framed(record):
+                    record = await deadline.with_registry(partial(framed, record))
                 if isinstance(record, EncodedRecord):
                     self._placement.append(topic, layout, record)
                 else:
@@ -376,11 +379,7 @@ class Staging:
                 continue
             except Exception as error:
                 if isinstance(error, OttlaError) and error.retriable:  # the schema registry cannot be reached
-                    if self._cluster.clock.monotonic() >= deadline_s:
-                        raise
-                    await asyncio.sleep(backoff_s(attempt, self._cluster.rng))
-                    attempt += 1
-                    continue
+                    raise
                 # Only this record is faulty, or the partitioner failed for it.
                 self._failures.report(topic.name, record.waiters, error)
             self.held_bytes -= topic.staged.popleft().cost

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 
 import pytest
 
-from ottla.client import Json, OttlaError, connect
+from ottla.client import NEW, Json, OttlaError, connect
 from ottla.client.administration import schemas
 from ottla.client.cluster.connection import Connection
 
@@ -56,7 +56,16 @@ async def commit(client, timeout_s):
     return True
 
 
-WITH_REGISTRY = [get, history, get_by_schema_key, poll, short_polls]
+async def send(client, timeout_s, **how):
+    async with client.producer(value=Json(Event), delivery_timeout_s=timeout_s) as producer:
+        return await producer.send("t", Event(2), **how)
+
+
+async def conditional_send(client, timeout_s):
+    return await send(client, timeout_s, key=b"new", after=NEW)
+
+
+WITH_REGISTRY = [send, conditional_send, get, history, get_by_schema_key, poll, short_polls]
 
 
 @pytest.mark.parametrize(
