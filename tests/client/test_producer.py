@@ -432,6 +432,7 @@ async def ended(awaitable: Awaitable[object]) -> None:
 @pytest.mark.parametrize(
     ("place", "acks"), [("encoding", "all"), ("encoding", 0), ("request", "all"), ("request", 0), ("answer", "all")]
 )
+@pytest.mark.interpreted
 async def test_an_unforeseen_failure_fails_its_batches_and_no_others(
     place: str, acks: str | int, monkeypatch: pytest.MonkeyPatch
 ) -> None:

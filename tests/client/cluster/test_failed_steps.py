@@ -25,6 +25,7 @@ def failing_once(method: Callable[..., Any]) -> Callable[..., Any]:
     return call
 
 
+@pytest.mark.interpreted
 async def test_they_continue(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
     monkeypatch.setattr(Sender, "_metadata_is_old", failing_once(Sender._metadata_is_old))
     monkeypatch.setattr(Fetcher, "_is_fetchable", staticmethod(failing_once(Fetcher._is_fetchable)))
