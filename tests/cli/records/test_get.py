@@ -142,7 +142,7 @@ def test_kafka_clients_manage_the_setting_and_need_the_same_partitioner(
 
     refused = errors("consistent_random")
     of_other_record = -138, False  # librdkafka's INVALID_DIFFERENT_RECORD, for the valid records of a batch (KIP-467)
-    errors = {(each.code(), each.retriable()) for each in refused}
-    assert errors - {of_other_record} == {(confluent_kafka.KafkaError.INVALID_RECORD, False)}
+    codes = {(each.code(), each.retriable()) for each in refused}
+    assert codes - {of_other_record} == {(confluent_kafka.KafkaError.INVALID_RECORD, False)}
     assert errors("murmur2_random") == []
     assert {client.get("foreign", f"k{number}").value for number in range(20)} == {b"murmur2_random"}
