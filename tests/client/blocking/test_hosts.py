@@ -54,7 +54,8 @@ with ottla.connect(sys.argv[1]) as second, second.consumer(topic, start=101) as 
     assert reader.get().value == b"last"
 
 assigned = []
-with client.consumer(topic, group=topic, on_assigned=lambda _: assigned.append(consumer.committed())) as consumer:
+consumer = client.consumer(topic, group=topic, on_assigned=lambda _: assigned.append(consumer.committed()))
+with consumer:  # the callback may run before an "as" has bound the name
     consumer.run(lambda record: record.offset == 101 and consumer.stop())
 assert assigned
 with client.queue(topic, group=topic + "-jobs") as queue:
