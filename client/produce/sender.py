@@ -504,9 +504,7 @@ class Sender:
         pause_s = 0.0 if hinted else backoff_s(accumulator.failures(batch.target), self._cluster.rng)
         until_s = self._cluster.clock.monotonic() + pause_s
         self._note_problem(batch, f"{error.stable_code}: {message.rstrip('.') or error.name}")
-        is_full = error is ErrorCode.KAFKA_STORAGE_ERROR and message.endswith(
-            (StorageFull.ADVICE, StorageFull.FILES_ADVICE)
-        )
+        is_full = _is_storage_full(error, message)
         if SWITCHING in message:
             self._fenced_from[batch.target] = min(batch.number, self._fenced_from.get(batch.target, batch.number))
         if (refusal := self._cluster.succession.refusal(message)) is not None:
@@ -649,3 +647,7 @@ def unsent(target: str, bug: Exception) -> OttlaError:
     )
     error.__cause__ = bug
     return error
+
+
+def _is_storage_full(error: ErrorCode, message: str) -> bool:
+    return error is ErrorCode.KAFKA_STORAGE_ERROR and message.endswith((StorageFull.ADVICE, StorageFull.FILES_ADVICE))
