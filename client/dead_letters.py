@@ -26,19 +26,29 @@ from ottla.common.dead_letters import (
 )
 from ottla.log.model import TopicPartitionKey
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER, REASON_LOST, DeadJob
+from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER, INCOMPLETE_HEADER, REASON_LOST, DeadJob
 from ottla.protocol.message import pieces
 from ottla.protocol.security.requests import Operation
 
 from .administration.configs import describe_configs
 from .administration.group_admin import GroupAdmin
 from .administration.permissions import Need, require_all
-from .administration.queues import ORDERED, DeadLetterDescription, RetriedJobs, describe_queue, revive_jobs
+from .administration.queues import (
+    ORDERED,
+    RETENTION_GROUPS,
+    DeadLetterDescription,
+    RetriedJobs,
+    describe_queue,
+    revive_jobs,
+)
 from .cluster.metadata import Cluster
 from .consume.arguments import check_limit
 from .consume.options import ConsumerOptions
 from .consumer import Consumer
 from .errors import ConfigError, NotAuthorized, OttlaError, TopicNotFound
+from .grants import advising_grants
+from .produce.options import ProducerOptions
+from .producer import Producer
 from .records import ConsumerRecord
 
 StoredDeadLetter = ConsumerRecord[bytes, bytes]
@@ -165,7 +175,7 @@ async def list_dead_letters(
 
 JOBS_PER_REQUEST = 200
 RETRIED = ErrorCode.NONE, ErrorCode.INVALID_RECORD_STATE
-JobResults = Mapping[tuple[int | None, int | None], ErrorCode]
+JobResults = dict[tuple[int | None, int | None], ErrorCode]
 """The result of a retry for each partition and offset."""
 
 
@@ -262,19 +272,55 @@ class QueueDeadJobs:
         ]
         # Nodes of 0.2.0, which have no ordered queues, refuse the dead jobs that follow a revived one.
         jobs.sort(key=lambda job: job.offset, reverse=(await self._configs()).get(ORDERED) != "true")
-        results: dict[tuple[int | None, int | None], ErrorCode] = {}
+        results: JobResults = {}
         for some in pieces(jobs, JOBS_PER_REQUEST):
             results.update((await revive_jobs(self._cluster, self._topic, self._group, some)).items())
         try:
+            await self._resend_trimmed(newest_of_each_job(letters), results)
+        finally:
+            await self._record(letters, results)
+        counts = Counter(results.values())
+        retried, not_dead, deleted = (counts.pop(code, 0) for code in (*RETRIED, ErrorCode.OFFSET_OUT_OF_RANGE))
+        return RetriedJobs(retried, not_dead, deleted, {code.name: count for code, count in counts.items()})
+
+    async def _resend_trimmed(self, letters: Sequence[DeadLetterDescription], results: JobResults) -> None:
+        """Send deleted jobs again from their dead letters, if the topic keeps its jobs for this group alone."""
+        trimmed = {
+            (each.record.partition, each.record.offset): each
+            for each in letters
+            if results[each.partition, each.offset] is ErrorCode.OFFSET_OUT_OF_RANGE
+        }
+        if not trimmed:
+            return
+        if (await self._cluster.current_topic(self._topic)).configs.get(RETENTION_GROUPS, "").strip() != self._group:
+            return
+        # If a send fails, the retry group must not pass the remaining dead letters.
+        results |= {(each.partition, each.offset): ErrorCode.OPERATION_NOT_ATTEMPTED for each in trimmed.values()}
+        producer: Producer[bytes, bytes] = Producer(self._cluster, ProducerOptions(linger_ms=0))
+        records = _read_from(self._cluster, letters[0].record.topic, dict(sorted(trimmed, reverse=True)))
+        with advising_grants([Need("write", "topic", self._topic)]):
+            async with producer, aclosing(records):
+                async for record in records:  # ``letters`` may be truncated
+                    if (letter := trimmed.get((record.partition, record.offset))) is not None:
+                        results[letter.partition, letter.offset] = await _resend(producer, letter, record)
+
+    async def _record(self, letters: Sequence[DeadLetterDescription], results: JobResults) -> None:
+        try:
             if offsets := offsets_after_retry(letters, results):
-                await admin.set_offsets(self._retry_group, offsets)
+                await GroupAdmin(self._cluster).set_offsets(self._retry_group, offsets)
         except OttlaError as error:
             if self._warn is None:
                 raise
             self._warn(f"warning: this retry was not recorded, so the next one runs these jobs again: {error.args[0]}")
-        counts = Counter(results.values())
-        retried, not_dead, deleted = (counts.pop(code, 0) for code in (*RETRIED, ErrorCode.OFFSET_OUT_OF_RANGE))
-        return RetriedJobs(retried, not_dead, deleted, {code.name: count for code, count in counts.items()})
+
+
+async def _resend(producer: Producer[bytes, bytes], job: DeadLetterDescription, copy: StoredDeadLetter) -> ErrorCode:
+    names = [name for name, _ in copy.headers]
+    if (copy.key is None and copy.value is None) or INCOMPLETE_HEADER in names:
+        return ErrorCode.OFFSET_OUT_OF_RANGE
+    own = len(names) - 1 - names[::-1].index(DEAD_LETTER_HEADER + "topic")  # the node's headers begin with this one
+    await producer.send(job.topic, copy.value, copy.key, list(copy.headers[:own]), job.partition)
+    return ErrorCode.NONE
 
 
 def newest_of_each_job(letters: Iterable[DeadLetterDescription]) -> list[DeadLetterDescription]:

@@ -267,7 +267,7 @@ def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
         eprint(f"{counted(jobs.not_dead, 'job')} had been given back before.")
     if jobs.deleted:
         message = f"{counted(jobs.deleted, 'record')} of {topic} had been deleted, and cannot be taken again."
-        hint = "Their dead letters still have the values. With retention.groups, dead jobs are deleted as finished."
+        hint = "Their dead letters still have the values. A retry sends those only for the sole retention group."
         raise incomplete(message, hint)
     if jobs.failed:
         raise incomplete(f"some jobs were not given back: {', '.join(sorted(jobs.failed))}.")

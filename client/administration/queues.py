@@ -41,6 +41,7 @@ from .share_groups import queue_workers
 TIMEOUT_S = 10.0
 WORKERS_TIMEOUT_S = 3.0
 PAUSED, ORDERED = "share.paused.topics", "share.key.ordering.enable"
+RETENTION_GROUPS = "retention.groups"
 
 
 class QueuePartition(NamedTuple):

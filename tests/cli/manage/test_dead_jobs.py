@@ -85,6 +85,25 @@ def test_a_retry_does_not_repeat_the_jobs_of_an_earlier_one(capsys, monkeypatch)
         assert asyncio.run(work(servers, "senders", "d", rejected="")) == "bd"
 
 
+@pytest.mark.parametrize(("groups", "is_resent"), [("senders", True), ("senders,audit", False)])
+async def test_a_trimmed_job_is_sent_again_only_for_the_sole_retention_group(groups, is_resent):
+    with cluster(1) as servers:
+        async with connect(servers) as client, client.producer() as producer:
+            await client.admin.create_topic("mails", 2, config={"retention.groups": groups})
+            await producer.send("mails", b"a", b"key", [("trace", b"7")], 1)
+            async with client.queue("mails", group="senders") as queue:
+                await (await anext(aiter(queue))).reject("no address")
+            while not await client.admin.list_dead_letters("mails", "senders"):
+                await asyncio.sleep(0.02)
+            trim = ["topic", "trim", "mails", "--to", "end", "-y", "--servers", servers.servers[0]]
+            assert await asyncio.to_thread(run, trim) == 0
+            first, second = [await client.admin.retry_dead_letters("mails", "senders") for _ in range(2)]
+            assert (first.retried, first.deleted, second.retried) == (is_resent, not is_resent, 0)
+            async with client.consumer("mails", start="earliest") as consumer:
+                found = [(it.partition, it.key, it.value, [*it.headers]) async for it in consumer.read_to_end()]
+            assert found == [(1, b"key", b"a", [("trace", b"7")])] * is_resent
+
+
 @pytest.mark.parametrize(
     ("results", "offset"),
     [
