@@ -1,5 +1,6 @@
 """The times at which the periods of a schedule begin, and which of them get a job. Times are in ms since 1970."""
 
+import re
 from collections import deque
 from collections.abc import Iterator
 from datetime import UTC, datetime, tzinfo
@@ -19,6 +20,14 @@ DUE_MAX = 25
 COUNTED_MAX = 10_000
 """Skipped periods are counted one by one, so only up to this number."""
 CRON_HINT = 'Give the minute, hour, day, month and weekday, as in "30 3 * * MON-FRI".'
+_FIELDS = (
+    (0, 59, ""),
+    (0, 23, ""),
+    (1, 31, ""),
+    (1, 12, "JAN FEB MAR APR MAY JUN JUL AUG SEP OCT NOV DEC"),
+    (0, 7, "SUN MON TUE WED THU FRI SAT"),
+)
+"""The first and the last value of each field of a cron expression, and their names."""
 
 
 class Interval(NamedTuple):
@@ -67,13 +76,26 @@ def periods_of(every: Duration | None, cron: str | None, timezone: str | tzinfo 
         return Interval(length_ms)
     if not isinstance(cron, str) or len(cron.split()) != 5:  # programs disagree on the meaning of a sixth field
         raise ConfigError(f"cron is {cron!r:.100}, which does not have five fields.", hint=CRON_HINT)
-    periods = Cron(" ".join(cron.upper().split()), _zone(timezone))
+    periods = Cron(" ".join(map(_unwrapped, cron.upper().split(), _FIELDS)), _zone(timezone))
     try:
         if next(periods.after(0), None) is None:
             raise CronSimError("no date matches it")
     except CronSimError as error:
         raise ConfigError(f"cron is {cron!r:.100}: {error}.", hint=CRON_HINT) from None
     return periods
+
+
+def _unwrapped(text: str, field: tuple[int, int, str]) -> str:
+    """Split the ranges that wrap around, such as 22-2 and SAT-SUN. Celery accepts them, and CronSim does not."""
+    first, last, names = field
+    numbers = {name: number for number, name in enumerate(names.split(), first)}
+    terms = text.split(",")
+    for index, term in enumerate(terms):
+        if found := re.fullmatch(r"([0-9]{1,2}|[A-Z]{3})-([0-9]{1,2}|[A-Z]{3})", term):
+            start, end = (int(each) if each.isdigit() else numbers.get(each, -1) for each in found.groups())
+            if start > end >= first:
+                terms[index] = f"{start}-{last},{first}-{end}"
+    return ",".join(terms)
 
 
 def _zone(timezone: str | tzinfo | None) -> tzinfo:
