@@ -86,6 +86,15 @@ class ScheduleOptions(NamedTuple):
             raise ConfigError("job is a coroutine function.", hint="Give the job's value. A handler does the work.")
         seconds_from_zero("catch_up", self.catch_up)
 
+    @property
+    def transactional_id(self) -> str:
+        return f"{self.positions}.{self.name}"
+
+    def needs(self) -> list[Need]:
+        """Return the permissions of a process that runs the schedule."""
+        transactions = Need("write", "transactional-id", self.transactional_id, f"{self.positions}.*")
+        return [*to_produce(self.topic), *to_produce(self.positions), *to_consume([self.positions]), transactions]
+
 
 @dataclass(slots=True)
 class ScheduleMetrics:
@@ -110,7 +119,6 @@ class Schedule:
         self._encoding = encoding
         self._job: Callable[[datetime], Any] = options.job if callable(options.job) else lambda _: options.job
         self._catch_up_ms = int(seconds_from_zero("catch_up", options.catch_up) * 1000)
-        self._transactional_id = f"{options.positions}.{options.name}"
         self._metrics = ScheduleMetrics()
         self._written_ms: int | None = None  # the last position that this process has stored
         self._task: asyncio.Task[None] | None = None
@@ -128,12 +136,11 @@ class Schedule:
         self._cluster.check_loop()
         if self._task is not None:
             raise OttlaError("the schedule has been started before.", code="OTTLA-CLOSED", hint="Make a new one.")
-        name, topic, positions, _, key, periods, _ = self._options
+        name, topic, _, _, key, periods, _ = self._options
         first = self._time(next(periods.after(self._cluster.time.now_ms())))
         job = OutgoingColumns(topic, [self._job(first)], [key], None, None, None)
         encode_columns(self._encoding, job, self._cluster.clock.now_ms)  # now, and not only when it is due
-        needs = [*to_produce(topic), *to_produce(positions), *to_consume([positions])]
-        needs.append(Need("write", "transactional-id", self._transactional_id, f"{positions}.*"))
+        needs = self._options.needs()
         await require_all(self._cluster, f"the schedule {name}", needs)
         with advising_grants(needs):
             await self._cluster.topic(topic, auto_create=True)
@@ -225,7 +232,7 @@ class Schedule:
 
     async def _send(self) -> None:
         name, topic, _, _, key, periods, _ = self._options
-        fencing = TransactionalId(self._cluster, self._transactional_id)
+        fencing = TransactionalId(self._cluster, self._options.transactional_id)
         options = ProducerOptions(linger_ms=0, delivery_timeout_s=TIMEOUT_S)
         transaction: Transaction[Any, Any]
         async with Transaction(

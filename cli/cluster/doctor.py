@@ -392,7 +392,9 @@ async def _expiring_histories(client: "Client", topics: "tuple[TopicMetadata, ..
     from ottla.client.administration.configs import history_loss
 
     findings, unlimited = [], {RETENTION: "-1", "retention.bytes": "-1", RETENTION_GROUPS: ""}
-    for topic in topics:
+    # The results of Django's tasks are meant to expire, and their workers set the retention.
+    results = {topic.name.removesuffix(".later") for topic in topics if topic.name.endswith("results.later")}
+    for topic in (each for each in topics if each.name not in results):
         if not is_indexed(topic.configs) or all(topic.configs.get(name, "") == unlimited[name] for name in unlimited):
             continue
         try:

@@ -2,7 +2,8 @@
 
 from typing import Any
 
-from django.apps import AppConfig
+import django
+from django.apps import AppConfig, apps
 from django.conf import settings
 from django.core import checks
 
@@ -15,12 +16,27 @@ class OttlaConfig(AppConfig):
 
     def ready(self) -> None:
         checks.register(check_sqlite)
+        if django.VERSION < (6,) and not apps.is_installed("django_tasks"):  # otherwise those check the backends
+            checks.register(check_backends)
+
+
+def _backends() -> dict[str, Any]:
+    given = getattr(settings, "TASKS", {})
+    return {alias: each for alias, each in given.items() if each["BACKEND"].startswith(__package__)}
+
+
+def check_backends(**_: object) -> list[Any]:
+    """Return the errors in the schedules."""
+    if not (aliases := _backends()):  # a project that has only the outbox lacks the Tasks API
+        return []
+    from .tasks_api import task_backends
+
+    return [error for alias in aliases for error in task_backends[alias].check()]
 
 
 def check_sqlite(**_: object) -> list[Any]:
     """Warn if an outbox's SQLite database uses deferred transactions, which fail if the relay writes meanwhile."""
-    backends = (each for each in getattr(settings, "TASKS", {}).values() if each["BACKEND"].startswith(__package__))
-    options = [each.get("OPTIONS", {}) for each in backends]
+    options = [each.get("OPTIONS", {}) for each in _backends().values()]
     warnings = []
     for alias in {each.get("database", "default") for each in options if each.get("outbox")} & set(settings.DATABASES):
         database = settings.DATABASES[alias]

@@ -21,9 +21,10 @@ from ottla.common.durations import seconds_of
 
 from .. import sync
 from ..cluster.connect_options import default_servers
-from ..errors import ConfigError, TopicNotFound
+from ..errors import ConfigError, NotAuthorized, RecordTooLarge, TopicNotFound
 from ..outbox.table import TABLE
 from ..outbox.writer import AutocommitOutbox
+from ..produce.record_placement import MAX_MESSAGE_BYTES, max_message_bytes_of
 from ..queue.periods import periods_of
 from ..schedule import ScheduleOptions
 from .results import Call, ResultTopics, TaskState, configure, event, state_of
@@ -39,6 +40,8 @@ RESULTS, SCHEDULES = "results", "schedules"
 """Options, and after the prefix the names of their topics."""
 RESULTS_EXPIRY = "7d"
 ID_MAX = 64
+BATCH_OVERHEAD_MAX = 128
+"""The bytes of a batch beside the key and the value of its only job."""
 _OPTIONS: dict[str, Any] = {
     "servers": str | list,
     "outbox": bool,
@@ -88,6 +91,16 @@ class _Send(NamedTuple):
         producer.send(*self.job, deliver_at=self.run_after)
         if sent is not None:
             sent.exception()  # the producer logs it. If it were raised, the caller would think that the task is lost
+
+    def check_size(self) -> None:
+        """Raise RecordTooLarge before the commit. After it, Django would skip the transaction's later tasks."""
+        size = len(self.job.value) + len((self.job.key or "").encode()) + BATCH_OVERHEAD_MAX
+        if size <= MAX_MESSAGE_BYTES:
+            return
+        client = _client(self.servers)
+        topic = client._background.run(lambda: client._inner.cluster.topic(self.job.topic, auto_create=True))
+        if size > (limit := max_message_bytes_of(topic)):
+            raise RecordTooLarge(size, limit)
 
 
 class OttlaBackend(BaseTaskBackend):
@@ -167,6 +180,7 @@ class OttlaBackend(BaseTaskBackend):
                 self._outbox.send(connection, *enqueued)
             self._outbox.send(connection, *job, deliver_at=run_after)
         elif connection.in_atomic_block:  # a worker would not see the transaction's rows yet
+            send.check_size()
             transaction.on_commit(send, using=self._database)
         else:
             send()
@@ -269,7 +283,11 @@ class OttlaBackend(BaseTaskBackend):
         except TopicNotFound:
             return []
         except ConfigError:  # a producer has created the topic without an index, and no worker has run since
-            client._background.run(lambda: configure(client._inner.cluster, topic, topics.configs()[topic]))
+            try:
+                client._background.run(lambda: configure(client._inner.cluster, topic, topics.configs()[topic]))
+            except NotAuthorized as error:
+                hint = f'Start a worker with the option "{RESULTS}", which turns it on.'
+                raise ConfigError(f"{topic} has no key index yet.", hint=hint) from error
             return [each.value for each in read()]
 
     def _unsent(self, topics: ResultTopics, name: str) -> list[str]:

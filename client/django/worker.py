@@ -14,14 +14,14 @@ from typing import Any
 
 from django.utils.crypto import get_random_string
 
-from ottla.common.dead_letters import PER_TOPIC, configured_topic
+from ottla.common.dead_letters import PER_TOPIC, configured_topic, queue_topic
 from ottla.common.tasks import cancel_and_wait
 from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER
 
 from ..admin import create_missing
 from ..administration.configs import describe_configs
 from ..administration.permissions import require_all
-from ..administration.queues import ORDERED
+from ..administration.queues import ORDERED, RETENTION_GROUPS
 from ..client import Client, connect
 from ..dead_letters import error_headers
 from ..errors import (
@@ -31,7 +31,6 @@ from ..errors import (
     NotAuthorized,
     OttlaError,
     RecordTooLarge,
-    TopicExists,
 )
 from ..grants import Need, advising_grants, to_consume
 from ..handlers import HandlerThreads
@@ -46,7 +45,8 @@ from .tasks import LATER, OttlaBackend
 
 log = logging.getLogger("ottla.client")
 
-RETENTION_GROUPS = "retention.groups"
+RESULTS_GROUP = ".results"
+"""The suffix of the group that reads the dead letters."""
 TaskJob = Job[bytes, bytes]
 
 
@@ -91,17 +91,31 @@ class TaskWorker:
 
     async def _prepare(self, client: Client) -> None:
         backend, group = self._backend, self._backend.group
-        needs = to_consume(self._queue_of, group)
-        if backend.result_topics is not None:
-            needs += [need for topic in backend.result_topics.configs() for need in to_configure(topic)]
-        if backend.is_ordered or backend.result_topics is not None:
-            needs.append(Need("describe-configs", "group", group))
-        await require_all(client.cluster, "this worker", needs)
+        await require_all(client.cluster, "this worker", await self._needs(client))
         for name in self._queue_names:
             await self._keep_unfinished(client, backend.topic_of(name) + LATER)
         if backend.is_ordered and (await _group_configs(client, group)).get(ORDERED) != "true":
             with advising_grants([Need("alter-configs", "group", group)]):
                 await client.admin.set_queue(group, ordered=True)
+
+    async def _needs(self, client: Client) -> list[Need]:
+        """Return all permissions, so that one refusal names them. Only a first start needs the optional ones."""
+        backend, group = self._backend, self._backend.group
+        needs = [*to_consume(self._queue_of, group), *(need for each in self._schedules for need in each.needs())]
+        needs += [Need("create", "topic", topic, is_optional=True) for topic in self._queue_of]
+        for name in self._queue_names:
+            needs.append(Need("alter-configs", "topic", backend.topic_of(name) + LATER, is_optional=True))
+        if backend.is_ordered:
+            needs += [Need("describe-configs", "group", group), Need("alter-configs", "group", group, is_optional=True)]
+        if backend.result_topics is not None:
+            needs += [need for topic in backend.result_topics.configs() for need in to_configure(topic)]
+            configs = {}
+            with suppress(NotAuthorized):  # the advice then assumes the default, as it does for a new group
+                configs = await _group_configs(client, group)
+            letters = [configured_topic(configs, topic) or queue_topic(topic) for topic in self._queue_of]
+            needs += [Need("describe-configs", "group", group), *to_consume(letters, group + RESULTS_GROUP)]
+            needs += [Need("create", "topic", topic, is_optional=True) for topic in letters]
+        return needs
 
     async def _keep_unfinished(self, client: Client, topic: str) -> None:
         """Set ``retention.groups`` on a topic of deferred tasks, so that retention keeps those that have not run.
@@ -110,9 +124,8 @@ class TaskWorker:
         """
         config, admin = {RETENTION_GROUPS: self._backend.group}, client.admin
         try:
-            with suppress(TopicExists, NotAuthorized):
-                await admin.create_topic(topic, config=config)
-            if not any(entry.name == RETENTION_GROUPS and entry.value for entry in await admin.topic_config(topic)):
+            await create_missing(client.cluster, topic, config=config)
+            if not (await client.cluster.current_topic(topic)).configs.get(RETENTION_GROUPS):
                 await admin.alter_topic_config(topic, config)
         except NotAuthorized as error:
             remedy = f"ottla topic set {topic} {RETENTION_GROUPS}={self._backend.group}"
@@ -132,7 +145,11 @@ class TaskWorker:
             attempt = await self._attempt(job)
         else:
             await self._results.started(job, call, self._id)
-            attempt = await self._attempt(job)
+            try:
+                attempt = await self._attempt(job)
+            except (asyncio.CancelledError, WorkerFailed):
+                self._results.released(job, call)
+                raise
             await self._results.ended(job, call, attempt)
         if attempt.failure is not None:
             raise attempt.failure.exception()
@@ -179,13 +196,10 @@ class ResultWriter:
                 f"{self._group} keeps no dead letters, so a task that kills its worker would get no result.",
                 hint=f"Run: ottla queue set -g {self._group} --dead-letters '{PER_TOPIC}'",
             )
-        group = f"{self._group}.results"
-        needs = [*to_consume(topics, group), *(Need("create", "topic", each, is_optional=True) for each in topics)]
-        await require_all(client.cluster, "the results of dead jobs", needs)
-        with advising_grants(needs):
+        with advising_grants([Need("create", "topic", topic) for topic in topics]):
             for topic in topics:
                 await create_missing(client.cluster, topic)
-        async with client.queue(topics, group=group) as letters:
+        async with client.queue(topics, group=self._group + RESULTS_GROUP) as letters:
             reading = asyncio.create_task(run_until_failure(letters, self._dead, log.error, stop_on_sigterm=False))
             reading.add_done_callback(lambda _: on_failure())
             try:
@@ -202,6 +216,14 @@ class ResultWriter:
             self._producer.send_nowait(self._topics.events, value, str(call["id"]))
         except BufferFull:
             await self._store(self._topics.events, call, value)
+
+    def released(self, job: TaskJob, call: Call) -> None:
+        """Record that an attempt was interrupted. The client sends this before it closes."""
+        try:
+            value = event("postponed", self._now_ms(), acquisition=job.acquisition)
+            self._producer.send_nowait(self._topics.events, value, str(call["id"]))
+        except OttlaError as error:
+            log.warning("The task %s counts as running until its next attempt: %s", call["id"], error)
 
     async def ended(self, job: TaskJob, call: Call, attempt: Attempt) -> None:
         failure, of_job = attempt.failure, partial(event, time_ms=self._now_ms(), acquisition=job.acquisition)

@@ -213,8 +213,7 @@ class Placement:
         if metadata is None or metadata.topic_id is None:
             return None
         numbers = [state.partition for state in metadata.partitions]
-        configured = metadata.configs.get("max.message.bytes", "")
-        max_bytes = int(configured) if configured.isascii() and configured.isdigit() else MAX_MESSAGE_BYTES
+        max_bytes = max_message_bytes_of(metadata)
         led = tuple(state.partition for state in metadata.partitions if state.leader is not None)
         topic.seen = TopicLayout(
             tuple(TopicIdPartition(metadata.topic_id, number) for number in numbers),
@@ -394,3 +393,9 @@ class Staging:
             self.held_bytes -= record.cost
             self._failures.report(topic.name, record.waiters, error)
         self._progress.note()
+
+
+def max_message_bytes_of(metadata: TopicMetadata) -> int:
+    """Return the size of the largest batch that a producer sends to a topic."""
+    configured = metadata.configs.get("max.message.bytes", "")
+    return int(configured) if configured.isascii() and configured.isdigit() else MAX_MESSAGE_BYTES

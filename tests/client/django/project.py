@@ -125,13 +125,14 @@ class Project:
         (directory / "settings.py").write_text(SETTINGS)
         (directory / "jobs.py").write_text(JOBS)
         self.servers = ",".join(servers)
+        self.environment = {}
         self.options = {"prefix": self.prefix}
         self.database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(directory / "db.sqlite3")}
 
     @contextmanager
     def started(self, *arguments, **streams):
         environment = os.environ | {"OTTLA_SERVERS": self.servers, "DJANGO_SETTINGS_MODULE": "settings"}
-        environment |= {"DATABASE": json.dumps(self.database), "OPTIONS": json.dumps(self.options)}
+        environment |= {"DATABASE": json.dumps(self.database), "OPTIONS": json.dumps(self.options)} | self.environment
         pipes = dict.fromkeys(("stdin", "stdout", "stderr"), subprocess.PIPE) | streams
         command = [sys.executable, "-m", *arguments]
         with subprocess.Popen(command, cwd=self.directory, env=environment, text=True, **pipes) as process:

@@ -10,10 +10,12 @@ from ottla.client import sync
 from ottla.client.django.results import event, state_of
 from ottla.client.testing import cluster
 from tests.helpers.polling import wait_until
+from tests.teams.shared_cluster import shared
+from tests.teams.test_one_refusal import follow
 
 from .project import Project, next_output, project, servers
 
-__all__ = ["project", "servers"]
+__all__ = ["project", "servers", "shared"]
 pytestmark = pytest.mark.slow
 
 ENDINGS = {
@@ -140,6 +142,35 @@ def test_mistakes_in_a_schedule_are_named(project):
         "    say(backend.check()[0].msg)"
     )
     assert [line for cause, [line] in zip(mistakes, lines, strict=True) if cause not in line] == []
+    project.options["schedules"] = {"s": {"task": "jobs.waits", "cron": "0 24 * * *"}}
+    assert project.manage("check", code=1)[1].count("ottla.E001") == 1
+
+
+def test_a_task_that_is_too_large_rolls_its_transaction_back(project):
+    _, errors = project.run("with transaction.atomic(): plain.enqueue(); plain.enqueue('x' * 2**20)", code=1)
+    assert "RecordTooLarge" in errors
+    assert project.records(f"{project.prefix}default") == []
+
+
+def test_a_task_that_a_stop_interrupts_is_ready_again(project):
+    project.options["results"] = True
+    [[name]], _ = project.run("say(evaluates.enqueue('say() or time.sleep(1000)').id)")
+    with project.started("django", "ottla_worker", "--grace", "0") as worker:
+        next_output(worker)
+        worker.terminate()
+        worker.wait()
+    assert project.run(f"say(status_of({name!r}))")[0] == [["READY"]]
+
+
+def test_one_refusal_names_all_grants_of_a_worker(tmp_path, shared):
+    project = Project(tmp_path, shared.running)
+    project.options |= {"results": True, "ordered": True, "schedules": {"s": {"task": "jobs.plain", "every": 0.2}}}
+    shared.add_user("worker")
+    project.environment["OTTLA_TOKEN_FILE"] = str(shared.directory / "worker.token")
+    follow(shared, "worker", project.manage("ottla_worker", code=1)[1])
+    lines, errors = project.work(1)
+    assert (lines, "may not" in errors) == ([["plain", [], {}]], False), errors
+    assert "key.index" not in shared.command("admin", "doctor")[1]
 
 
 PERIODS = 300
