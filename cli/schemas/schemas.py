@@ -150,7 +150,10 @@ def check(servers: str, old: str, file: Path, kind: str, references: Sequence[st
 
 def _compare(servers: str, subject: str, file: Path, body: dict[str, Any]) -> None:
     path = ("compatibility", "subjects", subject, "versions")
-    problems = _request(servers, "POST", *path, query={"verbose": "true"}, body=body)["messages"]
+    response = _request(servers, "POST", *path, query={"verbose": "true"}, body=body)
+    problems = response["messages"]
+    if "warning" in response and not _is_registered(servers, subject, body):  # nobody reads the output of a passed job
+        problems = [f"Registration would only warn of this. To accept it, register {file} with `ottla schema add`."]
     if not problems and _is_missing(servers, subject):
         # Not an error, because CI also checks a schema before its first registration.
         subjects = _request(servers, "GET", "subjects")
@@ -158,6 +161,14 @@ def _compare(servers: str, subject: str, file: Path, body: dict[str, Any]) -> No
         eprint(f"Warning: there is no subject {subject}, so {file} was compared with nothing. {hint}")
         return
     _report(problems, subject, file)
+
+
+def _is_registered(servers: str, subject: str, body: dict[str, Any]) -> bool:
+    try:
+        _request(servers, "POST", "subjects", subject, body=body)
+    except NotFound:
+        return False
+    return True
 
 
 def _is_missing(servers: str, subject: str) -> bool:

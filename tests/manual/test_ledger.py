@@ -62,9 +62,9 @@ def test_a_schema_that_cannot_read_a_ledger_is_warned_of(nodes, topic, tmp_path,
 
     currency, is_indexed = {"name": "currency", "type": "string"}, topic == "ledger"
     assert outcome("add") == outcome("add", {**currency, "default": "EUR"}) == (0, False)
-    assert outcome("check", currency) == (0, is_indexed)
+    assert outcome("check", currency) == (is_indexed, is_indexed)
     if is_indexed:
         follow("schema set")
         assert outcome("check", currency) == (1, False)
         assert run(["schema", "rm", "ledger-value", "--version", "1", "--yes"]) == 0
-    assert outcome("add", currency) == (0, is_indexed)
+    assert outcome("add", currency) == outcome("check", currency) == (0, is_indexed)
