@@ -224,7 +224,7 @@ def test_an_ended_cluster_leaves_nothing_behind() -> None:
         gc.unfreeze()  # a node hides objects from the collector that survived a collection
         gc.collect()
         gc.unfreeze()
-        return weakref.WeakSet(each for each in gc.get_objects() if isinstance(each, Node))
+        return weakref.WeakSet(each for each in gc.get_objects() if type(each) is Node)
 
     with warnings.catch_warnings(action="ignore"):  # this finalizes the frozen objects of all earlier tests
         before = nodes()

@@ -262,6 +262,11 @@ async def _fill(cluster: SimulatedCluster, stop: str) -> None:
     cluster.loop.spawn(CLIENT, _leave_open(cluster, began))
     await began.wait()
     await as_client(cluster, lambda client: _write(client, range(33, 39)))
+    for number in range(39, len(TIMES_MS)):  # merges may have left only one run in each key index
+        await asyncio.sleep(12)
+        if sum(name.endswith(".keys") for name in read_files(cluster.members[VICTIM].storage, ROOT)) > len(KEYS):
+            break
+        await as_client(cluster, lambda client, number=number: _write(client, range(number, number + 1)))
     await on_node(cluster, VICTIM, lambda parts: parts.api.levels.save(SaveMetadataRequest()))
     await asyncio.sleep(6)
 
