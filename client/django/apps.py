@@ -1,11 +1,12 @@
 """The configuration that Django finds for ``"ottla.client.django"`` in INSTALLED_APPS."""
 
+from contextlib import suppress
 from typing import Any
 
-import django
-from django.apps import AppConfig, apps
+from django.apps import AppConfig
 from django.conf import settings
 from django.core import checks
+from django.core.exceptions import ImproperlyConfigured
 
 
 class OttlaConfig(AppConfig):
@@ -16,22 +17,16 @@ class OttlaConfig(AppConfig):
 
     def ready(self) -> None:
         checks.register(check_sqlite)
-        if django.VERSION < (6,) and not apps.is_installed("django_tasks"):  # otherwise those check the backends
-            checks.register(check_backends)
+        if _backends():  # a project that has only the outbox may lack the Tasks API
+            with suppress(ImproperlyConfigured):  # the first task reports that
+                from .tasks_api import register_checks
+
+                register_checks()
 
 
 def _backends() -> dict[str, Any]:
     given = getattr(settings, "TASKS", {})
     return {alias: each for alias, each in given.items() if each["BACKEND"].startswith(__package__)}
-
-
-def check_backends(**_: object) -> list[Any]:
-    """Return the errors in the schedules."""
-    if not (aliases := _backends()):  # a project that has only the outbox lacks the Tasks API
-        return []
-    from .tasks_api import task_backends
-
-    return [error for alias in aliases for error in task_backends[alias].check()]
 
 
 def check_sqlite(**_: object) -> list[Any]:

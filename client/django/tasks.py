@@ -22,7 +22,7 @@ from ottla.common.durations import seconds_of
 from .. import sync
 from ..cluster.connect_options import default_servers
 from ..errors import ConfigError, NotAuthorized, RecordTooLarge, TopicNotFound
-from ..outbox.table import TABLE
+from ..outbox.table import TABLE, topic_error
 from ..outbox.writer import AutocommitOutbox
 from ..produce.record_placement import MAX_MESSAGE_BYTES, max_message_bytes_of
 from ..queue.periods import periods_of
@@ -149,7 +149,9 @@ class OttlaBackend(BaseTaskBackend):
     def topic_of(self, queue_name: str) -> str:
         if queue_name in (RESULTS, SCHEDULES) and self.options.get(queue_name):
             raise ImproperlyConfigured(f'The option "{queue_name}" needs the topic of the queue with that name.')
-        return self._prefix + queue_name
+        if reason := topic_error(topic := self._prefix + queue_name):
+            raise ImproperlyConfigured(f'The topic of the queue "{queue_name}" would be "{topic}": {reason}.')
+        return topic
 
     @property
     def result_topics(self) -> ResultTopics | None:
@@ -206,6 +208,8 @@ class OttlaBackend(BaseTaskBackend):
 
     def check(self, **_: Any) -> list[Any]:
         try:
+            for name in self.queue_names:
+                self.topic_of(name)
             self.schedules()
         except ImproperlyConfigured as error:
             return [checks.Error(str(error), id="ottla.E001")]

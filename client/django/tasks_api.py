@@ -19,3 +19,8 @@ BaseTaskBackend: Any = import_module(f"{_NAME}.backends.base").BaseTaskBackend
 exceptions: Any = import_module(f"{_NAME}.exceptions")
 InvalidTask: Any = getattr(exceptions, "InvalidTask", None) or exceptions.InvalidTaskError
 normalize_json: Any = base.normalize_json
+
+
+def register_checks() -> None:
+    """Have ``manage.py check`` call each backend's ``check``. Django does so only if something has imported the API."""
+    import_module(f"{_NAME}.checks")

@@ -32,7 +32,7 @@ from ..errors import (
     OttlaError,
     RecordTooLarge,
 )
-from ..grants import Need, advising_grants, to_consume
+from ..grants import Need, advising_grants, to_consume, to_produce
 from ..handlers import HandlerThreads
 from ..produce.encoding import RecordEncoding
 from ..queue.job import Job, Reject
@@ -99,10 +99,17 @@ class TaskWorker:
                 await client.admin.set_queue(group, ordered=True)
 
     async def _needs(self, client: Client) -> list[Need]:
-        """Return all permissions, so that one refusal names them. Only a first start needs the optional ones."""
+        """Return all permissions, so that one refusal names them.
+
+        The optional ones are for the first start, and for tasks that enqueue others or read their results.
+        """
         backend, group = self._backend, self._backend.group
         needs = [*to_consume(self._queue_of, group), *(need for each in self._schedules for need in each.needs())]
         needs += [Need("create", "topic", topic, is_optional=True) for topic in self._queue_of]
+        if backend.result_topics is not None:
+            needs += [Need("read", "topic", topic, is_optional=True) for topic in backend.result_topics.configs()]
+        for topic in (backend.topic_of(name) + end for name in backend.queue_names for end in ("", LATER)):
+            needs += [need._replace(is_optional=True) for need in to_produce(topic)]
         for name in self._queue_names:
             needs.append(Need("alter-configs", "topic", backend.topic_of(name) + LATER, is_optional=True))
         if backend.is_ordered:

@@ -144,6 +144,8 @@ def test_mistakes_in_a_schedule_are_named(project):
     assert [line for cause, [line] in zip(mistakes, lines, strict=True) if cause not in line] == []
     project.options["schedules"] = {"s": {"task": "jobs.waits", "cron": "0 24 * * *"}}
     assert project.manage("check", code=1)[1].count("ottla.E001") == 1
+    project.options = {"prefix": "a b."}
+    assert 'would be "a b.default"' in project.manage("check", code=1)[1]
 
 
 def test_a_task_that_is_too_large_rolls_its_transaction_back(project):
@@ -170,6 +172,7 @@ def test_one_refusal_names_all_grants_of_a_worker(tmp_path, shared):
     follow(shared, "worker", project.manage("ottla_worker", code=1)[1])
     lines, errors = project.work(1)
     assert (lines, "may not" in errors) == ([["plain", [], {}]], False), errors
+    assert project.run("say(status_of(coroutine.enqueue('from a task').id))")[0] == [["READY"]]
     assert "key.index" not in shared.command("admin", "doctor")[1]
 
 
