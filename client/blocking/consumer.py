@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Self
+from typing import Any, Generic, Self, TypeVar
 
 from ottla.common.durations import Duration, seconds_from_zero
 from ottla.common.tasks import is_async
@@ -29,6 +29,8 @@ from ..signals import stopping_on_sigterm
 from . import runner
 from .threads import CallbackThread, LoopThread, blocking, forwarded
 from .wrapper import BlockingWrapper
+
+T = TypeVar("T")
 
 
 class _BaseConsumer(BlockingWrapper, Generic[K, V]):
@@ -144,7 +146,7 @@ class _BaseConsumer(BlockingWrapper, Generic[K, V]):
         self._begin_read()
         if self._decode is None:
             return self._items(self._inner.batches(max_records, max_wait))
-        return self._decoded_batches(self._decode, max_records, check_batches(max_records, max_wait))
+        return self._decoded_batches(self._decode, max_records, check_batches(max_records, max_wait), list)
 
     def columns(self, max_records: int = 5_000) -> Iterator[RecordColumns[K, V]]:
         """Iterate over records as columns, as the asyncio version does."""
@@ -152,11 +154,18 @@ class _BaseConsumer(BlockingWrapper, Generic[K, V]):
         if self._decode is None:
             return self._items(self._inner.columns(max_records))
         check_batches(max_records, 0)
-        return map(RecordColumns.of, self._decoded_batches(self._decode, max_records, None))
+        return self._decoded_batches(self._decode, max_records, None, RecordColumns.of)
+
+    def _give_back(self, item: object) -> None:
+        if item is not None and not self.closed:
+            self._inner._unfinished.rewind()
 
     def _decoded_batches(
-        self, decode: Decode, max_records: int, max_wait: float | None
-    ) -> Iterator[list[ConsumerRecord[K, V]]]:
+        self, decode: Decode, max_records: int, max_wait: float | None, shape: Callable[[list[ConsumerRecord[K, V]]], T]
+    ) -> Iterator[T]:
+        async def deliver() -> T | None:
+            return shape(records) if (records := self._deliver(delivery, decoded)) else None
+
         while True:
             delivery: Delivery = self._background.run(partial(self._inner._next_delivery, max_records, max_wait, None))
             decoded: list[ConsumerRecord[K, V] | None] = []
@@ -166,7 +175,7 @@ class _BaseConsumer(BlockingWrapper, Generic[K, V]):
             except Exception:
                 if not decoded:  # otherwise the next list starts with this record, and raises it
                     raise
-            if batch := self._background.call(partial(self._deliver, delivery, decoded)):
+            if (batch := self._background.receive(deliver, self._give_back)) is not None:
                 yield batch
 
     def _deliver(self, delivery: Delivery, decoded: list[ConsumerRecord[K, V] | None]) -> list[ConsumerRecord[K, V]]:
@@ -299,7 +308,7 @@ class GroupConsumer(_BaseConsumer[K, V]):
         if self._decode is None:
             return self._items(self._inner.column_batches(max_records, max_wait, max_bytes=max_bytes))
         wait_s = check_batches(max_records, max_wait)
-        return map(RecordColumns.by_partition, self._decoded_batches(self._decode, max_records, wait_s))
+        return self._decoded_batches(self._decode, max_records, wait_s, RecordColumns.by_partition)
 
     def commit_nowait(self, offsets: Mapping[tuple[str, int], int] | None = None) -> "Future[None]":
         """Start a ``commit`` and return its future, which may be ignored."""

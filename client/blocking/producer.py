@@ -6,7 +6,7 @@ from contextvars import ContextVar
 from datetime import datetime
 from functools import partial
 from operator import length_hint
-from types import EllipsisType
+from types import EllipsisType, TracebackType
 from typing import Any, Generic, Self
 
 from ottla.common.durations import Duration
@@ -233,6 +233,8 @@ class Producer(BlockingSender[K, V]):
 class Transaction(BlockingSender[K, V]):
     """The blocking version of ``ottla.client.Transaction``."""
 
+    _is_open = False  # only the event loop uses it
+
     commit_offsets = blocking(_transaction.Transaction.commit_offsets)
     consumed_up_to = forwarded(_transaction.Transaction.consumed_up_to)
     flush = blocking(_transaction.Transaction.flush)
@@ -240,9 +242,37 @@ class Transaction(BlockingSender[K, V]):
     def __enter__(self) -> Self:
         enclosing = [entered for entered in _ENTERED.get() if entered._producer is not None]
         owner = next((entered for entered in enclosing if entered._id is self._inner._id), self._inner)
-        self._background.run(partial(self._inner._enter, owner))
-        _ENTERED.set((*enclosing, self._inner))
+        try:
+            _ENTERED.set((*enclosing, self._inner))
+            self._background.receive(partial(self._enter, owner), self._abandon)
+        except BaseException:
+            _ENTERED.set(tuple(enclosing))
+            raise
         return self
+
+    def __exit__(
+        self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
+    ) -> None:
+        try:
+            self._background.run(partial(self._end, error))
+        except BaseException:
+            _ENTERED.set(tuple(each for each in _ENTERED.get() if each is not self._inner))
+            self._abandon()
+            raise
+
+    async def _enter(self, owner: object) -> None:
+        await self._inner._enter(owner)
+        self._is_open = True
+
+    async def _end(self, error: BaseException | None) -> None:
+        if self._is_open:
+            self._is_open = False
+            await self._inner.__aexit__(None if error is None else type(error), error, None)
+
+    def _abandon(self, _: object = None) -> None:
+        """Abort the transaction if Ctrl-C has left it open outside its block. Otherwise its id would stay busy."""
+        if not self._background.stopped:
+            self._background.begin(partial(self._end, KeyboardInterrupt()))
 
     def send_table(
         self, topic: str, frame: Any, *, key: str | Sequence[str] | None = None, timestamp: str | None = None

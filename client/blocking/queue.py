@@ -1,6 +1,6 @@
 """Queue workers, their jobs and schedules in the blocking SDK (sync.py)."""
 
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from functools import partial
 from types import TracebackType
 from typing import TYPE_CHECKING, Any, Generic, Self
@@ -66,14 +66,20 @@ class Queue(BlockingWrapper, Generic[K, V]):
 
     def take(self) -> Job[K, V]:
         """Return the next job. Waits for it without a timeout. Raises as the asyncio version does."""
-        return Job(self._background.run(self._inner.take), self._background)
+        return self._receive(self._inner.take)
+
+    def _receive(self, take: Callable[[], Awaitable[_job.Job[K, V]]]) -> Job[K, V]:
+        async def wrapped() -> Job[K, V]:
+            return Job(await take(), self._background)
+
+        return self._background.receive(wrapped, lambda job: self._inner._give_back(job._inner))
 
     def __iter__(self) -> Self:
         return self
 
     def __next__(self) -> Job[K, V]:
         try:
-            return Job(self._background.run(self._inner.__anext__), self._background)
+            return self._receive(self._inner.__anext__)
         except StopAsyncIteration:
             raise StopIteration from None
 

@@ -90,6 +90,33 @@ class LoopThread:
         finally:
             wait_for_logs()
 
+    def receive(self, make: Callable[[], Awaitable[T]], give_back: Callable[[T], object]) -> T:
+        """Like ``run``, but if Ctrl-C keeps the result from the caller, pass it to ``give_back`` in the loop.
+
+        Return or yield the result without a further call: Python handles signals at calls, but not at returns.
+        """
+        results: list[T] = []
+        is_abandoned = False
+
+        async def work() -> T:
+            results.append(result := await make())
+            if is_abandoned:
+                abandon()
+            return result
+
+        def abandon() -> None:
+            nonlocal is_abandoned
+            is_abandoned = True
+            if results:
+                give_back(results.pop())
+
+        try:
+            return self.run(work)
+        except BaseException:
+            with suppress(OttlaError):  # the client is closed
+                self.call_soon(abandon)
+            raise
+
     def is_caller(self) -> bool:
         """Whether the current code runs inside this event loop, as a future's callback does."""
         return asyncio._get_running_loop() is self._loop is not None

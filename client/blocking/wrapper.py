@@ -42,9 +42,12 @@ class BlockingWrapper:
     ) -> None:
         self._background.run(lambda: self._inner.__aexit__(kind, error, trace))
 
+    def _give_back(self, item: object) -> None:
+        """Called in the event loop with an item that Ctrl-C has kept from the program."""
+
     def _items(self, iterator: AsyncIterator[T]) -> Iterator[T]:
         try:
-            while (item := self._background.run(lambda: anext(iterator, None))) is not None:
+            while (item := self._background.receive(lambda: anext(iterator, None), self._give_back)) is not None:
                 yield item
         finally:
             self._background.clean_up(iterator.aclose)  # type: ignore[attr-defined]

@@ -409,9 +409,14 @@ class Queue(Generic[K, V]):
             if waiting.cancelled():
                 with suppress(ValueError):
                     self._waiting.remove(waiting)
-            elif waiting.done() and waiting.exception() is None and (job := waiting.result()) and not job.settled:
-                self._acknowledge(job, GIVE_BACK)
+            elif waiting.done() and waiting.exception() is None and (job := waiting.result()):
+                self._give_back(job)
             raise
+
+    def _give_back(self, job: Job[K, V]) -> None:
+        """Release a job that was taken for the application, but has not reached it."""
+        if not job.settled:
+            self._acknowledge(job, GIVE_BACK)
 
     def __aiter__(self) -> AsyncIterator[Job[K, V]]:
         jobs = _JobLoop(self)

@@ -9,11 +9,13 @@ import threading
 from concurrent.futures import CancelledError, as_completed, wait
 from contextlib import closing, suppress
 from pathlib import Path
+from traceback import walk_stack
 
 import pytest
 
 from ottla.client import sync
 from ottla.client.blocking import deferred_logs
+from ottla.client.blocking.threads import LoopThread
 from ottla.client.testing import cluster
 from tests.helpers.polling import DEADLINE_S, wait_until
 
@@ -117,6 +119,69 @@ def test_the_first_call_may_be_interrupted_at_any_line(servers, handler):
                 assert count > 20
                 break
     wait_until(lambda: not [each for each in set(threading.enumerate()) - before if each.name == "ottla-client"])
+
+
+def interrupting_calls(call):
+    """Repeat ``call`` with Ctrl-C at each line of the SDK's wait for its event loop, and then once without."""
+
+    def on_signal():
+        if any(frame.f_code is LoopThread.run.__code__ for frame, _ in walk_stack(sys._getframe())):
+            raise KeyboardInterrupt
+
+    seen = set()
+    while interrupted(call, on_signal, seen):
+        pass
+    assert len(seen) > 20
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["jobs", "take", "batches", "decoded"])
+def test_what_ctrl_c_keeps_from_the_program_comes_again(servers, way):
+    def read():
+        if way in ("jobs", "take"):
+            offsets.add((next(reader) if way == "jobs" else reader.take()).offset)
+        else:
+            loops.append(reader.batches(1))
+            offsets.add(next(loops[-1])[0].offset)
+
+    def close_and_read():
+        tracer = sys.gettrace()
+        sys.settrace(None)  # the clean-up of a generator cannot raise
+        loops.clear()
+        sys.settrace(tracer)
+        read()
+
+    offsets, loops, count = set(), [], 400
+    with sync.connect(servers) as client:
+        with client.producer() as producer:
+            producer.send_columns(way, [b"v"] * count)
+        create = client.queue if way in ("jobs", "take") else client.consumer
+        with create(way, group=way, value=str if way == "decoded" else None) as reader:
+            interrupting_calls(close_and_read)
+            while count - 1 not in offsets:
+                close_and_read()
+            loops.clear()
+    assert offsets == set(range(count))
+
+
+@pytest.mark.slow
+def test_ctrl_c_leaves_no_transaction_open(servers):
+    def transact():
+        with client.transaction("interrupted"):
+            pass
+
+    def leave():
+        transaction = client.transaction("interrupted")
+        tracer = sys.gettrace()
+        sys.settrace(None)
+        with transaction:
+            sys.settrace(tracer)
+
+    with sync.connect(servers) as client:
+        interrupting_calls(transact)
+        interrupting_calls(leave)
+        with client.transaction("interrupted") as transaction:
+            assert transaction.send("interrupted", b"v").offset == 0
 
 
 # --- logging ----------------------------------------------------------------------------------------------------------
