@@ -2,6 +2,7 @@
 
 import io
 import os
+import re
 import shlex
 from collections.abc import Iterator
 from contextlib import chdir, contextmanager, redirect_stderr, redirect_stdout
@@ -84,3 +85,11 @@ def shared(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Shared]:
         for team in "ab":
             assert found.command("admin", f"acl grant {team} team '{team}.*'")[0] == 0
         yield found
+
+
+def follow(shared: Shared, user: str, advice: str) -> list[str]:
+    """Run the commands in the advice, and return their arguments."""
+    grants = re.findall(rf"ottla acl grant {user} (.*)", advice)
+    for words in grants:
+        assert shared.command("admin", f"acl grant {user} {words}")[0] == 0, words
+    return grants

@@ -2,7 +2,6 @@
 
 import asyncio
 import itertools
-import re
 from collections.abc import Callable
 
 import pytest
@@ -13,7 +12,7 @@ from ottla.client.grants import Need, grant_commands
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.security.requests import RemoveTokensRequest
 
-from .shared_cluster import PASSWORD, Shared, shared
+from .shared_cluster import PASSWORD, Shared, follow, shared
 
 pytestmark = pytest.mark.slow
 
@@ -45,14 +44,6 @@ def filled(shared: Shared) -> Shared:
 def new_user(shared: Shared) -> str:
     shared.add_user(name := f"user{next(NUMBERS)}")
     return name
-
-
-def follow(shared: Shared, user: str, advice: str) -> list[str]:
-    """Run the commands in the advice, and return their arguments."""
-    grants = re.findall(rf"ottla acl grant {user} (.*)", advice)
-    for words in grants:
-        assert shared.command("admin", f"acl grant {user} {words}")[0] == 0, words
-    return grants
 
 
 @pytest.mark.parametrize(

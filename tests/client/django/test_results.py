@@ -10,8 +10,7 @@ from ottla.client import sync
 from ottla.client.django.results import event, state_of
 from ottla.client.testing import cluster
 from tests.helpers.polling import wait_until
-from tests.teams.shared_cluster import shared
-from tests.teams.test_one_refusal import follow
+from tests.teams.shared_cluster import follow, shared
 
 from .project import Project, next_output, project, servers
 
