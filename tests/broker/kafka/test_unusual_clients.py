@@ -127,11 +127,12 @@ def test_a_fetch_passes_over_segments_that_compaction_has_emptied(node, broker, 
     name = topic(segment_bytes=1000, cleanup_policy="compact", min_cleanable_dirty_ratio=0)
     for number, key in enumerate(b"aaaaaaab"):  # a segment for each
         produce(broker, name, Batch([Record(NOW_MS - number, bytes([key]), bytes(900))]))
-    with sync.connect(node.servers) as client, client.consumer(name) as consumer:
+    with sync.connect(node.servers) as client:
 
         def first_offset():
-            consumer.seek(name, 0, 0)
-            return next(iter(consumer)).offset
+            with client.consumer(name) as consumer:  # a seek to an unfinished record would not fetch it again
+                consumer.seek(name, 0, 0)
+                return next(iter(consumer)).offset
 
         wait_until(first_offset, accept=lambda offset: offset == 6)
     assert fetch(broker, name, 0, version=4) == fetch(broker, name, 0, version=13) == [6]
