@@ -16,6 +16,7 @@ from functools import partial
 from typing import Any, TypeAlias
 
 from ottla.common.scheduling import in_turns
+from ottla.log.batch.batch_format import MAGIC
 from ottla.log.model import Buffer, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.primitives import (
@@ -44,6 +45,7 @@ from ..throttling import pause, timed
 from ..versions import JOINS_SINCE, SUPPORTED_VERSIONS, ApiKey
 
 _OLDEST = SUPPORTED_VERSIONS[ApiKey.PRODUCE].oldest
+MAGIC_AT = 16
 CODEC_AT = 22
 """Position of the low byte of a batch's attributes. Its lowest three bits are the compression codec."""
 ZSTD = 4
@@ -55,7 +57,7 @@ ABORTABLE_SINCE = 11
 PARTITIONS_AT_ONCE = 500
 """A request with more partitions is appended in several turns of the event loop."""
 NO_TOPIC = TopicId("")
-_BATCH_START = struct.Struct(">q14xB")  # base offset, and the byte at CODEC_AT
+_BATCH_START = struct.Struct(">q8xB5xB")  # base offset, magic, and the byte at CODEC_AT
 _FLEXIBLE_SINCE = SUPPORTED_VERSIONS[ApiKey.PRODUCE].flexible
 _JOINS_SINCE = JOINS_SINCE[ApiKey.PRODUCE]
 _ACKS_AND_TIMEOUT = struct.Struct(">hi")
@@ -286,7 +288,9 @@ def _request_refusal(caller: KafkaClient, topics: ProducedTopics, name: str | No
         return ErrorCode.UNSUPPORTED_VERSION, message
     for _, partitions in topics:
         for _, records in partitions:
-            if records is not None and len(records) > CODEC_AT and records[CODEC_AT] & TRANSACTIONAL:
+            if records is None or len(records) <= CODEC_AT:
+                continue
+            if records[CODEC_AT] & TRANSACTIONAL and records[MAGIC_AT] >= MAGIC:  # magic 1 has its timestamp there
                 return _transaction_refusal(caller, name)
     return None
 
@@ -308,7 +312,9 @@ def _batch_refusal(records: Buffer | None, version: int) -> _Refusal | None:
             return None
         message = f"the batch has {omitted} bytes, and its request exceeds frame.bytes.max; send smaller batches"
         return ErrorCode.MESSAGE_TOO_LARGE, message
-    base_offset, attributes = _BATCH_START.unpack_from(records, 0)
+    base_offset, magic, attributes = _BATCH_START.unpack_from(records, 0)
+    if magic < MAGIC:
+        return ErrorCode.INVALID_RECORD, f"a record batch must have magic {MAGIC}, not {magic}; update the client"
     if base_offset:
         return ErrorCode.INVALID_RECORD, "the base offset of a producer's batch must be 0"
     if version < ZSTD_SINCE and attributes & 7 == ZSTD:

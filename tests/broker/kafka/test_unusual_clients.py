@@ -13,7 +13,8 @@ from ottla.client.testing import cluster
 from ottla.log.batch.batch_format import MAX_DECOMPRESSED_BYTES
 from tests.helpers.polling import wait_until
 
-from ...compatibility.differential.batches import GZIP, ZSTD, Batch, Record, decode
+from ...compatibility.differential.batches import GZIP, TRANSACTIONAL, ZSTD, Batch, Record, decode
+from ...compatibility.differential.odd_batches import old_message
 from ...compatibility.differential.pair import CLOSED, Broker, creation, errors_in
 from ...compatibility.differential.scenarios import fetch_request, offsets_request, produce_request, produced
 
@@ -220,3 +221,11 @@ def test_negative_offsets_are_read_back_and_count_as_none_elsewhere(node, broker
         assert all(each.committed is None for each in client.admin.describe_group(name).partitions)
         with client.consumer(name, group=name, start="earliest") as consumer:
             assert next(iter(consumer)).offset == 0
+
+
+@pytest.mark.parametrize("attributes", [TRANSACTIONAL, ZSTD])
+def test_the_timestamp_of_an_old_message_is_not_read_as_attributes(broker, topic, attributes):
+    message = old_message(1, timestamp_ms=attributes << 24)
+    assert message[22] == attributes
+    response = produced(broker, broker.ask(ApiKey.PRODUCE, 3, produce_request(topic(), message)))
+    assert response["error_code"] == 87

@@ -89,9 +89,9 @@ def magic(number):
     return header(magic=lambda batch: number)
 
 
-def old_message(version):
+def old_message(version, timestamp_ms=0):
     """Return a message of Kafka before 0.11."""
-    body = bytes([version, 0]) + bytes(8 * version) + struct.pack(">ii", -1, 60) + bytes(60)
+    body = bytes([version, 0]) + timestamp_ms.to_bytes(8 * version) + struct.pack(">ii", -1, 60) + bytes(60)
     return struct.pack(">qiI", 0, len(body) + 4, zlib.crc32(body)) + body
 
 
