@@ -41,6 +41,7 @@ from .server.components import Components
 from .server.node_report import NodeReporter
 from .settings import Settings
 from .tls.certificates import Certificates
+from .tls.client_names import is_required_over_http
 
 if TYPE_CHECKING:
     from .http.sdk_handlers import UserHandlers
@@ -116,11 +117,19 @@ class HttpServer:
         self._worker_certificates = WorkerCertificates()
         self._quiet_until_s = 0.0
         self._logins = logins
-        self.auth_middleware = AuthMiddleware(logins, settings.handshake_timeout_ms / 1000, settings.http_hosts)
+        self.auth_middleware = AuthMiddleware(
+            logins, settings.handshake_timeout_ms / 1000, settings.http_hosts, self._requires_certificates
+        )
         self._streams = SdkAcceptor(settings, metrics, budgets.memory, logins)
         self.bootstrap, self.joining, self.recovery = handler, joining, recovery
         self.pages = ConsolePages(lambda read: asyncio.to_thread(read))
         self._app = self._make_app(self._listener, (*OF_NODES, *OF_CLIENTS))
+
+    def _requires_certificates(self) -> bool:
+        components = self._node.components
+        return components is not None and is_required_over_http(
+            self._settings.tls_client_auth, components.manager.image
+        )
 
     def _listeners(self) -> list[HttpListener]:
         return [listener for listener in (self._listener, self._registry, self._external) if listener is not None]

@@ -307,7 +307,7 @@ class Node:
         if self._certificate is None or self.components is None or self._http is None:
             return None
         kafka = [] if self._kafka is None else self._kafka.server.plain_clients()
-        return self._certificate.describe(self.components.manager.image.security, [*self._http.plain_clients(), *kafka])
+        return self._certificate.describe(self.components.manager.image, [*self._http.plain_clients(), *kafka])
 
     def _certificate_expires_ms(self) -> int | None:
         loaded = None if self.certificates is None else self.certificates.now

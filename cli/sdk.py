@@ -24,6 +24,7 @@ from ottla.client.grants import Need, grants_hint, refused_need
 from ottla.common.command_errors import SUPER_USER_HINT
 from ottla.common.messages import eprint
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.security.refusals import CERTIFICATE_HINT
 
 from . import end_at_once
 from .signals import clean_up_on_ctrl_c
@@ -170,6 +171,8 @@ def advise(error: OttlaError, servers: str, is_removal: bool = False) -> str | N
     """Return a hint that names the command to type next, or None if the SDK's own hint is as good."""
     if isinstance(error, ConnectFailed):
         return _connection_hint(error, servers)
+    if error.hint == CERTIFICATE_HINT:
+        return None
     if isinstance(error, AuthenticationFailed) and os.environ.get("OTTLA_CERT"):
         return (
             "Nodes ask HTTP clients for a certificate only with --set tls.client.auth=optional. "

@@ -130,3 +130,5 @@ BACKLOGS_LEVEL = 6
 """Leaders tell coordinators the age of a group's backlog, and when retention deletes it."""
 HISTORY_LEVEL = 6
 """Nodes copy their history to each other, and query each other's."""
+HTTP_CERTIFICATES_LEVEL = 6
+"""The HTTP ports can require client certificates."""

@@ -14,8 +14,9 @@ from aiohttp.typedefs import Handler
 from ottla.common.errors import OttlaError
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import STREAM_PATH
-from ottla.protocol.security.refusals import refusal_text
+from ottla.protocol.security.refusals import CERTIFICATE_HINT, CERTIFICATE_REQUIRED, refusal_text
 from ottla.protocol.security.requests import CLUSTER
+from ottla.protocol.security.scram import SECRET_OWNER
 from ottla.raft.consensus.transport import RAFT_PATH
 from ottla.raft.metadata.image import Operation, ResourceType
 from ottla.raft.peers.session import BodyTooLarge, read_body
@@ -163,7 +164,10 @@ class AuthMiddleware:
     The body of a login must arrive within ``login_s``. ``hosts`` are the node's advertised names.
     """
 
-    def __init__(self, logins: HttpLogins, login_s: float, hosts: Sequence[str]) -> None:
+    def __init__(
+        self, logins: HttpLogins, login_s: float, hosts: Sequence[str], requires_certificates: Callable[[], bool]
+    ) -> None:
+        self._requires_certificates = requires_certificates
         self._logins = logins
         self._hosts = hosts
         self._login_s = login_s
@@ -186,6 +190,8 @@ class AuthMiddleware:
         foreign = refuse_other_pages(request)
         if foreign is not None:
             return foreign
+        if self._lacks_certificate(request):
+            return _certificate_required(request)
         try:
             caller = await self._logins.caller(
                 request.headers.get("Authorization"),
@@ -209,6 +215,13 @@ class AuthMiddleware:
         if resources := route.delivers:
             handler = partial(_deliver, handler, caller, resources)
         return await self._handle(request, caller, handler)
+
+    def _lacks_certificate(self, request: web.Request) -> bool:
+        """Return whether a client lacks a required certificate. Nodes, which log in with the secret, need none."""
+        if not self._requires_certificates() or request.transport is None or not request.secure:
+            return False
+        is_node = self._logins.is_of_secret_owner(request.headers.get("Authorization", ""))
+        return not (is_node or request.transport.get_extra_info("peercert"))
 
     def _refuse_unauthenticated(self, request: web.Request, caller: Caller, route: str) -> web.StreamResponse | None:
         """Return an error response if the caller must log in first, or None to let the request through.
@@ -298,6 +311,8 @@ class AuthMiddleware:
             return response
         except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:
             return invalid_request(f"the body is not a valid login: {error}")
+        if self._lacks_certificate(request) and not sent.first.startswith(f"n,,n={SECRET_OWNER},"):
+            return _certificate_required(request)
         try:
             if sent.last:
                 proved = await self._logins.prove(sent.first, sent.made_ms, sent.last, request.remote or "")
@@ -328,13 +343,19 @@ def _tls_required() -> web.Response:
     return response
 
 
+def _certificate_required(request: web.Request) -> web.Response:
+    response = _unauthorized(request, CERTIFICATE_REQUIRED, CERTIFICATE_HINT)
+    del response.headers["WWW-Authenticate"]  # a password would not help
+    return response
+
+
 def _program(request: web.Request) -> str:
     version = request.headers.get(SDK_HEADER)
     return (request.headers.get("User-Agent", "") if version is None else SDK + version)[:TEXT_MAX]
 
 
-def _unauthorized(request: web.Request, reason: str) -> web.Response:
-    response = problem(401, FAILED, reason, hint=HINT)
+def _unauthorized(request: web.Request, reason: str, hint: str = HINT) -> web.Response:
+    response = problem(401, FAILED, reason, hint=hint)
     response.headers["Ottla-Problem"] = reason  # for the SDK, which reads no body
     prompts_browser = "Sec-Fetch-Mode" not in request.headers  # otherwise a page shows its own form
     response.headers["WWW-Authenticate"] = 'Basic realm="ottla"' if prompts_browser else 'Bearer realm="ottla"'

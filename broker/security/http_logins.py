@@ -144,6 +144,12 @@ class HttpLogins:
         self.access.log.trial.logged_in(caller, ANONYMOUS)
         return caller
 
+    def is_of_secret_owner(self, authorization: str) -> bool:
+        """Return whether an ``Authorization`` header has the session token of a login with the cluster's secret."""
+        token = authorization.partition(" ")[2].strip()
+        login = self._sessions.login(token, self._clock.now_ms()) if token.startswith(self._sessions.prefix) else None
+        return login is not None and login.user == SECRET_OWNER
+
     def of_login(self, login: Authentication | None, host: str, program: str, *, has_tls: bool = False) -> Caller:
         """Build the Caller for a login. One who has logged in with the cluster's secret counts as a node."""
         is_node = login is not None and login.user == SECRET_OWNER

@@ -9,11 +9,11 @@ from msgspec.structs import replace
 from ottla.common.cluster_clock import ClusterClock
 from ottla.protocol.nodes import PlainClient, TlsDescription
 from ottla.raft.membership.identity import DirectoryIdentity
-from ottla.raft.metadata.image import Security
+from ottla.raft.metadata.image import MetadataImage, Security
 
 from ..settings import Settings
 from ..tls.certificates import Certificates, ConfiguredFiles, OwnCertificate, names_of_this_machine
-from ..tls.client_names import client_certificates
+from ..tls.client_names import client_certificates, is_http_exempt
 from ..tls.contexts import NODE_URI, BadCertificate, CertificateFiles
 from .startup import exposed_files
 
@@ -55,12 +55,15 @@ class NodeCertificate:
             with suppress(BadCertificate):  # it tries again while it runs
                 await self._certificates.begin()
 
-    def describe(self, security: Security, clients: Iterable[PlainClient]) -> TlsDescription:
+    def describe(self, image: MetadataImage, clients: Iterable[PlainClient]) -> TlsDescription:
         """Describe the certificate, and the ``clients`` that still use plain text."""
         now, plain = self._certificates.now, tuple(sorted(set(clients)))[:PLAIN_CLIENTS_MAX]
         problem = self._certificates.problem if self._certificates.is_wanted else ""
         exposed = tuple(path for _, path in exposed_files(self._settings))
-        description = TlsDescription(None, "", (), problem, security.needs_tls, plain, exposed)
+        exempts_http = is_http_exempt(self._settings.tls_client_auth, image)
+        description = TlsDescription(
+            None, "", (), problem, image.security.needs_tls, plain, exposed, None, exempts_http
+        )
         if now is None:
             return description
         digest = now.server.certificate.hex()

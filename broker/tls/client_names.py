@@ -14,6 +14,9 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from ottla.common.errors import ConfigError
+from ottla.protocol.features import HTTP_CERTIFICATES_LEVEL
+from ottla.raft.metadata.config_tables import TLS_CLIENT_AUTH_HTTP
+from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage
 
 OFF, OPTIONAL, REQUIRED = "off", "optional", "required"
 _SHORT = {
@@ -131,8 +134,20 @@ def client_certificates(auth: str | None, rules: str) -> ClientCertificates:
 
     By default only Kafka clients are asked for a certificate, since browsers would prompt their users.
 
-    The HTTP port never demands a certificate, because other nodes use it. Raises ConfigError.
+    The TLS handshake of the HTTP port never requires a certificate, because other nodes and probes use that port. Its
+    routes do, if ``is_required_over_http``. Raises ConfigError.
     """
     if auth not in (None, OFF, OPTIONAL, REQUIRED):
         raise ConfigError(f"tls.client.auth is {auth!r}, not one of {OFF}, {OPTIONAL}, {REQUIRED}.")
     return ClientCertificates(auth or OPTIONAL, OFF if auth in (None, OFF) else OPTIONAL, parse_rules(rules))
+
+
+def is_required_over_http(auth: str | None, image: MetadataImage) -> bool:
+    """Return whether HTTP clients that use TLS need a certificate. In mode ``open``, nobody logs in."""
+    return auth == REQUIRED and image.security.mode != "open" and not is_http_exempt(auth, image)
+
+
+def is_http_exempt(auth: str | None, image: MetadataImage) -> bool:
+    """Return whether ``required`` applies only to the Kafka ports, as it did up to 0.4.0."""
+    is_off = image.broker_configs.get(ALL_BROKERS, {}).get(TLS_CLIENT_AUTH_HTTP) == "false"
+    return auth == REQUIRED and (is_off or image.open_level < HTTP_CERTIFICATES_LEVEL)

@@ -21,7 +21,7 @@ from ottla.common.compiled import remedy_for
 from ottla.common.dead_letters import PER_TOPIC, configured_topic
 from ottla.common.messages import counted, some_of, visible
 from ottla.protocol.addresses import Address
-from ottla.protocol.features import BACKLOGS_LEVEL, RETIRE_NODE_LEVEL
+from ottla.protocol.features import BACKLOGS_LEVEL, HTTP_CERTIFICATES_LEVEL, RETIRE_NODE_LEVEL
 from ottla.protocol.jobs import BLOCKED_MAX
 from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS, SHARE
@@ -451,7 +451,16 @@ def examine(
         *_unprotected(cluster),
         *_clocks(cluster),
         *_second_secret(cluster),
+        *_exempt_http(cluster),
     ]
+
+
+def _exempt_http(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
+    if names := [f"n{number}" for number, details in responses_of(cluster) if details.tls and details.tls.exempts_http]:
+        what = f"{_few_have(names)} tls.client.auth=required, but HTTP clients and the SDK need no certificate."
+        finalize = "" if is_usable(cluster, HTTP_CERTIFICATES_LEVEL) else "ottla upgrade finalize, and "
+        then = f"Give each of them one. Then: {finalize}ottla config set tls.client.auth.http=true"
+        yield DoctorFinding(WARNING, what, then)
 
 
 def _second_secret(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:

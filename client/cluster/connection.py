@@ -40,7 +40,7 @@ from ottla.wire.upgrade import UpgradeRefused, open_stream
 from ..errors import AuthenticationFailed, ConfigError, ConnectFailed, OttlaError
 from ..version import VERSION
 from .distance import MeasuringConnector
-from .login import Login, LoginTimeout, cause_of
+from .login import Login, LoginTimeout, cause_of, login_hint
 from .reachability import NO_SUCH_HOST
 from .tls import scheme_of, tls_problem
 
@@ -169,7 +169,7 @@ class Connection:
             raise AddressUnreachable(str(error)) from error
         except UpgradeRefused as error:
             if error.status == 401:
-                raise LoginRefused(f"{address}: {error}.", hint=LOGIN_HINT) from error
+                raise LoginRefused(f"{address}: {error}.", hint=login_hint(str(error), LOGIN_HINT)) from error
             reason = "it is not ready" if error.status == 503 and not error.explained else str(error)
             raise ConnectionLost(f"{address}: {reason}.") from error
         except (aiohttp.ClientError, OSError, TimeoutError) as error:

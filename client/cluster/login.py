@@ -22,6 +22,7 @@ from ottla.common.randomness import RandomSource
 from ottla.common.text_files import NotText, read_text
 from ottla.protocol.addresses import Address
 from ottla.protocol.metadata import MetadataResponse
+from ottla.protocol.security.refusals import CERTIFICATE_HINT, CERTIFICATE_REQUIRED
 
 from ..errors import AuthenticationFailed, ConfigError, OttlaError
 from .distance import MeasuringConnector
@@ -206,6 +207,11 @@ async def _called(function: TokenFunction) -> str:
         raise LoginTimeout(f"there is no token: {type(error).__name__}: {str(error).rstrip('.')}.") from error
 
 
+def login_hint(reason: str, otherwise: str) -> str:
+    """Return the hint for a login that a node has refused for this reason."""
+    return CERTIFICATE_HINT if CERTIFICATE_REQUIRED in reason else otherwise
+
+
 def cause_of(error: BaseException) -> BaseException:
     """Return the certificate error or OSError that an aiohttp connection error wraps, or else ``error`` itself."""
     if isinstance(error, aiohttp.ClientConnectorCertificateError):
@@ -283,7 +289,7 @@ async def _request(node: _Node, message: Mapping[str, Any]) -> dict[str, Any]:
         return reply
     reason = str(reply.get("detail") or f"HTTP status {status}")
     if status == 401:
-        raise AuthenticationFailed(f"{reason}.", hint="Check the user's name and the password.")
+        raise AuthenticationFailed(f"{reason}.", hint=login_hint(reason, "Check the user's name and the password."))
     if status in (404, 405):
         raise AuthenticationFailed(f"{address} runs a release without users.", hint="Leave the user out.")
     raise LoginTimeout(f"{address}: {reason}.")

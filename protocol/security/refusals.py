@@ -8,6 +8,9 @@ _TEXT = re.compile(r" may not (?P<operation>[a-z-]+) (?P<resource>cluster|[a-z-]
 DENIED, OTHER_HOSTS = "an ACL entry denies this", "its ACL entries allow this only from other addresses"
 """Causes of a refusal that another grant would not cure. They precede the message, where older clients ignore them."""
 
+CERTIFICATE_REQUIRED = "the node requires a client certificate (tls.client.auth=required)"
+CERTIFICATE_HINT = "Present one, as with --cert FILE or OTTLA_CERT; see docs/reference/security.md."
+
 
 def refusal_text(principal: str, operation: str, resource_type: str, name: str) -> str:
     """Format an authorization error, such as "User:billing may not read topic:orders"."""

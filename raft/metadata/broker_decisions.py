@@ -6,7 +6,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerEpoch, BrokerId, PartitionEpoch, TopicId, TopicIdPartition
-from ottla.protocol.features import AUTO_BALANCE_LEVEL, TRASH_LEVEL
+from ottla.protocol.features import AUTO_BALANCE_LEVEL, HTTP_CERTIFICATES_LEVEL, TRASH_LEVEL
 
 from .commands import (
     AssignNodeId,
@@ -24,7 +24,7 @@ from .commands import (
     SetLevel,
     UnfenceBroker,
 )
-from .config_tables import AUTO_BALANCE, TRASH_RETENTION
+from .config_tables import AUTO_BALANCE, TLS_CLIENT_AUTH_HTTP, TRASH_RETENTION
 from .decision import Decision, DecisionContext, current_broker, moved, moved_each, refuse
 from .election import (
     Brokers,
@@ -377,6 +377,8 @@ def open_level(context: DecisionContext, body: OpenLevel) -> Decision:
         off[AUTO_BALANCE] = "off"
     if image.open_level < TRASH_LEVEL <= body.level:  # its users may rely on deletions being final
         off[TRASH_RETENTION] = "0"
+    if image.open_level < HTTP_CERTIFICATES_LEVEL <= body.level:  # its HTTP clients may have no certificates
+        off[TLS_CLIENT_AUTH_HTTP] = "false"
     if off:
         events.append(ConfigsChanged(None, ALL_BROKERS, {**image.broker_configs.get(ALL_BROKERS, {}), **off}))
     return Decision(events, Done())

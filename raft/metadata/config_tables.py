@@ -347,6 +347,7 @@ _LEVEL_5 = _LEVEL_3.extended(
 
 AUTO_DEMOTE = "auto.demote"
 PROTECTED, DELETE_TOPIC_ENABLE, TRASH_RETENTION = "protected", "delete.topic.enable", "trash.retention.ms"
+TLS_CLIENT_AUTH_HTTP = "tls.client.auth.http"
 _LEVEL_6 = _LEVEL_5.extended(
     topic={
         PROTECTED: _switch("refuse deletion, trims, and settings that would delete records"),
@@ -359,6 +360,7 @@ _LEVEL_6 = _LEVEL_5.extended(
             description="on: a half-working node is demoted; report: it is only named",
         ),
         DELETE_TOPIC_ENABLE: one_of("true false", "whether topics can be deleted", "boolean"),
+        TLS_CLIENT_AUTH_HTTP: one_of("true false", "whether tls.client.auth=required applies to HTTP too", "boolean"),
         TRASH_RETENTION: ConfigRule(
             "long", "86400000", 0, LONG_MAX, description="how long deleted topics and records can be undeleted; 0: not"
         ),
@@ -366,7 +368,7 @@ _LEVEL_6 = _LEVEL_5.extended(
     defaults={
         # name of the default for all topics: name of the topic config
     },
-    cluster_only=(AUTO_DEMOTE, DELETE_TOPIC_ENABLE, TRASH_RETENTION),
+    cluster_only=(AUTO_DEMOTE, DELETE_TOPIC_ENABLE, TLS_CLIENT_AUTH_HTTP, TRASH_RETENTION),
 )
 
 TABLES = {1: _LEVEL_1, 2: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5, 6: _LEVEL_6}

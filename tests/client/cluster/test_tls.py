@@ -4,8 +4,11 @@ import asyncio
 import socket
 import ssl
 import struct
+from base64 import b64encode
 from collections.abc import Iterator
+from contextlib import closing
 from datetime import UTC, datetime, timedelta
+from http.client import HTTPSConnection
 from pathlib import Path
 
 import aiohttp
@@ -17,13 +20,13 @@ from ottla.broker.tls.authority import authority_of, client_certificate, node_ce
 from ottla.cli.main import run
 from ottla.cli.security.certificates import fingerprints
 from ottla.cli.security.login import _trusted
-from ottla.client import ConfigError, ConnectFailed, NotAuthorized, OttlaError, connect, sync
+from ottla.client import AuthenticationFailed, ConfigError, ConnectFailed, NotAuthorized, OttlaError, connect, sync
 from ottla.client.administration.security_admin import id_of_token
 from ottla.client.cluster.connect_options import parse_servers, reach
 from ottla.client.cluster.connection import program
 from ottla.client.cluster.login import SavedLogin, read_logins, save_login
 from ottla.client.testing import LocalCluster, cluster
-from ottla.protocol.security.scram import SECRET_OWNER
+from ottla.protocol.security.scram import SECRET_OWNER, password_of_secret
 from tests.helpers.certificates import SECRET, node_files
 
 pytestmark = pytest.mark.slow
@@ -107,6 +110,43 @@ def test_a_certificate_that_nodes_refuse_is_suspected(
         assert "ottla cert client" in capsys.readouterr().err
         assert run(["topic", "ls", "--ca", str(directory / "other.pem"), "--servers", *servers]) == 1
         assert f"ottla login {next(iter(servers))}" in capsys.readouterr().err
+
+
+def test_a_required_certificate_is_required_of_http_clients(directory: Path, tmp_path: Path, capsys) -> None:
+    ca, shown = tmp_path / "ca.pem", tmp_path / "shop.pem"
+    ca.write_bytes(authority_of(SECRET).pem)
+    shown.write_bytes(client_certificate(authority_of(SECRET), "shop", datetime.now(UTC), timedelta(days=1)))
+    password = {"user": "admin", "password": "password"}
+    with cluster(secret_file=str(directory / "cluster.key"), tls_client_auth="required") as servers:
+        with sync.connect(servers) as client:
+            client.admin.add_user(*password.values(), is_super=True)
+            token = client.admin.add_token("admin", expires_s=3600)
+            client.admin.set_security_mode("on")
+        [address] = servers
+
+        def status_of(path):
+            headers = {"Authorization": "Basic " + b64encode(b"admin:password").decode()}
+            with closing(HTTPSConnection(address, context=ssl.create_default_context(cafile=ca))) as connection:
+                connection.request("GET", path, headers=headers)
+                return connection.getresponse().status
+
+        def command(*words):
+            login = ["--user", "admin", "--password-file", str(directory / "password")]
+            run([*words, *login, "--ca", str(ca), "--servers", address])
+            return "".join(capsys.readouterr())
+
+        for login in (password, {"token": token}):
+            with pytest.raises(AuthenticationFailed, match=r"requires a client certificate.*OTTLA_CERT"):
+                sync.connect(servers, ca=ca, **login).__enter__()
+        paths = ["/v1/topics", "/metrics", "/v1/session", "/health/ready", "/v1/ca"]
+        assert [*map(status_of, paths)] == [401, 401, 401, 200, 200]
+        assert "--cert FILE" in command("topic", "ls")
+        assert "tls.client.auth" not in command("doctor", "--cert", str(shown))
+        # The hourly backup logs in like this.
+        with sync.connect(servers, ca=ca, user=SECRET_OWNER, password=password_of_secret(SECRET)) as client:
+            client.admin.alter_broker_config(None, {"tls.client.auth.http": False})
+        assert status_of("/v1/topics") == 200
+        assert "ottla config set tls.client.auth.http=true" in command("doctor")
 
 
 async def test_a_reset_after_the_handshake_is_a_refusal_too(directory: Path) -> None:
