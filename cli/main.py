@@ -95,12 +95,6 @@ def _after_failed_write(error: OSError) -> int:
 
 
 def _run_command(arguments: Sequence[str]) -> int:
-    from .cluster.start_arguments import read_start
-
-    if (start := read_start(arguments)) is not None:
-        from .cluster.start import start_node
-
-        return start_node(*start)
     from .app import make_app
 
     result = make_app(arguments)(list(arguments), standalone_mode=False, prog_name="ottla")

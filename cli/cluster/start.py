@@ -13,8 +13,6 @@ from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import eprint
 from ottla.common.system import port_owner
 
-from .node_libraries import without_unused_parts
-
 if TYPE_CHECKING:
     from ottla.broker.node import Node
     from ottla.broker.settings import Settings
@@ -27,7 +25,7 @@ def start_node(flags: Mapping[str, Any], pairs: Sequence[str], config: Path | No
 
     If the setting ``processes`` is above 1, this forks, and returns in the parent and in each child.
     """
-    with without_collector(), without_unused_parts():
+    with without_collector():
         from ottla.broker.config import load_settings
         from ottla.broker.main import run_node
 

@@ -28,8 +28,6 @@ OF_CLIENTS = {
     )
 }
 OF_OBSERVERS = {"ottla.raft.membership.observer"}
-OF_OTHER_COMMANDS = {"typer", "ottla.cli.app", "ottla.cli.options", "ottla.cli.manage", "ottla.cli.records"}
-OPTIONAL = {"rich", "pygments", "bz2", "lzma"}
 OF_COMPRESSION = {"ottla.common.zstd", "cramjam"}
 
 FIRST_CLUSTER = """
@@ -62,7 +60,7 @@ main(["start", "--http", "127.0.0.1:0", "--kafka", "127.0.0.1:0"])
 
 
 def test_the_lists_name_modules_that_exist() -> None:
-    for name in OF_PEOPLE | OF_KAFKA | OF_COLD_REQUESTS | OF_CLIENTS | OF_OBSERVERS | OF_OTHER_COMMANDS | OPTIONAL:
+    for name in OF_PEOPLE | OF_KAFKA | OF_COLD_REQUESTS | OF_CLIENTS | OF_OBSERVERS:
         assert importlib.util.find_spec(name) is not None, name
 
 
@@ -97,8 +95,31 @@ def test_a_ready_node_of_the_command_has_only_what_it_uses(tmp_path: Path) -> No
         assert any("node.ready" in line for line in node.stderr)
         found = set(node.communicate(timeout=60)[0].split())
     assert found >= OF_KAFKA
-    assert not found & (NEVER | OF_PEOPLE | OF_COLD_REQUESTS | OF_CLIENTS | OF_OBSERVERS)
-    assert not found & (OF_OTHER_COMMANDS | OPTIONAL | OF_COMPRESSION)
+    assert not found & (NEVER | OF_PEOPLE | OF_COLD_REQUESTS | OF_CLIENTS | OF_OBSERVERS | OF_COMPRESSION)
+
+
+def test_kafka_schemas_load_without_hypothesis(tmp_path) -> None:
+    program = """
+import sys
+from ottla.broker import main
+from ottla.broker.settings import Settings
+
+async def load(*arguments):
+    import kio.index
+    return 0
+
+main._run = load
+main.run_node(Settings(), version="test")
+print("hypothesis" in sys.modules)
+"""
+    done = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert done.stdout == "False\n"
+
+
+def test_a_mirror_loads_kafka_schemas_without_hypothesis(tmp_path) -> None:
+    program = "import sys, ottla.mirror.process, kio.schema.fetch.v13.request; print('hypothesis' in sys.modules)"
+    done = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, check=True)
+    assert done.stdout == "False\n"
 
 
 @pytest.mark.parametrize("was_on", [True, False])
