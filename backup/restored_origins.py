@@ -1,4 +1,4 @@
-"""Records the origin of each restored topic, so that sinks and Streams can resume in it. See client/origins.py.
+"""Records the origin of each restored topic, so that sinks and Streams can resume in it. See client/cluster/origins.py.
 
 The origin is the topic that was backed up. It is stored while the restored topic still refuses producers, so every
 topic of a finished restore has one.
@@ -7,8 +7,8 @@ topic of a finished restore has one.
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from ottla.client.client import Client
+from ottla.client.cluster.origins import lacks_origins
 from ottla.client.errors import OttlaError, error_for
-from ottla.client.origins import lacks_origins
 from ottla.common.messages import eprint
 from ottla.log.model import TopicId
 from ottla.protocol.message import PIECE

@@ -12,6 +12,7 @@ from pathlib import Path
 from types import FrameType
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from ottla.client.cluster.grants import Need, grants_hint, refused_need
 from ottla.client.errors import (
     AuthenticationFailed,
     ConnectFailed,
@@ -20,7 +21,6 @@ from ottla.client.errors import (
     RecordTooLarge,
     TopicNotFound,
 )
-from ottla.client.grants import Need, grants_hint, refused_need
 from ottla.common.command_errors import SUPER_USER_HINT
 from ottla.common.messages import eprint
 from ottla.protocol.error_codes import ErrorCode

@@ -24,11 +24,11 @@ from .consume.runner import ConsumerRunner
 from .consume.single_reader import ReaderGuard
 from .consume.unfinished_records import Delivery, UnfinishedRecords
 from .errors import ConfigError
-from .handlers import Around, with_hook
-from .holders import Holder, Loop, current_holder
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, RecordColumns, V
-from .signals import stopping_on_sigterm
+from .runtime.handlers import Around, with_hook
+from .runtime.holders import Holder, Loop, current_holder
+from .runtime.signals import stopping_on_sigterm
 
 log = logging.getLogger("ottla.client")
 

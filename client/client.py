@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Literal, Self, overload
 from uuid import UUID
 
 from .cluster.bulk_loading import without_collector
-from .limits import GROUP_MAX
+from .cluster.limits import GROUP_MAX
 
 with without_collector():
     from ottla.common.clock import Clock
@@ -37,7 +37,6 @@ with without_collector():
     from .errors import ConfigError, DeliveryFailed
     from .group.options import GroupOptions
     from .group_consumer import GroupConsumer
-    from .interrupts import hide_sdk_frames
     from .keys import KeyCalls
     from .metrics import ClientMetrics, Latencies
     from .pattern_consumer import PatternConsumer
@@ -46,6 +45,7 @@ with without_collector():
     from .produce.transactional_id import TransactionalIds, check_transactional_id
     from .producer import CANCELLED_FLUSH_S, Producer
     from .records import ConsumerRecord, K, V
+    from .runtime.interrupts import hide_sdk_frames
     from .serializers import AnyCodec, Codec, NeedsCluster, codec_for
     from .tables import require_arrow
     from .transaction import Transaction

@@ -10,6 +10,7 @@ from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.protocol.offsets import EARLIEST, LATEST
 
 from .base_consumer import BaseConsumer
+from .cluster.grants import advising_grants, to_consume
 from .cluster.metadata import Cluster
 from .cluster.tasks import despite_cancellation
 from .consume.arguments import (
@@ -31,10 +32,9 @@ from .consume.start_offsets import StartOffsets
 from .consume.starts import Start
 from .consume.unfinished_records import Delivery
 from .errors import ConfigError, OttlaError, TopicNotFound, no_partition
-from .grants import advising_grants, to_consume
-from .interrupts import hide_sdk_frames
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, V
+from .runtime.interrupts import hide_sdk_frames
 
 __all__ = ["Consumer", "ConsumerOptions", "ConsumerRecord", "LogTruncated", "corrupt"]
 

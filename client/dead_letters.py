@@ -41,12 +41,12 @@ from .administration.queues import (
     describe_queue,
     revive_jobs,
 )
+from .cluster.grants import advising_grants
 from .cluster.metadata import Cluster
 from .consume.arguments import check_limit
 from .consume.options import ConsumerOptions
 from .consumer import Consumer
 from .errors import ConfigError, NotAuthorized, OttlaError, TopicNotFound
-from .grants import advising_grants
 from .produce.options import ProducerOptions
 from .producer import Producer
 from .records import ConsumerRecord

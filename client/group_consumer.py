@@ -17,6 +17,7 @@ from ottla.log.model import Offset, TopicPartition
 from ottla.protocol.offsets import EARLIEST, LATEST
 
 from .base_consumer import BaseConsumer
+from .cluster.grants import advising_grants, to_consume
 from .cluster.metadata import Cluster
 from .cluster.tasks import despite_cancellation
 from .consume.arguments import by_pair, check_batches, check_offset, check_times, checked_offsets, pair
@@ -27,14 +28,13 @@ from .consume.starts import Start
 from .consume.subscribed import Subscribed
 from .consume.unfinished_records import ColumnDelivery
 from .errors import ConfigError, ConnectFailed, OttlaError
-from .grants import advising_grants, to_consume
 from .group.commits import OffsetAndMetadata, ToCommit
 from .group.following import FollowingMembership
 from .group.options import GroupOptions
 from .group.partitions import Consumed, GroupPartitions, MakeMembership, in_callback
-from .interrupts import hide_sdk_frames
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, RecordColumns, V
+from .runtime.interrupts import hide_sdk_frames
 
 CANCELLED_COMMIT_S = 2.0
 """How long a cancelled consumer tries to commit."""

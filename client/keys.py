@@ -38,6 +38,7 @@ from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.produce import InitProducerIdRequest, InitProducerIdResponse
 from ottla.protocol.requests import ErrorResponse
 
+from .capture.table_headers import ENVELOPE_TRUNCATE_KEY, TRUNCATE_KEY, TableHeader, table_of
 from .cluster.connection import ConnectionLost
 from .cluster.deadline import Deadline
 from .cluster.leader_requests import ask_leader
@@ -49,7 +50,6 @@ from .errors import ConfigError, Conflict, DeliveryTimeout, OttlaError, TopicNot
 from .produce.appender import content_size, encode_with, header_list
 from .records import ConsumerRecord, timestamp_error
 from .serializers import UndecodableRecord, Unframed
-from .table_headers import ENVELOPE_TRUNCATE_KEY, TRUNCATE_KEY, TableHeader, table_of
 
 RESPONSE_TIMEOUT_S = 15.0
 """A leader responds within a few seconds, unless a quota delays it by up to ten."""

@@ -16,11 +16,10 @@ from ottla.common.tasks import wait_at_most
 
 from .cluster.deadline import Deadline
 from .cluster.delays import due_ms_of, warn_of_delay
+from .cluster.grants import advise_grants, to_produce
 from .cluster.metadata import Cluster
 from .cluster.tasks import despite_cancellation
 from .errors import BufferFull, ConfigError, DeliveryTimeout, OttlaError
-from .grants import advise_grants, to_produce
-from .interrupts import hide_sdk_frames
 from .keys import NO_CONDITIONS, After, KeyCalls, conditional_batch
 from .metrics import ProducerCounters, ProducerMetrics
 from .produce.accumulator import Accumulator, DeliveryProgress, SharedResult
@@ -42,6 +41,7 @@ from .produce.transactional_id import CurrentTransaction
 from .produce.unflushed import warn_at_end, warn_of_unflushed
 from .produce.waiters import Waiter
 from .records import K, V
+from .runtime.interrupts import hide_sdk_frames
 from .serializers import Unframed
 from .tables import require_arrow
 

@@ -32,11 +32,11 @@ from ottla.common.tasks import cancel_and_wait, is_async
 
 from .admin import create_missing
 from .administration.permissions import require_all
+from .cluster.grants import Need, advising_grants, to_consume, to_produce
 from .cluster.metadata import Cluster
 from .cluster.tasks import despite_cancellation
 from .consume.reader import Decoding
 from .errors import ConfigError, Conflict, Fenced, OttlaError, TopicNotFound
-from .grants import Need, advising_grants, to_consume, to_produce
 from .keys import NEW, After, KeyCalls, conditional_batch
 from .produce.encoding import OutgoingColumns, RecordEncoding, encode_columns
 from .produce.options import ProducerOptions

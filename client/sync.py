@@ -43,9 +43,9 @@ from .consume.arguments import chosen_functions
 from .consume.reader import Decode, OnConsume, OnError
 from .consume.starts import Start
 from .metrics import ClientMetrics
-from .native_threads import SteadyClock
 from .produce.encoding import OnSend
 from .records import K, V
+from .runtime.native_threads import SteadyClock
 from .tables import require_arrow
 
 if TYPE_CHECKING:

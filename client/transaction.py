@@ -36,24 +36,24 @@ from ottla.log.model import TopicPartition
 from ottla.protocol.committed_offsets import TransactionOf
 
 from .cluster.coordinator import GroupCoordinatorClient
+from .cluster.grants import Need, advising_grants
+from .cluster.limits import GROUP_MAX
 from .cluster.metadata import Cluster
 from .cluster.moves import Move, Moved, OnMove
 from .cluster.tasks import despite_cancellation
 from .consume.arguments import check_timeout, checked_offsets
 from .consume.options import check_name
 from .errors import BufferFull, ConfigError, Fenced, OttlaError, TransactionAborted
-from .grants import Need, advising_grants
 from .group.commits import OffsetAndMetadata, commit_in_transaction
 from .group.partitions import Consumed
 from .group_consumer import GroupConsumer
-from .interrupts import hide_sdk_frames
 from .keys import NO_CONDITIONS
-from .limits import GROUP_MAX
 from .produce.encoding import EncodedColumns, HeadersLike, OutgoingColumns, RecordEncoding
 from .produce.options import ProducerOptions
 from .produce.transactional_id import ABORT_S, CurrentTransaction, TransactionalId
 from .producer import Backlog, Encoded, HandedOver, Producer, RecordFuture, RecordMetadata, SendsColumns
 from .records import K, V
+from .runtime.interrupts import hide_sdk_frames
 
 log = logging.getLogger("ottla.client")
 

@@ -11,7 +11,7 @@ from types import MappingProxyType
 from typing import Any, Literal, cast
 
 from ottla.client import Client
-from ottla.client.captured_tables import CapturedTable
+from ottla.client.capture.captured_tables import CapturedTable
 
 from .capture.topics import CaptureTopics
 from .checkpoints import Checkpoint, Strategy

@@ -19,9 +19,9 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ottla.client import Client, ConfigError, ConsumerRecord, NotAuthorized, OttlaError, TopicNotFound
+from ottla.client.capture.table_headers import TABLE, TableHeader, header, parse_table
 from ottla.client.spi.cluster import Need, require_all
 from ottla.client.spi.dead_letters import error_headers, retried_offsets, waiting_records
-from ottla.client.table_headers import TABLE, TableHeader, header, parse_table
 from ottla.common.dead_letters import retry_group
 
 from .configuration import Configured

@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, suppress
 from functools import partial
 
 from ottla.client import Client, ConfigError, Fenced, NotAuthorized, connect
-from ottla.client.captured_tables import TABLES_TOPIC
+from ottla.client.capture.captured_tables import TABLES_TOPIC
 from ottla.common.connect_topics import own_offsets_topic
 
 from .capture.topics import CaptureTopics

@@ -6,7 +6,7 @@ from collections.abc import Collection, Sequence
 from contextlib import suppress
 
 from ottla.client import Client, ConfigError, TopicNotFound
-from ottla.client.captured_tables import TABLES_TOPIC
+from ottla.client.capture.captured_tables import TABLES_TOPIC
 from ottla.client.spi.cluster import matching
 from ottla.client.spi.origins import is_being_undeleted
 from ottla.common.connect_topics import OWN_OFFSETS_PREFIX

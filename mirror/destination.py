@@ -10,7 +10,7 @@ from ottla.backup.nodes import Nodes, within_limits
 from ottla.backup.restored_settings import send_change
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError, TopicExists, error_for
-from ottla.client.mirrors import read_state
+from ottla.client.reports.mirrors import read_state
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
 from ottla.log.model import BrokerId, Buffer, Offset, TopicId, TopicIdPartition

@@ -14,7 +14,7 @@ from ottla.client.cluster.login import Credentials, Login
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.cluster.tls import scheme_of
 from ottla.client.errors import AuthenticationFailed, ConnectFailed, NotAuthorized, OttlaError
-from ottla.client.mirrors import read_state
+from ottla.client.reports.mirrors import read_state
 from ottla.log.model import TopicId
 from ottla.protocol.addresses import Address
 from ottla.protocol.backups import HeldForBackup, HoldForBackupRequest

@@ -16,7 +16,7 @@ from msgspec.structs import replace
 from ottla.client.client import Client
 from ottla.client.cluster.login import Credentials
 from ottla.client.errors import OttlaError
-from ottla.client.mirrors import SILENT_S
+from ottla.client.reports.mirrors import SILENT_S
 from ottla.protocol.addresses import Address
 from ottla.protocol.metadata import BrokerEndpoint
 

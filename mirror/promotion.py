@@ -23,7 +23,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ottla.client.errors import OttlaError
-from ottla.client.mirrors import if_source_is_lost
+from ottla.client.reports.mirrors import if_source_is_lost
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import each_of, some_of
 from ottla.common.tasks import bounded_gather

@@ -12,8 +12,8 @@ from dataclasses import dataclass
 import msgspec
 
 from ottla.client.client import Client
+from ottla.client.cluster.origins import origin_of
 from ottla.client.errors import OttlaError
-from ottla.client.origins import origin_of
 from ottla.client.records import ConsumerRecord
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.connect_topics import OFFSETS_TOPIC, TABLES_TOPIC

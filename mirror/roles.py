@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from ottla.backup.restored_settings import send_change
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError
-from ottla.client.mirrors import mirror_names, read_state
+from ottla.client.reports.mirrors import mirror_names, read_state
 from ottla.common.messages import some_of
 from ottla.protocol.addresses import Address
 from ottla.protocol.message import INTERNAL_TOPICS

@@ -9,7 +9,7 @@ from contextlib import suppress
 
 from ottla.client.administration.schemas import SchemaNotFound, ask_registry
 from ottla.client.cluster.metadata import Cluster
-from ottla.client.mirrors import read_state
+from ottla.client.reports.mirrors import read_state
 from ottla.common.messages import some_of
 from ottla.protocol.mirror_state import MirrorState
 from ottla.protocol.mirrors import is_state_topic

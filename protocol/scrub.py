@@ -67,7 +67,7 @@ ScrubStep = Literal["check", "begin", "batches", "keys", "sound", "differs", "co
 
 
 class ScrubReplicaRequest(Message, tag="scrub_replica"):
-    """One step of a scrub on one replica; broker/replication/replica_comparison.py explains the steps.
+    """One step of a scrub on one replica; broker/scrub/replica_comparison.py explains the steps.
 
     A digest covers the offsets from ``start`` to below ``end``. The replica first waits for its log to reach ``reach``.
     """

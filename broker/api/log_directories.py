@@ -24,8 +24,8 @@ from ottla.protocol.replicas import (
 )
 from ottla.raft.metadata.feature_levels import level_to_use
 
+from ..disks.directory_moves import DirectoryMoves
 from ..errors import level_too_low
-from ..replication.directory_moves import DirectoryMoves
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 from ..security.audit import Audit

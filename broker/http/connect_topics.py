@@ -6,7 +6,7 @@ Requests arrive authorized, and the authorizer filters the returned table descri
 import asyncio
 from contextlib import suppress
 
-from ottla.client.captured_tables import TABLES_CONFIG, captured_key, current_topic_id, parse_captured
+from ottla.client.capture.captured_tables import TABLES_CONFIG, captured_key, current_topic_id, parse_captured
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError, RecordTooLarge, TopicExists
 from ottla.common.connect_topics import TABLES_TOPIC

@@ -9,9 +9,9 @@ from typing import Annotated, Any, NamedTuple
 import msgspec
 from aiohttp import web
 
+from ottla.client.administration.expiry import expiry_reason
 from ottla.client.client import Client
 from ottla.client.errors import Fenced, NotAuthorized, OttlaError, TransactionAborted
-from ottla.client.expiry import expiry_reason
 from ottla.client.producer import Producer, RecordMetadata
 from ottla.common.text_files import read_text
 from ottla.protocol.json_text import documents

@@ -19,10 +19,10 @@ from typing import Annotated, NamedTuple
 import msgspec
 
 from ottla.client.client import Client
+from ottla.client.consume.last_records import in_time_order
 from ottla.client.consume.offsets import list_offsets
 from ottla.client.consumer import Consumer
 from ottla.client.errors import NotAuthorized, OttlaError
-from ottla.client.last_records import in_time_order
 from ottla.client.records import ConsumerRecord
 from ottla.log.model import TopicId
 from ottla.protocol.offsets import AT_TIME, EARLIEST, LATEST

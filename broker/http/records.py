@@ -12,8 +12,8 @@ import msgspec
 from aiohttp import web
 
 from ottla.client.client import Client
+from ottla.client.consume.last_records import in_time_order
 from ottla.client.consumer import Consumer
-from ottla.client.last_records import in_time_order
 from ottla.client.producer import Producer, report_failures_elsewhere
 from ottla.client.records import ConsumerRecord
 from ottla.client.schemas.topic_formats import PARTS, PartFormat

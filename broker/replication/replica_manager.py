@@ -11,7 +11,7 @@ Unlike Kafka's, it does not serve produce and fetch requests: their handlers loo
 | offline  | its log could not be opened, or has failed        | opening, after a full disk or for a damaged log    |
 
 A replica that the image no longer assigns to this broker is removed. Its directory is only renamed here;
-removed_replicas.py or trash/keeper.py deletes it later.
+cleaning/removed_replicas.py or trash/keeper.py deletes it later.
 
 A newer image is applied in one step, unless it changes more than ``ROLES_AT_ONCE`` partitions. Those beyond this limit
 follow in the next turns of the event loop, each from the newest image. Until then, a leader that the image deposes

@@ -49,7 +49,12 @@ from ..api.security.handlers import SecurityApi
 from ..api.topics import ReplicaLimit, TopicsApi
 from ..api.transactions import ProducerIdManager
 from ..api.trash import TrashApi
+from ..cleaning.log_cleaner import LogCleaner, LogCleanerSettings
+from ..cleaning.removed_replicas import RemovedReplicas
 from ..coordinator.runtime import BackupHold
+from ..disks.directory_balance import DirectoryBalancer
+from ..disks.directory_moves import DirectoryMoves
+from ..disks.disk_monitor import DiskMonitor
 from ..errors import ApiError
 from ..health.disk_work import DiskWork
 from ..health.monitor import HealthMonitor
@@ -82,20 +87,15 @@ from ..progress.metrics import GroupMetrics
 from ..progress.monitor import LeaderBacklogs, ProgressMonitor
 from ..replication.alter_partition_manager import AlterPartitionManager, OfflineReporter
 from ..replication.damaged_replicas import DamagedReplicas, log_ends
-from ..replication.directory_balance import DirectoryBalancer
-from ..replication.directory_moves import DirectoryMoves
-from ..replication.disk_monitor import DiskMonitor
-from ..replication.log_cleaner import LogCleaner, LogCleanerSettings
 from ..replication.mirror_lag import MirrorLag
 from ..replication.push_windows import ActiveSenders
-from ..replication.removed_replicas import RemovedReplicas
-from ..replication.replica_comparison import ReplicaComparison
 from ..replication.replica_fetcher import ReplicaFetcher, ReplicaFetcherManager, ReplicaLink
 from ..replication.replica_manager import ReplicaManager
-from ..replication.scrub_steps import ScrubSteps
-from ..replication.scrubber import Scrubber
 from ..replication.truncation_guard import TruncationGuard
 from ..resources.environment import Environment
+from ..scrub.replica_comparison import ReplicaComparison
+from ..scrub.scrub_steps import ScrubSteps
+from ..scrub.scrubber import Scrubber
 from ..security.audit import SecurityLog, acting
 from ..settings import Settings
 from ..trash.keeper import TrashManager

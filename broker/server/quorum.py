@@ -40,6 +40,8 @@ from ottla.raft.metadata.replica_index import ReplicaIndex
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.peers.handshake import PeerIdentity
 
+from ..disks.directory_balance import DirectoryBalancer
+from ..disks.disk_monitor import DiskMonitor
 from ..health.monitor import HealthMonitor
 from ..peers.controller_channel import (
     ControllerChannel,
@@ -49,8 +51,6 @@ from ..peers.controller_channel import (
     LocalLink,
 )
 from ..peers.node_streams import ControlLink, Dialer, probe
-from ..replication.directory_balance import DirectoryBalancer
-from ..replication.disk_monitor import DiskMonitor
 from ..resources.environment import Environment
 from ..settings import Settings
 from .clock_watch import ClockWatch

@@ -56,7 +56,7 @@ if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
     from ottla.client.administration.queues import QueueDescription
     from ottla.client.client import Client
-    from ottla.client.mirrors import MirrorReport
+    from ottla.client.reports.mirrors import MirrorReport
     from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata
     from ottla.protocol.nodes import DescribeNodeResponse
     from ottla.protocol.security.requests import AclEntry
@@ -621,7 +621,7 @@ async def _mirrors(client: "Client", topics: "tuple[TopicMetadata, ...]") -> lis
 
 
 async def _examine_mirror(client: "Client", name: str, topics: Collection[str]) -> list[DoctorFinding]:
-    from ottla.client.mirrors import describe_mirror
+    from ottla.client.reports.mirrors import describe_mirror
 
     try:
         async with asyncio.timeout(MIRRORS_S):

@@ -5,7 +5,7 @@ from contextlib import contextmanager, suppress
 
 from ottla.client import Client, NotAuthorized
 from ottla.client.administration.offset_targets import changes, check_to, partitions_of
-from ottla.client.grants import to_consume
+from ottla.client.cluster.grants import to_consume
 from ottla.client.spi.cluster import require_all
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import eprint, visible

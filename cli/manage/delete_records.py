@@ -4,7 +4,7 @@ from collections.abc import Mapping, Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, NamedTuple
 
-from ottla.client.grants import Need
+from ottla.client.cluster.grants import Need
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import counted, eprint
 from ottla.common.streams_topics import REPARTITION_SUFFIX

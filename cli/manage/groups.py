@@ -5,8 +5,8 @@ import re
 from collections.abc import Awaitable, Callable, Sequence
 from typing import TYPE_CHECKING, Any, TypeVar
 
+from ottla.client.cluster.grants import Need, to_consume
 from ottla.client.errors import RequestFailed
-from ottla.client.grants import Need, to_consume
 from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
 from ottla.common.messages import counted, eprint, some_of, visible
 from ottla.protocol.error_codes import ErrorCode

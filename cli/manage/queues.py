@@ -8,8 +8,8 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
+from ottla.client.cluster.grants import Need, to_produce
 from ottla.client.errors import OttlaError
-from ottla.client.grants import Need, to_produce
 from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
 from ottla.common.dead_letters import PER_TOPIC
 from ottla.common.messages import counted, eprint, some_of

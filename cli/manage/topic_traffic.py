@@ -6,8 +6,8 @@ from typing import TYPE_CHECKING, Any
 
 import msgspec
 
+from ottla.client.cluster.grants import Need
 from ottla.client.errors import OttlaError
-from ottla.client.grants import Need
 from ottla.common.command_errors import incomplete
 from ottla.common.messages import counted, eprint, visible
 
@@ -99,7 +99,7 @@ def show_traffic(document: Row, groups: "list[Progress]") -> None:
 
 def show_keys(servers: str, name: str, partition: int, output: Output) -> None:
     """Print the most frequent keys among a partition's newest records."""
-    from ottla.client.frequent_keys import frequent_keys
+    from ottla.client.reports.frequent_keys import frequent_keys
 
     sample = with_client(
         servers,

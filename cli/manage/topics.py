@@ -4,8 +4,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+from ottla.client.cluster.grants import Need
 from ottla.client.errors import NotAuthorized, OttlaError, TopicExists, TopicNotFound
-from ottla.client.grants import Need
 from ottla.common.messages import counted, eprint
 from ottla.common.streams_topics import application_of
 from ottla.protocol.message import INTERNAL_TOPICS

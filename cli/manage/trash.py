@@ -8,8 +8,8 @@ from msgspec.structs import asdict
 
 from ottla.client.administration.permissions import require_all
 from ottla.client.administration.trash import chosen, list_trash
+from ottla.client.cluster.grants import Need
 from ottla.client.errors import TopicExists
-from ottla.client.grants import Need
 from ottla.common.command_errors import NotFound, UsageProblem, incomplete
 from ottla.common.messages import counted, eprint
 from ottla.common.progress import progress

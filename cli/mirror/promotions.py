@@ -2,7 +2,7 @@
 
 from ottla.client.administration.permissions import check_permission
 from ottla.client.client import Client
-from ottla.client.mirrors import mirror_names
+from ottla.client.reports.mirrors import mirror_names
 from ottla.common.command_errors import NotFound, UsageProblem, incomplete
 from ottla.common.messages import counted, each_of, eprint, show_duration, some_of
 from ottla.mirror import promotion

@@ -8,7 +8,7 @@ from typing import Any
 import msgspec
 
 from ottla.client.client import Client
-from ottla.client.mirrors import MirrorReport, TopicReport, describe_mirrors
+from ottla.client.reports.mirrors import MirrorReport, TopicReport, describe_mirrors
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, show_duration, some_of, visible
 from ottla.protocol.mirror_state import Notice

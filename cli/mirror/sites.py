@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from ottla.client.administration.permissions import check_permission
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError
-from ottla.client.mirrors import SILENT_S, mirror_names, undeposed
+from ottla.client.reports.mirrors import SILENT_S, mirror_names, undeposed
 from ottla.common.command_errors import NotFound, UsageProblem, incomplete
 from ottla.common.messages import counted, eprint, show_duration, some_of
 from ottla.mirror import drill as drills, promotion, switch as switches

@@ -8,8 +8,8 @@ from functools import partial
 from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
 
 from ottla.client.administration.group_admin import group_if_any
+from ottla.client.cluster.grants import to_consume, to_produce
 from ottla.client.errors import BufferFull, OttlaError
-from ottla.client.grants import to_consume, to_produce
 from ottla.common.messages import counted, eprint
 from ottla.common.progress import Bar, progress
 from ottla.common.tasks import cancel_and_wait, retrieve_exception

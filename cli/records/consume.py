@@ -7,8 +7,8 @@ from collections.abc import Callable, Coroutine, Mapping, Sequence
 from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from ottla.client.cluster.grants import to_consume
 from ottla.client.errors import ConfigError, OttlaError, RequestFailed, TopicNotFound
-from ottla.client.grants import to_consume
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import eprint
 from ottla.common.progress import Bar, progress
@@ -394,7 +394,7 @@ async def _begin_at(consumer: "Consumer", start: int) -> None:
 
 async def _print_last(consumer: "Consumer", count: int, ends: dict[int, int], printer: "_Printer") -> None:
     """Print the last records in the order of their timestamps. The consumer continues after them."""
-    from ottla.client.last_records import in_time_order
+    from ottla.client.consume.last_records import in_time_order
 
     await consumer.seek_to_last(count)
     for record in in_time_order([record async for record in consumer.read_to_end(ends)]):

@@ -3,7 +3,7 @@
 import sys
 from typing import TYPE_CHECKING
 
-from ottla.client.grants import to_consume
+from ottla.client.cluster.grants import to_consume
 from ottla.common.command_errors import NotFound
 
 from ..sdk import with_client

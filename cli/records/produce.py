@@ -12,8 +12,8 @@ from contextlib import AbstractContextManager, nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
 
+from ottla.client.cluster.grants import Need, to_produce
 from ottla.client.errors import BufferFull, OttlaError, RecordTooLarge, RequestFailed
-from ottla.client.grants import Need, to_produce
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import counted, eprint
 from ottla.common.progress import Bar, progress
@@ -414,7 +414,7 @@ def _warn_of_delay(client: "Client", topic: str, headers: Iterable[tuple[str, by
 
 
 async def _warn(client: "Client", topic: str, oldest_ms: int) -> None:
-    from ottla.client.expiry import expiry_reason
+    from ottla.client.administration.expiry import expiry_reason
 
     if warning := await expiry_reason(client.cluster, topic, oldest_ms):
         eprint(f"Warning: {warning}")

@@ -13,7 +13,7 @@ from contextlib import AsyncExitStack, closing, suppress
 from functools import partial
 from typing import IO, TYPE_CHECKING, Any, NamedTuple
 
-from ottla.client.grants import to_consume
+from ottla.client.cluster.grants import to_consume
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import counted, eprint
 from ottla.common.tasks import wait_at_most

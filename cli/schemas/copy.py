@@ -8,7 +8,7 @@ from ottla.client.administration.schemas import SchemaRefused, ask_registry
 from ottla.client.client import Client
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.errors import OttlaError
-from ottla.client.mirrors import mirror_names, read_state
+from ottla.client.reports.mirrors import mirror_names, read_state
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import eprint
 from ottla.mirror.registries import (

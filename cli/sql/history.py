@@ -2,7 +2,7 @@
 
 import pyarrow as pa
 
-from ottla.client.table_headers import TABLE
+from ottla.client.capture.table_headers import TABLE
 
 KEYS_MAX = 100_000
 """A table with more keys is assumed to have superseded rows."""

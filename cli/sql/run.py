@@ -14,8 +14,8 @@ from pathlib import Path
 import duckdb
 
 from ottla.client import sync
+from ottla.client.cluster.grants import advising_grants, grants_hint, to_consume
 from ottla.client.errors import NotAuthorized, OttlaError
-from ottla.client.grants import advising_grants, grants_hint, to_consume
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import eprint
 from ottla.common.progress import Bar, progress

@@ -21,10 +21,10 @@ from ottla.protocol.saved_offsets import DescribeUndoRequest, UndoDescribed, Und
 
 from ..cluster.backoff import backoff_s
 from ..cluster.connection import ConnectionLost
+from ..cluster.limits import GROUP_MAX
 from ..cluster.metadata import Cluster
 from ..consume.options import check_name
 from ..errors import ConfigError, OttlaError, error_for
-from ..limits import GROUP_MAX
 from .requests import ask_broker
 
 TIMEOUT_S = 15.0

@@ -11,11 +11,11 @@ from ottla.protocol.log_ends import with_plain_end
 from ottla.protocol.message import pieces
 from ottla.protocol.offsets import EARLIEST, LATEST
 
+from ..cluster.limits import OFFSET_MAX
 from ..cluster.metadata import Cluster
 from ..consume.offsets import list_offsets, offsets_for_time
 from ..consume.times import parse_time
 from ..errors import ConfigError, OttlaError, RequestFailed
-from ..limits import OFFSET_MAX
 from .group_descriptions import OffsetChange
 from .requests import topic_id_with
 

@@ -8,9 +8,9 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import pieces
 from ottla.protocol.security.requests import Operation, ResourceType
 
+from ..cluster.grants import Need, grants_hint
 from ..cluster.metadata import Cluster
 from ..errors import NotAuthorized, OttlaError
-from ..grants import Need, grants_hint
 from .requests import TIMEOUT_S, refusal
 
 __all__ = ["Need", "check_permission", "has_permission", "is_unknown_request", "require_all"]

@@ -11,8 +11,8 @@ from ottla.protocol.nodes import DescribeNodeResponse, PlainClient
 from ottla.protocol.security.refusals import resource_text
 from ottla.protocol.security.requests import LOG_IN, Mode, Refusal
 
+from ..cluster.grants import Need, grant_commands
 from ..errors import OttlaError, RequestFailed
-from ..grants import Need, grant_commands
 from .security_admin import SecurityAdmin
 
 # --- remedies ---------------------------------------------------------------------------------------------------------

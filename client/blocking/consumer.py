@@ -22,10 +22,10 @@ from ..consume.reader import Decode
 from ..consume.runner import DELIVERY_RECORDS, ConsumerRunner
 from ..consume.unfinished_records import Delivery
 from ..errors import ConfigError, OttlaError
-from ..handlers import Around, with_hook
-from ..holders import blocking_reader
 from ..records import ConsumerRecord, K, RecordColumns, V
-from ..signals import stopping_on_sigterm
+from ..runtime.handlers import Around, with_hook
+from ..runtime.holders import blocking_reader
+from ..runtime.signals import stopping_on_sigterm
 from . import runner
 from .threads import CallbackThread, LoopThread, blocking, forwarded
 from .wrapper import BlockingWrapper

@@ -14,7 +14,7 @@ import time
 import traceback
 from functools import partial
 
-from ..native_threads import SerialCalls, SteadyClock, native_local
+from ..runtime.native_threads import SerialCalls, SteadyClock, native_local
 
 LOGGERS = ("ottla.client", "ottla.client.reachability", "asyncio")
 PENDING_MAX = 10_000

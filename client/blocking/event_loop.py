@@ -15,7 +15,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any
 
-from ..native_threads import is_under_gevent
+from ..runtime.native_threads import is_under_gevent
 
 NEWEST_PYTHON = (3, 14)
 WAIT_S_MAX = 3600.0

@@ -19,7 +19,7 @@ from concurrent.futures import CancelledError, Future, _base
 from functools import partial
 from typing import Any, TypeVar
 
-from ..native_threads import SerialCalls, in_callers_thread, is_under_gevent
+from ..runtime.native_threads import SerialCalls, in_callers_thread, is_under_gevent
 
 log = logging.getLogger("ottla.client")
 

@@ -17,9 +17,9 @@ from itertools import repeat
 from typing import Any, TypeVar
 
 from ..errors import BufferFull, OttlaError
-from ..native_threads import SimpleQueue, SteadyClock
 from ..produce.waiters import LazyWaiter, Receipt, Waiter
 from ..producer import Encoded, HandedOver, RecordMetadata
+from ..runtime.native_threads import SimpleQueue, SteadyClock
 from .futures import CANCELLED, UNRESOLVED, CallFuture
 from .threads import STOP_TIMEOUT_S, LoopThread, flush_if_terminated, has_exited
 

@@ -166,7 +166,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         The arguments and errors are those of the asyncio version.
         """
         require_arrow()
-        from ..expiry import warn_of_retention
+        from ..administration.expiry import warn_of_retention
         from ..tables.frames import open_frame
         from ..tables.sending import TableSending, table_codecs
         from .table import Table

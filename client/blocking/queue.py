@@ -7,11 +7,11 @@ from typing import TYPE_CHECKING, Any, Generic, Self
 
 from ottla.common.durations import Duration
 
-from ..handlers import Around, with_hook
 from ..queue import job as _job, queue as _queue
 from ..queue.runner import GRACE_S, grace_of
 from ..queue.sigterm import finishing_at_sigterm
 from ..records import K, V
+from ..runtime.handlers import Around, with_hook
 from .threads import LoopThread, blocking
 from .wrapper import BlockingWrapper
 

@@ -9,7 +9,7 @@ from ..consume.reader import Decode
 from ..consume.runner import ConsumerRunner
 from ..consume.unfinished_records import Record, handled_delivery
 from ..errors import ConfigError, OttlaError
-from ..handlers import HandlerThreads, needs_await
+from ..runtime.handlers import HandlerThreads, needs_await
 from .threads import LoopThread
 
 USE_ASYNCIO = "Write the handler with def, or use ottla.client."

@@ -25,7 +25,7 @@ from types import FrameType
 from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 
 from ..errors import OttlaError
-from ..native_threads import (
+from ..runtime.native_threads import (
     SimpleQueue,
     calling_thread,
     install_event_loop,
@@ -33,7 +33,7 @@ from ..native_threads import (
     start_bare_thread,
     start_thread,
 )
-from ..signals import flush_at_sigterm
+from ..runtime.signals import flush_at_sigterm
 from .deferred_logs import defer_logs, to_stderr, wait_for_logs
 from .event_loop import DirectLoop, create_loop
 from .futures import CANCELLED, CallFuture

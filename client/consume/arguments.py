@@ -7,8 +7,8 @@ from typing import Any
 from ottla.common.durations import seconds_from_zero
 from ottla.log.model import TopicPartition
 
+from ..cluster.limits import OFFSET_MAX, SECONDS_MAX
 from ..errors import ConfigError
-from ..limits import OFFSET_MAX, SECONDS_MAX
 
 
 def is_whole(number: Any) -> bool:

@@ -46,11 +46,11 @@ from ottla.protocol.offsets import EARLIEST, OffsetResult
 from ..cluster.backoff import LONGEST_S, backoff_s
 from ..cluster.connection import ConnectionLost
 from ..cluster.deadline import Deadline
+from ..cluster.grants import Need, advise_grants, to_consume
 from ..cluster.metadata import Cluster, ClusterReplaced
 from ..cluster.moves import Move
 from ..cluster.tasks import TaskSupervisor
 from ..errors import AuthenticationFailed, NotAuthorized, OttlaError, TopicNotFound
-from ..grants import Need, advise_grants, to_consume
 from .fetch_buffer import FetchBuffer
 from .fetch_exchange import METADATA_AGE_S, FetchExchange, FetchTarget
 from .offsets import learn_ends, list_offsets_of

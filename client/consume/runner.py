@@ -18,7 +18,7 @@ from typing import Any, Protocol
 
 from ottla.common.tasks import is_async
 
-from ..handlers import TURN_S, HandlerThreads, completed, needs_await
+from ..runtime.handlers import TURN_S, HandlerThreads, completed, needs_await
 from .arguments import check_whole
 from .fetcher import Fetcher
 from .reader import Decode, RecordReader

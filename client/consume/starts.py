@@ -10,8 +10,8 @@ from ottla.protocol.log_ends import with_plain_end
 from ottla.protocol.offsets import EARLIEST, LATEST
 from ottla.protocol.share_groups import BY_DURATION, duration_ms, is_start
 
+from ..cluster.limits import OFFSET_MAX
 from ..errors import ConfigError
-from ..limits import OFFSET_MAX
 from .arguments import check_offset, is_whole, pair
 from .times import parse_time
 

@@ -20,7 +20,7 @@ between the fetch buffer and the committable offset. Only ``UnfinishedRecords`` 
     seek, or the partition is lost                       forget                  dropped    dropped
 
 A record that goes back to FETCHED is read from the fetch buffer again, which keeps the batches of unfinished records.
-``run`` knows how its handler has ended. How a loop has ended is inferred by the ``holder`` (holders.py).
+``run`` knows how its handler has ended. How a loop has ended is inferred by the ``holder`` (runtime/holders.py).
 
 Invariants: In each partition the states follow the offsets: FINISHED, IN_FLIGHT, PENDING, FETCHED. A partition's
 records are in at most one delivery, so it is processed in order. All methods run in the event loop, except

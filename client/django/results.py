@@ -20,8 +20,8 @@ from typing import Any, NamedTuple
 
 from ..admin import create_missing
 from ..administration.configs import alter_configs, describe_configs
+from ..cluster.grants import Need, advising_grants, to_produce
 from ..cluster.metadata import Cluster
-from ..grants import Need, advising_grants, to_produce
 
 Call = dict[str, Any]
 """The JSON object of a job."""

@@ -23,6 +23,7 @@ from ..administration.configs import describe_configs
 from ..administration.permissions import require_all
 from ..administration.queues import ORDERED, RETENTION_GROUPS
 from ..client import Client, connect
+from ..cluster.grants import Need, advising_grants, to_consume, to_produce
 from ..dead_letters import error_headers
 from ..errors import (
     BufferFull,
@@ -32,12 +33,11 @@ from ..errors import (
     OttlaError,
     RecordTooLarge,
 )
-from ..grants import Need, advising_grants, to_consume, to_produce
-from ..handlers import HandlerThreads
 from ..produce.encoding import RecordEncoding
 from ..queue.job import Job, Reject
 from ..queue.processes import JobFailure, ProcessPool, WorkerFailed, run_until_failure
 from ..queue.runner import Outcomes
+from ..runtime.handlers import HandlerThreads
 from ..schedule import Schedule
 from .execution import Attempt, TaskExecutor, call_of
 from .results import Call, ResultTopics, configure, error_of, event, to_configure

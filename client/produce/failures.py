@@ -13,8 +13,8 @@ from typing import Any
 from ottla.common.clock import Clock
 
 from ..errors import DeliveryFailed
-from ..handlers import describe
 from ..metrics import ProducerCounters
+from ..runtime.handlers import describe
 from .accumulator import SendWaiter, SharedResult
 from .appender import PendingBatch
 from .transactional_id import CurrentTransaction

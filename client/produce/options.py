@@ -11,9 +11,9 @@ from ottla.log.batch.compression import Compression, require_codec
 from ottla.protocol.jobs import DELIVER_AT
 from ottla.protocol.produce import ACKS_ALL, ACKS_LEADER, ACKS_NONE
 
+from ..cluster.limits import SECONDS_MAX
 from ..consume.arguments import check_timeout
 from ..errors import ConfigError
-from ..limits import SECONDS_MAX
 from .accumulator import BatchLimits
 from .appender import HeadersLike, header_list
 from .partitioner import Partitioner, partition_for_key

@@ -14,9 +14,9 @@ from ottla.log.model import TopicId, TopicIdPartition
 from ottla.protocol.metadata import TopicMetadata
 
 from ..cluster.deadline import Deadline
+from ..cluster.grants import advise_grants, to_produce
 from ..cluster.metadata import Cluster
 from ..errors import BufferFull, OttlaError, RecordTooLarge, TopicNotFound, no_partition
-from ..grants import advise_grants, to_produce
 from ..serializers import Unframed
 from .accumulator import (
     Accumulator,

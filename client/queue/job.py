@@ -16,8 +16,8 @@ from ottla.protocol.jobs import ACK, POSTPONE, REJECT, RENEW, RETRY, TakeResult
 
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError, TopicNotFound
-from ..handlers import describe
 from ..records import ConsumerRecord, K, V
+from ..runtime.handlers import describe
 
 log = logging.getLogger("ottla.client")
 

@@ -28,7 +28,7 @@ from ottla.common.system import signal_at_parent_exit, watch_parent
 from ottla.common.tasks import wait_at_most
 
 from ..errors import OttlaError
-from ..handlers import completed, describe, end_if_forked, needs_await, with_hook
+from ..runtime.handlers import completed, describe, end_if_forked, needs_await, with_hook
 from .job import Job, JobFields, Reject, Retry
 from .runner import NotBegun
 

@@ -19,16 +19,16 @@ from ottla.protocol.message import FEW_MAX, pieces
 
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.delays import warn_of_delay
+from ..cluster.grants import advising_grants, to_consume
 from ..cluster.metadata import Cluster
 from ..cluster.tasks import despite_cancellation
 from ..consume.reader import Decoding, decoded
 from ..consume.starts import Start, share_group_start
 from ..errors import LockLost, OttlaError, TopicNotFound, error_for
-from ..grants import advising_grants, to_consume
-from ..handlers import Around, describe, with_hook
-from ..holders import Holder, current_holder
-from ..interrupts import hide_sdk_frames
 from ..records import K, V
+from ..runtime.handlers import Around, describe, with_hook
+from ..runtime.holders import Holder, current_holder
+from ..runtime.interrupts import hide_sdk_frames
 from ..serializers import UndecodableRecord
 from .job import AcquiredJob, Job, QueueTopic, check_postponing
 from .job_fetcher import RENEWAL_FORBIDDEN, OnAcknowledged

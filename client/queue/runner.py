@@ -22,8 +22,8 @@ from ottla.common.tasks import is_async, wait_at_most
 from ..cluster.tasks import despite_cancellation
 from ..consume.arguments import check_limit
 from ..errors import ConfigError, LockLost, OttlaError
-from ..handlers import TURN_S, HandlerThreads, Outcome, completed, describe, end_if_forked, needs_await
-from ..interrupts import without_sdk
+from ..runtime.handlers import TURN_S, HandlerThreads, Outcome, completed, describe, end_if_forked, needs_await
+from ..runtime.interrupts import without_sdk
 from .job import Job, JobInThread
 
 log = logging.getLogger("ottla.client")

@@ -17,8 +17,8 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, nullcontext
 
-from ..native_threads import start_thread
-from ..signals import has_stoppable_workers, is_sigterm_unhandled, stopped_by_sigterm
+from ..runtime.native_threads import start_thread
+from ..runtime.signals import has_stoppable_workers, is_sigterm_unhandled, stopped_by_sigterm
 from .runner import CANCEL_S
 
 log = logging.getLogger("ottla.client")

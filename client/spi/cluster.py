@@ -5,12 +5,12 @@ from ottla.protocol.subscriptions import MemberSubscription
 
 from ..administration.group_admin import group_if_any, set_commits
 from ..administration.permissions import Need, check_permission, require_all
+from ..cluster.grants import grants_hint, refused_need
 from ..cluster.metadata import matching
 from ..cluster.moves import Move, OnMove
 from ..cluster.succession import ClusterReplaced
 from ..consume.offsets import partition_offset
 from ..consume.options import check_rack
-from ..grants import grants_hint, refused_need
 from ..group.assignors import Assignment, CooperativeStickyAssignor, TopicPartition
 from ..group.commits import commits_of, fetch_group_commits, partitions_with_offsets
 from ..group_consumer import (
@@ -31,7 +31,7 @@ from ..group_consumer import (
     topic_id_of,
     uncommitted_offsets,
 )
-from ..heartbeats import send_heartbeat
+from .heartbeats import send_heartbeat
 
 __all__ = [
     "Address",

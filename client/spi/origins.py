@@ -3,7 +3,7 @@
 from ottla.protocol.mirrors import TopicOrigin
 from ottla.protocol.sites import NO_SITE, Site
 
-from ..origins import continues, final_origin, is_being_copied, is_being_undeleted, origin_of
+from ..cluster.origins import continues, final_origin, is_being_copied, is_being_undeleted, origin_of
 
 __all__ = [
     "NO_SITE",

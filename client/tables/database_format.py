@@ -7,7 +7,7 @@ from collections.abc import Collection
 from decimal import Decimal
 from typing import Any
 
-from ..table_headers import TableHeader
+from ..capture.table_headers import TableHeader
 from . import field_types as types
 from .cells import Convert, by_type, parser, with_parsed
 from .field_types import FieldType

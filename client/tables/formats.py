@@ -10,11 +10,11 @@ from ottla.common.extras import needs_extra
 from ottla.log.batch.batch_format import Header
 from ottla.protocol.schemas import MAGIC, PREFIX_SIZE, id_in
 
+from ..capture.number_types import TYPES, parse_types
+from ..capture.table_headers import BLOBS, NULLS, TABLE, header, parse_names, parse_table
 from ..errors import ConfigError
-from ..number_types import TYPES, parse_types
 from ..records import RecordColumns
 from ..schemas.codec import KnownSchema, read_message_indexes
-from ..table_headers import BLOBS, NULLS, TABLE, header, parse_names, parse_table
 from . import field_types as types
 from .cells import parser
 from .database_format import database_format, is_change_event

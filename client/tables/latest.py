@@ -14,8 +14,7 @@ import msgspec
 
 from ottla.log.batch.batch_format import Header
 
-from ..records import ConsumerRecord, RecordColumns
-from ..table_headers import (
+from ..capture.table_headers import (
     ALL_PLACEHOLDERS,
     BLOBS,
     KEY,
@@ -26,6 +25,7 @@ from ..table_headers import (
     parse_names,
     table_of,
 )
+from ..records import ConsumerRecord, RecordColumns
 from .database_format import is_change_event
 from .formats import FormatDecoder, SchemaById
 from .scan import CHUNK_BYTES, CHUNK_RECORDS

@@ -13,7 +13,7 @@ from msgspec.structs import replace
 
 from ottla.log.batch.batch_format import Header
 
-from ..number_types import TYPES, number_type
+from ..capture.number_types import TYPES, number_type
 from . import field_types as types
 from .field_types import FieldType
 from .frames import Column

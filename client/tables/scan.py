@@ -8,7 +8,9 @@ from ottla.log.model import Offset, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.offsets import EARLIEST, LATEST
 
+from ..cluster.grants import advising_grants, to_consume
 from ..cluster.metadata import Cluster
+from ..cluster.origins import continues, origin_of
 from ..cluster.tasks import despite_cancellation
 from ..consume.fetcher import Fetcher
 from ..consume.offsets import look_up, offsets_for_time
@@ -16,8 +18,6 @@ from ..consume.options import ConsumerOptions, FetchedBatch, PartitionState
 from ..consume.reader import Decoding, RecordReader
 from ..consume.starts import START_HINT, Time, parse_start
 from ..errors import ConfigError, OttlaError, TopicNotFound, no_partition
-from ..grants import advising_grants, to_consume
-from ..origins import continues, origin_of
 from ..records import RecordColumns
 
 CHUNK_RECORDS = 8192

@@ -22,14 +22,14 @@ import pyarrow as pa
 from ottla.common.errors import end_sentence
 from ottla.log.batch.batch_format import Header
 
+from ..administration.expiry import warn_of_retention
+from ..capture.table_headers import TRUNCATE_KEY
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError, RecordTooLarge
-from ..expiry import warn_of_retention
 from ..produce.appender import encode_with
 from ..produce.encoding import EncodedColumns, OutgoingColumns, RecordEncoding
 from ..records import timestamp_error
 from ..serializers import JsonCodec, UnencodableRecord, codec_for
-from ..table_headers import TRUNCATE_KEY
 from .cells import Convert
 from .frames import Column, Float32, check_schema, from_array, from_object, is_plain, open_frame, shortest
 from .layout import FIELD_KEY, RECORD_COLUMNS

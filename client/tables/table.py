@@ -20,7 +20,7 @@ from ottla.protocol.offsets import EARLIEST
 
 from ..administration.connect_topics import connect_access, descriptions_through_node
 from ..administration.schemas import SchemaNotFound
-from ..captured_tables import TABLES_TOPIC, CapturedTable, current_topic_id, inherited_id, parse_captured
+from ..capture.captured_tables import TABLES_TOPIC, CapturedTable, current_topic_id, inherited_id, parse_captured
 from ..cluster.metadata import Cluster
 from ..consume.arguments import check_whole, chosen_partitions
 from ..consume.reader import Decoding, OnError

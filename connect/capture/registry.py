@@ -10,7 +10,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ottla.client import Client, NotAuthorized, TopicExists
-from ottla.client.captured_tables import (
+from ottla.client.capture.captured_tables import (
     TABLES_CONFIG,
     TABLES_TOPIC,
     CapturedTable,
@@ -19,8 +19,8 @@ from ottla.client.captured_tables import (
     inherited_id,
     parse_captured,
 )
+from ottla.client.capture.table_headers import KEY, TABLE, header, parse_names, parse_table
 from ottla.client.spi.connect_topics import connect_access, descriptions_through_node, store_through_node
-from ottla.client.table_headers import KEY, TABLE, header, parse_names, parse_table
 
 log = logging.getLogger("ottla.connect")
 

@@ -7,7 +7,7 @@ current again once the last record of the next generation is gone.
 
 from collections.abc import Mapping, Sequence
 
-from ottla.client.captured_tables import CapturedTable
+from ottla.client.capture.captured_tables import CapturedTable
 
 TopicConfig = Mapping[str, str]
 

@@ -16,7 +16,7 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from ottla.client import Client, ConfigError, NotAuthorized, TopicExists, TopicNotFound
-from ottla.client.captured_tables import TABLES_TOPIC, CapturedTable, CopyEnd, current_topic_id
+from ottla.client.capture.captured_tables import TABLES_TOPIC, CapturedTable, CopyEnd, current_topic_id
 from ottla.client.spi.cluster import Need, require_all
 
 from ..model import Record

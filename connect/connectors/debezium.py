@@ -15,7 +15,7 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
-from ottla.client.table_headers import ENVELOPE_TRUNCATE_KEY
+from ottla.client.capture.table_headers import ENVELOPE_TRUNCATE_KEY
 
 Decimals = Literal["precise", "string", "double"]
 """Debezium's ``decimal.handling.mode``."""

@@ -14,9 +14,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ottla.client.number_types import TYPES
-from ottla.client.spi.records import filter_records
-from ottla.client.table_headers import (
+from ottla.client.capture.number_types import TYPES
+from ottla.client.capture.table_headers import (
     ALL_PLACEHOLDERS,
     KEY,
     NULLS,
@@ -28,6 +27,7 @@ from ottla.client.table_headers import (
     parse_names,
     parse_table,
 )
+from ottla.client.spi.records import filter_records
 
 from ..model import Bad, Batch, Columns, DestinationError, Headers, Record, blaming
 from .debezium import (

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from ottla.client.table_headers import TRUNCATE, header
+from ottla.client.capture.table_headers import TRUNCATE, header
 
 from ..model import Bad, Batch, Record
 

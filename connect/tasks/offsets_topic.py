@@ -21,7 +21,7 @@ from typing import Any
 import msgspec
 
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, Producer, Transaction
-from ottla.client.captured_tables import current_topic_id
+from ottla.client.capture.captured_tables import current_topic_id
 from ottla.client.spi.connect_topics import ConnectAccess, connect_access, positions_through_node
 from ottla.common.connect_topics import OFFSETS_TOPIC, own_offsets_topic
 

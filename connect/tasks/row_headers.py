@@ -16,8 +16,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ottla.client.number_types import TYPES, parse_types
-from ottla.client.table_headers import BLOBS, KEY, NULLS, TABLE, UNSET, header, parse_names, parse_table
+from ottla.client.capture.number_types import TYPES, parse_types
+from ottla.client.capture.table_headers import BLOBS, KEY, NULLS, TABLE, UNSET, header, parse_names, parse_table
 
 from ..model import Headers
 from .encoding import encoded

@@ -3,7 +3,7 @@
 import pytest
 
 from ottla.backup import restored_origins
-from ottla.client import origins
+from ottla.client.cluster import origins
 from ottla.client.cluster.metadata import NodeResponse
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.mirrors import MIRROR_WRITER, AlterOriginsRequest, DescribeOriginsRequest, TopicOrigin

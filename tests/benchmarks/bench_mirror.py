@@ -36,7 +36,7 @@ from confluent_kafka import Consumer, KafkaException, Producer, TopicPartition
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from ottla.client import Client, TopicNotFound, connect
-from ottla.client.mirrors import mirror_names, read_state
+from ottla.client.reports.mirrors import mirror_names, read_state
 from ottla.protocol.mirror_state import Cut
 from tests.compatibility.__main__ import CACHE
 from tests.compatibility.oracle import ApacheKafka

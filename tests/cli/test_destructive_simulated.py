@@ -10,7 +10,7 @@ from ottla.backup.in_store import diverged_topics
 from ottla.broker.remote import deletions
 from ottla.cli.remote.deleted import pending_deletions
 from ottla.client import connect
-from ottla.client.mirrors import read_state
+from ottla.client.reports.mirrors import read_state
 from ottla.mirror.destination import Destination, StateStore
 from tests.helpers.polling import until
 from tests.mirror.sites import SMALL, two_sites

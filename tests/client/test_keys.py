@@ -9,7 +9,7 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client import keys, sync
-from ottla.client.table_headers import TABLE, TRUNCATE, TRUNCATE_KEY, TableHeader
+from ottla.client.capture.table_headers import TABLE, TRUNCATE, TRUNCATE_KEY, TableHeader
 from ottla.client.testing import cluster
 from ottla.connect.connectors import debezium
 

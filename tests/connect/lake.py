@@ -10,7 +10,7 @@ import msgspec
 import pytest
 
 from ottla.client import SchemaNotFound
-from ottla.client.table_headers import KEY, TABLE, TRUNCATE, TRUNCATE_KEY, TableHeader
+from ottla.client.capture.table_headers import KEY, TABLE, TRUNCATE, TRUNCATE_KEY, TableHeader
 from ottla.connect import Batch, Record
 from ottla.connect.connectors.iceberg import IcebergSink
 from ottla.connect.connectors.iceberg.catalog import CatalogAccess, open_catalog

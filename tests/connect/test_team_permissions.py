@@ -14,10 +14,10 @@ import pytest
 from ottla.broker.http import connect_topics
 from ottla.cli.connect import run as offsets_commands
 from ottla.client import ConfigError, Fenced, NotAuthorized, OttlaError
-from ottla.client.captured_tables import CapturedTable
+from ottla.client.capture.captured_tables import CapturedTable
+from ottla.client.capture.table_headers import TableHeader
 from ottla.client.spi.cluster import check_permission
 from ottla.client.spi.connect_topics import positions_through_node, store_through_node
-from ottla.client.table_headers import TableHeader
 from ottla.connect import Source
 from ottla.connect.capture.registry import TableRegistry
 from ottla.connect.capture.topics import CaptureTopics

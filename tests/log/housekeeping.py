@@ -3,7 +3,7 @@
 from collections.abc import Callable, Coroutine
 from typing import Any, TypeVar
 
-from ottla.broker.replication.log_cleaner import LogCleaner, LogCleanerSettings, RunBlocking
+from ottla.broker.cleaning.log_cleaner import LogCleaner, LogCleanerSettings, RunBlocking
 from ottla.common.randomness import RandomSource
 from ottla.log.batch.batch_format import Record
 from ottla.log.batch.records import RecordBatch, batches_in

@@ -33,7 +33,7 @@ CONSTANTS = {
     "share sessions of Kafka clients on a node": "broker.kafka.request_context.SESSIONS_MAX",
     "groups with configs of their own": "raft.metadata.group_configs.GROUPS_MAX",
     "bytes of a group id": "protocol.message.GROUP_ID_BYTES_MAX",
-    "characters of a group's name in the SDK": "client.limits.GROUP_MAX",
+    "characters of a group's name in the SDK": "client.cluster.limits.GROUP_MAX",
     "characters of a subscription's pattern": "protocol.topic_patterns.PATTERN_CHARACTERS_MAX",
     "bytes that one change of a group stores": "broker.server.coordinators.OFFSETS_TOPIC_CONFIGS",
     "bytes of a transaction's list of partitions": "broker.server.coordinators.TRANSACTION_TOPIC_CONFIGS",

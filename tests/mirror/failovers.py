@@ -18,7 +18,7 @@ from tempfile import TemporaryDirectory
 
 from ottla.cli.mirror import changes, sites as commands
 from ottla.client import Client, OttlaError, connect
-from ottla.client.mirrors import mirror_names, read_state
+from ottla.client.reports.mirrors import mirror_names, read_state
 from ottla.mirror.roles import read_site
 from tests.simulation.age import pass_time
 from tests.simulation.world import Violation

@@ -6,7 +6,7 @@ from types import SimpleNamespace
 
 from ottla.cli.mirror import changes, sites as commands
 from ottla.client import Client, OttlaError, connect
-from ottla.client.mirrors import MirrorReport, describe_mirrors, read_state
+from ottla.client.reports.mirrors import MirrorReport, describe_mirrors, read_state
 from ottla.mirror import process
 from ottla.mirror.groups import _committed
 from ottla.mirror.roles import read_site

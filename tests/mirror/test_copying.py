@@ -8,7 +8,7 @@ from ottla.cli.mirror import show
 from ottla.cli.schemas.copy import _take_over
 from ottla.client import OttlaError
 from ottla.client.administration.schemas import ask_registry
-from ottla.client.mirrors import MirrorReport, TopicReport
+from ottla.client.reports.mirrors import MirrorReport, TopicReport
 from ottla.mirror import copier, cuts, registries
 from ottla.protocol.mirror_state import Cut, GroupPosition, PartitionCut
 

@@ -14,7 +14,7 @@ import pytest
 
 from ottla.cli.mirror import changes
 from ottla.client import connect
-from ottla.client.mirrors import describe_mirrors
+from ottla.client.reports.mirrors import describe_mirrors
 from ottla.client.testing import cluster
 from ottla.common.randomness import SystemRandomSource
 from ottla.common.tasks import cancel_and_wait

@@ -6,7 +6,7 @@ import pytest
 
 from ottla.client import OttlaError
 from ottla.client.administration.schemas import ask_registry
-from ottla.client.origins import origin_of
+from ottla.client.cluster.origins import origin_of
 from ottla.mirror import groups, promotion, removal
 
 from .sites import Site, Sites, two_sites

@@ -22,7 +22,7 @@ from pathlib import Path
 import pytest
 
 import ottla.client as ottla
-from ottla.client.mirrors import read_state
+from ottla.client.reports.mirrors import read_state
 from ottla.common.tasks import cancel_and_wait
 from ottla.mirror.roles import read_site
 from tests.connect.postgres_server import server

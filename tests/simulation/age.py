@@ -14,8 +14,8 @@ from unittest import mock
 
 from msgspec.structs import replace
 
+from ottla.broker.cleaning import log_cleaner
 from ottla.broker.remote import manager
-from ottla.broker.replication import log_cleaner
 from ottla.broker.server import coordinators
 from ottla.common import cluster_clock
 from tests.helpers.fake_clock import DAY_S, HOUR_S

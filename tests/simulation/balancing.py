@@ -20,8 +20,8 @@ from pathlib import Path
 from typing import Any
 from unittest import mock
 
+from ottla.broker.disks import disk_monitor
 from ottla.broker.peers.controller_channel import ControllerChannel
-from ottla.broker.replication import disk_monitor
 from ottla.broker.server.components import Components
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError

@@ -5,8 +5,8 @@ from unittest import mock
 
 import pytest
 
+from ottla.broker.cleaning.log_cleaner import LogCleaner
 from ottla.broker.replication.absent_replicas import AbsentReplicas
-from ottla.broker.replication.log_cleaner import LogCleaner
 from ottla.log.partition.removals import REMOVALS_FILE
 
 from .absent_replicas import LIVE, Scene, parts, play, replica_on

@@ -8,9 +8,9 @@ from unittest import mock
 
 import pytest
 
-from ottla.broker.replication import scrub_steps
 from ottla.broker.replication.absent_replicas import AbsentReplicas
-from ottla.broker.replication.scrubber import Scrubber
+from ottla.broker.scrub import scrub_steps
+from ottla.broker.scrub.scrubber import Scrubber
 from ottla.cli.cluster.doctor import examine
 from ottla.client.administration import scrub as client_scrub
 from ottla.client.client import connect
@@ -183,7 +183,7 @@ def test_below_the_level_every_replica_is_named_as_unchecked() -> None:
 def test_the_periodic_scrub_compares_on_nodes_that_restart_more_often() -> None:
     async def story(scene: Scene) -> None:
         away = scene.members[2]
-        with mock.patch("ottla.broker.replication.scrubber.is_due", return_value=False):
+        with mock.patch("ottla.broker.scrub.scrubber.is_due", return_value=False):
             await outrun_unnoticed(scene, away)
         for _ in range(12):
             await asyncio.sleep(12)

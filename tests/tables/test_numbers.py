@@ -10,8 +10,8 @@ import pyarrow as pa
 import pytest
 
 from ottla.client import sync
-from ottla.client.number_types import TYPES
-from ottla.client.table_headers import TABLE, TableHeader
+from ottla.client.capture.number_types import TYPES
+from ottla.client.capture.table_headers import TABLE, TableHeader
 from ottla.client.testing import LocalCluster
 from ottla.connect import Record
 from ottla.connect.tasks.transforms import chain

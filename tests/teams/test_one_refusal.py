@@ -8,7 +8,7 @@ import pytest
 
 from ottla.client import ConfigError, NotAuthorized, TransactionAborted, connect, sync
 from ottla.client.administration.acl_texts import entries_for, resource_text
-from ottla.client.grants import Need, grant_commands
+from ottla.client.cluster.grants import Need, grant_commands
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.security.requests import RemoveTokensRequest
 

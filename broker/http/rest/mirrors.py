@@ -5,7 +5,7 @@ import asyncio
 import msgspec
 
 from ottla.client.errors import OttlaError, error_for
-from ottla.client.mirrors import MirrorReport, TopicReport, describe_mirror
+from ottla.client.reports.mirrors import MirrorReport, TopicReport, describe_mirror
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.mirrors import STATE_PREFIX, is_state_topic
 

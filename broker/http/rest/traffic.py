@@ -7,7 +7,7 @@ import msgspec
 
 from ottla.client.administration import traffic
 from ottla.client.administration.traffic import NodeTraffic, PartitionTraffic, TrafficRates
-from ottla.client.frequent_keys import (
+from ottla.client.reports.frequent_keys import (
     BYTES_MAX,
     FETCH_BYTES,
     RECORDS_DEFAULT,

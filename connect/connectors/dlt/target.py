@@ -15,7 +15,7 @@ os.environ["RUNTIME__DLTHUB_TELEMETRY"] = "false"
 import dlt
 from dlt.common.schema import Schema
 
-from ottla.client.number_types import exact_fraction
+from ottla.client.capture.number_types import exact_fraction
 
 from .columns import DltColumn, DltColumns, Inexact
 

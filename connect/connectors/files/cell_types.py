@@ -17,7 +17,7 @@ from typing import Any
 
 import msgspec
 
-from ottla.client.number_types import TYPES
+from ottla.client.capture.number_types import TYPES
 
 from ...model import Headers
 

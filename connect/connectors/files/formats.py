@@ -12,7 +12,7 @@ from typing import Any, BinaryIO
 
 import msgspec
 
-from ottla.client.number_types import exact_fraction
+from ottla.client.capture.number_types import exact_fraction
 
 from ...model import Bad, Headers, Record, Records
 from .cell_types import CellTypes

@@ -14,6 +14,7 @@ import pyarrow.compute as pc
 from msgspec.structs import replace
 
 from ottla.client import ConfigError
+from ottla.client.capture.table_headers import KEY, header
 from ottla.client.spi.records import filter_records
 from ottla.client.spi.schemas import ReadableCodec, SchemaCache
 from ottla.client.spi.tables import (
@@ -25,7 +26,6 @@ from ottla.client.spi.tables import (
     json_text,
     parse_json,
 )
-from ottla.client.table_headers import KEY, header
 
 from ...model import Columns
 from ...tasks.calls import call

@@ -8,7 +8,7 @@ applied only after a round of checks without a batch for its table, which lets a
 from collections import Counter
 from collections.abc import Awaitable, Callable, Mapping
 
-from ottla.client.captured_tables import CapturedTable
+from ottla.client.capture.captured_tables import CapturedTable
 
 from ...capture.registry import TableRegistry
 

@@ -16,9 +16,9 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ottla.client.captured_tables import CapturedTable
+from ottla.client.capture.captured_tables import CapturedTable
+from ottla.client.capture.table_headers import TableHeader
 from ottla.client.spi.tables import FieldType, TableColumn, arrow_type, database_format, field_types as types, free_name
-from ottla.client.table_headers import TableHeader
 
 from ..envelopes import DEBEZIUM
 from ..parquet.layouts import FORM

@@ -34,10 +34,10 @@ from pyiceberg.table.refs import MAIN_BRANCH, SnapshotRefType
 from pyiceberg.table.snapshots import TOTAL_DATA_FILES, TOTAL_FILE_SIZE
 
 from ottla.client import Client, ConfigError
-from ottla.client.captured_tables import CapturedTable
+from ottla.client.capture.captured_tables import CapturedTable
+from ottla.client.capture.table_headers import KEY, TABLE, TRUNCATE, header
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.spi.tables import given_types, schema_ids
-from ottla.client.table_headers import KEY, TABLE, TRUNCATE, header
 
 from ... import clock
 from ...capture.registry import TableRegistry

@@ -18,8 +18,8 @@ from typing import Literal, NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ottla.client.captured_tables import CapturedTable
-from ottla.client.table_headers import KEY, OBSOLETE, TABLE, TRUNCATE, TableHeader
+from ottla.client.capture.captured_tables import CapturedTable
+from ottla.client.capture.table_headers import KEY, OBSOLETE, TABLE, TRUNCATE, TableHeader
 
 from ...model import Item, Record, Records
 from .catalog import TypeInfo, TypesByOid

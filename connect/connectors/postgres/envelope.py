@@ -14,7 +14,7 @@ from typing import Any
 
 import msgspec
 
-from ottla.client.table_headers import PLACEHOLDER, PLACEHOLDERS
+from ottla.client.capture.table_headers import PLACEHOLDER, PLACEHOLDERS
 
 from ...model import Headers, Record
 from .. import debezium

@@ -10,7 +10,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ottla.client.table_headers import NULLS, TRUNCATE_KEY
+from ottla.client.capture.table_headers import NULLS, TRUNCATE_KEY
 
 from ...model import Headers, Record
 from ..rows import key_of

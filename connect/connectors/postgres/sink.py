@@ -5,7 +5,7 @@ import re
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager
 
-from ottla.client.captured_tables import CapturedTable
+from ottla.client.capture.captured_tables import CapturedTable
 
 from ...checkpoints import Checkpoint
 from ...model import Bad, Batch

@@ -20,8 +20,8 @@ from typing import Any
 import msgspec
 
 from ottla.client import ConfigError
-from ottla.client.captured_tables import CapturedTable
-from ottla.client.table_headers import TableHeader
+from ottla.client.capture.captured_tables import CapturedTable
+from ottla.client.capture.table_headers import TableHeader
 
 from ...capture.retention import SHARED
 from ...connector import Sink, Source

@@ -14,8 +14,8 @@ from typing import Any
 import msgspec
 
 from ottla.client import ConfigError
-from ottla.client.captured_tables import CapturedTable
-from ottla.client.table_headers import BLOBS, KEY, TABLE, TableHeader
+from ottla.client.capture.captured_tables import CapturedTable
+from ottla.client.capture.table_headers import BLOBS, KEY, TABLE, TableHeader
 
 from ...capture.retention import SHARED
 from ...connector import Source

@@ -8,8 +8,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ottla.client.number_types import TYPES, number_type, parse_types
-from ottla.client.table_headers import (
+from ottla.client.capture.number_types import TYPES, number_type, parse_types
+from ottla.client.capture.table_headers import (
     BLOBS,
     KEY,
     NULLS,

@@ -5,7 +5,7 @@ from collections.abc import Iterable, Mapping, Sequence
 from typing import Literal, NamedTuple, Protocol, cast
 
 from ottla.client import Client
-from ottla.client.table_headers import KEY
+from ottla.client.capture.table_headers import KEY
 
 from ...checkpoints import Strategy
 from ...connector import Sink

@@ -12,7 +12,7 @@ from typing import NamedTuple
 
 import msgspec
 
-from ottla.client.table_headers import TableHeader
+from ottla.client.capture.table_headers import TableHeader
 
 from ...model import Batch, Columns, Headers, Record
 from .destination import Database, TableError

@@ -13,7 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 
 from ottla.client import ConfigError
-from ottla.client.captured_tables import CapturedTable
+from ottla.client.capture.captured_tables import CapturedTable
 
 from ...checkpoints import Checkpoint, CheckpointUpdate
 from ...model import Bad, Batch, Columns, blaming

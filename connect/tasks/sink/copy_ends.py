@@ -15,7 +15,7 @@ from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from ottla.client import Client, OttlaError
-from ottla.client.captured_tables import current_topic_id
+from ottla.client.capture.captured_tables import current_topic_id
 from ottla.client.spi.cluster import fetch_group_commits
 from ottla.client.spi.origins import origin_of
 

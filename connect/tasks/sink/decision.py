@@ -1,8 +1,8 @@
 """Decides where a sink begins in a partition: it resumes, refills its destination, or stops. This module is pure.
 
 The decision compares the checkpoint in the destination, the group's commit, and the log with its origin (see
-``client/origins.py``). The commit may be ahead of the checkpoint, since it also passes transaction markers, dead
-letters and dropped records. ``Rule`` has a member for each row of the table in docs/reference/checkpoints.md.
+``client/cluster/origins.py``). The commit may be ahead of the checkpoint, since it also passes transaction markers,
+dead letters and dropped records. ``Rule`` has a member for each row of the table in docs/reference/checkpoints.md.
 
 Invariant: a sink never begins after a record that is neither written nor a dead letter, unless an operator said so.
 """

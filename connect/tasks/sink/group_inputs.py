@@ -11,6 +11,7 @@ from itertools import accumulate, groupby
 import msgspec
 
 from ottla.client import CallbackFailed, Client, GroupConsumer, OttlaError, TopicNotFound
+from ottla.client.capture.table_headers import BLOBS, QUOTED, UNSET
 from ottla.client.spi.cluster import (
     finished_offsets,
     hand_records_on,
@@ -21,7 +22,6 @@ from ottla.client.spi.cluster import (
 )
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.client.spi.schemas import JsonRow, Readable, ReadableCodec
-from ottla.client.table_headers import BLOBS, QUOTED, UNSET
 
 from ...connector import Sink
 from ...errors import CheckpointConflict

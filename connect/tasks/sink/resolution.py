@@ -10,7 +10,7 @@ from collections.abc import Collection, Iterator
 from msgspec.structs import replace
 
 from ottla.client import Client, OttlaError
-from ottla.client.captured_tables import current_topic_id
+from ottla.client.capture.captured_tables import current_topic_id
 from ottla.client.spi.cluster import commits_of, group_if_any, set_commits
 from ottla.client.spi.records import TopicPartitionKey
 

@@ -3,7 +3,7 @@
 import asyncio
 
 from ottla.client import Client, TopicNotFound
-from ottla.client.captured_tables import CapturedTable
+from ottla.client.capture.captured_tables import CapturedTable
 
 from ...capture.registry import TableRegistry
 from ...connector import Sink

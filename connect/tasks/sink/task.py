@@ -30,8 +30,8 @@ import logging
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import AbstractAsyncContextManager, suppress
 
+from ottla.client.capture.table_headers import TRUNCATE, header
 from ottla.client.spi.records import TopicPartitionKey
-from ottla.client.table_headers import TRUNCATE, header
 from ottla.common.tasks import cancel_and_wait
 
 from ...connector import Sink

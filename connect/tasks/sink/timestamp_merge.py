@@ -9,9 +9,9 @@ from contextlib import suppress
 from math import inf
 
 from ottla.client import ConsumerRecord, GroupConsumer, OttlaError, RecordColumns
+from ottla.client.capture.table_headers import TRUNCATE_KEY
 from ottla.client.spi.cluster import is_at_end
 from ottla.client.spi.records import TopicPartitionKey
-from ottla.client.table_headers import TRUNCATE_KEY
 
 from ...model import Columns
 

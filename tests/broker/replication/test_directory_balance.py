@@ -5,7 +5,7 @@ from random import Random
 
 import pytest
 
-from ottla.broker.replication.directory_balance import DirectoryBalancer, DirectorySpace, next_directory_move
+from ottla.broker.disks.directory_balance import DirectoryBalancer, DirectorySpace, next_directory_move
 from ottla.broker.security.audit import Audit
 from ottla.log.environment.storage import DiskSpace
 from ottla.log.model import TopicPartition

@@ -4,7 +4,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.replication.removed_replicas import RemovedReplicas
+from ottla.broker.cleaning.removed_replicas import RemovedReplicas
 from ottla.log.directory.manager import LogManager, Stray
 from ottla.raft.metadata.commands import (
     AlterConfigs,

@@ -6,7 +6,7 @@ import pytest
 
 from ottla.broker.replication.replica import read
 from ottla.broker.replication.replica_session import ReplicaSession
-from ottla.broker.replication.scrubber import SUSPECT_PAUSE_S, Scrubber
+from ottla.broker.scrub.scrubber import SUSPECT_PAUSE_S, Scrubber
 from ottla.log.model import LeaderEpoch, Offset, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, ReplicaFetchRequest

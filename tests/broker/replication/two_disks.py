@@ -8,7 +8,7 @@ from typing import Any
 import pytest
 
 from ottla.broker.api.log_directories import LogDirectoriesApi
-from ottla.broker.replication.directory_moves import DirectoryMoves
+from ottla.broker.disks.directory_moves import DirectoryMoves
 from ottla.broker.replication.replica_manager import ReplicaManager
 from ottla.broker.security.audit import Audit
 from ottla.protocol.replicas import AlterReplicaLogDirsRequest, ReplicaDirectory, ReplicaDirectoryResult

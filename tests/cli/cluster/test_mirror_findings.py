@@ -11,7 +11,7 @@ from ottla.cli.cluster.dev_nodes import write_secret
 from ottla.cli.cluster.doctor import ADVICE, ERROR, WARNING, examine
 from ottla.cli.main import run
 from ottla.client import sync
-from ottla.client.mirrors import report_of
+from ottla.client.reports.mirrors import report_of
 from ottla.client.testing import cluster
 from ottla.protocol.mirror_state import MirrorState, Notice, Promotion
 from ottla.protocol.progress import Progress

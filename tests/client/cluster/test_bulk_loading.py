@@ -28,7 +28,7 @@ OF_CLIENTS = {
     )
 }
 OF_OBSERVERS = {"ottla.raft.membership.observer"}
-OF_COMPRESSION = {"ottla.common.zstd", "cramjam"}
+OF_COMPRESSION = {"ottla.common.zstd"}
 
 FIRST_CLUSTER = """
 import sys

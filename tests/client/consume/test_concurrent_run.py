@@ -10,9 +10,10 @@ from random import Random
 
 import pytest
 
-import ottla.client.holders as holders
-from ottla.client import ConfigError, ConsumerBusy, UndecodableRecord, connect, signals, sync
+import ottla.client.runtime.holders as holders
+from ottla.client import ConfigError, ConsumerBusy, UndecodableRecord, connect, sync
 from ottla.client.consume import runner
+from ottla.client.runtime import signals
 from ottla.log.model import TopicPartition
 from tests.client.consumers import QUICK, SECONDS_MAX, fill, in_group, soon, take_away
 from tests.client.fake_broker import FakeCluster

@@ -16,8 +16,8 @@ import pytest
 from hypothesis import given, settings, strategies as st
 
 from ottla.client import ConfigError, RecordColumns
+from ottla.client.capture.table_headers import KEY, TABLE, TRUNCATE, TableHeader
 from ottla.client.schemas.codec import KnownSchema
-from ottla.client.table_headers import KEY, TABLE, TRUNCATE, TableHeader
 from ottla.client.tables.conversion import RowConverter
 from ottla.client.tables.given_types import given_types
 from ottla.client.tables.latest import NewestRecords

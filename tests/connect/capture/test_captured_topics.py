@@ -11,8 +11,8 @@ from msgspec.structs import replace
 
 from ottla.cli.cluster.expiring_tables import expiring_tables
 from ottla.client import ConfigError, NotAuthorized, connect, sync
-from ottla.client.captured_tables import TABLES_TOPIC, CapturedTable
-from ottla.client.table_headers import TableHeader
+from ottla.client.capture.captured_tables import TABLES_TOPIC, CapturedTable
+from ottla.client.capture.table_headers import TableHeader
 from ottla.client.testing import cluster
 from ottla.connect.capture.retention import UNLIMITED, keeping_config, retention_problem
 from ottla.connect.configuration import check_connector, read_tables

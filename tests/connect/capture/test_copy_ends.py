@@ -2,8 +2,8 @@
 
 import pytest
 
-from ottla.client.captured_tables import CapturedTable
-from ottla.client.table_headers import TableHeader
+from ottla.client.capture.captured_tables import CapturedTable
+from ottla.client.capture.table_headers import TableHeader
 from ottla.connect import Record
 from ottla.connect.capture.topics import CaptureTopics
 from ottla.connect.tasks.sink import copy_ends
@@ -93,7 +93,7 @@ async def test_a_restored_topic_has_a_copy_only_below_its_fork(client, name, mon
     async def origin_of(cluster, topic_id):
         return origin
 
-    monkeypatch.setattr("ottla.client.captured_tables.origin_of", origin_of)
+    monkeypatch.setattr("ottla.client.capture.captured_tables.origin_of", origin_of)
     monkeypatch.setattr(copy_ends, "origin_of", origin_of)
     await recreate(client, name, b"1", b"2")
     assert await is_complete(client, name, 5, {0: 2}) is expected

@@ -5,8 +5,8 @@ import json
 import msgspec
 import pytest
 
-from ottla.client import table_headers
-from ottla.client.table_headers import PLACEHOLDER, TableHeader, header
+from ottla.client.capture import table_headers
+from ottla.client.capture.table_headers import PLACEHOLDER, TableHeader, header
 from ottla.connect.connectors.envelopes import InvalidEvent, unwrap
 from ottla.connect.model import Batch, DestinationError, Record
 

@@ -18,7 +18,7 @@ from ottla.backup.locations import DirectoryLocation
 from ottla.backup.restore import RestoreSelection, restore
 from ottla.cli import main
 from ottla.cli.mirror import changes, sites
-from ottla.client.mirrors import read_state
+from ottla.client.reports.mirrors import read_state
 from ottla.client.testing import cluster
 from ottla.common.tasks import cancel_and_wait
 from ottla.mirror import process

@@ -17,7 +17,7 @@ from urllib.parse import urlsplit
 
 import pytest
 
-from ottla.client.table_headers import PLACEHOLDER
+from ottla.client.capture.table_headers import PLACEHOLDER
 from ottla.connect import Bad
 from ottla.connect.model import Batch, Record
 from ottla.connect.settings import configured

@@ -9,7 +9,7 @@ from ottla.backup.create import BackupSelection, make_backup
 from ottla.backup.locations import DirectoryLocation
 from ottla.backup.restore import RestoreSelection, restore
 from ottla.cli.main import run
-from ottla.client.origins import origin_of
+from ottla.client.cluster.origins import origin_of
 from ottla.protocol.mirrors import AlterOriginsRequest, OriginChange, OriginsAltered
 
 

@@ -12,7 +12,7 @@ import pytest
 import ottla.client as ottla
 from ottla.cli.main import run as command
 from ottla.client import ConfigError
-from ottla.client.table_headers import TABLE, TableHeader
+from ottla.client.capture.table_headers import TABLE, TableHeader
 from ottla.connect import Bad, Record, Source, Strategy, dead_letters
 from ottla.connect.configuration import check_connector
 from ottla.connect.run import make_task, run

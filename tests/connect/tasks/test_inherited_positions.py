@@ -12,8 +12,8 @@ import pytest
 from msgspec.structs import replace
 
 from ottla.client import ConfigError, TopicNotFound
-from ottla.client.captured_tables import CapturedTable
-from ottla.client.table_headers import TableHeader
+from ottla.client.capture.captured_tables import CapturedTable
+from ottla.client.capture.table_headers import TableHeader
 from ottla.connect.capture.registry import TableRegistry
 from ottla.connect.configuration import check_connector
 from ottla.connect.tasks.sink import group_inputs

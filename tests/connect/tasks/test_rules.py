@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from ottla.client import ConfigError
-from ottla.client.table_headers import KEY, NULLS, TABLE, TRUNCATE, TableHeader, parse_table
+from ottla.client.capture.table_headers import KEY, NULLS, TABLE, TRUNCATE, TableHeader, parse_table
 from ottla.connect import Bad, Batch, CaughtUp, DestinationError, Position, Record, Sink, Source, Waiting, testing
 from ottla.connect.configuration import check_connector, read_file
 from ottla.connect.connectors.search.sink import _check

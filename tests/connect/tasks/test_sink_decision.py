@@ -6,7 +6,7 @@ from pathlib import Path
 import pytest
 from msgspec.structs import replace
 
-from ottla.client.origins import continues
+from ottla.client.cluster.origins import continues
 from ottla.connect import Checkpoint, Strategy
 from ottla.connect.checkpoints import LOST
 from ottla.connect.tasks.sink import decision

@@ -5,7 +5,7 @@ from types import SimpleNamespace
 
 from hypothesis import given, strategies as st
 
-from ottla.broker.replication.log_cleaner import LogCleanerSettings
+from ottla.broker.cleaning.log_cleaner import LogCleanerSettings
 from ottla.log.cleaning.key_map import BYTES_PER_KEY, OFFSETS_MAX, KeyMap
 from ottla.log.model import Offset
 

@@ -4,11 +4,11 @@ import asyncio
 from collections.abc import AsyncIterator
 from typing import Any
 
-from ottla.broker.replication import log_cleaner
+from ottla.broker.cleaning import log_cleaner
+from ottla.broker.cleaning.removed_replicas import RemovedReplicas
 from ottla.broker.replication.absent_replicas import AbsentReplicas
-from ottla.broker.replication.removed_replicas import RemovedReplicas
-from ottla.broker.replication.scrub_steps import ScrubSteps
-from ottla.broker.replication.scrubber import Scrubber
+from ottla.broker.scrub.scrub_steps import ScrubSteps
+from ottla.broker.scrub.scrubber import Scrubber
 from ottla.log.batch.records import RecordBatch
 from ottla.log.cleaning.digests import KeyDigest
 from ottla.log.cleaning.key_map import KeyMap
@@ -80,7 +80,7 @@ CLEANING = {
         put(KeyMap, "is_newest", _newest_goes_too), "The newest record of each key stays", "Kafka LogCleaner"
     ),
     "cleans_above_high_watermark": Bug(
-        put_at("ottla.broker.replication.log_cleaner.plan_cleaning", _clean_anything),
+        put_at("ottla.broker.cleaning.log_cleaner.plan_cleaning", _clean_anything),
         "An uncommitted or unsynced record replaces no older record of its key",
         "Kafka LogCleaner",
     ),
@@ -122,12 +122,12 @@ CLEANING = {
         "Kafka LogCleanerManager",
     ),
     "retention_above_high_watermark": Bug(
-        put_at("ottla.broker.replication.log_cleaner.expired_count", _expire_anything),
+        put_at("ottla.broker.cleaning.log_cleaner.expired_count", _expire_anything),
         "Retention deletes nothing at or above the high watermark",
         "Kafka UnifiedLog",
     ),
     "retention_takes_too_much": Bug(
-        put_at("ottla.broker.replication.log_cleaner.expired_count", _expire_one_more),
+        put_at("ottla.broker.cleaning.log_cleaner.expired_count", _expire_one_more),
         "Retention keeps retention.bytes",
         "Kafka UnifiedLog",
     ),
@@ -142,7 +142,7 @@ CLEANING = {
         "docs/reference/guarantees.md",
     ),
     "scrub_condemns_without_majority": Bug(
-        put_at("ottla.broker.replication.replica_comparison.majority_of", lambda views, _: [min(views)]),
+        put_at("ottla.broker.scrub.replica_comparison.majority_of", lambda views, _: [min(views)]),
         "Only a majority of all replicas condemns one",
         "docs/reference/guarantees.md",
     ),

@@ -13,7 +13,8 @@ import pytest
 
 from ottla.broker.http.rest import mirrors
 from ottla.cli.cluster.dev_nodes import write_secret
-from ottla.client import mirrors as reports, sync
+from ottla.client import sync
+from ottla.client.reports import mirrors as reports
 from ottla.client.testing import cluster
 from ottla.protocol.mirror_state import Notice, PartitionStatus, TopicStatus, encode_state
 from tests.mirror.states import behind, running, store

@@ -13,9 +13,10 @@ from urllib.request import urlopen
 import pytest
 
 from ottla.cli.main import run
-from ottla.client import frequent_keys, sync
+from ottla.client import sync
 from ottla.client.administration import traffic
 from ottla.client.keys import NEW
+from ottla.client.reports import frequent_keys
 from ottla.client.testing import LocalCluster, cluster
 from tests.helpers.first_level import founding_at_the_first_level
 from tests.helpers.polling import wait_until

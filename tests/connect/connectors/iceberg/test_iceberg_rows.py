@@ -10,8 +10,8 @@ import pyarrow as pa
 import pytest
 
 from ottla.client import ConfigError
-from ottla.client.captured_tables import CapturedTable
-from ottla.client.table_headers import OBSOLETE, TableHeader
+from ottla.client.capture.captured_tables import CapturedTable
+from ottla.client.capture.table_headers import OBSOLETE, TableHeader
 from ottla.connect import Batch
 from ottla.connect.connectors.iceberg import data_files
 from ottla.connect.tasks.transforms import chain

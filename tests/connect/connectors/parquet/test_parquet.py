@@ -15,8 +15,8 @@ import pytest
 
 from ottla.client import ConfigError, OttlaError
 from ottla.client.administration.schemas import ask_registry
+from ottla.client.capture.table_headers import KEY, TABLE, TRUNCATE, TRUNCATE_KEY, TableHeader
 from ottla.client.schemas.codec import SchemaCache
-from ottla.client.table_headers import KEY, TABLE, TRUNCATE, TRUNCATE_KEY, TableHeader
 from ottla.connect import DestinationError, Record
 from ottla.connect.configuration import check_connector
 from ottla.connect.connectors.parquet.folder import ABANDONED_S, DirectoryFolder

@@ -11,8 +11,8 @@ import msgspec
 import pytest
 
 from ottla.client import ConfigError
-from ottla.client.number_types import TYPES
-from ottla.client.table_headers import TABLE, TableHeader
+from ottla.client.capture.number_types import TYPES
+from ottla.client.capture.table_headers import TABLE, TableHeader
 from ottla.client.tables import field_types as types
 from ottla.client.tables.layout import TableLayout
 from ottla.connect.connectors.parquet.evolution import warnings_about, with_rows

@@ -8,7 +8,7 @@ import subprocess
 import pytest
 
 from ottla.client import ConfigError
-from ottla.client.table_headers import KEY, NULLS, OBSOLETE, TABLE, TRUNCATE, header, parse_table
+from ottla.client.capture.table_headers import KEY, NULLS, OBSOLETE, TABLE, TRUNCATE, header, parse_table
 from ottla.connect.configuration import check_connector
 from ottla.connect.tasks.encoding import position_value, unit_key
 from ottla.connect.tasks.source.task import SourceTask

@@ -10,8 +10,8 @@ import fastavro
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
+from ottla.client.capture.table_headers import PLACEHOLDER
 from ottla.client.schemas.readable import ReadableCodec
-from ottla.client.table_headers import PLACEHOLDER
 from ottla.connect import Record
 from ottla.connect.connectors.sqlite import SqliteSink
 from ottla.connect.model import Bad, Batch, DestinationError

@@ -2,7 +2,7 @@
 
 from typing import Any
 
-from ottla.broker.replication import log_cleaner
+from ottla.broker.cleaning import log_cleaner
 from ottla.log.batch.markers import read_marker
 from ottla.log.cleaning import cleaner, compaction
 from ottla.log.cleaning.compaction import CleanedTransactions

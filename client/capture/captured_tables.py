@@ -12,9 +12,9 @@ import msgspec
 
 from ottla.common.connect_topics import TABLES_TOPIC as TABLES_TOPIC
 
-from .cluster.metadata import Cluster
-from .errors import TopicNotFound
-from .origins import origin_of
+from ..cluster.metadata import Cluster
+from ..cluster.origins import origin_of
+from ..errors import TopicNotFound
 from .table_headers import TableHeader
 
 TABLES_CONFIG = {"cleanup.policy": "compact"}

@@ -13,8 +13,8 @@ from ottla.common.messages import counted, each_of, show_duration, some_of
 from ottla.protocol.mirror_state import LoggedState, MirrorState, Notice, TopicStatus, decode_state, encode_state
 from ottla.protocol.mirrors import MIRRORED_MS, STATE_PREFIX, is_state_topic, mirror_in
 
-from .client import Client
-from .errors import OttlaError
+from ..client import Client
+from ..errors import OttlaError
 
 
 async def mirror_names(client: Client, *, current: bool = False) -> list[str]:

@@ -16,10 +16,10 @@ from ottla.log.segment.segment import Segment
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.scrub import ReplicaFacts, ScrubReplicaRequest
 
+from ..cleaning.log_cleaner import in_pieces
 from ..errors import ApiError
-from .log_cleaner import in_pieces
-from .replica import Replica
-from .replica_manager import ReplicaManager
+from ..replication.replica import Replica
+from ..replication.replica_manager import ReplicaManager
 from .scrubber import Scrubber
 
 log = structlog.get_logger(__name__)

@@ -10,7 +10,7 @@ from typing import NamedTuple, TypeVar, cast
 from ottla.protocol.security.refusals import DENIED, OTHER_HOSTS, resource_text
 from ottla.protocol.security.requests import Operation, ResourceType
 
-from .errors import NotAuthorized
+from ..errors import NotAuthorized
 
 E = TypeVar("E", bound=BaseException)
 

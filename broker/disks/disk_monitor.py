@@ -14,7 +14,7 @@ from ottla.log.directory.directories import LogDirectories
 from ottla.log.environment.storage import Storage
 from ottla.raft.controller.sessions import SIZES_MAX, DiskUsage, ReplicaSizes
 
-from .replica_manager import ReplicaManager
+from ..replication.replica_manager import ReplicaManager
 
 log = structlog.get_logger(__name__)
 

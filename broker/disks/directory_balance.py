@@ -17,11 +17,11 @@ from ottla.log.environment.storage import Storage
 from ottla.raft.controller.balance_planner import DISK_MARGIN, BalancePolicy
 from ottla.raft.controller.sessions import BalanceStatus, DirectoryStatus, DiskUsage
 
+from ..replication.replica import Replica
+from ..replication.replica_manager import ReplicaManager
 from ..security.audit import Audit
 from .directory_moves import DirectoryMoves
 from .disk_monitor import MEASURE_S, disk_usage
-from .replica import Replica
-from .replica_manager import ReplicaManager
 
 log = structlog.get_logger(__name__)
 

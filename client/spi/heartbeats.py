@@ -4,9 +4,9 @@ from typing import Any
 
 from ottla.protocol.classic_groups import HeartbeatRequest, HeartbeatResponse
 
-from .cluster.coordinator import GroupCoordinatorClient
-from .cluster.metadata import Cluster
-from .group_consumer import GroupConsumer
+from ..cluster.coordinator import GroupCoordinatorClient
+from ..cluster.metadata import Cluster
+from ..group_consumer import GroupConsumer
 
 TIMEOUT_S = 5.0
 

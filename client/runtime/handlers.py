@@ -10,7 +10,7 @@ from typing import Any, TypeVar
 
 from ottla.common.tasks import is_async
 
-from .errors import ConfigError
+from ..errors import ConfigError
 from .native_threads import SimpleQueue, start_thread
 
 T = TypeVar("T")

@@ -25,8 +25,8 @@ from ottla.log.partition.index_check import IndexCheck
 from ottla.log.partition.leader_epochs import LeaderEpochCache
 from ottla.log.segment.segment import Segment
 
-from .log_cleaner import in_pieces
-from .replica import Replica
+from ..cleaning.log_cleaner import in_pieces
+from ..replication.replica import Replica
 
 log = structlog.get_logger(__name__)
 

@@ -16,8 +16,8 @@ from ottla.protocol.mirrors import MIRROR_WRITER, DescribeOriginsRequest, Origin
 from ottla.protocol.requests import ErrorResponse
 from ottla.protocol.trash import UndeleteMark
 
-from .cluster.metadata import Cluster, is_unknown_request
-from .errors import ConfigError, error_for
+from ..errors import ConfigError, error_for
+from .metadata import Cluster, is_unknown_request
 
 RESTORE_BACKUP = "restore.backup"
 PAUSE_S, LAG_S = 0.1, 5.0

@@ -10,8 +10,8 @@ from ottla.common.scheduling import RunBlocking
 from ottla.log.directory.directories import Logs
 from ottla.log.directory.manager import Stray
 
-from .log_configs import default_setting
-from .replica_manager import ReplicaManager
+from ..replication.log_configs import default_setting
+from ..replication.replica_manager import ReplicaManager
 
 log = structlog.get_logger(__name__)
 

@@ -13,11 +13,11 @@ import msgspec
 
 from ottla.protocol.schemas import id_in
 
-from .client import Client
-from .consume.fetcher import BatchMemory
-from .consumer import Consumer
-from .schemas.codec import SchemaCache
-from .schemas.readable import ReadableCodec
+from ..client import Client
+from ..consume.fetcher import BatchMemory
+from ..consumer import Consumer
+from ..schemas.codec import SchemaCache
+from ..schemas.readable import ReadableCodec
 
 RECORDS_DEFAULT, RECORDS_MAX = 5_000, 20_000
 BYTES_MAX = 16 << 20

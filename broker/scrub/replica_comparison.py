@@ -51,9 +51,9 @@ from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import Partition
 
 from ..errors import ApiError, level_too_low
-from .replica import Replica
-from .replica_manager import ReplicaManager
-from .replica_roles import PartitionLeader
+from ..replication.replica import Replica
+from ..replication.replica_manager import ReplicaManager
+from ..replication.replica_roles import PartitionLeader
 from .scrub_steps import POLL_S, WAIT_S, PolledWork, ScrubSteps, wait_until
 from .scrubber import Scrubber
 

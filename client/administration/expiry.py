@@ -4,9 +4,9 @@ import logging
 from contextlib import suppress
 from datetime import UTC, datetime
 
-from .administration.configs import describe_configs
-from .cluster.metadata import Cluster
-from .errors import OttlaError
+from ..cluster.metadata import Cluster
+from ..errors import OttlaError
+from .configs import describe_configs
 
 log = logging.getLogger("ottla.client")
 

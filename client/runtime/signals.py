@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager, nullcontext
 from typing import Any
 
-from .errors import ConfigError
+from ..errors import ConfigError
 from .native_threads import start_thread
 
 REPEAT_S = 0.2

@@ -19,8 +19,8 @@ from ottla.log.environment.storage import Storage
 from ottla.log.errors import LogError
 from ottla.log.model import Offset
 
-from .replica import Replica
-from .replica_manager import ReplicaManager
+from ..replication.replica import Replica
+from ..replication.replica_manager import ReplicaManager
 
 log = structlog.get_logger(__name__)
 

@@ -44,7 +44,7 @@ from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.segment import Segment
 from ottla.protocol.message import INTERNAL_TOPICS
 
-from .absent_replicas import AbsentReplicas
+from ..replication.absent_replicas import AbsentReplicas
 
 log = structlog.get_logger(__name__)
 

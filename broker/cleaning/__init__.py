@@ -1,0 +1,1 @@
+"""Deletes expired segments and removed replicas, and compacts logs."""

@@ -1,0 +1,1 @@
+"""Measures a node's disks, and moves replicas between its log directories."""

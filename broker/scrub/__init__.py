@@ -1,0 +1,1 @@
+"""Finds bytes that have changed on disk, and replicas that differ from each other."""

@@ -1,0 +1,1 @@
+"""The formats with which sources describe captured tables and their rows."""

@@ -1,0 +1,1 @@
+"""Reports that commands and the console build by reading topics."""
