@@ -15,7 +15,7 @@ from ottla.protocol.health import Outlier
 from ..output import Output, show_document, show_table
 from ..problems import EXIT_DONE, EXIT_FAILED
 from ..sdk import advise
-from .doctor import FREE_BYTES_FULL
+from .doctor.nodes import FREE_BYTES_FULL
 from .http_probe import describe, is_ready, why_unsettled
 
 POLL_S = 0.1

@@ -9,7 +9,7 @@ from .sites import Site, Sites, two_sites
 
 
 async def found(site: Site) -> list[doctor.DoctorFinding]:
-    return await doctor._mirrors(site.client, await site.admin.list_topics(current=True))
+    return await doctor.mirrors.examine_mirrors(site.client, await site.admin.list_topics(current=True))
 
 
 def test_doctor_follows_a_mirror_from_its_start_to_its_end() -> None:

@@ -14,7 +14,8 @@ from ottla.broker.api.security import handlers
 from ottla.broker.errors import ApiError
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.security.authorizer import Authorizer
-from ottla.cli.cluster.doctor import WARNING, unmatchable_acls
+from ottla.cli.cluster.doctor import WARNING
+from ottla.cli.cluster.doctor.security import unmatchable_acls
 from ottla.client import ConfigError, sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.error_codes import ErrorCode

@@ -193,7 +193,7 @@ class _Story:
         judge = self._judge
         try:
             async with asyncio.timeout(2 * PROGRESS_S), connect(self._cluster.servers) as client:
-                findings = await doctor._collect_findings(client)
+                findings = await doctor.examination._collect_findings(client)
         except (OttlaError, TimeoutError) as error:
             judge.require(False, "diagnosis", f"the doctor fails with {error!r}")
             return

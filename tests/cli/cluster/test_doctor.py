@@ -4,7 +4,10 @@ import msgspec
 import pytest
 
 from ottla.cli.cluster import doctor
-from ottla.cli.cluster.doctor import ADVICE, ERROR, WARNING, DoctorFinding, _overdue, certificate_problems, examine
+from ottla.cli.cluster.doctor import ADVICE, ERROR, WARNING, DoctorFinding, examine
+from ottla.cli.cluster.doctor.security import certificate_problems
+from ottla.cli.cluster.doctor.topics import with_cluster_min_insync
+from ottla.cli.cluster.doctor.transactions import overdue_transactions
 from ottla.cli.cluster.kafka_probe import probe_kafka
 from ottla.cli.main import run
 from ottla.client import connect
@@ -84,7 +87,7 @@ def test_leaderless_and_under_replicated_partitions_are_distinguished() -> None:
 def test_the_exit_code_shows_whether_something_is_wrong(
     nodes: tuple[NodeDescription, ...], topics: tuple[TopicMetadata, ...], code: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(doctor, "with_client", lambda servers, work: examine(three(*nodes), topics, {}))
+    monkeypatch.setattr(doctor.examination, "with_client", lambda servers, work: examine(three(*nodes), topics, {}))
     assert run(["doctor", "--strict"]) == code
     has_error = bool(said(examine(three(*nodes), topics, {}), ERROR))
     assert run(["doctor"]) == has_error, "programs rely on it that a warning is no failure"
@@ -179,8 +182,8 @@ def test_a_transaction_that_does_not_end_is_named() -> None:
         listed("young", "Ongoing", 50_000),
         listed("done", "CompleteCommit", 0),
     ]
-    assert "slow should have ended 40 s ago" in said(list(_overdue(known, 100_000)), ERROR)
-    assert len(list(_overdue(known, 100_000))) == 1
+    assert "slow should have ended 40 s ago" in said(list(overdue_transactions(known, 100_000)), ERROR)
+    assert len(list(overdue_transactions(known, 100_000))) == 1
 
 
 def test_certificates_that_end_soon_are_named() -> None:
@@ -207,8 +210,8 @@ def test_certificates_that_end_soon_are_named() -> None:
 async def test_topics_inherit_the_min_insync_replicas_of_the_cluster() -> None:
     topics = (topic((1, 2)), topic((1, 2), min_insync_replicas="2"))
     async with cluster() as running, connect(running) as client:
-        assert await doctor._with_cluster_min_insync(client, topics) == topics
+        assert await with_cluster_min_insync(client, topics) == topics
         await client.admin.alter_broker_config(None, {"min.insync.replicas": 3})
-        inheriting, own = await doctor._with_cluster_min_insync(client, topics)
+        inheriting, own = await with_cluster_min_insync(client, topics)
     assert "fewer in-sync replicas" in said(examine(three(), (inheriting,), {}), ERROR)
     assert not said(examine(three(), (own,), {}), ERROR)

@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from ottla.cli.cluster import doctor, expiring_tables
+from ottla.cli.cluster import doctor
 from ottla.cli.cluster.dev_nodes import write_secret
-from ottla.cli.cluster.doctor import ADVICE, ERROR, WARNING, examine
+from ottla.cli.cluster.doctor import ADVICE, ERROR, WARNING, connectors, examine, expiring_tables, mirrors, readers
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.reports.mirrors import report_of
@@ -24,7 +24,7 @@ FINISHED = {"ended_ms": 1, "seen_ms": 1, "whole_ms": 1, "promoted": frozenset({"
 
 
 def found(state: MirrorState, now_ms: int = 0) -> list[doctor.DoctorFinding]:
-    return [*doctor._mirror_problems(report_of(state, now_ms or running().seen_ms))]
+    return [*mirrors._mirror_problems(report_of(state, now_ms or running().seen_ms))]
 
 
 @pytest.mark.parametrize("changes", [{}, FINISHED, FINISHED | {"problem": "the source does not respond"}])
@@ -56,13 +56,13 @@ def test_a_lag_of_a_minute_is_tolerated() -> None:
 
 
 def test_a_cluster_without_mirrors_gets_no_request() -> None:
-    assert asyncio.run(doctor._mirrors(None, (topic((1, 2, 3)),))) == []
+    assert asyncio.run(mirrors.examine_mirrors(None, (topic((1, 2, 3)),))) == []
 
 
 def test_no_remedy_sets_a_config_that_the_mirror_would_set_back() -> None:
     (finding,) = examine(three(), (topic((1, 2, 3), min_insync_replicas="1", mirror_writer="main"),), {})
     progress = Progress("workers", "jobs", None, "queue", "behind", 1, lag=5, risk="time", expires_ms=HOUR_MS)
-    ((_, _, then),) = doctor.reader_problems(progress, 0, is_mirrored=True)
+    ((_, _, then),) = readers.reader_problems(progress, 0, is_mirrored=True)
     assert all("in the source" in each and "topic set" not in each for each in (finding.then, then))
 
 
@@ -97,7 +97,7 @@ def test_the_commands_in_a_cluster_with_mirrors(
         client.admin.alter_topic_config("jobs", {"mirror.writer": "main"})
         for name in ("connect-work", "connect-configs", "connect-status"):
             client.admin.create_topic(name, 1, config={"mirror.writer": "main"})
-        monkeypatch.setattr(doctor, "_of_workers", None)
+        monkeypatch.setattr(connectors, "_of_workers", None)
         monkeypatch.setattr(expiring_tables, "TableRegistry", None)
         assert findings() == []
         assert "by the mirror main, and is read-only" in printed("topic", "show", "jobs")

@@ -2,8 +2,7 @@
 
 import pytest
 
-from ottla.cli.cluster import doctor
-from ottla.cli.cluster.doctor import _problems
+from ottla.cli.cluster.doctor.queues import _problems, queue_problems
 from ottla.client import connect
 from ottla.client.administration.queues import QueueDescription, QueuePartition
 
@@ -38,12 +37,12 @@ async def test_a_dead_letter_that_is_being_written_is_no_problem(ottla_cluster, 
         return QueueDescription(topic, group, (QueuePartition(0, dying=next(dying)),))
 
     dying = iter(counts)
-    monkeypatch.setattr(doctor, "DYING_PAUSES_S", (0,) * 3)
+    monkeypatch.setattr("ottla.cli.cluster.doctor.queues.DYING_PAUSES_S", (0,) * 3)
     async with connect(ottla_cluster.servers) as client:
         async with client.producer() as producer:
             await producer.send("jobs", b"one")
         async with client.queue("jobs", group="workers") as queue:
             await (await queue.take()).ack()
         monkeypatch.setattr(client.admin, "describe_queue", describe_queue)
-        assert len(await doctor.queue_problems(client)) == expected
+        assert len(await queue_problems(client)) == expected
     assert next(dying, None) is None

@@ -9,7 +9,7 @@ from contextlib import closing, suppress
 import pytest
 from msgspec.structs import replace
 
-from ottla.cli.cluster.expiring_tables import expiring_tables
+from ottla.cli.cluster.doctor.expiring_tables import expiring_tables
 from ottla.client import ConfigError, NotAuthorized, connect, sync
 from ottla.client.capture.captured_tables import TABLES_TOPIC, CapturedTable
 from ottla.client.capture.table_headers import TableHeader

@@ -8,7 +8,7 @@ from glob import glob
 import psycopg
 import pytest
 
-from ottla.cli.cluster.expiring_tables import expiring_tables
+from ottla.cli.cluster.doctor.expiring_tables import expiring_tables
 from ottla.connect import Record, Source
 from ottla.connect.configuration import check_connector
 from ottla.connect.tasks.encoding import unit_key
