@@ -499,14 +499,14 @@ class Node:
     def _serve(self, components: Components, run: RunRegistration) -> None:
         self._spawn(components.channel.beat_forever(lambda: components.quorum.applied_index), "heartbeats")
         self._spawn(components.health.run(), "health")
-        self._spawn(components.alter_partition_manager.run(), "isr")
+        self._spawn(components.replication.alter_partition_manager.run(), "isr")
         assert run.broker_epoch is not None
-        self._spawn(components.offline_reporter.run(run.broker_epoch), "offline")
-        self._spawn(components.damaged_replicas.run(run.broker_epoch), "damaged-replicas")
-        self._spawn(components.directory_moves.run(), "directory-moves")
+        self._spawn(components.replication.offline_reporter.run(run.broker_epoch), "offline")
+        self._spawn(components.replication.damaged_replicas.run(run.broker_epoch), "damaged-replicas")
+        self._spawn(components.storage.directory_moves.run(), "directory-moves")
         self._spawn(self._flush(components), "flush")
         self._spawn(checkpoint_forever(components, self._workers.run_for_logs), "checkpoint")
-        self._spawn(components.log_cleaner.run(), "housekeeping")
+        self._spawn(components.storage.log_cleaner.run(), "housekeeping")
         self._spawn(components.run_remote(), "remote-storage")
         if self.settings.remote_storage_url is not None and self.settings.remote_backup_interval_ms:
             self._spawn(components.run_remote_backups(), "remote-backups")
@@ -517,9 +517,9 @@ class Node:
         self._spawn(components.queues.share_coordinator.run(), "queue-progress")
         self._spawn(components.queues.queues.run(), "queues")
         self._spawn(components.queues.trimming.run(), "finished-jobs")
-        self._spawn(components.queue_defaults.run(), "queue-configs")
+        self._spawn(components.apis.queue_defaults.run(), "queue-configs")
         self._spawn(run.watch(), "registration")
-        self._spawn(components.audit.run(), "audit")
+        self._spawn(components.apis.audit.run(), "audit")
         self._spawn(components.history.run(self.version), "history")
         self._spawn(components.copies.run(), "metadata-copies")
 
@@ -575,7 +575,7 @@ class Node:
             self._kafka.server.stop_listening()
         if components is not None:
             components.manager.deactivate()
-            await components.fetchers.stop()
+            await components.replication.fetchers.stop()
         await cancel_and_wait(*self._tasks)
         if components is not None:
             error = self.failed.result() if self.failed.done() and not self.failed.cancelled() else None

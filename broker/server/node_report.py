@@ -109,7 +109,7 @@ class NodeReporter:
             tls=self._describe_tls(),
             offline_replicas=len(components.manager.offline),
             offline_reason=str(next(iter(components.manager.offline.values()), "")),
-            differing=tuple(components.scrub_steps.differing()[:100]),
+            differing=tuple(components.storage.scrub_steps.differing()[:100]),
             files_problem=components.budgets.files.problem(),
             balance=self._balance(),
             remote=None if components.remote is None else components.remote.describe(),
@@ -120,10 +120,10 @@ class NodeReporter:
             quarantined=self._existing(
                 each.path for each in logs.quarantined if each.path.name.endswith(QUARANTINE_SUFFIX)
             ),
-            dropped=self._existing(components.truncation_guard.copies),
+            dropped=self._existing(components.replication.truncation_guard.copies),
             why_interpreted=self._why_interpreted,
             installation_replaced=self._installation is not None and self._installation.is_replaced(),
-            misplaced_keys=tuple(components.key_indexes.misplaced_topics()[:100]),
+            misplaced_keys=tuple(components.storage.key_indexes.misplaced_topics()[:100]),
             unprotected=self._unprotected(),
             clock=components.clock_watch.problem(),
             outliers=components.health.outliers(),
@@ -178,12 +178,12 @@ class NodeReporter:
         yield (
             "ottla_isr_shrinks",
             "ISR shrinks that this node requested as a leader; fencing a node is not counted",
-            components.alter_partition_manager.shrinks,
+            components.replication.alter_partition_manager.shrinks,
         )
         yield (
             "ottla_isr_expands",
             "Additions to the ISR of partitions that this node led",
-            components.alter_partition_manager.expands,
+            components.replication.alter_partition_manager.expands,
         )
         yield "ottla_log_bytes", "Bytes of the online partition logs on this node", tally.log_bytes
         yield (

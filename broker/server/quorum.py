@@ -40,8 +40,6 @@ from ottla.raft.metadata.replica_index import ReplicaIndex
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.peers.handshake import PeerIdentity
 
-from ..disks.directory_balance import DirectoryBalancer
-from ..disks.disk_monitor import DiskMonitor
 from ..health.monitor import HealthMonitor
 from ..peers.controller_channel import (
     ControllerChannel,
@@ -55,6 +53,7 @@ from ..resources.environment import Environment
 from ..settings import Settings
 from .clock_watch import ClockWatch
 from .startup import is_old_copy, note_old_copy
+from .storage import StorageComponents
 
 if TYPE_CHECKING:
     from ottla.raft.membership.observer import MetadataObserver
@@ -87,8 +86,7 @@ class QuorumComponents(ABC):
     Each new image is passed to ``_take`` when it is applied.
     """
 
-    disk_monitor: DiskMonitor  # set by the subclass, as the next two
-    directory_balancer: DirectoryBalancer
+    storage: StorageComponents  # set by the subclass, as the next one
     health: HealthMonitor
 
     def __init__(
@@ -317,8 +315,8 @@ class QuorumComponents(ABC):
             guarded_level=lambda: self.downgrade_guard.level,
             level=lambda: level_to_use(self.machine.image),
             on_response=self._on_heartbeat_response,
-            disks=lambda: self.disk_monitor.report(),
-            directories=lambda: self.directory_balancer.report(),
+            disks=lambda: self.storage.disk_monitor.report(),
+            directories=lambda: self.storage.directory_balancer.report(),
             clock_report=self.clock_watch.report,
             on_clock=self.clock_watch.note,
             health=lambda: self.health.take_report(),
@@ -328,8 +326,8 @@ class QuorumComponents(ABC):
         self.quorum.wanted(response.takes_part)
         self.health.note_diagnosis(response.outliers)
         if response.balance is not None:
-            self.disk_monitor.poll(with_sizes=response.wants_sizes)
-            self.directory_balancer.poll(response.balance)
+            self.storage.disk_monitor.poll(with_sizes=response.wants_sizes)
+            self.storage.directory_balancer.poll(response.balance)
         if response.wants_logs and (self._reporting is None or self._reporting.done()):
             self._reporting = asyncio.create_task(self.channel.report_logs(self._log_ends()), name="report-logs")
 

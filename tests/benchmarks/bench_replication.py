@@ -14,7 +14,7 @@ ROUND_TRIP_S = 0.06
 
 
 def main() -> None:
-    without_pushes = mock.patch("ottla.broker.server.components.REPLICA_PUSH_LEVEL", 1_000)
+    without_pushes = mock.patch("ottla.broker.server.replication.REPLICA_PUSH_LEVEL", 1_000)
     for name, setting in (("with pushes", nullcontext()), ("without pushes", without_pushes)):
         print(name)
         with setting:

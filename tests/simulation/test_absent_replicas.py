@@ -95,7 +95,7 @@ def test_without_notices_tombstones_wait_for_every_replica() -> None:
 
 
 def held_logs(member: Member) -> float:
-    return {name: value for name, _, value in parts(member).log_cleaner.gauges()}["ottla_log_tombstones_held"]
+    return {name: value for name, _, value in parts(member).storage.log_cleaner.gauges()}["ottla_log_tombstones_held"]
 
 
 async def copy_slowly(scene: Scene, target: Member) -> None:
@@ -132,7 +132,7 @@ def test_a_slow_copy_ends_although_keys_are_deleted_and_leaders_change() -> None
 def test_a_copy_starts_afresh_if_its_next_leader_has_removed_more() -> None:
     async def story(scene: Scene) -> None:
         first, _, _, new = scene.members
-        cleaner, dirtiest = parts(first).log_cleaner, LogCleaner._dirtiest
+        cleaner, dirtiest = parts(first).storage.log_cleaner, LogCleaner._dirtiest
         with mock.patch.object(
             LogCleaner, "_dirtiest", lambda it, tried: None if it is cleaner else dirtiest(it, tried)
         ):

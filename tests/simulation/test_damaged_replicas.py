@@ -111,7 +111,7 @@ def test_if_no_replica_has_its_first_segment_the_rest_waits_for_an_operator(brok
             await cluster.until_ready()
             await asyncio.sleep(6)
             assert parts_of(cluster, "b1").manager.image.topics["t"].partitions[0].leader is None
-            assert [value for *_, value in parts_of(cluster, "b1").damaged_replicas.gauges()] == [1]
+            assert [value for *_, value in parts_of(cluster, "b1").replication.damaged_replicas.gauges()] == [1]
         assert await as_client(cluster, elect_and_read) == [2, 3, 4, 5]
         await cluster.until(cluster.in_sync, "whole")
 

@@ -33,7 +33,7 @@ def _small_runs() -> Iterator[None]:
 
 
 def index_on(member: Member) -> KeyIndex:
-    return parts(member).key_indexes.of(replica_on(member))
+    return parts(member).storage.key_indexes.of(replica_on(member))
 
 
 def runs_on(member: Member) -> list[Path]:
@@ -274,7 +274,7 @@ def test_a_node_that_was_down_while_the_topic_grew_finds_the_keys_that_moved() -
         await scene.nodes(lambda: scene.cluster.start(absent.host))
         await scene.cluster.until(scene.cluster.in_sync, "in sync")
         await asyncio.sleep(2)
-        assert [parts(member).key_indexes.misplaced_topics() for member in scene.members] == [["t"]] * 3
+        assert [parts(member).storage.key_indexes.misplaced_topics() for member in scene.members] == [["t"]] * 3
 
     play(story, config=INDEXED, ends_equal=False)
 

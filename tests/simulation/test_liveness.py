@@ -53,9 +53,11 @@ def test_a_pause_of_all_nodes_shrinks_no_isr_but_a_silent_follower_still_leaves(
             cluster.resume(host)
             await asyncio.sleep(0.1)
         await asyncio.sleep(6)
-        managers = [member.node.components.alter_partition_manager for member in cluster.members.values()]
+        managers = [member.node.components.replication.alter_partition_manager for member in cluster.members.values()]
         assert [each.shrinks for each in managers] == [0, 0, 0]
-        await cluster.loop.spawn(cluster.members["b3"].process, cluster.members["b3"].node.components.fetchers.stop())
+        await cluster.loop.spawn(
+            cluster.members["b3"].process, cluster.members["b3"].node.components.replication.fetchers.stop()
+        )
         await cluster.until(lambda: any(each.shrinks for each in managers), "shrunk", 10)
 
     check(story, seed)

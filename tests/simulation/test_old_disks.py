@@ -124,7 +124,8 @@ def test_a_follower_deposes_a_leader_that_cannot_know_that_it_is_an_old_copy() -
         cluster.start(second.host)
         await cluster.until_ready()
         await cluster.until(cluster.in_sync, "in sync")
-        assert [each.node.components.truncation_guard.dropped for each in (first, second, last)] == [0, 0, 0]
+        guards = [each.node.components.replication.truncation_guard for each in (first, second, last)]
+        assert [guard.dropped for guard in guards] == [0, 0, 0]
         assert await cluster.loop.spawn(CLIENT, values(cluster, 2)) == [b"old", b"new"]
 
     outcome = simulate(1, story)
@@ -151,7 +152,8 @@ def test_a_follower_reports_the_committed_records_that_an_unclean_election_remov
         cluster.start(second.host)
         await cluster.until_ready()
         await cluster.until(cluster.in_sync, "in sync")
-        assert [each.node.components.truncation_guard.dropped for each in (first, second, last)] == [1, 1, 0]
+        guards = [each.node.components.replication.truncation_guard for each in (first, second, last)]
+        assert [guard.dropped for guard in guards] == [1, 1, 0]
         described = await cluster.loop.spawn(CLIENT, describe(cluster))
         dropped = {each.details.node_id: each.details.dropped for each in described.nodes}
         (copy,) = dropped[second.node.components.node_id]

@@ -118,14 +118,14 @@ def test_without_a_majority_nothing_is_changed_and_the_difference_is_reported() 
         for member in (first, third):
             assert not parts(member).manager.offline
             assert not parts(member).logs.quarantined
-            assert parts(member).scrub_steps.differing() == ["t-0"]
+            assert parts(member).storage.scrub_steps.differing() == ["t-0"]
         findings = examine(await scene.client.admin.describe_cluster(), (), {})
         assert sum("another replica of t-0" in str(finding) for finding in findings) == 2
         await scene.nodes(lambda: scene.cluster.start(second.host))
         await scene.cluster.until(scene.cluster.in_sync, "in sync")
         assert statuses(scene, await scrubbed(scene)) == ["sound", "sound", "damaged"]
         await is_repaired(scene, third)
-        assert not any(parts(member).scrub_steps.differing() for member in scene.members)
+        assert not any(parts(member).storage.scrub_steps.differing() for member in scene.members)
 
     play(story)
 
@@ -205,7 +205,7 @@ def test_a_slow_comparison_holds_compaction_and_then_releases_it() -> None:
         slow = parts(scene.members[1])
 
         async def slowly(steps: scrub_steps.ScrubSteps, *arguments: Any) -> int:
-            await asyncio.sleep(2 * scrub_steps.ABANDONED_S if steps is slow.scrub_steps else 0)
+            await asyncio.sleep(2 * scrub_steps.ABANDONED_S if steps is slow.storage.scrub_steps else 0)
             return await read(steps, *arguments)
 
         await scene.fill(5)
@@ -213,15 +213,15 @@ def test_a_slow_comparison_holds_compaction_and_then_releases_it() -> None:
             scrub = asyncio.create_task(scrubbed(scene))
             await scene.fill(10)
             assert (await scrub).is_sound
-        cleanings = slow.log_cleaner.tally.cleanings
-        await scene.cluster.until(lambda: slow.log_cleaner.tally.cleanings > cleanings, "compacted", 5)
+        cleanings = slow.storage.log_cleaner.tally.cleanings
+        await scene.cluster.until(lambda: slow.storage.log_cleaner.tally.cleanings > cleanings, "compacted", 5)
 
     play(story)
 
 
 def test_replicas_that_were_compacted_differently_under_an_earlier_policy_are_sound() -> None:
     async def story(scene: Scene) -> None:
-        parts(scene.members[1]).log_cleaner._must_rest = lambda: True
+        parts(scene.members[1]).storage.log_cleaner._must_rest = lambda: True
         await scene.outrun(lambda: None)
         await scene.client.admin.alter_topic_config("t", {"cleanup.policy": "delete"})
         await asyncio.sleep(1)
@@ -287,7 +287,7 @@ def test_no_alarm_while_records_are_written_aborted_compacted_and_deleted(policy
             result = await scrubbed(scene)
             assert result.is_sound, result
         await asyncio.gather(*writers)
-        tally = parts(scene.members[0]).log_cleaner.tally
+        tally = parts(scene.members[0]).storage.log_cleaner.tally
         assert tally.cleanings or tally.deleted_segments
 
     settings = {"log_retention_check_interval_ms": 200, "log_cleaner_backoff_ms": 100}

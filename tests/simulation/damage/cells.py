@@ -110,7 +110,7 @@ def run_cells(run: Run) -> Outcome:
             await let_victim_lead(cluster)
             _compare(scene.seen, await as_client(cluster, observe), "after the scrub")
         await _check_end(cluster)
-        await on_node(cluster, VICTIM, lambda parts: parts.log_cleaner.clean())
+        await on_node(cluster, VICTIM, lambda parts: parts.storage.log_cleaner.clean())
         table = _last_values(await as_client(cluster, lambda client: read(client, "compacted", "read_committed")))
         _compare(_last_values(scene.seen["compacted, read_committed"]), table, "after a compaction")
         return was_refused

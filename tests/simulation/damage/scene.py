@@ -239,7 +239,7 @@ async def _leave_open(cluster: SimulatedCluster, began: asyncio.Event) -> None:
 async def _clean(cluster: SimulatedCluster) -> None:
     await asyncio.sleep(6)  # until the records are synced, uploaded and checkpointed
     for host in cluster.hosts:
-        await on_node(cluster, host, lambda parts: parts.log_cleaner.clean())
+        await on_node(cluster, host, lambda parts: parts.storage.log_cleaner.clean())
 
 
 async def _fill(cluster: SimulatedCluster, stop: str) -> None:
