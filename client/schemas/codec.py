@@ -108,24 +108,20 @@ class SchemaCache:
         if document.get("collides"):
             self._colliding.setdefault(schema_id, set()).add(topic)
         if document.get("ambiguous"):
-            log.warning(
-                "Schema id %d has different schemas in several contexts, and the subjects of %s do not select one. "
-                "The default context applies: records that were written in another one are decoded wrongly.",
-                schema_id,
-                topic,
-            )
+            remedy = f"import its schema with this id under a subject {topic}-NAME, in one context only"
+            self._conflict(schema_id, topic, f"differs between contexts, and {topic} selects none; {remedy}")
         if schema_id not in self._conflicts:
             if schema_id in self._colliding and self._known.get(schema_id, schema) != schema:
                 self._conflict(schema_id, topic)
             else:
                 self._known[schema_id] = schema
 
-    def _conflict(self, schema_id: int, topic: str) -> None:
-        """Mark a schema id as undecodable, because it means different schemas in different topics."""
+    def _conflict(self, schema_id: int, topic: str, reason: str = "") -> None:
+        """Mark a schema id as undecodable. The default reason is that it has different schemas in different topics."""
         self._known.pop(schema_id, None)
         self._colliding[schema_id].add(topic)
         topics = ", ".join(sorted(self._colliding[schema_id]))
-        self._conflicts[schema_id] = f"differs between the contexts of {topics}; read these topics separately"
+        self._conflicts[schema_id] = reason or f"differs between the contexts of {topics}; read these topics separately"
         log.warning("Records are not decoded: schema %d %s.", schema_id, self._conflicts[schema_id])
 
     async def _fetch(self, schema_id: int, query: dict[str, str]) -> tuple[KnownSchema, dict[str, Any]]:

@@ -49,12 +49,28 @@ async def test_an_id_that_topics_do_not_resolve_is_reported(
 ) -> None:
     async with ottla.connect(list(node)) as client:
         schemas = SchemaCache(client.cluster)
-        await schemas.learn([1], "both")
-        assert "the subjects of both do not select one" in caplog.text
         for topic in ("colours", "orders"):
             await schemas.learn([1], topic)
-            assert schemas.schema(1) is None
-        assert "contexts of both, colours" in schemas.why_unknown(1)
+        assert schemas.schema(1) is None
+        assert "contexts of colours, orders" in schemas.why_unknown(1)
+        assert "Records are not decoded" in caplog.text
+
+
+@pytest.mark.parametrize("topic", ["both", "copies"])
+async def test_an_ambiguous_id_is_not_decoded_by_the_default_context(node: LocalCluster, topic: str) -> None:
+    async def values():
+        async with client.consumer(topic, value=ottla.Avro()) as consumer:
+            return [record.value async for record in consumer.read_to_end()]
+
+    async with ottla.connect(list(node)) as client, client.producer() as producer:
+        await producer.send(topic, prefix_of(1) + b"\6")
+        with pytest.raises(ottla.UndecodableRecord, match=f"{topic} selects none"):
+            await values()
+        if topic == "copies":
+            subject = ":.staging:copies-colours"
+            ask(node, "PUT", f"/mode/{subject}", {"mode": "IMPORT"})
+            ask(node, "POST", f"/subjects/{subject}/versions", body("colour", id=1))
+            assert await values() == [{"colour": 3}]
 
 
 async def test_references_are_fetched_from_the_context_of_their_schema(node: LocalCluster) -> None:
