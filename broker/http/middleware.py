@@ -82,7 +82,10 @@ PAUSE_S_MAX = 5.0
 """A stream of events is silent at most for this long, since proxies would close it."""
 WAIT_S_MAX, RETRY_S_MAX = 1.0, 60
 """The longest wait for a quota before a request is refused, and the longest delay that the refusal asks for."""
+SEARCH_BYTES = 1 << 20
+"""A search reserves so much before each of its reads, whose size it does not know yet."""
 _QUEUE = "/v1/queues/{topic}"
+_SEARCH = "/v1/topics/{topic}/search"
 _QUOTAS: Mapping[tuple[str, str], str] = {
     ("POST", "/v3/clusters/{cluster}/topics/{topic}/records"): PRODUCE,
     ("POST", "/v1/topics/{topic}/records"): PRODUCE,
@@ -92,7 +95,7 @@ _QUOTAS: Mapping[tuple[str, str], str] = {
     ("DELETE", KEY_PATH): PRODUCE,
     ("GET", "/v1/topics/{topic}/records"): CONSUME,
     ("GET", "/v1/topics/{topic}/records/{partition}/{offset}/value"): CONSUME,
-    ("GET", "/v1/topics/{topic}/search"): CONSUME,
+    ("GET", _SEARCH): CONSUME,
     ("GET", KEY_PATH): CONSUME,
     ("GET", f"{KEY_PATH}/history"): CONSUME,
     ("POST", f"{_QUEUE}/groups/{{group}}/leases"): CONSUME,
@@ -104,6 +107,18 @@ async def may_send(size: int) -> bool:
     """Wait up to PAUSE_S_MAX until the quota allows an event stream to send ``size`` bytes. Returns whether it does."""
     gate = _gate.get()
     return gate is None or (await gate.reserve_within(size, PAUSE_S_MAX) and gate.admit(size))
+
+
+async def may_search() -> bool:
+    """Wait up to WAIT_S_MAX until the quota allows a search to read on. Returns whether it does."""
+    gate = _gate.get()
+    return gate is None or await _reserve(gate, SEARCH_BYTES)
+
+
+def charge_search(size: int) -> None:
+    """Charge the bytes that a search has read to the caller's quota."""
+    if (gate := _gate.get()) is not None:
+        gate.spend(size)
 
 
 async def within_quota(
@@ -120,7 +135,10 @@ async def within_quota(
     gate = api.gates.open(name, caller.principal.removeprefix("User:"), "", caller.host)
     token = _gate.set(gate if name == CONSUME else None)
     try:
-        response = await (_read(gate, reply) if request.method == "GET" else _change(gate, request, reply))
+        if resource is not None and resource.canonical == _SEARCH:
+            response = await _change(gate, request, reply) if await may_search() else None
+        else:
+            response = await (_read(gate, reply) if request.method == "GET" else _change(gate, request, reply))
         return _refusal(name, gate.user, _retry_s(gate)) if response is None else response
     finally:
         _gate.reset(token)
@@ -144,7 +162,7 @@ async def _read(gate: QuotaGate, reply: Callable[[], Awaitable[web.StreamRespons
 async def _change(
     gate: QuotaGate, request: web.Request, reply: Callable[[], Awaitable[web.StreamResponse]]
 ) -> web.StreamResponse | None:
-    """Run a request that writes records or leases jobs, and charge its bytes. Returns None if it is over the quota."""
+    """Run a request that writes, leases or searches, and charge its bytes. Returns None if it is over the quota."""
     writes = gate.name == PRODUCE
     if not await _reserve(gate, (writes and request.content_length) or gate.advance_bytes() or 0):
         return None

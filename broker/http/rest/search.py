@@ -29,6 +29,7 @@ from ottla.protocol.key_hash import key_partition
 from ottla.protocol.keys import is_indexed
 
 from ..memory import DecodedBatches, request_memory
+from ..middleware import charge_search, may_search
 from ..record_encoding import formats_of
 from ..record_json import shorten, show_record
 from .context import RestContext
@@ -247,6 +248,8 @@ async def search(context: RestContext, query: SearchQuery, *, topic: str) -> Fou
         until_s = clock() + TIME_S
         while run.is_open and len(run.total.found) < query.limit and not run.total.is_full and clock() < until_s:
             await run.scan_older()
+            if run.is_open and not await may_search():
+                break
         unreadable = consumer.metrics().unreadable_records
     total = run.total
     total.found.sort(key=lambda record: (-record.timestamp_ms, record.partition, -record.offset))
@@ -401,6 +404,7 @@ class _Search:
         size = sum(map(len, filter(None, values))) + 50 * len(records)
         self._at_once = max(1, min(self._at_once * 4, len(records) * CHUNK_BYTES // size))
         window.size += size
+        charge_search(size)
         window.reach(min(timestamps))
         if not has_schema_id(keys + values):
             window.searched += len(records)

@@ -288,6 +288,20 @@ def test_downloads_and_searches_are_counted(servers: LocalCluster, limit: Limits
     assert refused.value.code == 429
 
 
+def test_a_search_is_charged_for_what_it_reads(servers: LocalCluster, limit: Limits) -> None:
+    with sync.connect(servers) as client, client.producer() as producer:
+        client.admin.create_topic("haystack", partitions=1)
+        producer.send("haystack", b"hay " * 200_000)
+    limit({"consume": 2_000}, user="ANONYMOUS")
+    url = f"http://{servers.servers[0]}/v1/topics/haystack/search?find=needle"
+    with urllib.request.urlopen(url, timeout=30) as response:
+        assert json.load(response)["records"] == []
+    with pytest.raises(urllib.error.HTTPError) as refused:
+        urllib.request.urlopen(url, timeout=30)
+    refused.value.close()
+    assert refused.value.code == 429
+
+
 @pytest.mark.parametrize("body", [b'{"value": {"data": 1}}', None])
 def test_concurrent_http_requests_share_the_quota(servers: LocalCluster, limit: Limits, body: bytes | None) -> None:
     limit({"produce": LITTLE, "consume": LITTLE}, user="ANONYMOUS")
