@@ -11,7 +11,7 @@ The group's offsets in the inputs are not enough:
 from collections.abc import Collection, Iterable, Iterator
 from typing import NamedTuple
 
-from ottla.client import ConfigError, OttlaError
+from ottla.client import ConfigError, NotAuthorized, OttlaError
 from ottla.client.spi.cluster import commits_of
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.common.streams_topics import REPARTITION_SUFFIX
@@ -57,6 +57,14 @@ async def in_flight(deployment: Deployment, topic: str) -> list[InFlight]:
         except OttlaError as error:
             if error.code != "OTTLA-OFFSET-OUT-OF-RANGE":  # otherwise running workers have trimmed the topic
                 raise
+
+
+async def count_in_flight(deployment: Deployment, topic: str) -> str:
+    """Return the number of a repartition topic's unprocessed records, for a message. Raises OttlaError."""
+    try:
+        return str(len(await in_flight(deployment, topic)))
+    except (ConfigError, NotAuthorized):
+        return "an unknown number"
 
 
 async def _in_flight(deployment: Deployment, topic: str) -> list[InFlight]:

@@ -13,6 +13,7 @@ import msgspec
 
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, TopicExists, TopicNotFound
 from ottla.client.spi.cluster import Need, check_permission, group_if_any, require_all
+from ottla.common.streams_topics import REPARTITION_SUFFIX
 
 from ..dsl.topology import Topology
 from ..errors import REBUILD, START_OVER
@@ -23,7 +24,7 @@ from ..registry.formats import WRITE_S
 from ..registry.reader import WorkerRegistry, read_snapshot
 from ..registry.topologies import check_program
 from ..releases.deployment import Deployment, keep_order
-from ..releases.handover import in_flight
+from ..releases.handover import count_in_flight, in_flight
 from ..runtime.app_definition import AppDefinition
 from ..runtime.internal_topics import internal_configs, layout_of
 from ..state.changelog import TIMES
@@ -125,6 +126,7 @@ async def check_start(client: Client, app: AppDefinition, transactional_id: str)
     for name in deployment.lineage.stores:
         if text := deployment.outdated(name):
             log.warning("The store %s continues. %s", name, text)
+    await _warn_of_unread_topics(deployment)
     try:
         async with asyncio.timeout(WRITE_S):
             await update_registry(client, app.name, registry_updates(deployment, internal_configs(app.graph)))
@@ -133,6 +135,19 @@ async def check_start(client: Client, app: AppDefinition, transactional_id: str)
             "The worker registry of %s lacks the stores' types, so a change is not noticed: %r", app.name, error
         )
     return deployment
+
+
+async def _warn_of_unread_topics(deployment: Deployment) -> None:
+    """Warn of records in the last release's repartition topics that this one does not read, as that of a lookup."""
+    for topic in deployment.unused_topics():
+        if (
+            not topic.endswith(REPARTITION_SUFFIX)
+            or deployment.lineage.name_of(topic) not in deployment.release.earlier
+        ):
+            continue
+        if (count := await count_in_flight(deployment, topic)) != "0":
+            text = "This release does not read %s. Records in it that only the last release can handle: %s."
+            log.warning(text, topic, count)
 
 
 async def explain_refusal(client: Client, app: AppDefinition, transactional_id: str, denial: NotAuthorized) -> None:

@@ -4,14 +4,14 @@ import uuid
 from collections.abc import Mapping
 from typing import NamedTuple
 
-from ottla.client import Client, ConfigError, NotAuthorized
+from ottla.client import Client
 from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX
 
 from ..dsl.topology import Topology
 from ..errors import REBUILD
 from ..registry.topologies import Program
 from ..releases.deployment import Deployment, OffsetRange, describe_ranges
-from ..releases.handover import in_flight
+from ..releases.handover import count_in_flight
 from ..runtime.app_definition import AppDefinition
 from .checks import REFUSALS, StartChecks
 
@@ -114,10 +114,7 @@ async def _unused_repartition_topics(deployment: Deployment) -> list[PlannedChan
     changes = []
     for topic in deployment.unused_topics():
         if topic.endswith(REPARTITION_SUFFIX):
-            try:
-                count = str(len(await in_flight(deployment, topic)))
-            except (ConfigError, NotAuthorized):
-                count = "an unknown number"
+            count = await count_in_flight(deployment, topic)
             lost = f"Records in it without results, unless a rebuilt store takes them over: {count}. "
             changes.append(PlannedChange("topic", topic, UNUSED, f"{'' if count == '0' else lost}{DELETE} {topic}"))
     return changes

@@ -8,6 +8,7 @@ import pytest
 
 from ottla.streams import App
 from ottla.streams.runtime.input_merge import InputMerger
+from ottla.streams.tools import checks
 
 from .sites import on_a_site
 
@@ -52,3 +53,28 @@ async def test_a_store_does_not_continue_without_its_records_in_flight(site, reb
         await site.send("orders", ("tea", 10, 1))
         await site.run(sums(is_repartitioned), 3)
     assert await site.values("sums") == ([11, 21] if rebuilds else [1, 11, 21])
+
+
+@on_a_site
+async def test_records_left_in_a_repartition_topic_without_a_store_are_reported(site, monkeypatch):
+    def bills(is_repartitioned):
+        app = App("shop")
+        orders = app.stream("orders", key=str, value=int)
+        prices = app.table("prices", key=str, value=int)
+        orders = orders.repartition() if is_repartitioned else orders
+        orders.join(prices, operator.mul, name="priced").to("bills")
+        return app
+
+    await site.topics("orders", "prices", "bills")
+    await site.send("prices", ("tea", 3, 0))
+    await site.send("orders", ("tea", 1, 1))
+    with monkeypatch.context() as patch:
+        choose = InputMerger._next
+        patch.setattr(InputMerger, "_next", lambda self: None if self._channels else choose(self))
+        await site.run(bills(True), 3)
+    logged = []
+    monkeypatch.setattr(checks.log, "warning", lambda text, *arguments: logged.append(text % arguments))
+    await site.run(bills(False), 3)
+    assert "only the last release can handle: 1." in "".join(logged)
+    await site.run(bills(True), 3)
+    assert await site.values("bills") == [3]
