@@ -12,15 +12,20 @@ and after any error the position tells what was sent.
 
 Timing only keeps processes from fencing each other. The one that has sent the last job sends the next at once. The
 others read the position TAKEOVER_S later, and take over if it has not moved.
+
+In a rolling deploy, a process with another definition may move the position past a period of this one. So the position
+also lists the last periods that were sent, and a process sends those of its own that the list lacks.
 """
 
 import asyncio
 import logging
 import re
+import traceback
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from datetime import datetime
+from itertools import takewhile
 from types import TracebackType
 from typing import Any, NamedTuple, Self
 
@@ -41,7 +46,7 @@ from .keys import NEW, After, KeyCalls, conditional_batch
 from .produce.encoding import OutgoingColumns, RecordEncoding, encode_columns
 from .produce.options import ProducerOptions
 from .produce.transactional_id import TransactionalId
-from .queue.periods import COUNTED_MAX, Periods, due_periods
+from .queue.periods import COUNTED_MAX, DUE_MAX, Periods, due_periods
 from .transaction import Transaction
 
 log = logging.getLogger("ottla.client")
@@ -54,6 +59,8 @@ TAKEOVER_S = 1.0
 BACKOFF_S_MAX = 8.0
 CHECK_S = 30.0
 """The longest sleep. Timers notice neither a corrected clock nor the sleep of a machine."""
+RECENT_MAX, OVERTAKEN_MS = 50, 60_000
+"""How many periods the position lists, and how far behind the position a period is still sent."""
 TIMEOUT_S = 20.0
 """Of requests and transactions. If the last process dies in a transaction, it holds back later jobs for this long."""
 
@@ -64,6 +71,7 @@ class Position(msgspec.Struct):
     last_ms: int
     periods: str
     skipped: int = 0
+    recent_ms: tuple[int, ...] = ()  # the last periods that were sent since any was skipped, in order
 
 
 class ScheduleOptions(NamedTuple):
@@ -121,6 +129,7 @@ class Schedule:
         self._catch_up_ms = int(seconds_from_zero("catch_up", options.catch_up) * 1000)
         self._metrics = ScheduleMetrics()
         self._written_ms: int | None = None  # the last position that this process has stored
+        self._begun_ms = 0  # the position when this process began
         self._task: asyncio.Task[None] | None = None
 
     @property
@@ -144,7 +153,7 @@ class Schedule:
         await require_all(self._cluster, f"the schedule {name}", needs)
         with advising_grants(needs):
             await self._cluster.topic(topic, auto_create=True)
-            await self._register()
+            self._begun_ms = (await self._register()).last_ms
         self._task = asyncio.create_task(self._run(), name="ottla-schedule")
         return self
 
@@ -181,7 +190,7 @@ class Schedule:
             position = Position(now_ms := self._cluster.time.now_ms(), periods)
             if stored is not None:
                 log.warning("The schedule %s changes from `%s` to `%s`, and begins now.", name, stored.periods, periods)
-                position = Position(max(now_ms, stored.last_ms), periods, stored.skipped)
+                position = Position(max(now_ms, stored.last_ms), periods, stored.skipped, stored.recent_ms)
             with suppress(Conflict):
                 batch = await conditional_batch([self._record(position)], after, "none", now_ms)
                 await self._keys.append(batch, 2 * TIMEOUT_S)  # it waits for the transaction of a dead process
@@ -199,6 +208,16 @@ class Schedule:
         log.warning("The position of the schedule %s was deleted, so it begins again now.", self._options.name)
         return await self._register()
 
+    def _overtaken(self, position: Position) -> list[int]:
+        """Return the periods of this process that one with another definition has passed."""
+        if not position.recent_ms:
+            return []
+        periods = self._options.periods.after(
+            max(self._begun_ms, position.recent_ms[0], position.last_ms - OVERTAKEN_MS)
+        )
+        passed = takewhile(lambda each: each <= position.last_ms, periods)
+        return [each for each in passed if each not in position.recent_ms][:DUE_MAX]
+
     # --- sending ------------------------------------------------------------------------------------------------------
 
     async def _run(self) -> None:
@@ -209,12 +228,18 @@ class Schedule:
                 failures = 0
             except Exception as error:
                 if not isinstance(error, Fenced):  # which only means that another process has taken over
-                    self._metrics.failed += 1
-                    trace = None if isinstance(error, OttlaError) else error
-                    log.warning("The schedule %s failed, and retries: %s", self._options.name, error, exc_info=trace)
+                    self._report(error)
                 # The backoff grows, or processes with slow connections would keep fencing each other.
                 await asyncio.sleep(self._jittered(exponential_s(failures, TAKEOVER_S, BACKOFF_S_MAX)))
                 failures += 1
+
+    def _report(self, error: Exception) -> None:
+        self._metrics.failed += 1
+        trace = None if isinstance(error, OttlaError) else error
+        try:
+            log.warning("The schedule %s failed, and retries: %s", self._options.name, error, exc_info=trace)
+        except Exception:  # a log handler's error must not end the schedule
+            traceback.print_exc()
 
     def _jittered(self, seconds: float) -> float:
         return seconds * (1 + self._cluster.rng.random())
@@ -222,13 +247,18 @@ class Schedule:
     async def _step(self) -> None:
         """Send the jobs that are due, or else sleep until it is time to read the position again."""
         await self._cluster.refresh_brokers()  # for the cluster time
-        last_ms, now_ms = (await self._position()).last_ms, self._cluster.time.now_ms()
+        position = await self._position()
+        last_ms, now_ms = position.last_ms, self._cluster.time.now_ms()
         if last_ms > now_ms + CHECK_S * 1000:
             log.warning("The schedule %s waits for %s: a clock was ahead.", self._options.name, self._time(last_ms))
         left_s = (next(self._options.periods.after(last_ms)) - now_ms) / 1000
         if self._written_ms is None or last_ms > self._written_ms:
             left_s += self._jittered(TAKEOVER_S)
-        await (asyncio.sleep(min(left_s + 0.001, CHECK_S)) if left_s > 0 else self._send())
+        await (
+            asyncio.sleep(min(left_s + 0.001, CHECK_S))
+            if left_s > 0 and not self._overtaken(position)
+            else self._send()
+        )
 
     async def _send(self) -> None:
         name, topic, _, _, key, periods, _ = self._options
@@ -239,7 +269,9 @@ class Schedule:
             self._cluster, fencing, options, self._encoding, TIMEOUT_S, lambda _: None
         ) as transaction:
             position, now_ms = await self._position(), self._cluster.time.now_ms()
-            due, skipped = due_periods(periods, position.last_ms, now_ms, self._catch_up_ms)
+            due, skipped = self._overtaken(position), 0
+            if not due:
+                due, skipped = due_periods(periods, position.last_ms, now_ms, self._catch_up_ms)
             if not due:
                 return
             if skipped:  # before the commit, whose outcome this process may never learn
@@ -249,7 +281,9 @@ class Schedule:
             for period in map(self._time, due):
                 headers = {NAME_HEADER: name, PERIOD_HEADER: period.isoformat()}
                 transaction.send_nowait(topic, self._job(period), key, headers, timestamp_ms=now_ms)
-            await transaction.send_encoded(*self._record(Position(due[-1], str(periods), position.skipped + skipped)))
-        self._written_ms = due[-1]
+            recent_ms = tuple(sorted(due if skipped else [*position.recent_ms, *due])[-RECENT_MAX:])
+            moved = Position(max(position.last_ms, due[-1]), str(periods), position.skipped + skipped, recent_ms)
+            await transaction.send_encoded(*self._record(moved))
+        self._written_ms = moved.last_ms
         self._metrics.sent += len(due)
         self._metrics.skipped += skipped

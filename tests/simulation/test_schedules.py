@@ -2,6 +2,7 @@
 
 import asyncio
 from contextlib import suppress
+from itertools import count
 from random import Random
 from types import SimpleNamespace
 
@@ -97,3 +98,31 @@ def test_a_long_stop_is_reported_and_a_change_repeats_nothing(monkeypatch):
     monkeypatch.setattr(schedule, "log", SimpleNamespace(warning=lambda text, *args, **_: warnings.append(text % args)))
     run(story)
     assert all(text in str(warnings) for text in ("older than catch_up: 20.", "changes from", "was deleted"))
+
+
+@pytest.mark.parametrize("intervals", [(2, 3), (1, 5)])
+def test_two_definitions_of_a_rolling_deploy_both_get_their_jobs(intervals):
+    async def story(cluster, client):
+        async with ticks(client, intervals[0]), ticks(client, intervals[1]):
+            start_s = int(EPOCH_S + cluster.loop.now) + 2
+            await asyncio.sleep(70)
+        expected = [each for each in range(start_s, start_s + 50) if not all(each % it for it in intervals)]
+        assert [each for each in await sent(client) if start_s <= each < start_s + 50] == expected
+
+    run(story)
+
+
+def test_a_failing_log_handler_does_not_end_a_schedule(monkeypatch, capsys):
+    async def story(cluster, client):
+        def job(_):
+            if next(calls) == 1:
+                raise LookupError("no job")
+            return b"job"
+
+        calls = count()
+        async with client.schedule("tick", "jobs", job, every=1) as running:
+            await cluster.until(lambda: running.metrics().sent, "a job")
+
+    monkeypatch.setattr(schedule, "log", SimpleNamespace(warning=lambda *_, **__: 1 / 0))
+    run(story)
+    assert "no job" in capsys.readouterr().err
