@@ -101,8 +101,9 @@ def _problems(queue: "QueueDescription", now_ms: int) -> Iterator[QueueProblem]:
         yield True, what, f"Find out if that topic can be written: {show}"
     if queue.waiting > queue.blocked and not (queue.held or stalled) and age_s > IDLE_S:
         what = f"No worker consumes {name}: {counted(queue.waiting, 'job')} wait, one for {age_s / 3600:.0f} hours."
-        group = visible(quote(queue.group))
-        yield False, what, f"Start a worker. If nobody needs the jobs, delete the progress: ottla group rm {group}"
+        # Deleting the group would let its other topics deliver their finished jobs again.
+        skip = f"ottla group seek {visible(quote(queue.group))} -t {visible(quote(queue.topic))} --to end"
+        yield False, what, f"Start a worker. If nobody needs the jobs, stop the group's workers, and skip them: {skip}"
     if any(each.blocked < BLOCKED_MAX for each in stalled):
         what = f"{name} has so many delayed jobs that later ones wait behind them."
         yield True, what, "If they wait for retries, find out why they fail. Otherwise use more partitions."

@@ -1,8 +1,11 @@
 """`ottla doctor` names queues that need an operator."""
 
+import asyncio
+
 import pytest
 
 from ottla.cli.cluster.doctor.queues import _problems, queue_problems
+from ottla.cli.main import run
 from ottla.client import connect
 from ottla.client.administration.queues import QueueDescription, QueuePartition
 
@@ -46,3 +49,19 @@ async def test_a_dead_letter_that_is_being_written_is_no_problem(ottla_cluster, 
         monkeypatch.setattr(client.admin, "describe_queue", describe_queue)
         assert len(await queue_problems(client)) == expected
     assert next(dying, None) is None
+
+
+async def test_the_advice_for_an_abandoned_queue_leaves_the_other_queues_of_its_group(ottla_cluster):
+    async with connect(ottla_cluster) as client, client.producer() as producer:
+        for topic in ("kept", "abandoned"):
+            await client.admin.create_topic(topic, 1)
+            await producer.send(topic, b"job")
+        async with client.queue(["kept", "abandoned"], group="both") as queue:
+            for job in [await queue.take(), await queue.take()]:
+                await job.ack()
+        await producer.send("abandoned", b"job", timestamp_ms=client.cluster.time.now_ms() - 2 * HOUR_MS)
+        [(_, _, then)] = [each for each in await queue_problems(client) if "for both" in each[1]]
+        command = [*then.partition(": ottla ")[2].split(), "-y", "--servers", *ottla_cluster]
+        assert await asyncio.to_thread(run, command) == 0
+        waiting = [(await client.admin.describe_queue(topic, "both")).waiting for topic in ("kept", "abandoned")]
+        assert waiting == [0, 0]
