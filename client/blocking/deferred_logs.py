@@ -12,6 +12,8 @@ import os
 import sys
 import time
 import traceback
+from collections.abc import Iterator
+from contextlib import contextmanager
 from functools import partial
 
 from ..runtime.native_threads import SerialCalls, SteadyClock, native_local
@@ -34,6 +36,17 @@ if hasattr(os, "register_at_fork"):
 def defer_logs() -> None:
     """From now on, have another thread call the handlers for the log records of this one."""
     _thread.defers = True
+
+
+@contextmanager
+def deferring_logs() -> Iterator[None]:
+    """Defer the log records of this thread during the block, and wait for them at its end."""
+    defer_logs()
+    try:
+        yield
+    finally:
+        del _thread.defers
+        wait_for_logs()
 
 
 def wait_for_logs() -> None:

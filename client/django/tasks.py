@@ -25,7 +25,7 @@ from ..errors import ConfigError, NotAuthorized, RecordTooLarge, TopicNotFound
 from ..outbox.table import TABLE, topic_error
 from ..outbox.writer import AutocommitOutbox
 from ..produce.record_placement import MAX_MESSAGE_BYTES, max_message_bytes_of
-from ..queue.periods import periods_of
+from ..queue.periods import Cron, periods_of
 from ..schedule import ScheduleOptions
 from .results import Call, ResultTopics, TaskState, configure, event, state_of
 from .tasks_api import BaseTaskBackend, InvalidTask, base, exceptions, normalize_json, signals
@@ -210,10 +210,13 @@ class OttlaBackend(BaseTaskBackend):
         try:
             for name in self.queue_names:
                 self.topic_of(name)
-            self.schedules()
+            schedules = self.schedules()
         except ImproperlyConfigured as error:
             return [checks.Error(str(error), id="ottla.E001")]
-        return []
+        text = 'The schedule "{}" runs if its day or its weekday matches, whereas Celery requires both.'
+        hint = 'For the first Monday of a month, give the day "*" and the weekday "MON#1".'
+        either = (each for each in schedules if isinstance(each.periods, Cron) and each.periods.has_day_or_weekday)
+        return [checks.Warning(text.format(each.name), hint=hint, id="ottla.W002") for each in either]
 
     def schedules(self) -> list[ScheduleOptions]:
         """Return the schedules of the settings. Raises ImproperlyConfigured."""

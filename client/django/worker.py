@@ -22,6 +22,7 @@ from ..admin import create_missing
 from ..administration.configs import describe_configs
 from ..administration.permissions import require_all
 from ..administration.queues import ORDERED, RETENTION_GROUPS
+from ..blocking.deferred_logs import deferring_logs
 from ..client import Client, connect
 from ..cluster.grants import Need, advising_grants, to_consume, to_produce
 from ..dead_letters import error_headers
@@ -65,7 +66,8 @@ class TaskWorker:
 
     def run(self, *, processes: int | None = None, **options: Any) -> Outcomes:
         """Run queued tasks until SIGTERM or Ctrl-C. The other options are those of ``Queue.run``. Raises OttlaError."""
-        return asyncio.run(self._run(processes, **options))
+        with deferring_logs():  # a log handler may use the ORM, which Django refuses in an event loop
+            return asyncio.run(self._run(processes, **options))
 
     async def _run(self, processes: int | None, timeout_s: float | None = None, **options: Any) -> Outcomes:
         backend = self._backend

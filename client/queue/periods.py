@@ -55,6 +55,11 @@ class Cron(NamedTuple):
     def __str__(self) -> str:
         return f"{self.expression} in {self.zone}"
 
+    @property
+    def has_day_or_weekday(self) -> bool:
+        """Whether both the day and the weekday are restricted, so that either of them is enough."""
+        return not any(field.startswith("*") for field in self.expression.split()[2::2])
+
     def after(self, time_ms: int) -> Iterator[int]:
         times = CronSim(self.expression, datetime.fromtimestamp(time_ms // 1000, self.zone))
         # From the second pass of a repeated hour, CronSim returns the fixed times of the first one.

@@ -124,6 +124,27 @@ def test_a_schedule_of_the_settings_runs_its_task(project):
     assert [later - earlier for earlier, later in pairwise(times)] == [200] * 5
 
 
+ORM_HANDLER = """
+import logging
+
+class Handler(logging.Handler):
+    def emit(self, record):
+        from django.db import connection
+        connection.cursor().execute("SELECT 1")
+        os.write(1, json.dumps([record.getMessage()]).encode() + b"\\n")
+
+logging.getLogger("ottla.client").addHandler(Handler(logging.ERROR))
+"""
+
+
+def test_a_log_handler_of_a_worker_may_use_the_orm(project):
+    with (project.directory / "settings.py").open("a") as settings:
+        settings.write(ORM_HANDLER)
+    project.run("evaluates.enqueue('os._exit(3)')")
+    with project.started("django", "ottla_worker", "--processes", "1") as worker:
+        assert "exit code 3" in next_output(worker)[0]
+
+
 def test_mistakes_in_a_schedule_are_named(project):
     mistakes = {
         "'schedule' is unknown": {"schedule": 30},
@@ -143,6 +164,9 @@ def test_mistakes_in_a_schedule_are_named(project):
     assert [line for cause, [line] in zip(mistakes, lines, strict=True) if cause not in line] == []
     project.options["schedules"] = {"s": {"task": "jobs.waits", "cron": "0 24 * * *"}}
     assert project.manage("check", code=1)[1].count("ottla.E001") == 1
+    for cron, warnings in (("0 9 1-7 * MON", 1), ("0 9 * * MON#1", 0)):
+        project.options["schedules"]["s"]["cron"] = cron
+        assert project.manage("check")[1].count("ottla.W002") == warnings
     project.options = {"prefix": "a b."}
     assert 'would be "a b.default"' in project.manage("check", code=1)[1]
 
