@@ -16,6 +16,8 @@ from .monitor import MeasuredGroup, ProgressMonitor
 
 LOSS_AGAIN_MS, GROWTH = 3_600_000, 10
 """While a loss grows, the timeline gets the new total this often, and when it has grown so many times."""
+LOSS_ENDED_MS = 600_000
+"""It also gets the total of a loss that has not grown for so long, which is two runs of retention."""
 
 
 def history_samples(monitor: ProgressMonitor) -> Iterator[ReaderSample] | None:
@@ -30,10 +32,12 @@ def history_samples(monitor: ProgressMonitor) -> Iterator[ReaderSample] | None:
 
 
 class _Count(NamedTuple):
-    """The count in the last event of a kind, and its time."""
+    """The count in the last event of a kind, and its time. ``newest`` is the count since ``grown_ms``."""
 
     total: int = 0
     at_ms: int = 0
+    newest: int = 0
+    grown_ms: int = 0
 
 
 class _Reported(NamedTuple):
@@ -105,7 +109,10 @@ class ProgressEvents:
         now_ms = self._clock.now_ms()
         if not count:
             return _Count()
-        if count <= last.total or (now_ms - last.at_ms < LOSS_AGAIN_MS and count < GROWTH * last.total):
+        if count != last.newest:
+            last = last._replace(newest=count, grown_ms=now_ms)
+        is_due = now_ms - last.at_ms >= LOSS_AGAIN_MS or now_ms - last.grown_ms >= LOSS_ENDED_MS
+        if count <= last.total or not (is_due or count >= GROWTH * last.total):
             return last
         self._add(kind, progress, f"In {progress.topic}, {warning}")
-        return _Count(count, now_ms)
+        return last._replace(total=count, at_ms=now_ms)

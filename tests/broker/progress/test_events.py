@@ -50,6 +50,12 @@ async def test_a_growing_loss_is_recorded_when_it_has_grown_tenfold_and_once_an_
     ]
 
 
+async def test_the_total_of_a_loss_is_recorded_once_it_has_stopped_growing():
+    watched = Watched()
+    steps = ((10, 1_222), (300, 3_973), (300, 3_973), (300, 3_973), (600, 3_973))
+    assert [len(await watched.after(seconds, "behind", expired=count)) for seconds, count in steps] == [1, 0, 0, 1, 0]
+
+
 async def test_offsets_that_expire_with_lag_leave_an_event_and_those_that_move_to_another_node_do_not():
     for seconds, events in ((60, []), (3_600, [("group_expired", 3_600)])):
         watched = Watched()
