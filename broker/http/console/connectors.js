@@ -1,5 +1,6 @@
 // The connectors of the workers: what they copy, and whether they do.
 import { Action, Command, Confirm, Dialog, Loaded, Problem, Sort, go, html, link, useEffect, usePages, usePoll, useRefusal, useState } from './parts.js';
+import { EventHistory } from './history.js';
 import { GroupHeadline } from './readers.js';
 import { send } from './api.js';
 import { Dead, DeadLetters, Topics } from './programs.js';
@@ -88,6 +89,7 @@ export function Connector({ name, query }) {
         <${Dead} count=${found.dead_letters} topic=${`dlq.connect-${name}`} /></dl>
       <${DeadLetters} owner=${`v1/connectors/${encodeURIComponent(name)}`} count=${found.dead_letters} />
       <${Tasks} tasks=${found.tasks} />
+      <${EventHistory} resource=${`connector:${name}`} />
       <h2>${found.type === 'sink' ? 'Reads' : 'Writes'}</h2><${Topics} names=${found.topics} none="No topic yet." />
       ${found.type === 'source' && html`<${Positions} name=${name} group=${group} />`}
       <h2>Settings</h2><table class="words"><tbody>${Object.entries(found.config).map(([key, value]) => html`<tr class="row" key=${key}><td>${key}</td><td class="mono">${value}</td></tr>`)}</tbody></table>

@@ -46,7 +46,7 @@ function Facts({ group: { progress, members, state } }) {
   const catchUp = progress.catch_up_s === null ? '–' : span(progress.catch_up_s);
   return html`<dl class="facts"><${Stat} name="Lag" value=${lagOf(progress)} /><${Stat} name="Oldest unread" value=${(progress.unknown && progress.behind_s ? 'at least ' : '') + age(progress)} />
     <${Stat} name="Read" value=${countRate(progress.read_per_s)} /><${Stat} name="Written" value=${countRate(progress.written_per_s)} />
-    <${Stat} name="Last progress" value=${progress.progress_ms === null ? 'unknown' : moment(progress.progress_ms)} /><${Stat} name="Time to catch up" value=${catchUp} />
+    <${Stat} name=${progress.status === 'stuck' ? 'Last progress of any partition' : 'Last progress'} value=${progress.progress_ms === null ? 'unknown' : moment(progress.progress_ms)} /><${Stat} name="Time to catch up" value=${catchUp} />
     <${Stat} name="State" value=${state} /><${Stat} name="Members" value=${whole(members.length)} /></dl>`;
 }
 

@@ -56,7 +56,8 @@ export function RangePicker({ range: { name, until, seconds } }) {
     <select aria-label="Range" value=${name} onChange=${(event) => show(event.target.value, until)}>${Object.entries(RANGES).map(([key, [, title]]) => html`<option key=${key} value=${key}>${until === null ? `Last ${title.replace('1 ', '')}` : title}</option>`)}</select>
     ${until !== null && html`<label class="check">until<input type="datetime-local" value=${localText(until)} onChange=${(event) => event.target.value && show(name, new Date(event.target.value).getTime())} /></label>`}
     <button onClick=${() => show(name, end() - 1000 * seconds)}>Earlier</button>
-    ${until !== null && html`<button onClick=${() => show(name, end() + 1000 * seconds)}>Later</button><button onClick=${() => show(name)}>Now</button>`}</div>`;
+    ${until !== null && html`<button onClick=${() => show(name, end() + 1000 * seconds)}>Later</button><button onClick=${() => show(name)}>Now</button>`}
+    <span class="soft">Times in ${Intl.DateTimeFormat().resolvedOptions().timeZone}</span></div>`;
 }
 
 // --- Series
@@ -174,6 +175,13 @@ export function History({ names, of = '', resource = '', titles = {}, now = {}, 
   return html`<div class="history"><div><${RangePicker} range=${range} />
     <dl class="facts three">${names.map((name) => html`<${SeriesStat} key=${name} name=${name} title=${titles[name]} series=${series} range=${range} marks=${marks} now=${now[name]} tone=${tones[name]} />`)}</dl>
     <${Remarks} series=${series} range=${range} /></div><${Events} events=${events} range=${range} resource=${resource} filter=${filter} /></div>`;
+}
+
+// The events of a resource that has no charts.
+export function EventHistory({ resource }) {
+  const range = useRange('7d');
+  const filter = `&resource=${encodeURIComponent(resource)}`;
+  return html`<${Events} events=${usePoll(`v1/history/events?${range.query}&limit=${MARKS}${filter}`, 10000)} range=${range} resource=${resource} filter=${filter} />`;
 }
 
 export const TopicHistory = ({ topic }) => html`<${History} names=${['bytes_in', 'records_in', 'bytes_out']} of=${`&topic=${encodeURIComponent(topic)}`} resource=${`topic:${topic}`} />`;

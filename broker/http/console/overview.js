@@ -1,5 +1,5 @@
 import { Stat, Loaded, html, link, usePoll } from './parts.js';
-import { History } from './history.js';
+import { History, useRange } from './history.js';
 import { UrgentGroups, atLeast } from './readers.js';
 import { bytes, counted, rate, whole } from './text.js';
 
@@ -7,9 +7,12 @@ const PROBLEMS_SHOWN = 5;
 const CHARTS = ['bytes_in', 'bytes_out', 'records_in', 'lag', 'behind_s', 'requests', 'produce_p99_ms', 'cpu', 'disk_used', 'under_replicated', 'offline'];
 const TITLES = { behind_s: 'Time behind, slowest group', cpu: 'CPU, busiest node', disk_used: 'Disk used, fullest node' };
 
+// Only the charts and events follow a past range.
+const Present = ({ title }) => html`<h2>${title}${useRange().until === null ? '' : ' now'}</h2>`;
+
 function Busiest() {
   const busy = usePoll('v1/topics?sort=-records_per_s&limit=100');
-  return html`<h2>Busiest topics</h2>
+  return html`<${Present} title="Busiest topics" />
     <${Loaded} of=${busy}>${({ topics }) => topics.length === 0
       ? html`<p class="empty">No topics yet. Create one: <code>curl -d '{"topic": "orders"}' -H 'content-type: application/json' ${location.origin}/v1/topics</code></p>`
       : html`<table><tbody>${topics.filter((row) => !row.application).slice(0, 5).map((row) => html`<tr class="row" key=${row.topic}>
@@ -35,7 +38,7 @@ export function Overview() {
         <${Stat} name="Quorum" value=${leader === null ? 'no leader' : `n${leader}, term ${term}`} tone=${leader === null ? 'bad' : ''} />
         <${Stat} name="Version" value=${cluster.version ?? 'unknown'} />
       </dl>
-      <section class="urgent"><h2>Lagging groups</h2><${UrgentGroups} /></section>
+      <section class="urgent"><${Present} title="Lagging groups" /><${UrgentGroups} /></section>
       <${History} names=${CHARTS} titles=${TITLES} now=${now} tones=${{ under_replicated: under_replicated ? 'warn' : '', offline: leaderless ? 'bad' : '' }} />`;
   }}<//><${Busiest} />`;
 }

@@ -3,8 +3,9 @@ import { Loaded, html, link, usePoll, useRefusal, useState } from './parts.js';
 import { INCIDENTS, KINDS, RANGES, RangePicker, Remarks, Resource, SeriesStat, When, kindOf, marksOf, textOf, useRange, useSeries } from './history.js';
 
 const kinds = (...prefixes) => Object.keys(KINDS).filter((kind) => prefixes.some((prefix) => kind.startsWith(prefix))).join();
+const RECOVERIES = Object.keys(KINDS).filter((kind) => KINDS[kind][1] === 'good' && kind !== 'node_started').join();
 const TYPES = {
-  '': ['All events', ''], incidents: ['Incidents', INCIDENTS], nodes: ['Nodes and disks', kinds('node', 'quorum', 'partitions', 'disk')], groups: ['Progress of groups', kinds('group')],
+  '': ['All events', ''], incidents: ['Incidents', `${INCIDENTS},${RECOVERIES}`], nodes: ['Nodes and disks', kinds('node', 'quorum', 'partitions', 'disk')], groups: ['Progress of groups', kinds('group')],
   rebalances: ['Rebalances', 'rebalance'], connectors: ['Connectors', kinds('connector')], changes: ['Changes', 'change'],
 };
 const RANKED = 4;

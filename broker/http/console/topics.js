@@ -57,7 +57,7 @@ export function Topics({ query, setQuery }) {
     <${Loaded} of=${poll}>${({ topics, total, unanswered, has_all_groups: hasAllGroups }) => total === 0
       ? html`<p class="empty">${match ? 'No topic matches.' : 'No topics yet.'}</p>`
       : html`${unanswered.map((each) => html`<p class="note" key=${each.node}>The figures of n${each.node} are unknown: ${each.problem}</p>`)}<table><thead><tr><${Sort} by=${by} name="topic">Name<//><${Sort} by=${by} name="partitions" number small>Partitions<//><${Sort} by=${by} name="records" number small>Records<//>
-          <${Sort} by=${by} name="records_per_s" number>Records in<//><${Sort} by=${by} name="bytes" number small>Size<//><${Sort} by=${by} name="lag" number>Lag<//></tr></thead>
+          <${Sort} by=${by} name="records_per_s" number>Records in<//><${Sort} by=${by} name="bytes" number small>Size, all replicas<//><${Sort} by=${by} name="lag" number>Lag<//></tr></thead>
         <tbody>${topics.map((row) => html`<tr class="row" key=${row.topic}>
           <td><a href=${link('topics', row.topic)}>${row.topic}</a>
             ${row.application && html` <span class="soft">internal to ${row.application}</span>`}
