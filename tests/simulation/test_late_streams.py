@@ -49,7 +49,7 @@ def test_markers_that_arrive_after_their_retry_are_not_written(monkeypatch: pyte
         cluster.start_all()
         await cluster.until_ready()
         coordinator, leader, _ = (member.node.components for member in cluster.running())
-        send = coordinator._coordinator_client.send
+        send = coordinator.apis.coordinator_client.send
         await send(leader.node_id, WriteMarkersRequest(()))
         cluster.get_stuck(b"markers", 10.0)
         with pytest.raises(LinkLost):
