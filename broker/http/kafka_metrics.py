@@ -137,7 +137,7 @@ class KafkaMetrics:
             yield from add_cluster(page, image, unclean_elections)
         partitions = yield from add_partitions(page, image, manager.local, log_of, leads_quorum=quorum.is_leader)
         for group, found in self._groups.groups():
-            yield from add_group(page, group, *found)
+            yield from add_group(page, group, found.members, found.partitions, found.topics)
         yield from add_node(page, image, manager.local, quorum, partitions, dict(manager.traffic), sizes())
         yield from self._requests.add(page, manager.local)
         with suppress(OSError):  # only Linux has these counters

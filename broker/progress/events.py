@@ -41,13 +41,14 @@ class _Count(NamedTuple):
 
 
 class _Reported(NamedTuple):
-    """What the timeline has about a group in a topic. ``expiring`` is its progress while its offsets near their end."""
+    """What the timeline has about a group in a topic. ``expiring`` is its progress while it has lag and no members."""
 
     status: str = ""
     since_ms: int = 0
     expired: _Count = _Count()
     dead: _Count = _Count()
     expiring: Progress | None = None
+    offsets_expire_ms: int = 0  # not ``expiring.expires_ms``, which may be the earlier deadline of the records
 
 
 _NOTHING = _Reported()
@@ -71,17 +72,20 @@ class ProgressEvents:
                 last = before.get(key := (progress.group, progress.topic), _NOTHING)
                 is_notable = progress.expired or progress.dead or progress.status in STALLED
                 if not progress.unknown and (is_notable or last is not _NOTHING):
+                    expire_ms = groups[progress.group].offsets_expire_ms.get(progress.topic, 0) if progress.lag else 0
                     last = _Reported(
                         *self._stall(progress, last, now_ms),
                         self._count("group_expired", progress, progress.expired, loss_warning(progress), last.expired),
                         self._count("jobs_dead", progress, progress.dead, dead_warning(progress), last.dead),
-                        progress if progress.risk == "offsets" else None,
+                        progress if expire_ms else None,
+                        expire_ms,
                     )
                 if last != _NOTHING:
                     reported[key] = last
         self._reported = reported
         for key in before.keys() - reported.keys():
-            if (gone := before[key].expiring) is not None and key[0] not in groups and now_ms >= (gone.expires_ms or 0):
+            gone = before[key].expiring
+            if gone is not None and key[0] not in groups and now_ms >= before[key].offsets_expire_ms:
                 text = f"Its offsets in {gone.topic} have expired, with {counted(gone.lag, 'unread record')}."
                 self._add("group_expired", gone, text)
 

@@ -9,6 +9,7 @@ from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Se
 from contextlib import suppress
 from heapq import nsmallest
 from itertools import groupby
+from types import MappingProxyType
 from typing import NamedTuple
 
 import structlog
@@ -75,6 +76,7 @@ class MeasuredGroup(NamedTuple):
     members: int
     partitions: Sequence[Progress]
     topics: Sequence[Progress]
+    offsets_expire_ms: Mapping[str, int] = MappingProxyType({})  # by topic, if it has no members
 
 
 class _Measurement(NamedTuple):
@@ -295,7 +297,8 @@ class ProgressMonitor:
                 if not (steps := steps + 1) % RECORDS_AT_ONCE:
                     await asyncio.sleep(0)
             by_topic = [list(some) for _, some in groupby(partitions, lambda each: each.topic)]
-            measured.append(MeasuredGroup(reader.members, partitions, await map_in_turns(total, by_topic, 100)))
+            sums = await map_in_turns(total, by_topic, 100)
+            measured.append(MeasuredGroup(reader.members, partitions, sums, reader.offsets_expire_ms))
         return measured
 
     async def _with_queue_positions(self, readers: Sequence[Reader]) -> list[Reader]:

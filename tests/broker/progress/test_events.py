@@ -2,6 +2,8 @@
 
 from types import SimpleNamespace
 
+import pytest
+
 from ottla.broker.history.timeline import Timeline, merge_events
 from ottla.broker.progress.events import ProgressEvents
 from ottla.broker.progress.monitor import MeasuredGroup
@@ -17,10 +19,11 @@ class Watched:
         self._timeline = Timeline(1, clock)
         self._events = ProgressEvents(self._timeline, clock)
 
-    async def after(self, seconds, status, **fields):
+    async def after(self, seconds, status, offsets_expire_ms=None, **fields):
         self.now_ms += 1000 * seconds
         progress = Progress("g", "t", None, "group", status, named=(("t", 4),), **fields)
-        await self._events.note({"g": MeasuredGroup(1, [], [progress])} if status else {})
+        measured = MeasuredGroup(1, [], [progress], {"t": offsets_expire_ms} if offsets_expire_ms else {})
+        await self._events.note({"g": measured} if status else {})
         self.taken = self._timeline.take()
         return [(each.kind, (each.time_ms - START_MS) // 1000) for each in self.taken]
 
@@ -56,10 +59,11 @@ async def test_the_total_of_a_loss_is_recorded_once_it_has_stopped_growing():
     assert [len(await watched.after(seconds, "behind", expired=count)) for seconds, count in steps] == [1, 0, 0, 1, 0]
 
 
-async def test_offsets_that_expire_with_lag_leave_an_event_and_those_that_move_to_another_node_do_not():
+@pytest.mark.parametrize(("risk", "expires_ms"), [("offsets", START_MS + 600_000), ("time", START_MS)])
+async def test_offsets_that_expire_with_lag_leave_an_event_and_those_that_move_to_another_node_do_not(risk, expires_ms):
     for seconds, events in ((60, []), (3_600, [("group_expired", 3_600)])):
         watched = Watched()
-        await watched.after(0, "stopped", lag=5, risk="offsets", expires_ms=START_MS + 600_000)
+        await watched.after(0, "stopped", START_MS + 600_000, lag=5, risk=risk, expires_ms=expires_ms)
         assert await watched.after(seconds, None) == events
 
 
