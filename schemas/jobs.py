@@ -30,12 +30,16 @@ class Normalize(msgspec.Struct, tag=True, frozen=True):
 
 
 class Compare(msgspec.Struct, tag=True, frozen=True):
-    """A job that checks whether ``new`` is compatible with ``versions``, which are oldest first. See ``compare``."""
+    """A job that checks whether ``new`` is compatible with ``versions``, which are oldest first. See ``compare``.
+
+    With ``overlaps``, it returns only what ``model.Direction`` describes under that name.
+    """
 
     level: str
     lenient: bool
     new: RegisteredSchema
     versions: tuple[tuple[int, RegisteredSchema], ...]
+    overlaps: bool = False
 
 
 class Render(msgspec.Struct, tag=True, frozen=True):
@@ -78,6 +82,17 @@ def _breaks(reader: RegisteredSchema, writer: RegisteredSchema, direction: Direc
     return format_of(reader.kind).breaks(reader.text, writer.text, direction)
 
 
+def may_overlap(schema: RegisteredSchema) -> bool:
+    """Return whether a Compare job with ``overlaps`` can find anything in this new schema."""
+    texts = schema.text.schema, *(other.schema for other in schema.text.others)
+    return schema.kind == "JSON" and any('"oneOf"' in text for text in texts)
+
+
+def _overlaps(reader: RegisteredSchema, writer: RegisteredSchema, direction: Direction) -> list[Break]:
+    is_wanted = direction.reads_old and reader.kind == writer.kind == "JSON"
+    return _breaks(reader, writer, direction._replace(overlaps=True)) if is_wanted else []
+
+
 def find_equivalent(job: FindEquivalent) -> int | None:
     """Return the number of the newest version that is equivalent to the job's schema, or None."""
     kind, text = job.schema
@@ -109,7 +124,9 @@ def run_job(job: SchemaJob) -> JobResult:
             case Normalize():
                 return store(job)
             case Compare():
-                return list(compare(job.level, job.new, job.versions, _breaks, job.lenient))
+                return list(
+                    compare(job.level, job.new, job.versions, _overlaps if job.overlaps else _breaks, job.lenient)
+                )
             case Render():
                 return format_of(job.schema.kind).formatted(job.schema.text, job.form)
             case FindEquivalent():

@@ -44,10 +44,13 @@ class Direction(NamedTuple):
     """The direction of a compatibility check. ``reads_old`` means backward: the new schema reads old data.
 
     ``lenient`` lets a JSON Schema add properties to an open content model, and remove them from a closed one.
+    ``overlaps`` asks a JSON Schema only for new alternatives of ``oneOf`` that overlap old ones. These are no
+    incompatibility, because Confluent's registry accepts any further alternative.
     """
 
     reads_old: bool = True
     lenient: bool = False
+    overlaps: bool = False
 
     def changed(self, reader: str, writer: str) -> str:
         """Return "was OLD and is NEW now", given the reader's and the writer's value."""

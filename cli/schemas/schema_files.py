@@ -13,7 +13,7 @@ from ottla.common.command_errors import UsageProblem
 from ottla.common.text_files import read_text
 from ottla.schemas.compatibility import CompatibilityResult
 from ottla.schemas.formats import KINDS
-from ottla.schemas.jobs import Compare, Normalize, RegisteredSchema
+from ottla.schemas.jobs import Compare, Normalize, RegisteredSchema, may_overlap
 from ottla.schemas.model import InvalidSchema, SchemaText, StoredSchema
 from ottla.schemas.subprocess_runner import run_here_or_in_subprocess
 
@@ -84,8 +84,10 @@ def breaks(old: Path, new: Path, kind: str) -> list[str]:
     schemas = [read(old, kind), read(new, kind)]
     for file, schema in zip((old, new), schemas, strict=True):
         check(file, schema)
-    job = Compare("BACKWARD", lenient=False, new=schemas[1], versions=((1, schemas[0]),))
-    found: list[CompatibilityResult] = run_here_or_in_subprocess(job, list[CompatibilityResult])
+    found: list[CompatibilityResult] = []
+    for overlaps in (False, True) if may_overlap(schemas[1]) else (False,):
+        job = Compare("BACKWARD", lenient=False, new=schemas[1], versions=((1, schemas[0]),), overlaps=overlaps)
+        found += run_here_or_in_subprocess(job, list[CompatibilityResult])
     return [str(each) for verdict in found for each in verdict.breaks]
 
 

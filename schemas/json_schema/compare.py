@@ -12,12 +12,14 @@ from ..model import Break, Direction, InvalidSchema, check_deadline
 from .documents import SchemaDocument, SchemaNode
 from .equality import Equality
 from .limits import Conditions, Narrower, narrower
+from .overlaps import overlap
 from .writers import (
     TYPES,
     WriterSchema,
     followed,
     is_alias,
     item_of,
+    key_of,
     patterns_of,
     property_of,
     rest_of,
@@ -34,10 +36,9 @@ _LENIENT = "set compatibilityPolicy=LENIENT if no program writes unknown propert
 
 def breaks(reader: SchemaDocument, writer: SchemaDocument, direction: Direction) -> list[Break]:
     """Return the reasons why ``reader`` may refuse a value that ``writer`` allows. Raises InvalidSchema."""
-    found = _Comparison(direction).find(
-        SchemaNode(reader.root, reader), WriterSchema([SchemaNode(writer.root, writer)]), ""
-    )
-    return list(dict.fromkeys(found))
+    comparison = _Comparison(direction)
+    found = list(comparison.find(SchemaNode(reader.root, reader), WriterSchema([SchemaNode(writer.root, writer)]), ""))
+    return list(dict.fromkeys(comparison.overlaps if direction.overlaps else found))
 
 
 class _Comparison:
@@ -52,6 +53,7 @@ class _Comparison:
         self._steps = 0
         self._conditions = Conditions(self._equality.holds, self._fits)
         self._last_fit: dict[int, int] = {}  # the index of a branch, by the identity of its list
+        self.overlaps: list[Break] = []  # apart from the other breaks, since they do not decide which branch fits
 
     def find(self, reader: SchemaNode, writer: WriterSchema, location: str) -> Iterator[Break]:
         for part in followed(reader):
@@ -75,6 +77,9 @@ class _Comparison:
                 yield self._break(location, ("is forbidden now", "was forbidden before"), "Allow it.")
             elif isinstance(reader.schema, dict) and reader.schema and not self._is_among(reader, written):
                 yield from self._once((id(reader.schema), written.key, True), self._keywords(reader, written, location))
+        if self._direction.overlaps and isinstance(reader.schema, dict) and self._adds_overlap(reader, cases, location):
+            what = "has a new alternative in oneOf that overlaps an old one, so old records that fit both are invalid"
+            self.overlaps.append(self._break(location, (what, what), "Use anyOf, or make the alternatives disjoint."))
 
     def _is_among(self, reader: SchemaNode, writer: WriterSchema) -> bool:
         """Return whether the reader's schema is one of those that every written value already satisfies."""
@@ -134,8 +139,8 @@ class _Comparison:
                 changed = f"was one of {_listed(allowed)} and can be anything now"
             yield self._break(location, (changed, changed), "Use another name for it.")
             return
-        known = {_key(value) for value in allowed}
-        if missing := [value for value in writer.values if _key(value) not in known]:
+        known = {key_of(value) for value in allowed}
+        if missing := [value for value in writer.values if key_of(value) not in known]:
             texts = f"has no {_listed(missing)} any more", f"has {_listed(missing)} now, which older programs refuse"
             yield self._break(location, texts, "Keep the values as they were.")
 
@@ -152,37 +157,59 @@ class _Comparison:
     def _choices(self, reader: SchemaNode, writer: WriterSchema, location: str) -> Iterator[Break]:
         for name in ("anyOf", "oneOf"):
             branches = SchemaNode(reader.schema.get(name), reader.document)
-            if branches.schema and not self._fits_any(branches, writer):
+            if branches.schema and not self._fits_any(branches, writer, location):
                 texts = (
                     f"was {_named(writer.types)}, which fits none of its alternatives now",
                     f"is {_named(writer.types)} now, which fits none of its old alternatives",
                 )
                 yield self._break(location, texts, f"Keep the old alternatives in {name}.")
 
-    def _fits_any(self, branches: SchemaNode, writer: WriterSchema) -> bool:
+    def _fits_any(self, branches: SchemaNode, writer: WriterSchema, location: str) -> bool:
         """Return whether the writer fits one of the reader's branches, or each of its types fits some branch."""
-        return self._fits_one(branches, writer) or (
+        return self._fits_one(branches, writer, location) or (
             1 < len(writer.types) < len(TYPES)
             and all(
-                self._fits_one(branches, WriterSchema([*writer.parts, _OF_TYPE[name]])) for name in sorted(writer.types)
+                self._fits_one(branches, WriterSchema([*writer.parts, _OF_TYPE[name]]), location)
+                for name in sorted(writer.types)
             )
         )
 
-    def _fits_one(self, branches: SchemaNode, writer: WriterSchema) -> bool:
+    def _fits_one(self, branches: SchemaNode, writer: WriterSchema, location: str) -> bool:
         """Return whether one branch accepts all of the writer's values. The search begins at the previous match."""
         first, count = self._last_fit.get(id(branches.schema), 0), len(branches.schema)
         for index in range(first, first + count):
-            if self._fits(SchemaNode(branches.schema[index % count], branches.document), writer):
+            if self._fits(SchemaNode(branches.schema[index % count], branches.document), writer, location):
                 self._last_fit[id(branches.schema)] = index % count
                 return True
         return False
 
-    def _fits(self, reader: SchemaNode, writer: WriterSchema) -> bool:
+    def _adds_overlap(self, reader: SchemaNode, cases: list[WriterSchema], location: str) -> bool:
+        """Return whether one of the writer's cases fits a branch of ``oneOf``, and overlaps a further one."""
+        branches = SchemaNode(reader.schema.get("oneOf"), reader.document)
+        if not isinstance(branches.schema, list):
+            return False
+        nodes = [SchemaNode(each, reader.document) for each in branches.schema]
+        fitting = [
+            (case, self._last_fit[id(branches.schema)]) for case in cases if self._fits_one(branches, case, location)
+        ]
+
+        def is_old(index: int) -> bool:
+            return any(self._is_among(nodes[index], case) for case in cases)
+
+        return any(
+            overlap(case, WriterSchema([nodes[further]])) and not (is_old(further) and is_old(index))
+            for further in set(range(len(nodes))) - {index for _, index in fitting}
+            for case, index in fitting
+        )
+
+    def _fits(self, reader: SchemaNode, writer: WriterSchema, location: str = "") -> bool:
         """Return whether ``reader`` accepts every value of ``writer``, without reporting any incompatibility."""
-        before = len(self._seen)
+        before, overlaps_before = len(self._seen), len(self.overlaps)
         self._probes += 1
-        fits = next(self.find(reader, writer, ""), None) is None
+        fits = next(self.find(reader, writer, location), None) is None
         self._probes -= 1
+        if not fits:
+            del self.overlaps[overlaps_before:]
         while not fits and len(self._seen) > before:
             self._seen.popitem()
         return fits
@@ -250,7 +277,7 @@ class _Comparison:
         return self._break(location, texts, f"{start}et compatibilityPolicy=LENIENT if programs ignore them.")
 
     def _required(self, reader: SchemaNode, writer: WriterSchema, location: str) -> Iterator[Break]:
-        written = {name for names in writer.all("required") if isinstance(names, list) for name in names}
+        written = writer.required
         wanted = reader.schema.get("required")
         for name in wanted if isinstance(wanted, list) else ():
             if name not in written and not _has_default(property_of(reader, name)):
@@ -279,7 +306,7 @@ def _becomes_exclusive(reader: SchemaNode, writer: WriterSchema, cases: list[Wri
     options = [WriterSchema([SchemaNode(branch, reader.document)]) for branch in branches]
     for name in frozenset[str]().union(*(case.types for case in cases)):
         lists = [option.values for option in options if name in option.types and not option.is_impossible]
-        keys = [key for values in lists for key in set(map(_key, values or ()))]
+        keys = [key for values in lists for key in set(map(key_of, values or ()))]
         if len(lists) > 1 and (None in lists or len(set(keys)) < len(keys)):
             return True
     return False
@@ -312,11 +339,6 @@ def _listed(values: list[Any]) -> str:
 def _shown(value: Any) -> str:
     text = value if isinstance(value, str) else json.dumps(value, ensure_ascii=False)
     return text if len(text) <= 60 else f"{text[:60]}..."
-
-
-def _key(value: Any) -> str:
-    """Return a key for comparing JSON values. 1 differs from ``true``, and equals 1.0 unless it is nested."""
-    return json.dumps(int(value) if isinstance(value, float) and value.is_integer() else value, sort_keys=True)
 
 
 _OF_TYPE = {name: SchemaNode({"type": name}, SchemaDocument(root=True, others={})) for name in TYPES}

@@ -1,5 +1,6 @@
 """Extracts the constraints that a JSON Schema puts on a value, for compatibility checks."""
 
+import json
 from collections.abc import Iterable, Iterator
 from fractions import Fraction
 from functools import lru_cache
@@ -77,6 +78,10 @@ class WriterSchema:
         """The shortest list of allowed values (``enum`` or ``const``) among the schemas, or None if none has one."""
         lists = [found for part in self.parts if (found := values_of(part.schema)) is not None]
         return min(lists, key=len) if lists else None
+
+    @property
+    def required(self) -> set[str]:
+        return {name for names in self.all("required") if isinstance(names, list) for name in names}
 
     @property
     def is_anything(self) -> bool:
@@ -207,6 +212,11 @@ def values_of(schema: dict[str, Any]) -> list[Any] | None:
         return [schema["const"]]
     found = schema.get("enum")
     return found if isinstance(found, list) else None
+
+
+def key_of(value: Any) -> str:
+    """Return a key for comparing JSON values. 1 differs from ``true``, and equals 1.0 unless it is nested."""
+    return json.dumps(int(value) if isinstance(value, float) and value.is_integer() else value, sort_keys=True)
 
 
 def bound_of(schema: dict[str, Any], name: str, sign: int) -> Bound | None:

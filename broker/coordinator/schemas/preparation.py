@@ -10,7 +10,7 @@ from ottla.common.scheduling import RunBlocking
 from ottla.protocol.features import LENIENT_SCHEMAS_LEVEL
 from ottla.protocol.schemas import context_of, in_context, without_context
 from ottla.schemas.compatibility import CompatibilityResult
-from ottla.schemas.jobs import Compare, FindEquivalent, Normalize, RegisteredSchema, Render, SchemaJob
+from ottla.schemas.jobs import Compare, FindEquivalent, Normalize, RegisteredSchema, Render, SchemaJob, may_overlap
 from ottla.schemas.model import InvalidSchema, ReferencedSchema, SchemaText, StoredSchema
 from ottla.schemas.subprocess_runner import run_here_or_in_subprocess
 
@@ -98,8 +98,9 @@ class Preparation:
         if known is not None:
             return lambda table: RegistryResult(shown(known))
         schema = changes.merged(table, subject, schema)
-        found = await self._verdicts(table, subject, schema, others, table.versions(subject))
-        warning = {} if found else await self._history_warning(table, subject, schema, others)
+        versions = table.versions(subject)
+        found = await self._verdicts(table, subject, schema, others, versions)
+        warning = {} if found else await self._warning(table, subject, schema, others, versions)
         if warning and not request.validate_only:  # other clients do not show the response's warning
             log.warning("schemas.history_unreadable", subject=subject, problem=warning["warning"])
 
@@ -124,7 +125,7 @@ class Preparation:
             return {"is_compatible": False, "messages": [str(refusal)]}
         found = await self._verdicts(table, subject, schema, others, versions)
         messages = {"messages": [str(each) for verdict in found for each in verdict.breaks]} if verbose else {}
-        warning = {} if found or not verbose else await self._history_warning(table, subject, schema, others)
+        warning = {} if found or not verbose else await self._warning(table, subject, schema, others, versions)
         return {"is_compatible": not found, **messages, **warning}
 
     # --- steps -------------------------------------------------------------------------------------------------------
@@ -188,30 +189,46 @@ class Preparation:
         )
         return None if number is None else table.at((subject, number))
 
+    async def _warning(
+        self,
+        table: SchemaTable,
+        subject: str,
+        schema: CheckedSchema,
+        others: tuple[ReferencedSchema, ...],
+        versions: Iterable[CompressedVersion],
+    ) -> dict[str, str]:
+        """Return a response's field ``warning`` if a schema that is compatible with ``versions`` refuses old data."""
+        lines = []
+        try:
+            if may_overlap(RegisteredSchema(schema.kind, SchemaText(schema.text, others))):
+                found = await self._verdicts(table, subject, schema, others, versions, overlaps=True)
+                lines += [f"Compared with version {it.version} of {subject}: {it.breaks[0]}" for it in found[:1]]
+            lines += await self._history_warning(table, subject, schema, others)
+        except RegistryError as problem:  # the subject's own level has accepted the schema
+            lines.append(f"This schema could not be compared with all older versions of {subject}: {problem}")
+        return {"warning": "\n".join(lines)} if lines else {}
+
     async def _history_warning(
         self, table: SchemaTable, subject: str, schema: CheckedSchema, others: tuple[ReferencedSchema, ...]
-    ) -> dict[str, str]:
-        """Return a response's field ``warning`` if the schema cannot read older records of an indexed topic.
+    ) -> list[str]:
+        """Return a warning if the schema cannot read older records of an indexed topic.
 
         Lookups return records of any age, also those of soft-deleted versions.
         """
         topic = without_context(subject).rpartition("-")[0]
         if not self._is_indexed(topic):
-            return {}
+            return []
         is_enforced = table.config(subject).compatibility_level in (READS_ALL, "FULL_TRANSITIVE")
         versions = [each for each in table.versions(subject, deleted=True) if each.deleted or not is_enforced]
-        try:
-            found = await self._verdicts(table, subject, schema, others, versions, READS_ALL)
-        except RegistryError as problem:  # the subject's own level has accepted the schema
-            return {"warning": f"This schema could not be compared with all older versions of {subject}: {problem}"}
+        found = await self._verdicts(table, subject, schema, others, versions, READS_ALL)
         if not found:
-            return {}
+            return []
         warning = (
             f"This schema cannot read what version {found[0].version} of {subject} wrote, so `get` and `history` "
             f"fail for such older records of the indexed topic {topic}. {found[0].breaks[0]}"
         )
         remedy = f"\nTo refuse such schemas: ottla schema set {quote(subject)} compatibility={READS_ALL}"
-        return {"warning": warning if is_enforced else warning + remedy}
+        return [warning if is_enforced else warning + remedy]
 
     async def _verdicts(
         self,
@@ -221,6 +238,8 @@ class Preparation:
         others: tuple[ReferencedSchema, ...],
         versions: Iterable[CompressedVersion],
         level: str = "",
+        *,
+        overlaps: bool = False,
     ) -> list[CompatibilityResult]:
         """Return the incompatibilities of a schema with those ``versions`` that ``level``, or the subject's, covers."""
         config = table.config(subject)
@@ -234,7 +253,7 @@ class Preparation:
         known = tuple((each.version, _known(table, each)) for each in versions)
         new = RegisteredSchema(schema.kind, SchemaText(schema.text, others))
         found: list[CompatibilityResult] = await self._do(
-            Compare(level, config.compatibility_policy == "LENIENT", new, known), list[CompatibilityResult]
+            Compare(level, config.compatibility_policy == "LENIENT", new, known, overlaps), list[CompatibilityResult]
         )
         return found
 
