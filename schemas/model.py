@@ -9,6 +9,10 @@ class InvalidSchema(ValueError):
     """A text is not a valid schema. The message has the location and the cause."""
 
 
+class CheckTimedOut(InvalidSchema):
+    """A job has exceeded its time limit. The schema may be valid, and the machine overloaded."""
+
+
 DEADLINE: ContextVar[Callable[[], None] | None] = ContextVar("deadline", default=None)
 """A callback that raises InvalidSchema once the current job has exceeded its time limit."""
 

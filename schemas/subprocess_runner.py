@@ -11,7 +11,7 @@ from typing import Any
 import msgspec
 
 from .jobs import Compare, FindEquivalent, Normalize, SchemaJob, run_job
-from .model import DEADLINE, InvalidSchema
+from .model import DEADLINE, CheckTimedOut, InvalidSchema
 
 LARGE = 32 << 10
 """Jobs with at least so many characters get a subprocess. Starting it takes as long as checking that much Avro."""
@@ -46,8 +46,8 @@ def _do_here(job: SchemaJob) -> Any:
         DEADLINE.reset(token)
 
 
-def _timed_out() -> InvalidSchema:
-    return InvalidSchema(f"it could not be checked within {TIMEOUT_S:.0f} seconds")
+def _timed_out() -> CheckTimedOut:
+    return CheckTimedOut(f"it could not be checked within {TIMEOUT_S:.0f} seconds")
 
 
 def _size(job: SchemaJob) -> int:

@@ -15,6 +15,9 @@ from ottla.broker.http import schemas as http
 from ottla.broker.resources.environment import LOG_WORKERS, Executors
 from ottla.client.errors import ConnectFailed
 from ottla.protocol.schemas import SchemasRequest
+from ottla.schemas import subprocess_runner
+
+from .memory_registry import MemoryRegistry
 
 
 async def test_schema_jobs_leave_the_threads_of_the_logs_free() -> None:
@@ -56,3 +59,11 @@ async def test_status_503_has_an_error_code(monkeypatch: pytest.MonkeyPatch) -> 
     )
     message = "the registry did not answer within 10 seconds: timed out"
     assert (response.status, json.loads(response.body)) == (503, {"error_code": 50002, "message": message})
+
+
+def test_a_check_that_times_out_does_not_call_the_schema_invalid(monkeypatch: pytest.MonkeyPatch) -> None:
+    registry = MemoryRegistry()
+    registry.add("a", '"int"')
+    monkeypatch.setattr(subprocess_runner, "TIMEOUT_S", -1)
+    assert registry.add("a", '"long"') == 50002
+    assert "try again" in registry.message

@@ -25,7 +25,7 @@ from ..state_machine import CoordinatorResult, EncodedRecord, ResponseHandle
 from .audited_records import changes_of
 from .preparation import DecideSchemaRequest, Preparation
 from .reads import RegistryResult
-from .records import RegistryError, RegistryRecord, decode_record, encode_key, encode_value
+from .records import TIMED_OUT, UNAVAILABLE, RegistryError, RegistryRecord, decode_record, encode_key, encode_value
 from .requests import RegistryRequest, parse_request
 from .table import SchemaTable
 
@@ -35,7 +35,6 @@ PREPARE_S = 7.0
 """Time limit for the schema checks of a request, with their wait for a thread. A forwarding node waits 1 s more."""
 CONFIRM_S = 5.0
 """A leader that gets no response from the quorum for this long may be deposed, and refuses requests."""
-UNAVAILABLE, TIMED_OUT = 50004, 50002
 
 ForwardToLeader = Callable[[BrokerId, SchemasRequest], Awaitable[SchemasResponse | None]]
 

@@ -11,13 +11,13 @@ from ottla.protocol.features import LENIENT_SCHEMAS_LEVEL
 from ottla.protocol.schemas import context_of, in_context, without_context
 from ottla.schemas.compatibility import CompatibilityResult
 from ottla.schemas.jobs import Compare, FindEquivalent, Normalize, RegisteredSchema, Render, SchemaJob, may_overlap
-from ottla.schemas.model import InvalidSchema, ReferencedSchema, SchemaText, StoredSchema
+from ottla.schemas.model import CheckTimedOut, InvalidSchema, ReferencedSchema, SchemaText, StoredSchema
 from ottla.schemas.subprocess_runner import run_here_or_in_subprocess
 
 from . import changes
 from .changes import CheckedSchema, RequestedVersion
 from .reads import RegistryResult, shown, version_at
-from .records import RegistryError, SchemaReference, digest, identity, metadata_in, rules_in
+from .records import TIMED_OUT, RegistryError, SchemaReference, digest, identity, metadata_in, rules_in
 from .requests import TEXT_MAX, RegistryRequest, SchemaBody, given_in, version_number
 from .table import AnyVersion, CompressedVersion, SchemaTable, others_of
 
@@ -73,6 +73,9 @@ class Preparation:
     async def _do(self, job: SchemaJob, response: Any) -> Any:
         try:
             return await self._run_blocking(lambda: run_here_or_in_subprocess(job, response))
+        except CheckTimedOut as error:
+            hint = "The node may be overloaded: try again. If that fails too, simplify the schema."
+            raise RegistryError(TIMED_OUT, f"the check of the schema has timed out: {error}", hint) from error
         except InvalidSchema as error:
             raise RegistryError(42201, f"the schema is not valid: {error}") from error
 

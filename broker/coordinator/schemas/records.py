@@ -12,6 +12,9 @@ from ottla.protocol.primitives import Malformed
 # --- errors -----------------------------------------------------------------------------------------------------------
 
 
+UNAVAILABLE, TIMED_OUT = 50004, 50002
+
+
 class RegistryError(Exception):
     """A request is refused. The first three digits of ``code`` are the HTTP status."""
 
