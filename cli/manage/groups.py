@@ -118,6 +118,7 @@ def _exists(servers: str, name: str) -> bool:
 def undo_seek(servers: str, name: str, *, dry_run: bool, yes: bool, output: Output) -> None:
     """Return a group to the offsets before its last reset or removal."""
     from ottla.client.administration.group_admin import apply_undo
+    from ottla.client.administration.losses import deleted_since
 
     plan = _of_group(
         servers,
@@ -131,6 +132,9 @@ def undo_seek(servers: str, name: str, *, dry_run: bool, yes: bool, output: Outp
         eprint(f"Warning: the offsets in deleted topics are not restored: {some_of(plan.deleted_topics)}.")
     if plan.hidden_topics:
         eprint(f"Warning: the offsets in {counted(plan.hidden_topics, 'topic')} that you may not see are not restored.")
+    positions = {(each.topic, each.partition): each.after for each in plan.changes if each.after is not None}
+    for line in with_client(servers, lambda client: deleted_since(client.cluster, positions)):
+        eprint(line)
     if not dry_run:
         confirm(f"Return {name} to {what}?", yes)
         _of_group(servers, name, lambda client: apply_undo(client.cluster, name, plan))

@@ -77,6 +77,25 @@ async def ranges_beyond(cluster: Cluster, topics: list[TopicMetadata], limits: L
     return ranges
 
 
+async def deleted_since(cluster: Cluster, positions: Mapping[TopicPartitionKey, int]) -> list[str]:
+    """Warn of the positions that are below the start of their partitions."""
+    topics: list[TopicMetadata] = []
+    for name in sorted({topic for topic, _ in positions}):
+        with suppress(OttlaError):
+            topics.append(await cluster.current_topic(name))
+    starts = {key: each.offset or 0 for key, each in (await _offsets(cluster, topics, EARLIEST)).items()}
+    lines = []
+    if gone := {key: starts[key] - at for key, at in sorted(positions.items()) if at < starts.get(key, 0)}:
+        names = some_of([f"{topic}-{number}" for topic, number in gone])
+        lines.append(
+            f"Warning: the records at these offsets have been deleted in {names}, "
+            f"so the group misses up to {counted(sum(gone.values()), 'record')}."
+        )
+    if unknown := [f"{topic}-{number}" for topic, number in sorted(positions.keys() - starts.keys())]:
+        lines.append(f"Warning: it is unknown whether the records at these offsets still exist in {some_of(unknown)}.")
+    return lines
+
+
 async def describe_loss(cluster: Cluster, ranges: Ranges, bound: str = "Up to") -> list[str]:
     """Say how many records these are, and which groups and queues have not read them."""
     known = {key: each for key, each in ranges.items() if each}

@@ -117,6 +117,16 @@ def test_the_printed_way_back_is_true(client, name, delay_ms, kept):
         assert "6 records" in ottla(re.search("To undo: ottla (.*)", ottla(f"topic rm {name} -y"))[1])
 
 
+def test_the_undo_of_a_seek_warns_of_records_that_were_deleted_since(client):
+    fill(client, "sought")
+    client.admin.set_offsets("seeker", {("sought", 0): 1, ("sought", 1): 3})
+    ottla("group seek seeker --to end -y")
+    assert "Warning" not in ottla("group seek seeker --undo --dry-run")
+    ottla("topic trim sought --to 3 -y")
+    asked = ottla("group seek seeker --undo", "n", code=1).partition("[y/N]")[0]
+    assert "deleted in sought-0, so the group misses up to 2 records" in asked
+
+
 def test_the_question_names_a_full_disk(client, monkeypatch):
     monkeypatch.setattr(keeper, "FULL_PERCENT", 0)
     assert "n1 is nearly full" in ottla("topic rm t", "n", code=1)
