@@ -1,6 +1,7 @@
 """Command-line options that several commands share, their parsers, and the confirmation prompt."""
 
 import os
+import shlex
 import sys
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
@@ -15,7 +16,7 @@ from ottla.common.units import DURATION, SIZE, amount, plain_setting
 
 from .output import Output
 from .problems import EXIT_FAILED
-from .target import DEFAULT_SERVERS as DEFAULT_SERVERS, implicit_servers, name_cluster
+from .target import DEFAULT_SERVERS as DEFAULT_SERVERS, SERVERS_OPTION, implicit_servers, name_cluster
 
 T = TypeVar("T")
 
@@ -23,6 +24,9 @@ T = TypeVar("T")
 def or_current(context: typer.Context, parameter: typer.CallbackParam, value: str) -> str:
     """Replace the default of an address by the current cluster. An explicit one stays, even if it is the same."""
     source = context.get_parameter_source(parameter.name or "")
+    if parameter.name == "servers":
+        is_given = source is not None and source.name == "COMMANDLINE"
+        SERVERS_OPTION.set(f" --servers {shlex.quote(value)}" if is_given else "")
     return implicit_servers() if source is not None and source.name == "DEFAULT" else value
 
 

@@ -89,15 +89,18 @@ def _unknown(error: OttlaError) -> Loss:
     return Loss([], [f"This may delete records. How many, and who has not read them, is unknown: {error.args[0]}"])
 
 
-async def of_topic(client: Client, name: str, changes: Changes, *, with_counts: bool = True) -> Loss:
-    """Say what a change of a topic's configs would delete. A value of None unsets a config."""
+async def of_topic(client: Client, name: str, changes: Changes, *, with_counts: bool = True, option: str = "") -> Loss:
+    """Say what a change of a topic's configs would delete. A value of None unsets a config.
+
+    ``option`` is appended to the commands that undo the change.
+    """
     try:
-        return await _of_topic(client, name, changes, with_counts) if may_delete(changes) else Loss([], [])
+        return await _of_topic(client, name, changes, with_counts, option) if may_delete(changes) else Loss([], [])
     except OttlaError as error:
         return _unknown(error)
 
 
-async def _of_topic(client: Client, name: str, changes: Changes, with_counts: bool) -> Loss:
+async def _of_topic(client: Client, name: str, changes: Changes, with_counts: bool, option: str) -> Loss:
     cluster, loss = client.cluster, Loss([], [])
     entries = await client.admin.topic_config(name)
     before = {each.name: each.value for each in entries if each.source == "topic"}
@@ -109,12 +112,12 @@ async def _of_topic(client: Client, name: str, changes: Changes, with_counts: bo
     kept_ms = losses.trash_ms(default_ms, after)
     candidates = (_Lowered(name, after, Retention.of(before, each), Retention.of(after, each)) for each in every)
     if lowered := [each for each in candidates if each.after.deletes_more(each.before)][:1]:
-        undo = [losses.way_back(kept_ms, name, is_trimmed=True)]
-        loss.warnings.extend(_warnings(lowered, _setting_again(name, before, changes), undo))
+        undo = [losses.way_back(kept_ms, name, is_trimmed=True, option=option)]
+        loss.warnings.extend(_warnings(lowered, _setting_again(name, before, changes) + option, undo))
         loss.counts.extend(await _counts(client, lowered) if with_counts else ())
     ends_tiering = (changes.get(REMOTE_ENABLE) or "").strip().lower() == "false"
     topic = await cluster.current_topic(name) if ends_tiering else None
-    if topic is not None and (uploaded := await losses.uploaded_records(cluster, topic, f" --as {name}-old")):
+    if topic is not None and (uploaded := await losses.uploaded_records(cluster, topic, f" --as {name}-old{option}")):
         loss.warnings.append(f"Records that are only in the remote store leave the topic. {uploaded}")
         if with_counts:
             loss.counts.extend(await losses.describe_loss(cluster, await losses.only_remote(cluster, topic)))
@@ -128,10 +131,12 @@ def _setting_again(topic: str, before: Mapping[str, str], changes: Changes) -> s
     return shlex.join(["ottla", "topic", "set", topic, *pairs])
 
 
-async def of_brokers(client: Client, broker: BrokerId | None, changes: Changes, *, with_counts: bool = True) -> Loss:
+async def of_brokers(
+    client: Client, broker: BrokerId | None, changes: Changes, *, with_counts: bool = True, option: str = ""
+) -> Loss:
     """Say what a change of a node's configs, or of the cluster's if ``broker`` is None, would delete."""
     try:
-        return await _of_brokers(client, broker, changes, with_counts) if may_delete(changes) else Loss([], [])
+        return await _of_brokers(client, broker, changes, with_counts, option) if may_delete(changes) else Loss([], [])
     except OttlaError as error:
         return _unknown(error)
 
@@ -140,7 +145,9 @@ async def _explicit(client: Client, broker: BrokerId | None) -> dict[str, str]:
     return {each.name: each.value for each in await client.admin.broker_config(broker) if each.source != "default"}
 
 
-async def _of_brokers(client: Client, broker: BrokerId | None, changes: Changes, with_counts: bool) -> Loss:
+async def _of_brokers(
+    client: Client, broker: BrokerId | None, changes: Changes, with_counts: bool, option: str
+) -> Loss:
     before = await _explicit(client, broker)
     after = ({} if broker is None else await _explicit(client, None)) | _changed(before, changes)
     old_ms = new_ms = await losses.default_trash_ms(client.cluster)
@@ -154,28 +161,29 @@ async def _of_brokers(client: Client, broker: BrokerId | None, changes: Changes,
         for it in topics
     )
     if lowered := [each for each in candidates if each.after.deletes_more(each.before)]:
-        loss.warnings.extend(_warnings(lowered, _reverting(broker, before, changes), _ways_back(lowered, new_ms)))
+        revert = _reverting(broker, before, changes, option)
+        loss.warnings.extend(_warnings(lowered, revert, _ways_back(lowered, new_ms, option)))
         loss.counts.extend(await _counts(client, lowered) if with_counts else ())
     elif Retention.of({}, after).deletes_more(Retention.of({}, before)):
         loss.warnings.append("Topics with these defaults keep fewer records. None that you may see has them now.")
     return loss
 
 
-def _reverting(broker: BrokerId | None, before: Mapping[str, str], changes: Changes) -> str:
+def _reverting(broker: BrokerId | None, before: Mapping[str, str], changes: Changes, option: str) -> str:
     node = "" if broker is None else f" --node {broker}"
     words = {
         "set": [f"{key}={before[key]}" for key in changes if key in before],
         "unset": [key for key in changes if key not in before],
     }
-    return " && ".join(f"ottla config {verb}{node} {' '.join(some)}" for verb, some in words.items() if some)
+    return " && ".join(f"ottla config {verb}{node} {' '.join(some)}{option}" for verb, some in words.items() if some)
 
 
-def _ways_back(lowered: Sequence[_Lowered], default_ms: int | None) -> list[str]:
+def _ways_back(lowered: Sequence[_Lowered], default_ms: int | None, option: str) -> list[str]:
     names: dict[int | None, list[str]] = {}
     for each in lowered:
         names.setdefault(losses.trash_ms(default_ms, each.configs), []).append(each.name)
     return [
-        f"{some_of(some)}: {losses.way_back(kept_ms, 'TOPIC' if some[1:] else some[0], is_trimmed=True)}"
+        f"{some_of(some)}: {losses.way_back(kept_ms, 'TOPIC' if some[1:] else some[0], is_trimmed=True, option=option)}"
         for kept_ms, some in names.items()
     ]
 

@@ -13,6 +13,7 @@ from ..cluster.start import CONFIG_FILE, read_config
 from ..options import confirm, is_terminal, without_units
 from ..output import Output, show_rows
 from ..sdk import with_client
+from ..target import SERVERS_OPTION
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
@@ -72,8 +73,8 @@ def _change(
     async def preview(client: "Client") -> Loss:
         await alter_configs(client.cluster, topic=topic, broker=broker, changes=changes, validate_only=True)
         if topic is None:
-            return await of_brokers(client, broker, changes, with_counts=asks or dry_run)
-        return await of_topic(client, topic, changes, with_counts=asks or dry_run)
+            return await of_brokers(client, broker, changes, with_counts=asks or dry_run, option=SERVERS_OPTION.get())
+        return await of_topic(client, topic, changes, with_counts=asks or dry_run, option=SERVERS_OPTION.get())
 
     async def change(client: "Client") -> None:
         if topic is None:

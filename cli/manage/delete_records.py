@@ -14,6 +14,7 @@ from ..options import confirm
 from ..output import Output, show_rows
 from ..records.positions import TimestampPosition, parse_position
 from ..sdk import validating, with_client
+from ..target import SERVERS_OPTION
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
@@ -88,7 +89,8 @@ def confirm_and_trim(servers: str, plan: TrimPlan, *, yes: bool, for_good: bool)
             )
         is_routine = name.endswith(REPARTITION_SUFFIX) or name in INTERNAL_TOPICS
         default_ms = 0 if is_routine else await default_trash_ms(client.cluster)
-        return counts, way_back(trash_ms(default_ms, (await client.cluster.topic(name)).configs), name, is_trimmed=True)
+        kept_ms = trash_ms(default_ms, (await client.cluster.topic(name)).configs)
+        return counts, way_back(kept_ms, name, is_trimmed=True, option=SERVERS_OPTION.get())
 
     if not yes:
         trim(servers, plan, dry_run=True, for_good=for_good)

@@ -16,6 +16,7 @@ from ..incomplete import check_partitions
 from ..options import confirm, without_units
 from ..output import Output, show_document, show_rows, show_table, size_cell
 from ..sdk import validating, with_client
+from ..target import SERVERS_OPTION
 from .configs import COLUMNS as CONFIG_COLUMNS, config_row
 
 if TYPE_CHECKING:
@@ -73,7 +74,8 @@ def remove(servers: str, name: str, *, yes: bool, for_good: bool = False) -> Non
         if for_good and (items := await left_in_trash(client.cluster, name)):
             present = {each.topic_id for each in await client.admin.list_topics(current=True)}
             if any(each.topic_id not in present for each in items):
-                eprint(f"The trash keeps records of an earlier topic {name}. To delete them: ottla topic purge {name}")
+                purge = f"ottla topic purge {name}{SERVERS_OPTION.get()}"
+                eprint(f"The trash keeps records of an earlier topic {name}. To delete them: {purge}")
         if not yes:
             with validating():
                 await client.admin.delete_topic(name, validate_only=True)
@@ -82,7 +84,7 @@ def remove(servers: str, name: str, *, yes: bool, for_good: bool = False) -> Non
         except OttlaError:  # the deletion reports its own error
             return [f"The records and readers of {name} are unknown."], ""
         counts = [] if yes else await deletion_loss(client.cluster, [topic])
-        return counts, "" if for_good else await after_deletion(client.cluster, topic)
+        return counts, "" if for_good else await after_deletion(client.cluster, topic, SERVERS_OPTION.get())
 
     counts, undo = with_client(servers, preview, is_removal=True, needs=[Need("delete", "topic", name)])
     undo = "Its records are deleted for good, also in a remote store." if for_good else undo

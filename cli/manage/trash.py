@@ -18,6 +18,7 @@ from ottla.protocol.trash import TrashItem, UndeleteProgress
 from ..options import confirm
 from ..output import Output, show_rows, size_cell, time_cell
 from ..sdk import with_client
+from ..target import SERVERS_OPTION
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
@@ -48,11 +49,11 @@ async def undelete(client: "Client", topic: str, new_name: str | None, *, trimme
     if not listed.items:  # the listing omits what the user may not see
         await require_all(client.cluster, "this command", [Need("read", "topic", topic)])
     item = chosen(listed, topic, trimmed=trimmed)
-    trimmed, beside = item.reason != "deleted", f"ottla topic undelete {topic} --as {item.name}-old"
+    option = SERVERS_OPTION.get()
+    trimmed, beside = item.reason != "deleted", f"ottla topic undelete {topic} --as {item.name}-old{option}"
     for other in [each for each in listed.items if each is not item and each.records][:3]:
-        command = (
-            f"ottla topic undelete --as NEW{'' if other.reason == 'deleted' else ' --trimmed'} -- {other.topic_id}"
-        )
+        flag = "" if other.reason == "deleted" else " --trimmed"
+        command = f"ottla topic undelete --as NEW{flag}{option} -- {other.topic_id}"
         what = f"up to {counted(other.records, 'record')} of {other.name} ({other.reason}, {time_cell(other.time_ms)})"
         eprint(f"The trash also has {what}: {command}")
     if trimmed and new_name is None:

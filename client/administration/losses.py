@@ -170,14 +170,14 @@ def trash_ms(default_ms: int | None, configs: Mapping[str, str]) -> int | None:
     return int(configs.get(DELETE_DELAY, default_ms)) if default_ms else default_ms
 
 
-def way_back(kept_ms: int | None, name: str, *, is_trimmed: bool) -> str:
-    """Say whether the trash keeps deleted records, and name the command that brings them back."""
+def way_back(kept_ms: int | None, name: str, *, is_trimmed: bool, option: str = "") -> str:
+    """Say whether the trash keeps deleted records, and name the command that brings them back, ending in ``option``."""
     if kept_ms is None:
-        return "Whether the trash keeps the records is unknown. To list it: ottla topic ls --deleted"
+        return f"Whether the trash keeps the records is unknown. To list it: ottla topic ls --deleted{option}"
     if not kept_ms:
         which = ", also in a remote store" if is_trimmed else " from the disks"
         return f"The trash does not keep the records: they are deleted for good{which}."
-    undo = f"ottla topic undelete {name}" + f" --as {name}-old" * is_trimmed
+    undo = f"ottla topic undelete {name}" + f" --as {name}-old" * is_trimmed + option
     return f"The trash keeps the records for {show_duration(kept_ms / 1000)}, if the disks have room. To undo: {undo}"
 
 
@@ -189,13 +189,14 @@ async def left_in_trash(cluster: Cluster, name: str = "") -> list[TrashItem]:
     return []
 
 
-async def after_deletion(cluster: Cluster, topic: TopicMetadata) -> str:
+async def after_deletion(cluster: Cluster, topic: TopicMetadata, option: str = "") -> str:
     """Say what becomes of the records of a topic that is deleted, and how to undo that."""
     if UndeleteMark.of(topic.configs) is not None:
-        return "This gives up its undelete. The trash keeps the original until it expires: ottla topic ls --deleted"
+        listing = f"ottla topic ls --deleted{option}"
+        return f"This gives up its undelete. The trash keeps the original until it expires: {listing}"
     kept_ms = trash_ms(await default_trash_ms(cluster), topic.configs)
-    uploaded = "" if kept_ms else await uploaded_records(cluster, topic)
-    return f"{way_back(kept_ms, topic.name, is_trimmed=False)}\n{uploaded}".rstrip()
+    uploaded = "" if kept_ms else await uploaded_records(cluster, topic, option)
+    return f"{way_back(kept_ms, topic.name, is_trimmed=False, option=option)}\n{uploaded}".rstrip()
 
 
 async def uploaded_records(cluster: Cluster, topic: TopicMetadata, option: str = "") -> str:

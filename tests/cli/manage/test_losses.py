@@ -127,6 +127,23 @@ def test_the_undo_of_a_seek_warns_of_records_that_were_deleted_since(client):
     assert "deleted in sought-0, so the group misses up to 2 records" in asked
 
 
+@pytest.mark.parametrize(
+    "line",
+    [
+        "topic rm t",
+        "topic trim t --to 2",
+        "topic set t retention.ms=1d",
+        "config set log.retention.ms=1d trash.retention.ms=2d",
+    ],
+)
+def test_the_printed_way_back_names_the_servers_of_the_command_line(client, running, line):
+    option = f" --servers {running.servers[0]}"
+    commands = re.findall(r"ottla [^&\n]*[^&\s]", ottla(line + option, "n", code=1))
+    assert commands
+    assert all(each.endswith(option) for each in commands), commands
+    assert "--servers" not in ottla(line, "n", code=1)
+
+
 def test_the_question_names_a_full_disk(client, monkeypatch):
     monkeypatch.setattr(keeper, "FULL_PERCENT", 0)
     assert "n1 is nearly full" in ottla("topic rm t", "n", code=1)
