@@ -121,7 +121,9 @@ groups:
       - alert: OttlaTransactionStuck
         expr: ottla_transactions_oldest_seconds > 960
       - alert: OttlaLagGrows
-        expr: kafka_consumergroup_lag_sum > 10000 and deriv(kafka_consumergroup_lag_sum[30m]) > 0
+        expr: >-
+          max by (consumergroup, topic)
+          (kafka_consumergroup_lag_sum > 10000 and deriv(kafka_consumergroup_lag_sum[30m]) > 0)
         for: 30m
       - alert: OttlaGroupBehind
         expr: max by (consumergroup, topic) (ottla_group_lag_seconds) > 3600

@@ -46,6 +46,12 @@ def test_each_alert_has_a_remedy() -> None:
     assert [rule["alert"] for rule in rules()] == re.findall(r"^\| `(Ottla\w+)` \| ", PAGE, re.MULTILINE)
 
 
+def test_an_alert_about_a_group_fires_once_although_two_pages_have_its_series() -> None:
+    for rule in rules():
+        if any(name.startswith(("kafka_consumergroup_", "ottla_group_lag")) for name in metrics_in(rule["expr"])):
+            assert rule["expr"].startswith("max by (consumergroup, topic)"), rule["alert"]
+
+
 def test_nodes_and_workers_have_the_metrics_of_all_rules(tmp_path: Path) -> None:
     with cluster(remote_storage_url=str(tmp_path)) as servers:
         with ottla.connect(servers.servers) as client, client.producer() as producer:
