@@ -101,7 +101,10 @@ def seek(
         needs=to_consume(topics if isinstance(target, str) else [topic for topic, _ in target], name),
     )
     if all(change.before is None for change in plan) and not _exists(servers, name):
-        eprint(f"Warning: there is no group {name}, so this creates it. To list the groups: ottla group ls")
+        eprint(
+            f"Warning: there is no group {name}, so this creates it as a consumer group, not as a queue. "
+            "To list the groups: ottla group ls"
+        )
     if not dry_run:
         confirm(f"Change the offsets of {name} for {counted(len(plan), 'partition')}?{_effect(plan)}", yes)
         exact = {(change.topic, change.partition): change.after for change in plan}

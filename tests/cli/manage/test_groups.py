@@ -191,7 +191,8 @@ def timeless(document):
 
 
 def test_a_seek_says_that_it_creates_a_mistyped_group(shell: Shell) -> None:
-    assert "there is no group biling, so this creates it" in shell("group seek biling --to start -t orders -y")[2]
+    warning = "there is no group biling, so this creates it as a consumer group, not as a queue"
+    assert warning in shell("group seek biling --to start -t orders -y")[2]
     assert "creates" not in shell("group seek biling --to end -t orders -y")[2]
 
 
