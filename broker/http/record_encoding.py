@@ -1,6 +1,6 @@
 """Adapts the records of requests to their topic: encodes JSON by its schema, and checks the partitions of keys."""
 
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import NamedTuple
 from weakref import WeakKeyDictionary, proxy
 
@@ -18,6 +18,10 @@ from .record_json import Data, Outgoing, Posted, SchemaReference, kind_of
 RAW_HINT = 'To store bytes unchanged, send them as {"type": "BINARY", "data": BASE64}.'
 CRC32_HINT = 'To keep it, add "partitioner": "crc32" to the records; "murmur2" omits this warning.'
 BY_CRC32 = "The partition was chosen by CRC-32, as librdkafka has done for the topic's other keys."
+NOT_SAMPLED = (
+    "The partition was chosen by murmur2, since a sample of the topic's keys needs the permission read. "
+    'If librdkafka writes these keys too, send "partitioner": "crc32".'
+)
 
 _formats: WeakKeyDictionary[Client, TopicFormats] = WeakKeyDictionary()
 
@@ -43,7 +47,7 @@ async def encode_records(client: Client, topic: str, posted: Sequence[Posted]) -
     is_sampled = not {None, "sampled"}.isdisjoint(by_key.values())
     placement = await formats_of(client).placement(topic) if is_sampled else KeyPlacement()
     count = len((await client.cluster.topic(topic, auto_create=True)).partitions) if "crc32" in by_key.values() else 0
-    warnings = {"schema": of_schema}
+    warnings = {"schema": of_schema, "sampled": _without_sample(placement, by_key.values())}
     for at, partitioner in by_key.items() if count or placement.crc32_keys else ():
         key = records[at].key or b""
         if partitioner == "crc32":
@@ -54,6 +58,10 @@ async def encode_records(client: Client, topic: str, posted: Sequence[Posted]) -
             elif "keys" not in warnings:
                 warnings["keys"] = f"{placement.warning(topic, key)} {CRC32_HINT}"
     return Encoded(records, " ".join(filter(None, warnings.values())))
+
+
+def _without_sample(placement: KeyPlacement, partitioners: Iterable[str | None]) -> str:
+    return NOT_SAMPLED if placement.is_unreadable and placement.partitions > 1 and "sampled" in partitioners else ""
 
 
 async def encode_by_schema(client: Client, topic: str, posted: Sequence[Posted]) -> Encoded:

@@ -18,11 +18,13 @@ class KeyPlacement(NamedTuple):
     """What a sample says about a topic of so many ``partitions``.
 
     ``crc32_keys`` has the CRC-32 of each sampled key that is in its partition by CRC-32, and not in that by murmur2.
+    ``is_unreadable`` means that there is no sample, because the user may not read the topic.
     """
 
     partitions: int = 1
     follows_crc32: bool = False
     crc32_keys: frozenset[int] = frozenset()
+    is_unreadable: bool = False
 
     def other_partition(self, key: bytes | None) -> int | None:
         """Return the partition that the topic's records imply for a key, if murmur2 chooses another one."""

@@ -332,7 +332,8 @@ class TopicFormats:
         sample, readable = _Sample(), topic if is_readable else None
         await self._sample(readable, sample, LATEST)
         if topic is not None and not (sample.has_failed and sample.is_empty):
-            cached.placement = placement_of(sample.keys, len(topic.partitions) or 1)
+            placement = placement_of(sample.keys, len(topic.partitions) or 1)
+            cached.placement = placement._replace(is_unreadable=not is_readable)
         is_new = readable is topic and not sample.keys and not sample.has_failed
         cached.placement_until_s = self._cluster.clock.monotonic() + (FRESH_S if is_new else PLAIN_SAMPLE_S)
         return sample, readable

@@ -86,3 +86,13 @@ def test_a_user_who_may_only_write_encodes_by_the_subject_and_is_refused_nothing
 
     [refusal] = wait_until(refusals)
     assert "cluster" in refusal
+
+
+def test_a_user_who_may_only_write_is_told_that_keys_cannot_be_sampled(shared: Shared) -> None:
+    shared.add_user("sender")
+    assert shared.command("admin", "topic create a.keyed -p 3")[0] == 0
+    assert shared.command("admin", "acl grant sender write topic:a.keyed")[0] == 0
+    record = {"key": {"type": "STRING", "data": "ann"}, "value": {"data": 1}}
+    for user, partitioner, warns in (("sender", "sampled", True), ("sender", None, False), ("a", "sampled", False)):
+        status, body = call(shared, user, "/v1/topics/a.keyed/records", record | {"partitioner": partitioner})
+        assert (status, "needs the permission read" in body) == (200, warns)
