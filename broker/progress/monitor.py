@@ -28,6 +28,7 @@ from ottla.raft.metadata.image import MetadataImage
 
 from ..coordinator.group.coordinator import GroupCoordinator
 from ..coordinator.group.group_table import GroupTable
+from ..coordinator.group.member_changes import MemberChange
 from ..coordinator.share.interface import Persister
 from ..errors import ApiError
 from ..peers.controller_channel import LinkLost
@@ -42,6 +43,7 @@ from ..peers.coordinator_messages import (
 )
 from ..replication.replica_manager import ReplicaManager
 from .backlog import Backlogs
+from .crash_loops import CrashLoops
 from .positions import Position, Reader, reader_of
 from .tracker import GroupTracker
 
@@ -109,10 +111,14 @@ class ProgressMonitor:
         self._clock = clock
         self.on_measured: Callable[[Mapping[str, MeasuredGroup]], Awaitable[None]] = lambda _: asyncio.sleep(0)
         self._trackers: dict[str, GroupTracker] = {}
+        self._crash_loops = CrashLoops()
         self._last = _Measurement({}, frozenset(), 0)
         self._began_s = -float("inf")  # the last attempt
         self._until_s = -float("inf")  # the last measurement is shown until then
         self._measuring: asyncio.Task[None] | None = None
+
+    def note_member(self, change: MemberChange) -> None:
+        self._crash_loops.note(change, self._clock.now_ms())
 
     # --- when it is measured -----------------------------------------------------------------------------------------
 
@@ -153,6 +159,7 @@ class ProgressMonitor:
 
     async def _renew(self) -> None:
         try:
+            self._crash_loops.expire(self._clock.now_ms())
             self._last = await self._measure_all()
             took_s = self._clock.monotonic() - self._began_s
             self._until_s = self._clock.monotonic() + self._period_s + took_s + LATE_S
@@ -262,7 +269,8 @@ class ProgressMonitor:
         return _Measurement(groups, frozenset(tables.keys() - incomplete), offsets + len(groups))
 
     async def _reader(self, table: GroupTable, group_id: str) -> Reader:
-        for number, reader in enumerate(reader_of(table, group_id, self._image().topic_names.get), 1):
+        steps = reader_of(table, group_id, self._image().topic_names.get, self._crash_loops.of(group_id))
+        for number, reader in enumerate(steps, 1):
             if reader is not None:
                 return reader
             if not number % STEPS_AT_ONCE:

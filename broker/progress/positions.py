@@ -1,6 +1,6 @@
 """Reads from a coordinator's state which partitions a group reads, its position in each, and who has them. No I/O."""
 
-from collections.abc import Callable, Iterator, Mapping, Set
+from collections.abc import Callable, Iterable, Iterator, Mapping, Set
 from contextlib import suppress
 from types import MappingProxyType
 from typing import NamedTuple
@@ -49,6 +49,13 @@ class Position(NamedTuple):
     made_ms: int = 0
 
 
+class CrashLoop(NamedTuple):
+    """Consumers of these topics have kept restarting since this time."""
+
+    topics: tuple[str, ...]
+    since_ms: int
+
+
 class Reader(NamedTuple):
     """A group with its positions. If it ``subscribes``, it reads only through members; others assign themselves."""
 
@@ -62,9 +69,12 @@ class Reader(NamedTuple):
     left_ms: int = 0  # when its last member left
     offsets_expire_ms: Mapping[str, int] = MappingProxyType({})  # by topic, if it has no members
     has_moved: Callable[[Position], bool] = lambda position: False  # since the positions were read
+    crashing_ms: Mapping[str, int] = MappingProxyType({})  # by topic without any commit, when a crash loop began
 
 
-def reader_of(table: GroupTable, group_id: str, name_of: TopicName) -> Iterator[Reader | None]:
+def reader_of(
+    table: GroupTable, group_id: str, name_of: TopicName, loop: CrashLoop | None = None
+) -> Iterator[Reader | None]:
     """Yield None after each short step, and then the group. The table may change between the steps.
 
     A group that subscribes reads all partitions of its topics. So those without a commit count even while nobody has
@@ -81,13 +91,13 @@ def reader_of(table: GroupTable, group_id: str, name_of: TopicName) -> Iterator[
         owners.update(((topic, number), owner) for number in numbers)
         yield None
     subscribes = group is not None and (not isinstance(group, ClassicGroup) or group.protocol_type == CONSUMERS)
-    committed, numbers_of = {}, dict[str, set[int]]()
+    committed: dict[TopicPartitionKey, CommittedOffset] = {}
     for key, value in stored.items():
         if value.offset >= 0 and is_of_current_topic(key, value, table.find_topic):
             committed[key] = value
         yield None
-    for topic, number in (*committed, *owners):
-        numbers_of.setdefault(topic, set()).add(number)
+    crashing_ms = _before_first_commit(loop, committed)
+    numbers_of = _by_topic(crashing_ms, (*committed, *owners))
     positions = []
     for topic in sorted(numbers_of):
         topic_id, count = table.find_topic(topic) or (TopicId(""), 0)
@@ -102,7 +112,21 @@ def reader_of(table: GroupTable, group_id: str, name_of: TopicName) -> Iterator[
         return now is not None and now.offset > (position.offset or 0)
 
     reader = Reader(group_id, _kind(table, group_id, numbers_of), members, subscribes, positions, has_moved=has_moved)
+    reader = reader._replace(crashing_ms=crashing_ms)
     yield _with_subscription(table, reader, numbers_of.keys()) if members else _with_expiry(table, reader, committed)
+
+
+def _by_topic(topics: Iterable[str], partitions: Iterable[TopicPartitionKey]) -> dict[str, set[int]]:
+    numbers_of = {topic: set[int]() for topic in topics}
+    for topic, number in partitions:
+        numbers_of.setdefault(topic, set()).add(number)
+    return numbers_of
+
+
+def _before_first_commit(loop: CrashLoop | None, committed: Iterable[TopicPartitionKey]) -> dict[str, int]:
+    if loop is None:
+        return {}
+    return dict.fromkeys(set(loop.topics) - {topic for topic, _ in committed}, loop.since_ms)
 
 
 def _with_subscription(table: GroupTable, reader: Reader, topics: Set[str]) -> Reader:

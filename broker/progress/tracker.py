@@ -133,10 +133,9 @@ class GroupTracker:
                 lag = _lag(position, backlog, before.get(key))
                 track = tracks[key] = _advance(before.get(key), reader, position, backlog, lag, now_s, now_ms)
                 _note_members(track, reader, position, busy_ms.get(track.member, 0), now_ms, is_new=key not in before)
-                if _may_be_at_end(position, backlog, track) and lag.unread:
-                    status: Status = "behind" if is_late else "uncommitted"
-                else:
-                    status = _status(reader, position, backlog, lag, track, now_ms)
+                track.waiting_ms = reader.crashing_ms.get(position.topic, track.waiting_ms)
+                status = _before_commit(reader, position, backlog, track, is_late=is_late) if lag.unread else None
+                status = status or _status(reader, position, backlog, lag, track, now_ms)
                 track.is_stuck = status == "stuck" or (track.is_stuck and status in STALLED)
                 yield _progress(reader, position, backlog, lag, track, status, now_s, now_ms)
         self._tracks = tracks
@@ -291,6 +290,17 @@ def _progress(
         first=backlog.first if backlog.first < backlog.end else None,
         end=backlog.end,
     )
+
+
+def _before_commit(
+    reader: Reader, position: Position, backlog: Backlog, track: _Track, *, is_late: bool
+) -> Status | None:
+    """Return the status of a partition with unread records, if the lack of a commit decides it."""
+    if position.topic in reader.crashing_ms:
+        return "stuck"
+    if _may_be_at_end(position, backlog, track):
+        return "behind" if is_late else "uncommitted"
+    return None
 
 
 def _status(reader: Reader, position: Position, backlog: Backlog, lag: _Lag, track: _Track, now_ms: int) -> Status:

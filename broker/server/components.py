@@ -28,6 +28,7 @@ from ottla.wire.stream import WebSocketStream
 
 from ..api.backups import StoreHandler
 from ..api.security.audited_changes import automatic_change
+from ..coordinator.group.member_changes import MemberChange
 from ..health.disk_work import DiskWork
 from ..health.monitor import HealthMonitor
 from ..health.stale_metadata import handle_probe
@@ -231,7 +232,13 @@ class Components(QuorumComponents):
         self.history.readers = partial(history_samples, self.progress)
         self.progress.on_measured = ProgressEvents(self.timeline, self.manager.clock).note
         self.manager.on_refused = RefusalEvents(self.timeline, self._environment.clock).note
-        self.groups.on_member_change = RebalanceEvents(self.timeline, self._environment.clock).note
+        rebalances = RebalanceEvents(self.timeline, self._environment.clock)
+
+        def note_member(change: MemberChange) -> None:
+            rebalances.note(change)
+            self.progress.note_member(change)
+
+        self.groups.on_member_change = note_member
 
     def _surroundings(self, cluster_id: str) -> "NodeContext":
         from ..http.rest.cluster_metrics import ClusterMetrics

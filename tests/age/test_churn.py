@@ -39,6 +39,7 @@ BOUNDED = {
     "the next snapshot of the metadata": "WriteAheadLog.*",
     "the number of partitions": "DirectoryCheckpoints.*",
     "the limit of removed groups that can be undone": "SavedOffset*",
+    "the duration of a crash loop": "CrashLoops.* _Restarts",
     "a timer's duration": "Timers.* TimerHandle Context",
     "the eviction of fetch sessions": "FetchSession* SessionPartition *._fetch_sessions",
     "the deletion of directories": "Stray *._strays *._due_s PosixPath",

@@ -1,15 +1,22 @@
 """Notes which members join and leave the groups of a shard, for the timeline of rebalances. No I/O."""
 
 from collections.abc import Callable, Iterable, Mapping
+from contextlib import suppress
 from typing import Any, NamedTuple
 
-from .classic_state import ClassicGroup
+from ottla.protocol.subscriptions import decode_subscription_by_topic
+
+from .classic_state import CONSUMERS, ClassicGroup
+from .consumer_state import ConsumerGroupState
 from .group_table import AnyGroup
 from .records import GroupKey, GroupRecord, MemberKey
 
 
 class MemberChange(NamedTuple):
-    """A member that has "joined", "left" or "timed out". ``members`` is the size of its group afterwards."""
+    """A member that has "joined", "left" or "timed out". ``members`` is the size of its group afterwards.
+
+    ``topics`` are those that a joining consumer subscribes to by name.
+    """
 
     group_id: str
     member_id: str
@@ -17,12 +24,23 @@ class MemberChange(NamedTuple):
     host: str
     what: str
     members: int
+    topics: tuple[str, ...] = ()
 
 
 def _client(group: AnyGroup, member_id: str) -> tuple[str, str]:
     member: Any = group.members[member_id]
     about = member if isinstance(group, ClassicGroup) else member.subscription
     return about.client_id, about.client_host
+
+
+def _topics(group: AnyGroup, member_id: str) -> tuple[str, ...]:
+    if isinstance(group, ConsumerGroupState):
+        return tuple(group.members[member_id].subscription.topics)
+    if isinstance(group, ClassicGroup) and group.protocol_type == CONSUMERS:
+        for protocol in group.members[member_id].protocols[:1]:
+            with suppress(ValueError):  # a member may send any bytes
+                return tuple(decode_subscription_by_topic(bytes(protocol.metadata))[0].topics)
+    return ()
 
 
 class MemberChanges:
@@ -66,7 +84,8 @@ class MemberChanges:
             if group is not None and member_id in group.members:
                 is_new, known[member_id] = member_id not in known, _client(group, member_id)
                 if is_new:
-                    self.report(MemberChange(group_id, member_id, *known[member_id], "joined", size))
+                    topics = _topics(group, member_id)
+                    self.report(MemberChange(group_id, member_id, *known[member_id], "joined", size, topics))
             elif member_id in known:
                 what = "timed out" if is_timeout else "left"
                 self.report(MemberChange(group_id, member_id, *known.pop(member_id), what, size))
