@@ -14,6 +14,7 @@ from ottla.client.errors import NotAuthorized
 from ottla.client.testing import cluster
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import REASON_LOST
+from tests.helpers.polling import wait_until
 
 pytestmark = pytest.mark.slow
 
@@ -131,3 +132,21 @@ def test_of_two_dead_letters_of_a_job_the_one_with_the_reason_is_shown():
     twice = [letter(1, "no address", 0), letter(1, REASON_LOST, 1)]
     assert dead_letters.newest_of_each_job(twice) == twice[:1]
     assert dead_letters.newest_of_each_job([*twice, letter(2, REASON_LOST, 2)]) == [letter(2, REASON_LOST, 2)]
+
+
+def test_a_retry_in_a_compacted_topic_warns_that_jobs_may_be_gone(capsys):
+    async def kill_job():
+        async with connect(servers) as client, client.producer() as producer:
+            await client.admin.create_topic("mails", 1, config={"cleanup.policy": "compact"})
+            await producer.send("mails", b"a", key=b"ann")
+            async with client.queue("mails", group="senders") as queue:
+                await (await queue.take()).reject("no address")
+
+    def printed(*options):
+        assert run(["queue", "dead", "mails", "-g", "senders", "--servers", servers.servers[0], *options]) in (0, 3)
+        return capsys.readouterr()
+
+    with cluster(1) as servers:
+        asyncio.run(kill_job())
+        wait_until(lambda: "no address" in printed("-o", "json").out)
+        assert "Warning: mails is compacted" in printed("--retry", "-y").err
