@@ -27,6 +27,7 @@ from typing import Any, BinaryIO, NamedTuple
 from ottla.common.clock import Clock
 from ottla.common.system import IS_LINUX
 from ottla.common.text_files import MAGIC_BYTES, binary_format, binary_refusal
+from ottla.common.zstd import zstd
 
 from .positions import FilePositions, StoredPosition
 from .text import CHUNK_BYTES, Unreadable
@@ -42,8 +43,13 @@ TIMESTAMP_S = 2.0
 """The coarsest resolution of modification times. For this long after a change, another may leave the time as it is."""
 LARGE_DIRECTORY_BYTES = 64 << 10
 FS_IOC_GETVERSION = 0x80087601
-COMPRESSIONS: dict[str, Callable[[BinaryIO], Any]] = {"gzip": gzip.open, "bzip2": bz2.open, "xz": lzma.open}
-COMPRESSED = re.compile(r"\.(?:gz|bz2|xz)$")
+COMPRESSIONS: dict[str, Callable[[BinaryIO], Any]] = {
+    "gzip": gzip.open,
+    "bzip2": bz2.open,
+    "xz": lzma.open,
+    "zstd": zstd.open,
+}
+COMPRESSED = re.compile(r"\.(?:gz|bz2|xz|zst)$")
 NUMBER = r"[._-]\d[\d._T:-]*"
 ROTATED = re.compile(rf"(.+?)(?:{NUMBER})?(?:\.old)?(?:{COMPRESSED.pattern})?", re.DOTALL)
 NUMBERED = re.compile(rf"(.+?){NUMBER}(\.[A-Za-z]\w*)", re.DOTALL)
@@ -144,7 +150,7 @@ def content_of(file: BinaryIO) -> Iterator[BinaryIO]:
         try:
             with COMPRESSIONS[name](file) as packed:
                 shutil.copyfileobj(packed, plain)
-        except (EOFError, zlib.error, lzma.LZMAError, OSError) as error:
+        except (EOFError, zlib.error, lzma.LZMAError, zstd.ZstdError, OSError) as error:
             if getattr(error, "errno", None):  # a fault of the disk, not of the data
                 raise
             raise Unreadable(f"its {name} data is incomplete or damaged: {error}") from error

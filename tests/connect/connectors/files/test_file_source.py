@@ -22,6 +22,7 @@ from typing import Any
 import pytest
 
 from ottla.client import ConfigError
+from ottla.common.zstd import zstd
 from ottla.connect import Waiting
 from ottla.connect.connectors.files import source as source_module, text as text_module
 from ottla.connect.tasks.encoding import position_value, unit_key
@@ -451,7 +452,8 @@ async def test_json_numbers_may_have_any_size_and_keys_are_not_rounded(tmp_path:
 
 @pytest.mark.parametrize("pattern", ["*.log", "app.log*"])
 @pytest.mark.parametrize(
-    ("suffix", "pack"), [("xz", lzma.compress), ("bz2", bz2.compress), ("old", bytes), ("bak", bytes)]
+    ("suffix", "pack"),
+    [("xz", lzma.compress), ("bz2", bz2.compress), ("zst", zstd.compress), ("old", bytes), ("bak", bytes)],
 )
 async def test_copies_with_other_suffixes_are_continued(suffix, pack, pattern, tmp_path, caplog):
     path, new = tmp_path / "app.log", Restarts(tmp_path, pattern)
@@ -463,9 +465,9 @@ async def test_copies_with_other_suffixes_are_continued(suffix, pack, pattern, t
     assert not caplog.records
 
 
-@pytest.mark.parametrize(("name", "pack"), [("xz", lzma.compress), ("bzip2", bz2.compress)])
+@pytest.mark.parametrize(("name", "pack"), [("xz", lzma.compress), ("bzip2", bz2.compress), ("zstd", zstd.compress)])
 async def test_damaged_compressed_files_are_refused(name, pack, tmp_path, caplog):
-    (tmp_path / "cut").write_bytes(pack(b"1\n")[:-8])
+    (tmp_path / "cut").write_bytes(pack(b"1\n2\n3\n")[:-8])
     (tmp_path / "damaged").write_bytes(pack(b"1\n")[:12] + b"\xff" * 100)
     assert await read_source(source(tmp_path)) == []
     assert caplog.text.count(f"its {name} data is incomplete or damaged") == 2
