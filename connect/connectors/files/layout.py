@@ -3,6 +3,7 @@
 import csv
 import re
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from itertools import chain, islice
 from typing import NamedTuple
 
@@ -174,11 +175,14 @@ def _check_header(header: SampleRow, rows: list[SampleRow], skipped: int) -> Non
 def _rows(lines: list[str], separator: str, trim: bool) -> list[SampleRow]:
     """Return the complete rows of the sample, without empty lines."""
     reader = csv.reader(chain(lines, (END,)), delimiter=separator, skipinitialspace=trim)
-    found = []
+    found, begin = [], 0
     try:
         for cells in reader:
             if cells and not cells[-1].endswith(END):
+                with suppress(csv.Error):  # the separator may be the wrong one
+                    _restore_quotes(cells, "".join(lines[begin : reader.line_num]), separator, trim)
                 found.append(SampleRow(reader.line_num, [cell.strip() for cell in cells]))
+            begin = reader.line_num
     except csv.Error:  # the row becomes a dead letter, and shows that there is data
         found.append(SampleRow(reader.line_num, [""]))
     return found
@@ -200,13 +204,41 @@ class OpenQuote(csv.Error):
 
 
 def csv_rows(lines: Iterable[str], separator: str, trim: bool = False) -> Iterator[list[str]]:
-    """Yield the rows of a table. Raises OpenQuote, and csv.Error for a cell that is longer than a record can be.
+    """Yield the rows of a table. Raises OpenQuote, and csv.Error for a cell that is ambiguous or too long."""
+    row: list[str] = []  # the lines of the current row
 
-    Text after a closing quote belongs to the cell, as in ``"5" screen``.
-    """
-    for cells in csv.reader(chain(lines, (END,)), delimiter=separator, skipinitialspace=trim):
-        if cells and cells[-1].endswith(END):
-            if cells != [END]:
-                raise OpenQuote("a quote has no end")
+    def recorded() -> Iterator[str]:
+        for line in chain(lines, (END,)):
+            row.append(line)
+            yield line
+
+    rest = recorded()
+    reader = csv.reader(rest, delimiter=separator, skipinitialspace=trim, strict=True)
+    while True:
+        try:
+            for cells in reader:
+                if cells == [END]:
+                    return
+                row.clear()
+                yield cells
             return
+        except csv.Error:  # the lenient reader finds the end of the row, and drops quotes
+            cells = next(csv.reader(chain(row.copy(), rest), delimiter=separator, skipinitialspace=trim))
+        if cells[-1].endswith(END):
+            raise OpenQuote("a quote has no end")
+        _restore_quotes(cells, "".join(row), separator, trim)
+        row.clear()
         yield cells
+
+
+def _restore_quotes(cells: list[str], row: str, separator: str, trim: bool) -> None:
+    """Put back the quotes of cells with text after the closing one, such as ``"5" screen``. ``row`` is their text.
+
+    Raises csv.Error if such quotes enclose a separator or a line end, since the end of the cell is unknown then.
+    """
+    pattern = re.compile(rf'{" *" if trim else ""}("(?:[^"]|"")*+")?([^{re.escape(separator)}\r\n]*).?')
+    for index, cell in zip(range(len(cells)), pattern.finditer(row), strict=False):
+        if cell[1] and cell[2].strip():
+            if not {separator, "\r", "\n"}.isdisjoint(cell[1]):
+                raise csv.Error("text follows a quoted separator or line end")
+            cells[index] = cell[1] + cell[2]

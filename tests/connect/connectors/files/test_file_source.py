@@ -116,10 +116,23 @@ async def test_a_row_with_too_many_cells_is_a_dead_letter(tmp_path: Path) -> Non
 async def test_no_quote_hides_the_rows_behind_it(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     (tmp_path / "a.csv").write_text('a,b\n1,"5" screen\n2,"open\n3,x\n')
     found = [value for _, _, value in await read_source(source(tmp_path))]
-    rest = [b'{"a":1,"b":"5 screen"}', b'{"a":3,"b":"x"}']
+    rest = [rb'{"a":1,"b":"\"5\" screen"}', b'{"a":3,"b":"x"}']
     assert found == [rest[0], b"a.csv: the row cannot be read: a quote has no end", rest[1]]
     monkeypatch.setattr(text_module, "QUIET_S", 1_000.0)  # the rest of the quote may still come
     assert [value for _, _, value in await read_source(source(tmp_path))] == rest[:1]
+
+
+@pytest.mark.parametrize("separator", ["\t", ","])
+async def test_quotes_that_do_not_enclose_a_cell_are_kept(separator: str, tmp_path: Path) -> None:
+    text = 'a|"b" c\n"5" screen|"two\n""lines"""\n"x"|"7" or "8"\ny|"open\nz|"9" disk\n'
+    (tmp_path / "a.tsv").write_text(text.replace("|", separator))
+    found = [value if topic == "dead" else json.loads(value) for topic, _, value in await read_source(source(tmp_path))]
+    assert found == [
+        {"a": '"5" screen', '"b" c': 'two\n"lines"'},
+        {"a": "x", '"b" c': '"7" or "8"'},
+        b"a.tsv: the row cannot be read: text follows a quoted separator or line end",
+        {"a": "z", '"b" c': '"9" disk'},
+    ]
 
 
 async def test_long_cells_are_read_and_endless_ones_are_dead_letters(tmp_path: Path) -> None:
@@ -203,6 +216,7 @@ def age(path, seconds):
         ("id,name\n1,Anna,\n2,Tom,\n", {}, [{"id": "1", "name": "Anna"}, {"id": "2", "name": "Tom"}]),
         ("a,b,c\n1,x\n2,y\n", {}, [{"a": "1", "b": "x", "c": ""}, {"a": "2", "b": "y", "c": ""}]),
         ('id, name\n1 , "Bob, Jr."\n,\n', {"trim": True}, [{"id": "1", "name": "Bob, Jr."}]),
+        ('id,name\n1, "Bob, Jr." \n', {"trim": True}, [{"id": "1", "name": "Bob, Jr."}]),
         ("a,b\n,\n", {}, [{"a": "", "b": ""}]),
         ("note\na;b\n", {"separator": ","}, [{"note": "a;b"}]),
         ("1;Anna\n", {"columns": "id, name"}, [{"id": "1", "name": "Anna"}]),
