@@ -1,7 +1,8 @@
 """Finds files, and recognizes them after they were renamed, copied, compressed, truncated or replaced.
 
 Each inode is a source partition (*unit*). Its position has digests of the bytes that were read, so reading can resume
-in a file with equal content. A *rotation* is a moved or copied log file, such as ``app.log.1``.
+in a file with equal content. A *rotation* is a moved or copied log file, such as ``app.log.1``. It lies beside its log,
+or in the log's *olddir*, as logrotate calls it: a subdirectory in which the log's former content was found.
 """
 
 import bz2
@@ -18,7 +19,7 @@ import zlib
 from collections.abc import Callable, Container, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cache
-from glob import glob, has_magic
+from glob import escape, glob, has_magic
 from itertools import chain
 from pathlib import Path
 from stat import S_ISREG
@@ -220,13 +221,15 @@ def _is_in_place(position: StoredPosition) -> bool:
     return is_unchanged or _has(position["path"], FileOffset.of(position), 0)
 
 
-def _has_copy(position: StoredPosition) -> bool:
-    """Return whether a rotation of a position's file exists that begins with the content that was read."""
-    files = _listed(os.path.dirname(position["path"]))
-    copies = sorted(
-        (name for name in files if position["path"] in _origins(name)), key=lambda name: -files[name].st_mtime_ns
-    )
+def _has_copy_in(directory: str, position: StoredPosition) -> bool:
+    """Return whether a directory has a rotation of a position's file that begins with the content that was read."""
+    files, log = _listed(directory), _moved(position["path"], directory)
+    copies = sorted((name for name in files if log in _origins(name)), key=lambda name: -files[name].st_mtime_ns)
     return any(_has(name, FileOffset.of(position)) for name in copies)
+
+
+def _moved(path: str, directory: str) -> str:
+    return os.path.join(directory, os.path.basename(path))
 
 
 class PendingFile(Exception):
@@ -275,8 +278,15 @@ class FileFinder:
         self._reading: set[str] = set()  # the units whose last position the task may not have yet
         self._compared: dict[str, object] = {}  # unrelated files: their size and time, and what they were compared with
         self._generations: dict[str, str] = {}  # the original names of rotations such as app.1.log
-        self._checked: dict[str, int] = {}  # by name, the time of the position that ``lost`` has checked
+        self._checked: dict[str, object] = {}  # by name, the time of the position that ``lost`` has checked
+        self._searched: dict[str, object] = {}  # by name, the state for which ``find_olddir`` has searched
+        self._olddirs: dict[str, str] = {}  # by the name of the log
         self._lock = threading.Lock()
+
+    def restore(self, position: StoredPosition) -> None:
+        self.positions.restore(position)
+        if "olddir" in position:
+            self._olddirs[position["path"]] = position["olddir"]
 
     def note(self, unit: str, position: StoredPosition | None = None, *, is_reading: bool) -> None:
         with self._lock:
@@ -299,8 +309,9 @@ class FileFinder:
         self._paths = {unit: path for unit, (path, _) in found.items()}
         self._units = {path: unit for unit, path in self._paths.items()}
         self.positions.mark_present(self._paths.keys(), now_s)
-        for path in self._checked.copy().keys() - self._units.keys():
-            del self._checked[path]
+        for by_name in (self._checked, self._searched):
+            for path in by_name.copy().keys() - self._units.keys():
+                del by_name[path]
         self._has_scanned = True
         return {unit: version for unit, (_, version) in found.items()}
 
@@ -335,14 +346,15 @@ class FileFinder:
         generations = {}
         unmatched: set[str] = set()
         displaced = cache(lambda name: [position for position in by_name(name) if not _is_in_place(position)])
-        for directory in self._directories(patterns):
+        for directory in {*self._directories(patterns), *self._olddirs.copy().values()}:
             for path, stat in sorted(_listed(directory, self._matched).items(), key=lambda item: item[1].st_mtime_ns):
                 unmatched.add(path)
                 form = os.path.join(directory, re.sub(r"\d+", "0", COMPRESSED.sub("", os.path.basename(path))))
-                origins = set(filter(by_name, _origins(path)))
+                home = self._beside_log(path)
+                origins = set(filter(by_name, _origins(home)))
                 related = [position for name in origins for position in by_name(name)]
                 if self._is_rotation(path, stat, related, list(chain.from_iterable(map(displaced, origins)))):
-                    if len(origins) == 1 and unrotated(path) not in origins:
+                    if len(origins) == 1 and unrotated(home) not in origins:
                         series[form] = generations[path] = origins.pop()
                     yield path, stat
                 elif series.get(form) in origins:  # a later one, written and rotated while the source was stopped
@@ -377,10 +389,10 @@ class FileFinder:
 
     def _is_later_generation(self, path: str, stat: os.stat_result, displaced: StoredPosition) -> bool:
         """Whether ``path`` is a later rotation of the log file to which the position ``displaced`` belongs."""
-        if displaced["path"] != unrotated(path) or displaced["modified"] > stat.st_mtime_ns:
+        if displaced["path"] != unrotated(self._beside_log(path)) or displaced["modified"] > stat.st_mtime_ns:
             return False
         if displaced["byte"]:
-            return not _is_export(displaced) or _has_copy(displaced)
+            return not _is_export(displaced) or self._has_copy(displaced)
         # An empty file does not show a truncation. Its copies are older than the content that it got afterwards.
         current = self.positions.of_unit(displaced["file"]) or displaced
         return not current["byte"] or stat.st_mtime_ns <= current["modified"]
@@ -392,7 +404,35 @@ class FileFinder:
 
     def origin(self, path: str) -> str:
         """Return the name that a file had before its rotation, or its own if it matches the patterns."""
-        return path if path in self._matched else self._generations.get(path) or unrotated(path)
+        return path if path in self._matched else self._generations.get(path) or unrotated(self._beside_log(path))
+
+    def _beside_log(self, path: str) -> str:
+        """Return the path that a rotation in an olddir would have without one. Other paths are unchanged."""
+        directory = os.path.dirname(path)
+        home = _moved(path, os.path.dirname(directory))
+        return home if self._olddirs and directory in map(self._olddirs.get, _origins(home)) else path
+
+    def _has_copy(self, position: StoredPosition) -> bool:
+        directories = os.path.dirname(position["path"]), self._olddirs.get(position["path"])
+        return any(_has_copy_in(directory, position) for directory in directories if directory)
+
+    def find_olddir(self, path: str, *, is_empty: bool) -> None:
+        """Search the subdirectories for the former content of a log that was replaced. The next scan reads it there."""
+        last = self._last_position(path)
+        if last is None or not _is_log(last) or self._searched.get(path) == (last["time"], is_empty):
+            return
+        self._searched[path] = last["time"], is_empty
+        if self._has_copy(last):
+            return
+        for directory in sorted(map(os.path.dirname, glob(os.path.join(escape(os.path.dirname(path)), "*", "")))):
+            # Rotations beside a log of the same name belong to that one.
+            if not os.path.exists(_moved(path, directory)) and _has_copy_in(directory, last):
+                self._olddirs[path] = directory
+                return
+
+    def olddir(self, path: str) -> StoredPosition:
+        """Return the field of a position that keeps a log's olddir across restarts, if it has one."""
+        return {"olddir": self._olddirs[path]} if path in self._olddirs else {}
 
     def is_reused_inode(self, path: str, own: StoredPosition, generation: str | None) -> bool:
         """Whether ``path`` is a new file that only reuses the inode of the file whose position is ``own``."""
@@ -404,7 +444,7 @@ class FileFinder:
 
         Raises PendingFile or DuplicateFile if the file must not be read now.
         """
-        origins = _origins(path)
+        origins = _origins(self._beside_log(path))
         self._check_duplicate(path, file, origins)
         candidates = self._predecessors(path, origins)  # only now, since the original may just have been truncated
         originals = {other for name in origins if (other := self._units.get(name))}
@@ -452,7 +492,7 @@ class FileFinder:
     def _is_elsewhere(self, position: StoredPosition, path: str) -> bool:
         """Whether the content read up to ``position`` is still in another file, so ``path`` must not resume there."""
         if position["path"] == path:
-            return _has_copy(position)
+            return self._has_copy(position)
         return self._paths.get(position["file"]) == position["path"] and _has(position["path"], FileOffset.of(position))
 
     def lost(self, path: str) -> StoredPosition | None:
@@ -469,7 +509,7 @@ class FileFinder:
         files = _listed(os.path.dirname(path))
         if any(identity_of(stat) == last["file"] for name, stat in files.items() if name != path):
             return None
-        return None if _has_copy(last) else last
+        return None if self._has_copy(last) else last
 
     def is_rewritten(self, path: str, file: BinaryIO) -> bool:
         """Return whether a file seems to be in mid-rewrite: it begins as before, but ends before the read position."""

@@ -150,7 +150,7 @@ class FileSource(TransientSource):
             self._infers_types = False
         self._cell_types.remember(position.get("types", {}))
         if "file" in position:
-            self._finder.positions.restore(position)
+            self._finder.restore(position)
         else:
             self._finder.unnamed.append(position)
         return "file" in position
@@ -282,13 +282,15 @@ class FileSource(TransientSource):
         return default_s if self.last_line_s is None else self.last_line_s
 
     def _new(self, unit: str, path: str, stat: os.stat_result, file: BinaryIO) -> StoredPosition:
+        origin = self._finder.origin(path)
         return {
-            "path": self._finder.origin(path),
+            "path": origin,
             "size": size_of(file),
             "modified": stat.st_mtime_ns,
             "file": unit,
             "directory": directory_identity(os.path.dirname(path)),
             "infers_types": self._infers_types,
+            **self._finder.olddir(origin),
         }
 
     def _resume(
@@ -305,6 +307,7 @@ class FileSource(TransientSource):
             and FileOffset.of(own).fits(file)
         ):
             return {**new, **own, **inode}
+        self._finder.find_olddir(path, is_empty=not size_of(file))
         if not size_of(file):
             return None
         start = self._finder.inherited(unit, path, file, is_packed=is_packed)
@@ -313,8 +316,9 @@ class FileSource(TransientSource):
                 return None
             if lost := self._finder.lost(path):
                 log.warning(
-                    "%s was truncated or replaced, and its directory has no readable copy of the former content. "
-                    "If that had lines after byte %d, they are not read.",
+                    "%s was truncated or replaced, and neither its directory nor a subdirectory has a readable copy of "
+                    "the former content. If that had lines after byte %d, they are not read. If it is rotated into "
+                    "another directory, put a symbolic link to that directory beside it.",
                     path,
                     lost["byte"],
                 )
@@ -325,6 +329,7 @@ class FileSource(TransientSource):
         if own is not None and "file" in own:
             former = [{name: value for name, value in own.items() if name != "former"}, *own.get("former", ())]
         place = {"file": unit, "directory": new["directory"], "inode_generation": generation}
+        place |= self._finder.olddir(new["path"])
         return {**new, **start, **place, "former": former[:FORMER_MAX]}
 
     def _keep_displaced(self, before: StoredPosition | None, after: StoredPosition) -> None:

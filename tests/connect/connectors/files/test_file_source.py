@@ -289,14 +289,15 @@ async def test_a_half_written_line_is_awaited(tmp_path, monkeypatch):
     assert line == "four"
 
 
-def rotate(path, how):
+def rotate(path, how, olddir=""):
     """Rotate as logrotate and logging libraries do. Earlier generations move up."""
+    directory = path.parent / olddir
     for number in range(8, 0, -1):
-        for old in path.parent.glob(f"{path.name}.{number}*"):
+        for old in directory.glob(f"{path.name}.{number}*"):
             old.rename(old.with_name(old.name.replace(f".{number}", f".{number + 1}")))
-    first = path.with_name(f"{path.name}.1")
+    first = directory / f"{path.name}.1"
     if how == "date":
-        first = path.with_name(f"{path.name}-2026010{len(list(path.parent.iterdir()))}")
+        first = directory / f"{path.name}-2026010{len(list(directory.iterdir()))}"
     if how.startswith("copy"):
         shutil.copyfile(path, first)
     else:
@@ -324,6 +325,43 @@ async def test_rotation_while_stopped_loses_and_repeats_nothing(how, pattern, tm
     rotate(path, how)
     append(path, b"5\n")
     assert await new() == ["5"]
+
+
+@pytest.mark.parametrize("is_linked", [False, True])
+@pytest.mark.parametrize("how", ROTATIONS)
+async def test_a_rotation_into_an_olddir_loses_and_repeats_nothing(how, is_linked, tmp_path, caplog):
+    path, new = tmp_path / "logs" / "app.log", Restarts(tmp_path, "logs/*.log")
+    olddir = tmp_path / "archive" if is_linked else path.parent / "old"
+    path.parent.mkdir()
+    olddir.mkdir()
+    if is_linked:
+        (path.parent / "old").symlink_to(olddir)
+
+    async def after_two_scans():
+        return sorted(await new() + await new())
+
+    path.write_text("1\n")
+    assert await new() == ["1"]
+    for line in (b"2\n", b"3\n"):
+        append(path, line)
+        rotate(path, how, "old")
+    append(path, b"4\n")
+    assert await after_two_scans() == ["2", "3", "4"]
+    append(path, b"5\n")
+    rotate(path, how, "old")
+    assert await after_two_scans() == ["5"]
+    assert not caplog.records
+
+
+async def test_a_subdirectory_with_its_own_log_is_no_olddir(tmp_path):
+    path, new = tmp_path / "app.log", Restarts(tmp_path, "*.log")
+    path.write_text("started\n")
+    assert await new() == ["started"]
+    (tmp_path / "other").mkdir()
+    (tmp_path / "other" / "app.log").touch()
+    (tmp_path / "other" / "app.log.1").write_text("started\nof another program\n")
+    path.write_text("2\n")
+    assert await new() + await new() == ["2"]
 
 
 async def test_an_empty_log_is_followed(tmp_path):
@@ -497,8 +535,9 @@ async def test_the_hole_of_a_truncated_log_is_skipped(tmp_path):
 
 
 @pytest.mark.parametrize("move", [shutil.copyfile, os.rename])
-async def test_a_rotation_into_another_directory_is_reported(move, tmp_path, caplog):
-    path, new = tmp_path / "app.log", Restarts(tmp_path, "*.log")
+async def test_a_rotation_into_an_unrelated_directory_is_reported(move, tmp_path, caplog):
+    path, new = tmp_path / "logs" / "app.log", Restarts(tmp_path, "logs/*.log")
+    path.parent.mkdir()
     path.write_text("1\n")
     assert await new() == ["1"]
     append(path, b"2\n")
