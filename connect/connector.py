@@ -62,6 +62,8 @@ class Source(Connector):
     """The topics that Connect itself uses. A source that derives names of topics must leave these out."""
     uses_schema = False
     """The setting ``use_schema``. The schema supplies the default of a field that a value lacks."""
+    untyped_values_hint = ""
+    """The remedy if it sends numbers as text only by default. A numeric field of a schema then stops it."""
     transactional_id = ""
     """The id of the task's transactions, ``GROUP-NAME``. Of all tasks with one id, only the newest can commit."""
     commits_at_once = False

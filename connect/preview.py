@@ -46,9 +46,8 @@ async def _previewed(connector: Configured, servers: str, count: int) -> list[st
         if isinstance(instance, Source):
             async with AsyncExitStack() as stack:
                 client = await stack.enter_async_context(connect(servers)) if connector.use_schema else None
-                lines = await _of_source(
-                    instance, transform, None if client is None else SchemaForm(client).written, count
-                )
+                form = None if client is None else SchemaForm(client, source=instance).written
+                lines = await _of_source(instance, transform, form, count)
                 return [*(f"# {note}" for note in instance.sample_notes), *lines]
         assert isinstance(instance, Sink)
         batch = await _first(connector, instance, servers, count)

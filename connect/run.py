@@ -173,7 +173,7 @@ def make_task(
             connector.worker_group = offset_store.group, offset_store.group_offsets
         origin = settings_checksum(each.unresolved) if isinstance(each.unresolved, Source) else 0
         routing = routing_checksum((origin, each.transform_settings), [each.kind, *each.transforms])
-        form = SchemaForm(client).written if each.use_schema else None
+        form = SchemaForm(client, source=connector).written if each.use_schema else None
         write_dead_letter = partial(write_dead_letter_in_transaction, each.name)
         return SourceTask(
             connector,

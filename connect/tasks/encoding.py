@@ -1,7 +1,8 @@
 """Serializes the keys, values and source offsets (*positions*) of sources, optionally with their topics' schemas."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+import re
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from decimal import Decimal
@@ -14,6 +15,7 @@ from ottla.client.spi.records import header_list, header_size
 from ottla.client.spi.schemas import JsonWriter, newest_writer
 from ottla.common.non_finite import encode_json, has_non_finite
 
+from ..connector import Source
 from ..model import Bad, Headers, Position, Record, Records
 
 RECORD_BYTES = 200
@@ -149,12 +151,20 @@ def position_of(value: bytes) -> Any:
 REFRESH_S = 1.0
 """If a record does not match its schema, the latest one is fetched, at most once in this interval for each topic."""
 
+NUMERIC_TYPES = ("int", "long", "float", "double", "integer", "number")
+"""The types of Avro and JSON Schema that refuse a number in a string. Protobuf accepts it."""
+_NUMERAL = re.compile(r"\s*[+-]?\.?\d[\d.eE+-]*\s*")
+
 Form = Callable[[Record], Awaitable[Record]]
 """Serializes a record for its topic. Raises Bad, or NoSchema if the record is not at fault."""
 
 
 class NoSchema(OttlaError):
     """A topic has no schema, or the registry does not respond. ``code`` is that of the registry's error."""
+
+
+class UntypedValues(NoSchema, ConfigError):
+    """A source sends all values as text, and the schema has a numeric field. So no record would fit."""
 
 
 class _Known(NamedTuple):
@@ -165,15 +175,25 @@ class _Known(NamedTuple):
 class SchemaForm:
     """Serializes the values of records with the latest schema of their topic, which it caches."""
 
-    def __init__(self, client: Client, refresh_s: float = REFRESH_S) -> None:
-        self._cluster = client.cluster
+    def __init__(self, client: Client, refresh_s: float = REFRESH_S, source: Source | None = None) -> None:
+        self._cluster, self._source = client.cluster, source
         self._refresh_s = refresh_s
         self._known: dict[str, _Known] = {}
 
     async def written(self, record: Record) -> Record:
         """Return the record with its JSON value serialized by its topic's latest schema. Raises Bad and NoSchema."""
-        if record.value is None:
-            return record
+        try:
+            return record if record.value is None else await self._with_latest_schema(record)
+        except Bad:
+            if self._source is not None and (hint := self._source.untyped_values_hint):
+                fields = json_fields(encoded(record.value))
+                for name in _numeric_fields(self._known[record.topic].writer):
+                    if isinstance(text := fields.get(name), str) and _NUMERAL.fullmatch(text):
+                        cause = f"the field {name} of {record.topic}-value is a number, but the source sends text."
+                        raise UntypedValues(cause, hint=hint) from None
+            raise
+
+    async def _with_latest_schema(self, record: Record) -> Record:
         known = self._known.get(record.topic)
         if known is not None:
             try:
@@ -197,3 +217,14 @@ def _written(writer: JsonWriter, record: Record) -> Record:
         return replace(record, value=writer.encode(encoded(record.value)))
     except UnencodableRecord as error:
         raise Bad(record, error.args[0]) from error
+
+
+def _numeric_fields(writer: JsonWriter) -> Iterator[str]:
+    """Yield the top-level fields of an Avro or JSON schema that take numbers, and no text."""
+    schema = json_fields(writer.schema.text.encode())
+    fields = {it["name"]: it for it in schema.get("fields", ())} if writer.schema.kind == "AVRO" else {}
+    for name, field in (fields or schema.get("properties", {})).items():
+        kind = field.get("type") if isinstance(field, dict) else None
+        kinds = [each for each in (kind if isinstance(kind, list) else [kind]) if each != "null"]
+        if kinds and all(each in NUMERIC_TYPES for each in kinds):
+            yield name

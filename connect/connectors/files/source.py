@@ -51,6 +51,10 @@ REFUSED_S = 30.0
 """A file is reported in the task's status once it is unreadable for this long. Before, it may just be incomplete."""
 TYPES_UNIT = "types"
 """A dummy unit, whose position keeps the column types of expired positions. Its empty digest matches no file."""
+UNTYPED_HINT = (
+    "Set infer_types = true, and name the columns that must stay text in text_columns. A file that was begun without "
+    "inference stays without it: convert its fields with the transform Cast$Value."
+)
 
 
 class FileSource(TransientSource):
@@ -402,6 +406,8 @@ class FileSource(TransientSource):
             yield rest
             begin = rest[1]
         if kind == "csv":
+            if self.infer_types is None and not self._infers_types:
+                self.untyped_values_hint = UNTYPED_HINT
             dialect = Dialect(self.separator, self.header_line, self.columns, self.trim, self._infers_types)
             yield from reader.table(begin, dialect, self.decimal_comma)
         elif kind == "lines" and self.record_start:

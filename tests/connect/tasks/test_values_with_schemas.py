@@ -16,7 +16,7 @@ from ottla.connect.run import make_task
 from ottla.connect.tasks.encoding import NoSchema, SchemaForm
 from ottla.connect.tasks.source.offset_store import ClusterOffsetStore
 from tests.client.time_limit import limited
-from tests.connect.tasks.harness import register
+from tests.connect.tasks.harness import ask_registry, register
 
 NUMBER = {"name": "number", "type": "long"}
 NOTE = {"name": "note", "type": "string", "default": ""}
@@ -66,6 +66,30 @@ async def test_a_source_writes_avro_and_buries_what_does_not_fit(servers: LocalC
     assert '{"number":1,"note":"tea"}' in (await preview(sink, ",".join(servers), 1))[0]
     sink = sink._replace(transforms=[lambda record: Record(record.topic, {"n": record.json["number"]})])
     assert '{"n":1}' in (await preview(sink, ",".join(servers), 1))[0]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("topic", ["avro", "optional", "json"])
+@limited
+async def test_a_table_whose_text_cells_meet_a_numeric_field_stops(
+    servers: LocalCluster, tmp_path: Path, topic: str
+) -> None:
+    (file := tmp_path / "orders.csv").write_text("number,note\n1,007\n")
+    settings = {"use": "files-source", "files": str(file), "topic": topic, "use_schema": True}
+    connector, remedy = check_connector(topic, settings), r"(?s)field number of .*infer_types = true"
+    async with ottla.connect(servers) as client:
+        if topic == "json":
+            body = {"schemaType": "JSON", "schema": '{"type":"object","properties":{"number":{"type":"integer"}}}'}
+            await ask_registry(client.cluster, "POST", "subjects", "json-value", "versions", body=body)
+        else:
+            await register(client, topic, NUMBER if topic == "avro" else NUMBER | {"type": ["null", "long"]}, NOTE)
+        with pytest.raises(ottla.ConfigError, match=remedy):
+            await preview(connector, ",".join(servers), 1)
+        with pytest.raises(ottla.ConfigError, match=remedy):
+            await make_task(client, connector, ClusterOffsetStore(client, topic)).run()
+    for infer_types in (True, False):
+        lines = await preview(check_connector(topic, settings | {"infer_types": infer_types}), ",".join(servers), 1)
+        assert lines[-1].startswith("dead letter") != infer_types
 
 
 @limited
