@@ -4,7 +4,8 @@ A source declares each table before it yields its rows. Without transforms, the 
 empty table. Transforms may change topics, keys and columns, so with them a topic is prepared at its first record.
 
 A topic belongs to the table that has claimed it first. Another source may write the same table to the topic, as after a
-rename. A source that already wrote to the topic in a release without claims continues, with a warning.
+rename, unless it captures deletes: those between the two sources would be missing. A source that already wrote to the
+topic in a release without claims continues, with a warning.
 """
 
 import asyncio
@@ -266,12 +267,13 @@ class CaptureTopics:
         return table
 
     async def _check_owner(self, table: CapturedTable, claims: Sequence[CapturedTable]) -> None:
-        """Withdraw the table's claim and raise ConfigError if another source claims the topic for a different table."""
+        """Withdraw the table's claim and raise ConfigError if another source's claim conflicts with it."""
         known = self._registry.tables(table.topic, table.topic_id)
         if former := next((claim for claim in known if claim.origin != table.origin and _is_same(table, claim)), None):
-            if table.header.dialect == "postgresql" and table in known:
-                log.warning("%s: %s", self._name, _renamed(table, former))
-            return  # the source was renamed
+            if table.header.dialect != "postgresql":
+                return  # the source was renamed, and sends no deletes that it could have missed
+            await self._registry.put(replace(table, topic_id=""))
+            raise _renamed(table, former)
         for other in claims:
             if _differs(table, other):
                 await self._registry.put(replace(table, topic_id=""))
@@ -292,12 +294,13 @@ def _differs(table: CapturedTable, other: CapturedTable) -> bool:
     return other.header.source != table.header.source and not _is_same(table, other)
 
 
-def _renamed(table: CapturedTable, former: CapturedTable) -> str:
-    return (
-        f"its copy of {table.name} does not replace the rows of {former.header.source} in {table.topic}. Rows that "
-        "were deleted since that source stopped remain, and a TRUNCATE holds the sinks. For an exact copy, use a "
-        "new topic and a new destination. Drop the slot of that source, which retains WAL; its unread changes "
-        "are lost then."
+def _renamed(table: CapturedTable, former: CapturedTable) -> ConfigError:
+    source = former.header.source
+    return ConfigError(
+        f"a copy of {table.name} would not replace the rows of {source} in {table.topic}, so rows that were deleted "
+        "since that source stopped would remain.",
+        hint=f"Run this source under the name {source}, or give it a new topic and a new destination. To accept "
+        "those rows, and that a TRUNCATE holds the sinks, set share_topics = true.",
     )
 
 

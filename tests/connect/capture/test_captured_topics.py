@@ -312,9 +312,13 @@ async def test_a_sink_continues_if_a_topic_is_deleted_while_it_joins_or_commits(
 
 @pytest.mark.slow
 @limited
-async def test_a_renamed_source_warns_of_the_earlier_rows(client, name, url, database, caplog):
+async def test_a_renamed_source_stops_since_it_would_miss_deletes(client, name, url, database):
     await database.execute(USERS)
     settings = {"use": "postgres-source", "url": url, "tables": "users", "topic": name}
-    for source in (name, f"{name}-renamed"):
-        await drain(client, check_connector(source, settings))
-    assert f"does not replace the rows of {name}" in caplog.text
+    await drain(client, check_connector(name, settings))
+    for _ in range(2):
+        with pytest.raises(ConfigError, match=f"would not replace the rows of {name}"):
+            await drain(client, check_connector(f"{name}-renamed", settings))
+    assert (await database.execute("SELECT FROM pg_replication_slots")).rowcount == 1
+    await drain(client, check_connector(f"{name}-renamed", settings | {"share_topics": True}))
+    assert len(await stored(client, name)) == 4
