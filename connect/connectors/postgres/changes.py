@@ -13,6 +13,7 @@ import re
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
+from decimal import Decimal
 from typing import Literal, NamedTuple
 
 import msgspec
@@ -35,7 +36,7 @@ from .messages import (
     plain_row,
 )
 from .position import Checkpoint, RelationStorage, TableState
-from .row_changes import UNCHANGED, RecordFormat, RowChange, TableSchema, TextRow
+from .row_changes import NUMBERS, UNCHANGED, RecordFormat, RowChange, TableSchema, TextRow
 from .row_format import EncodedRows, RowFormat, nulls_header
 from .selection import SourceTable, TableSelection
 from .snapshot import SnapshotChunk
@@ -403,6 +404,8 @@ class ChangeDecoder:
         change = RowChange(operation, old, new, self._lsn, begun.transaction, begun.time_us)
         keys = [writer.rows.key(row) for row in (old, new) if row is not None]
         self._note(writer.name, [key.encode() for key in keys])
+        if keys[0] != keys[-1] and _have_equal_keys(writer.schema, old or {}, new or {}):
+            self._note_respelled_key(writer.name)
         missing = () if new is None else tuple(name for name in writer.schema.columns if name not in new)
         if missing:
             missing = self._columns_to_read(binding, message.relation, keys, missing)
@@ -410,6 +413,12 @@ class ChangeDecoder:
             self.produced.append(Incomplete(writer, change, missing, before))
         else:
             self.produced += writer.records(change)
+
+    def _note_respelled_key(self, name: str) -> None:
+        """Leave the new generation to ``reconcile``, so that an update of many keys causes only one."""
+        if not self.states[name].has_respelled_key:
+            self.set_state(name, replace(self.states[name], has_respelled_key=True))
+            self.has_diverged = True
 
     def _columns_to_read(
         self, binding: Binding, relation: int, keys: Sequence[str], missing: tuple[str, ...]
@@ -471,6 +480,15 @@ def _key_of(relation: Relation, state: TableState, table: SourceTable | None) ->
         return next((key for key in known if set(key) == set(marked)), marked if relation.identity == "d" else ())
     names = {column.name for column in relation.columns}  # under REPLICA IDENTITY FULL, all columns are marked
     return next((key for key in known if key and set(key) <= names), ())
+
+
+def _have_equal_keys(table: TableSchema, old: TextRow, new: TextRow) -> bool:
+    """Whether the keys of two rows differ at most in the notation of numbers, such as 1.0 and 1.00, or 0 and -0."""
+    return all(
+        table.columns[name].oid in NUMBERS and Decimal(old[name] or "NaN") == Decimal(new.get(name) or "NaN")
+        for name in table.key
+        if old[name] != new.get(name)
+    )
 
 
 def _named(row: TupleData | None, indexes: Mapping[str, int]) -> TextRow | None:

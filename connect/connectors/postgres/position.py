@@ -66,6 +66,7 @@ class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
     recopies: int = 0  # as in ``CaptureTopics``, when the generation began
     options: int = 0  # the version of the publication, or 0 if it is unknown
     snapshot: str = ""  # its item of the setting ``snapshots``
+    has_respelled_key: bool = False  # whether a key has changed to an equal number since the last ``reconcile``
     copies: tuple[int, ...] = ()  # what the snapshot has yet to read: WHOLE, or OIDs of partitions
     after: tuple[str, ...] | None = None  # the primary key up to which ``copies[0]`` is read
 
@@ -272,7 +273,7 @@ def reconcile(
     """
     snapshot = policy.label_of(table)
     new = replace(state_of(table, old), snapshot=snapshot, options=publication.version, output=_crc(topic[:2]))
-    new = replace(new, recopies=topic.recopies)
+    new = replace(new, recopies=topic.recopies, has_respelled_key=False)
     if topic.id is not None or (old is not None and old.output != new.output):
         new = replace(new, topic_id=topic.id or "")
     if old is None:
@@ -365,7 +366,9 @@ def _row_loss_reason(
 
 
 def _key_change_reason(old: TableState, new: TableState, table: SourceTable, is_rewritten: bool) -> str:
-    """Return why a schema change may have altered primary key values, leaving stale rows downstream, or ""."""
+    """Return why a change of primary key values may have left wrong rows downstream, or ""."""
+    if old.has_respelled_key:  # its tombstone and its row may be in two partitions, and a sink may store both as one
+        return "a key has changed only its notation, as from 1.0 to 1.00"
     before, after = _pairs(old.columns), _pairs(new.columns)
     is_retyped = any(before[column.number - 1 : column.number] != [after[column.number - 1]] for column in table.key)
     if is_retyped or (is_rewritten and old.versions[0] != new.versions[0]):

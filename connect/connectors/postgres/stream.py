@@ -297,7 +297,7 @@ class ChangeStream:
             return [Waiting(reason)]
         changes = self._changes
         is_busy = has_backlog or reason or self._blocked or self._migration or not changes.is_between
-        is_copying = any(state.copies for state in changes.states.values())
+        is_copying = any(state.copies or state.has_respelled_key for state in changes.states.values())
         valid_s = max(0.0, self._check_s - time.monotonic()) + RESPONSE_S
         return [] if is_busy or is_copying or not self._has_reached(self._end) else [CaughtUp(valid_s)]
 

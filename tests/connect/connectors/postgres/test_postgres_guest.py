@@ -604,6 +604,21 @@ async def test_a_table_is_copied_again_only_if_a_migration_changes_its_rows(migr
     assert (len(source.offset_store.records) == 1) == (copied is None)
 
 
+@pytest.mark.parametrize(
+    ("kind", "old", "new", "is_equal"),
+    [("numeric", "1.0", "1.00", True), ("float8", "0", "-0", True), ("text", "1.0", "1.00", False)],
+)
+@limited
+async def test_a_key_that_changes_only_its_notation_begins_a_generation(kind, old, new, is_equal, url, database):
+    await database.execute(f"CREATE TABLE things (n int, id {kind}, note text, PRIMARY KEY (n, id))")
+    await database.execute(f"INSERT INTO things VALUES (1, '{old}', 'early'), (2, '{old}', 'early')")
+    async with Reading(url) as source:
+        await source.until(lambda: len(source.table()) == 2 and source.task.is_idle)
+        await database.execute(f"UPDATE things SET id = '{new}', note = 'late'")
+        await source.until(lambda: [row[2] for row in source.table()] == ["late", "late"] and source.task.is_idle)
+    assert sum(header(record.headers, TRUNCATE) is not None for record in source.offset_store.records) == is_equal
+
+
 @limited
 async def test_a_new_partition_repeats_no_row_and_an_attached_one_only_its_own(url, database, caplog):
     await database.execute("CREATE TABLE things (id int PRIMARY KEY) PARTITION BY RANGE (id)")
