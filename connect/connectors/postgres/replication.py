@@ -181,4 +181,7 @@ def _error_of(result: Any) -> Exception:
             f"the server's WAL has changes from a time without the publication: {message.splitlines()[0]}",
             NEW_COPY,
         )
+    if state == b"22021":  # character_not_in_repertoire, which the server would report at each attempt
+        cause = f"the server's WAL has text that is not UTF-8: {' '.join(message.split()):.500}."
+        return PositionStop(cause, NEW_COPY, advice="Correct that text in the table first.")
     return psycopg.OperationalError(message or "PostgreSQL has ended the replication")

@@ -15,6 +15,8 @@ import msgspec
 import psycopg
 from psycopg import sql
 
+from ottla.client import ConfigError
+
 from .catalog import Attribute, TypeCache, read_tables, with_oid
 from .connection import Blocked, SourceConnection
 from .messages import position_of
@@ -234,6 +236,9 @@ class SnapshotReader:
                 yield now
         except (psycopg.errors.UndefinedTable, psycopg.errors.InvalidSchemaName) as error:
             raise TableChanged(f"the migration of {table}") from error
+        except psycopg.errors.CharacterNotInRepertoire as error:
+            cause = f"{table} has text that is not UTF-8: {error.diag.message_primary}."
+            raise ConfigError(cause, hint="Correct that text, and restart the source.") from error
         except psycopg.errors.InsufficientPrivilege as error:
             raise Blocked(f"the right to read {table}: {error.diag.message_primary}") from error
 

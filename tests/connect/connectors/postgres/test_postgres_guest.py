@@ -620,6 +620,26 @@ async def test_a_key_that_changes_only_its_notation_begins_a_generation(kind, ol
 
 
 @limited
+async def test_invalid_text_stops_the_source_with_a_remedy(url, database):
+    await database.execute("CREATE DATABASE bytes ENCODING 'SQL_ASCII' LOCALE 'C' TEMPLATE template0")
+    url = f"{url.rpartition('/')[0]}/bytes"
+    try:
+        async with session(url, client_encoding="UTF8") as other:
+            invalid = r"UPDATE things SET note = convert_from('\xff', 'SQL_ASCII')"
+            await other.execute(f"{THINGS}; {invalid}")
+            source = Reading(url)
+            assert "public.things has text that is not UTF-8" in await source.refusal()
+            await other.execute("UPDATE things SET note = 'valid'")
+            async with source:
+                await source.has([[1, "valid"]])
+            await other.execute(invalid)
+            assert "ottla connect resolve" in await source.refusal()
+    finally:
+        await drop_slots(database)
+        await database.execute("DROP DATABASE bytes WITH (FORCE)")
+
+
+@limited
 async def test_a_new_partition_repeats_no_row_and_an_attached_one_only_its_own(url, database, caplog):
     await database.execute("CREATE TABLE things (id int PRIMARY KEY) PARTITION BY RANGE (id)")
     async with Reading(url) as source:
