@@ -7,7 +7,8 @@ import sqlite3
 import time
 from collections import Counter
 from collections.abc import Callable, Iterator
-from contextlib import closing
+from contextlib import closing, suppress
+from itertools import islice
 from pathlib import Path
 from typing import Any
 
@@ -19,7 +20,7 @@ from ottla.client.capture.table_headers import BLOBS, KEY, TABLE, TableHeader
 
 from ...capture.retention import SHARED
 from ...connector import Source
-from ...model import Headers, Position, Record
+from ...model import Bad, Headers, Position, Record
 from ..rows import key_of
 from ..tables.destination import folded, quoted
 from .database import columns_of, open_database, primary_key
@@ -283,6 +284,7 @@ COUNTING_SHARE = 0.05
 """Counting the rows of a table takes at most this share of the time, unless it takes less than ``CHEAP_S``."""
 CHEAP_S = 0.1
 WARN_S = 60.0
+SHARED_KEY_HINT = "They would replace each other. Give the rows keys that are not NULL, and differ as text"
 
 
 class SqliteSource(Source):
@@ -317,7 +319,7 @@ class SqliteSource(Source):
     def units(self) -> list[str]:  # type: ignore[override]
         return self.tables
 
-    def read(self, unit: str, position: Any) -> Iterator[list[Record] | Position]:  # type: ignore[override]
+    def read(self, unit: str, position: Any) -> Iterator[list[Record | Bad] | Position]:  # type: ignore[override]
         """Yield a table's new rows. No transaction is open during a yield, since it could block the application."""
         topic, counts = self.topic.replace("{table}", unit), time.monotonic() >= self._count_at_s.get(unit, 0.0)
         with closing(open_database(self.file, writes=False)) as database:
@@ -336,7 +338,7 @@ class SqliteSource(Source):
                         begin = {"rowid": None, "value": None, "seen": [], "anchors": [], "count": 0}
                     rows, after = (new.by_column if self.column else new.by_rowid)(begin, counts=counts)
                     after = after and after | definition
-                    self._check_keys(database, unit, keys, rows)
+                    shared = self._shared_keys(database, unit, keys, rows)
                 if counts and (took_s := time.monotonic() - began_s) > CHEAP_S:
                     self._count_at_s[unit] = began_s + took_s / COUNTING_SHARE
                 self._declare(topic, about, keys, resumes=position is not None)
@@ -348,10 +350,17 @@ class SqliteSource(Source):
                 records = [Record(topic, row, _key(row, keys), headers + _blobs(row)) for row in rows]
                 records[-1].position = position = after
                 counts = False
-                yield records
+                items: list[Record | Bad] = [*records]
+                for index in shared:
+                    reason = f"another row of {unit} has the record key {records[index].key!r:.100}. {SHARED_KEY_HINT}"
+                    items[index] = Bad(records[index], reason)
+                yield items
 
-    def _check_keys(self, database: sqlite3.Connection, table: str, keys: list[str], rows: list[SqliteRow]) -> None:
-        """Warn about distinct rows that may get equal record keys: those with NULL keys, or keys like 1 and '1'."""
+    def _shared_keys(
+        self, database: sqlite3.Connection, table: str, keys: list[str], rows: list[SqliteRow]
+    ) -> list[int]:
+        """Return the indexes of the rows whose record key is also another row's, as with NULLs, or with 1 and '1'."""
+        suspects: set[int] = set()
         for name in keys if rows else ():
             values = [row[name] for row in rows]
             if (table, name) not in self._key_types:  # values are ordered by their types first
@@ -360,8 +369,8 @@ class SqliteSource(Source):
             types = self._key_types.setdefault((table, name), set())
             types.update(int if isinstance(value, float) else type(value) for value in values if value is not None)
             if None in values or len(types) > 1:
-                what = "NULL" if None in values else "values of several types"
-                self._warn(f"the key column {table}.{name} has {what}, so a sink or compaction may merge its rows")
+                suspects.update(index for index, row in enumerate(rows) if row[name] is None or len(types) > 1)
+        return [index for index in suspects if _is_key_shared(database, table, keys, rows[index])]
 
     def _cursor_expression(self, database: sqlite3.Connection, table: str) -> str:
         """Return the expression that orders the rows of a table. Raises ConfigError."""
@@ -427,6 +436,25 @@ def _blobs(row: SqliteRow) -> Headers:
 
 def _key(row: SqliteRow, keys: list[str]) -> str | None:
     return key_of([str(row[name]) for name in keys]) if keys else None
+
+
+def _is_key_shared(database: sqlite3.Connection, table: str, keys: list[str], row: SqliteRow) -> bool:
+    alike = {quoted(name): _with_same_text(row[name]) for name in keys}
+    condition = " AND ".join(f"({' OR '.join([f'{name} IS ?'] * len(values))})" for name, values in alike.items())
+    query = f"SELECT {', '.join(alike)} FROM {quoted(table)} WHERE {condition}"
+    with closing(database.execute(query, [value for values in alike.values() for value in values])) as cursor:
+        same = (found for found in cursor if _key(dict(zip(keys, found, strict=True)), keys) == _key(row, keys))
+        return len(list(islice(same, 2))) > 1
+
+
+def _with_same_text(value: Any) -> list[Any]:
+    """Return the values of SQLite that may give the same part of a record's key as ``value``."""
+    values = [value, text := str(value)]
+    with suppress(ValueError):
+        values.append(float(text))
+        if -(1 << 63) <= int(text) < 1 << 63:
+            values.append(int(text))
+    return values
 
 
 def _text(data: bytes) -> str | bytes:

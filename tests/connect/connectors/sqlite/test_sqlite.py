@@ -235,10 +235,24 @@ def test_another_column_reads_the_table_again(file: str) -> None:
         assert reader.after("") == ["a", "b"]
 
 
-@pytest.mark.parametrize(("key", "what"), [("NULL", "NULL"), ("'1'", "values of several types")])
-def test_keys_that_may_merge_are_logged(file: str, key: str, what: str, caplog: Any) -> None:
-    reader = Reader(file)
-    reader.after("CREATE TABLE t (k PRIMARY KEY, note); INSERT INTO t VALUES (1, 'a'), (1.5, 'b')")
-    assert "may merge" not in caplog.text
-    reader.after(f"INSERT INTO t VALUES ({key}, 'c')")
-    assert f"t.k has {what}, so" in caplog.text
+@pytest.mark.parametrize(
+    ("key", "rows", "delivered"),
+    [
+        ("a", "(NULL, 0), (NULL, 1), (1, 2)", [2]),
+        ("a", "(NULL, 0), (1.5, 1), ('1', 2)", [0, 1, 2]),
+        ("a", "(1, 0), ('1', 1), (1.5, 2), ('1.5', 3), ('01', 4)", [4]),
+        ("a", "(NULL, 0), ('None', 1)", [1]),
+        ("a, b", "(NULL, 0), (NULL, 1), (NULL, 1)", [0]),
+    ],
+)
+async def test_rows_that_would_share_a_record_key_are_dead_letters(
+    file: str, key: str, rows: str, delivered: list[int]
+) -> None:
+    run(file, f"CREATE TABLE t (a, b, PRIMARY KEY ({key}))")
+    run(file, f"INSERT INTO t VALUES {rows}")
+    source: Any = configured(SqliteSource, {"file": file, "tables": "t"})
+    found = await read_source(source)
+    assert [json.loads(value or b"")["b"] for topic, _, value in found if topic == "t"] == delivered
+    dead = [value or b"" for topic, _, value in found if topic == "dead"]
+    assert len(dead) == rows.count("(") - len(delivered)
+    assert all(b"another row of t has the record key" in reason for reason in dead)
