@@ -7,25 +7,29 @@ sink. The copy is used only if the sequence numbers show that the table still ha
 The definition of the columns is only in a table property, since it belongs to the schema, which a rollback keeps.
 """
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 
 import msgspec
+import pyarrow as pa
 from msgspec.structs import replace
 from pyiceberg.manifest import ManifestContent
 from pyiceberg.table import Table
 from pyiceberg.table.snapshots import Snapshot
+from pyiceberg.types import IcebergType, ListType, MapType, StructType
 
 from ottla.client import ConfigError
 from ottla.client.spi.tables import (
     RECORD_COLUMNS,
     TableColumn,
     TableLayout,
+    arrow_type,
     field_types as types,
     free_name,
     given_types,
 )
 
 from ...checkpoints import Checkpoint
+from ..parquet.layouts import FORM
 from .manifests import live_entries
 
 POSITION, SEQUENCE, DEFINITION, CREATED = "ottla.position", "ottla.sequence", "ottla.definition", "ottla.created"
@@ -207,6 +211,7 @@ def stored_columns(table: Table | None) -> ColumnState:
     if table is None:
         return ColumnState()
     state = _following_ids(table, msgspec.json.decode(table.properties.get(DEFINITION, "{}"), type=ColumnState))
+    _check_nested_fields(table, state)
     schema, known = table.schema(), set(state.names.values())
     if not (added := [field.name for field in schema.fields if field.name not in known]):
         return state
@@ -242,6 +247,30 @@ def _following_ids(table: Table, state: ColumnState) -> ColumnState:
         names[name] = shown
     renamed = {name: shown for name, shown in names.items() if shown != state.names[name]}
     return replace(state, names=names, renamed=state.renamed | renamed)
+
+
+def _check_nested_fields(table: Table, state: ColumnState) -> None:
+    """Raise ConfigError if a struct lacks a field that the sink has written. It finds those by name, not by id."""
+    present = {field.name: field.field_type for field in table.schema().fields}
+    for column in state.layout.columns:
+        if column.type.fields and (name := state.names.get(column.name)):
+            for path in _missing_fields(name, arrow_type(column.type, FORM), present[name]):
+                raise ConfigError(
+                    f"another program has renamed or dropped the field {path} of the table {name_of(table)}.",
+                    hint="Give it that name again. Or add a field of that name, which is null in the stored rows.",
+                )
+
+
+def _missing_fields(path: str, written: pa.DataType, present: IcebergType) -> Iterator[str]:
+    if isinstance(present, StructType) and pa.types.is_struct(written):
+        kinds = {field.name: field.field_type for field in present.fields}
+        for field in written:
+            inner = f"{path}.{field.name}"
+            yield from _missing_fields(inner, field.type, kinds[field.name]) if field.name in kinds else [inner]
+    elif isinstance(present, ListType) and pa.types.is_list(written):
+        yield from _missing_fields(path, written.value_type, present.element_type)
+    elif isinstance(present, MapType) and pa.types.is_map(written):
+        yield from _missing_fields(path, written.item_type, present.value_type)
 
 
 def _ids_by_history(table: Table, names: set[str]) -> dict[str, int]:

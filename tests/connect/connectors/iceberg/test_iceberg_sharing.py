@@ -321,6 +321,19 @@ async def test_the_sink_follows_renamed_columns(lake, is_released):
     ]
 
 
+@pytest.mark.parametrize(("path", "shown"), [("who", "who"), ("lines.element", "lines")])
+async def test_a_renamed_field_of_a_struct_stops_the_sink_until_it_has_its_name_again(lake, path, shown):
+    sink, fields = lake.sink(), {"who": {"name": "a"}, "lines": [{"name": "b"}]}
+    batch = lake.batch({"id": 0, **fields}, {"id": 1, **fields})
+    await sink.write(batch[:1])
+    lake.table().update_schema().rename_column(f"{path}.name", "title").commit()
+    with pytest.raises(ConfigError, match=f"renamed or dropped the field {shown}.name"):
+        await sink.write(batch[1:])
+    lake.table().update_schema().rename_column(f"{path}.title", "name").commit()
+    await sink.write(batch[1:])
+    assert lake.rows("id", "who", "lines") == [(number, *fields.values()) for number in (0, 1)]
+
+
 async def test_a_paused_table_gets_no_commit(lake):
     sink, batch = lake.sink(), lake.batch({"id": 0}, {"id": 1})
     await sink.write(batch[:1])
