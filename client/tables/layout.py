@@ -136,6 +136,10 @@ class LayoutInference:
     def has_values(self) -> bool:
         return self._with_fields + self._without_fields > 0
 
+    def unseen_fields(self) -> list[str]:
+        """Return the fields with a given type that no observed record has, unless no fields were observed at all."""
+        return [name for name in self._given if name not in self._fields] if self._fields else []
+
     def declare(self, declared: FieldType) -> None:
         """Add the fields of a declared schema to the layout, so that a table without records has columns too."""
         self._add([], row_type(declared))

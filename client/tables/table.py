@@ -229,6 +229,9 @@ class Table:
             )
         if not inference.has_values and values in (None, "fields"):
             await self._declare(ranges, inference)
+        for name in inference.unseen_fields():
+            text = "%.200r has a given type, but no sampled record of %s has that field. Check its spelling."
+            log.warning(text, name, self.topic)
         is_small = all(len(each) <= 2 * (self._sample or 0) for each in ranges.ranges.values())
         return inference.layout(has_seen_all=has_seen_all or is_small)
 

@@ -94,6 +94,14 @@ def test_inference_reads_both_ends_and_a_warning_counts_the_rest(client, topic, 
     assert client.table(topic, sample=None).schema.names[:3] == ["first", "middle", "last"]
 
 
+def test_a_type_for_a_field_that_the_sample_lacks_is_reported(client, topic, caplog):
+    send(client, topic, [{"price": 1, "note": None}])
+    client.table(topic, schema={"price": "int32", "note": "string"}).to_arrow()
+    assert "has a given type" not in caplog.text
+    client.table(topic, schema={"prize": "int32"}).to_arrow()
+    assert f"'prize' has a given type, but no sampled record of {topic} has that field" in caplog.text
+
+
 def test_an_undecodable_record_follows_on_error(client, topic, caplog):
     send(client, topic, [{"n": 0}, b"junk", {"n": 2}])
     with pytest.raises(ottla.UndecodableRecord, match="offset 1"):
