@@ -137,7 +137,8 @@ def unit_key(connector: str, unit: Any) -> bytes:
 
 def position_value(position: Any) -> bytes:
     """Encode a source offset for the offsets topic. Kafka Connect needs a JSON object, so other values are wrapped."""
-    return msgspec.json.encode(position if isinstance(position, dict) else {"position": position})
+    is_bare = isinstance(position, dict) and position.keys() != {"position"}  # which would be taken for the wrapper
+    return msgspec.json.encode(position if is_bare else {"position": position})
 
 
 def position_of(value: bytes) -> Any:

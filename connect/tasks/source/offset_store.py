@@ -482,9 +482,8 @@ async def move_to_group(client: Client, name: str, old: tuple[str, str], new: tu
         annotations = annotations_in(newest(await records_in_group(client, name, old_topic)))
         found |= {unit_key(name, annotation_unit(key)): each for key, each in annotations.items()}
         added = await write_positions(client, transaction, name, {**found, left: None}, new_topic)
-        removed = await write_positions(
-            client, transaction, name, {**dict.fromkeys(found), left: {"position": None}}, old_topic
-        )
+        null = msgspec.Raw(b"null")  # None would be a tombstone
+        removed = await write_positions(client, transaction, name, {**dict.fromkeys(found), left: null}, old_topic)
     await report(client, added, removed)
     return count
 

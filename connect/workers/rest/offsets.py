@@ -14,7 +14,7 @@ from ...checkpoints import Strategy
 from ...configuration import BUILT_IN, find_connector
 from ...connector import Sink
 from ...tasks.audit import ConnectorChange, report
-from ...tasks.encoding import position_value, unit_key
+from ...tasks.encoding import position_of, position_value, unit_key
 from ...tasks.offsets_topic import topic_to_write
 from ...tasks.sink.released import traits_of
 from ...tasks.source.offset_store import change_positions, positions_if_any
@@ -81,7 +81,7 @@ class OffsetHandlers:
             if is_sink(self._worker.configs.connectors[name]):
                 await self._seek_sink(client, name, dict(map(_sink_offset, changes)))
             else:
-                positions = {unit_key(name, each["partition"]): each.get("offset") for each in changes}
+                positions = {unit_key(name, each["partition"]): _source_position(each) for each in changes}
                 await change_positions(client, name, positions, location.group.name, location.group.offsets)
         return json_response({"message": "The offsets for this connector have been altered successfully"})
 
@@ -141,6 +141,12 @@ async def _commit(client: Client, name: str, offsets: Mapping[tuple[str, int], i
             if error.code not in ("OTTLA-NON-EMPTY-GROUP", "OTTLA-GROUP-SUBSCRIBED-TO-TOPIC") or attempt == TRIES - 1:
                 raise
         await asyncio.sleep(PAUSE_S)
+
+
+def _source_position(change: Mapping[str, Any]) -> Any:
+    """Return the position of an offset, which has the stored form."""
+    offset = change.get("offset")
+    return position_of(msgspec.json.encode(offset)) if isinstance(offset, dict) else offset
 
 
 def _sink_offset(change: Mapping[str, Any]) -> tuple[tuple[str, int], int | None]:

@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from ottla.connect import Bad, Record, Source
-from ottla.connect.tasks.encoding import unit_key
+from ottla.connect.tasks.encoding import position_of, position_value, unit_key
 from ottla.connect.tasks.source.task import SourceTask
 from ottla.connect.tasks.transforms import AwaitableTransform, chain
 from ottla.connect.testing import MemoryOffsetStore
@@ -69,3 +69,8 @@ async def test_a_source_that_cannot_list_its_units_fails():
 
     with pytest.raises(OSError, match="no route"):
         await SourceTask(Unreachable(), MemoryOffsetStore(), None).run()
+
+
+@pytest.mark.parametrize("position", [5, {"position": 5}, {"position": None}, {"position": {"position": 5}}, {"a": 5}])
+def test_a_position_is_loaded_as_it_was_stored(position: Any) -> None:
+    assert position_of(position_value(position)) == position
