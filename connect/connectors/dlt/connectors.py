@@ -96,7 +96,6 @@ class DltSink(Sink):
 
     async def open(self) -> None:
         self._command = _program("target")
-        self._streams: set[str] = set()
         # A run of dlt takes seconds, so one run reports all refused records, and the bisection needs no further one.
         self._refused: dict[tuple[Origin, bytes], str] = {}
         self.batch_s, self.batch_records, self.batch_bytes = self.every_s, self.records, 64_000_000
@@ -104,10 +103,9 @@ class DltSink(Sink):
     async def write(self, batch: Batch) -> None:
         self._raise_refused(batch)
         lines = list(self.describe(batch))
-        self._streams |= {record.topic for record in batch}
         with tempfile.TemporaryDirectory(prefix="ottla-dlt-") as directory:
             path = Path(directory) / "report.json"
-            config = {"destination": self.destination, "dataset": self.dataset, "streams": sorted(self._streams)}
+            config = {"destination": self.destination, "dataset": self.dataset}
             await run_target(self._command, {**config, "report": str(path)}, lines, self.timeout_s)
             report = json.loads(path.read_text()) if path.exists() else {}
         if "shared" in report:
@@ -115,7 +113,8 @@ class DltSink(Sink):
                 "dlt has one table for the topics {} and {}, whose rows would replace each other.".format(
                     *report["shared"]
                 ),
-                hint="Rename one with a transform, such as RegexRouter.",
+                hint="Rename the second with a transform, such as RegexRouter. If it replaces the first, give it that "
+                "name.",
             )
         if report:
             records = [

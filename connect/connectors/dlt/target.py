@@ -45,7 +45,7 @@ def main() -> None:
         dataset = config["dataset"]
         pipeline = dlt.pipeline(f"ottla_{dataset}", directory, destination=config["destination"], dataset_name=dataset)
         pipeline.sync_destination()
-        hints, report = _examine(pipeline, rows, keys, config["streams"])
+        hints, report = _examine(pipeline, rows, keys)
         if report:
             Path(config["report"]).write_text(json.dumps(report))
         else:
@@ -54,9 +54,7 @@ def main() -> None:
             ).raise_on_failed_jobs()
 
 
-def _examine(
-    pipeline: Any, rows: RowsByTable, keys: list[str], streams: list[str]
-) -> tuple[dict[str, Any], dict[str, Any]]:
+def _examine(pipeline: Any, rows: RowsByTable, keys: list[str]) -> tuple[dict[str, Any], dict[str, Any]]:
     """Check that the destination can store the rows exactly, and choose the column types.
 
     Returns dlt's column hints by stream, and the report that ``main`` describes, which is empty if all rows fit.
@@ -74,8 +72,9 @@ def _examine(
             }
 
         columns = DltColumns(schema, client.capabilities, stored)
-        owners: dict[str, str] = {}
-        for stream in streams if keys else ():
+        # dlt keeps the resource of each table in the destination, so earlier runs and other tasks count too.
+        owners = {name: table["resource"] for name, table in schema.tables.items() if table.get("resource")}
+        for stream in rows if keys else ():
             if (owner := owners.setdefault(columns.table(stream), stream)) != stream:
                 return {}, {"shared": [owner, stream]}
         hints, refused = {}, []

@@ -151,6 +151,13 @@ async def test_topics_do_not_replace_the_rows_of_each_other(directory: Path) -> 
     await sink.open()
     with pytest.raises(ConfigError, match="one table for the topics"):
         await sink.write(Batch([Record("a.b", b'{"id":1}'), Record("a_b", b'{"id":1}')]))
+    await sink.open()
+    await sink.write(Batch([Record("a.b", b'{"id":1}')]))
+    await sink.open()
+    with pytest.raises(ConfigError, match=r"one table for the topics a\.b and a_b"):
+        await sink.write(Batch([Record("a_b", b'{"id":1}')]))
+    await sink.open()
+    await sink.write(Batch([Record("a.b", b'{"id":2}')]))
 
 
 def test_tombstones_can_be_dead_letters() -> None:
