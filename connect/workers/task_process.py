@@ -54,7 +54,8 @@ class OtherPython:
         self.sentinel = exit_descriptor(self._process)
         assert self._process.stdin is not None
         with self._process.stdin as stdin:
-            stdin.write(msgspec.json.encode(self._spec[:-2]))  # without group_topics and pauses
+            # A version that has reported pauses knows all fields. Otherwise group_topics and pauses are left out.
+            stdin.write(msgspec.json.encode(self._spec if self._spec.pauses else self._spec[:-2]))
 
     @property
     def pid(self) -> int:

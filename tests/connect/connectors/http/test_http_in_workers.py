@@ -1,5 +1,6 @@
 """A worker starts a new process after each failure, which must still know the ``Retry-After`` of the last one."""
 
+import sys
 from collections.abc import AsyncIterator, Iterator
 from contextlib import asynccontextmanager
 
@@ -44,8 +45,11 @@ async def limited_sink(servers: LocalCluster, server: Server, topic: str, pause_
     return {"connector.class": "http-sink", "topics": topic, "url": f"{server.origin}/{{key}}", "concurrency": "1"}
 
 
-async def test_a_workers_sink_sends_nothing_during_the_pause(servers: LocalCluster, server: Server) -> None:
-    async with running(servers, "paused", await limited_sink(servers, server, "paused", 3600)) as task:
+@pytest.mark.parametrize(("name", "settings"), [("paused", {}), ("elsewhere", {"python": sys.executable})])
+async def test_a_workers_sink_sends_nothing_during_the_pause(
+    servers: LocalCluster, server: Server, name: str, settings: dict[str, str]
+) -> None:
+    async with running(servers, name, await limited_sink(servers, server, name, 3600) | settings) as task:
         await until(lambda: "has not expired" in (task.trace or "") or paths(server)[2:])
     assert paths(server) == ["/accepted", "/limited"]
 
