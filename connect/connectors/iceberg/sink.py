@@ -340,9 +340,10 @@ class IcebergWriter(TypedSink):
 
     async def copy_empty_table(self, table: CapturedTable) -> None:
         async with self._committing:
-            stored = await call(self._load, table.topic)
-            if not stored_position(stored, table.topic).offsets:  # their id is checked at the assignment
-                await self._define(stored, table)
+            with blaming(table.topic):
+                stored = await call(self._load, table.topic)
+                if not stored_position(stored, table.topic).offsets:  # their id is checked at the assignment
+                    await self._define(stored, table)
 
     async def follow_definition(self, table: CapturedTable, written_ms: int) -> None:
         """Apply the source table's added and dropped columns to an Iceberg table, without waiting for a record."""

@@ -123,11 +123,12 @@ class DatabaseWriter(TableAccess):
             return
         shape = RecordShape(captured.key, captured.header)
         run = RecordRun(shape, Columns(captured.topic, 0, [0], [0], [None], [None], [()]))
-        write = TableWrite(self, self._name(run), is_exclusive=True, routes={})
         try:
-            async with self.database.transaction():
-                await self.database.lock(write.name, is_exclusive=True)
-                await write.define(run, key)
+            with blaming(captured.topic, TableError):
+                write = TableWrite(self, self._name(run), is_exclusive=True, routes={})
+                async with self.database.transaction():
+                    await self.database.lock(write.name, is_exclusive=True)
+                    await write.define(run, key)
         except RecordError as error:
             self.warn(f"the empty table {captured.name} gets no copy: {error}")
             return

@@ -125,6 +125,7 @@ class SinkGroupInputs(SinkInputs):
         client: Client,
         name: str,
         topics: Sequence[str],
+        subscription: SinkSubscription,
         sink: Sink,
         progress: TaskProgress,
         offsets: str,
@@ -149,7 +150,7 @@ class SinkGroupInputs(SinkInputs):
         self._grown = GrownTopics(name, client, self.consumer, self.positions, self._reader.merge)
         self._verify_every_s = sink.batch_s + VERIFY_S
         self._verify_s = progress.now_s() + self._verify_every_s
-        self._sink, self._progress = sink, progress
+        self._subscription, self._sink, self._progress = subscription, sink, progress
         self._begun: set[TopicPartitionKey] = set()
         self._joined_by_s = progress.now_s() + 2 * SESSION_S  # a member without partitions gets no callback
         self._has_new_topic = self._is_reading = False
@@ -176,6 +177,7 @@ class SinkGroupInputs(SinkInputs):
         with self._progress.calling("the positions of the sink"):
             for name, topic in (await self._cluster.topics(ready)).items():
                 try:
+                    await self._subscription.copy_empty_tables(self._sink, self._progress, name)
                     offsets = await self.positions.begin(name, topic)
                 except Exception as error:
                     if getattr(error, "blamed_topic", "") != name or not self.hold(error):
@@ -309,7 +311,7 @@ class SinkGroupInputs(SinkInputs):
         if blocked:
             self._progress.behind_since(min(blocked.values()))
 
-    async def watch(self, subscription: SinkSubscription) -> None:
+    async def watch(self) -> None:
         """Commit an idle sink's positions periodically. If its topics change, close the consumer between batches."""
         while not (self._has_new_topic and self._reader.is_fetching) and not self.consumer.closed:
             await asyncio.sleep(CHECK_INTERVAL_S / 100 if self._has_new_topic else CHECK_INTERVAL_S)
@@ -321,7 +323,7 @@ class SinkGroupInputs(SinkInputs):
                 if self._reader.is_fetching and not has_unfinished(self.consumer):
                     await self._grown.finish(self._running())
                 if not self._has_new_topic:
-                    self._has_new_topic = self._grown.has_grown() or await subscription.is_outdated()
+                    self._has_new_topic = self._grown.has_grown() or await self._subscription.is_outdated()
         await self.consumer.close()
 
 
@@ -339,9 +341,9 @@ async def group_inputs(
     """Join the sink's consumer group, and yield its input. First waits until at least one of its topics exists."""
     progress = progress or TaskProgress(name)
     present = await subscription.renew(sink, progress, CHECK_INTERVAL_S / 4)
-    inputs = SinkGroupInputs(client, name, present, sink, progress, offsets, transforms)
+    inputs = SinkGroupInputs(client, name, present, subscription, sink, progress, offsets, transforms)
     async with _rejoining_after_deletion(client, name, present), inputs.consumer:
-        watching = asyncio.create_task(inputs.watch(subscription))
+        watching = asyncio.create_task(inputs.watch())
         try:
             yield inputs
         finally:

@@ -21,6 +21,7 @@ class SinkSubscription:
         self._client, self._selection, self._copies_empty_tables = client, selection, copies_empty_tables
         self._registry = TableRegistry(client, f"{name} creates the copy of a table only at its first row")
         self._handled: dict[tuple[str, ...], CapturedTable] = {}
+        self._uncopied: list[CapturedTable] = []
         self._topics: list[str] = []
 
     async def renew(self, sink: Sink, progress: TaskProgress, interval_s: float) -> list[str]:
@@ -35,11 +36,24 @@ class SinkSubscription:
             if self._topics:
                 break
             await asyncio.sleep(interval_s)
-        for table in await self._empty_tables():
+        for table in self._uncopied:  # its topic may have records by now
+            self._handled.pop((table.topic, *table.origin), None)
+        self._uncopied = await self._empty_tables()
+        self._handled |= {(table.topic, *table.origin): table for table in self._uncopied}
+        for topic in self._topics:
+            try:
+                await self.copy_empty_tables(sink, progress, topic)
+            except Exception as error:  # the task that gets this topic tries again, and holds only that
+                if len(self._topics) == 1 or not hasattr(error, "blamed_topic"):
+                    raise
+        return self._topics
+
+    async def copy_empty_tables(self, sink: Sink, progress: TaskProgress, topic: str) -> None:
+        """Have the sink create those empty tables of a topic that it has not created yet."""
+        for table in [table for table in self._uncopied if table.topic == topic]:
             with progress.calling("the destination to create a table"):
                 await call(sink.copy_empty_table, table)
-            self._handled[table.topic, *table.origin] = table
-        return self._topics
+            self._uncopied.remove(table)
 
     async def is_outdated(self) -> bool:
         """Whether there is a new topic, or a new definition of an empty table."""

@@ -288,6 +288,21 @@ async def test_a_running_sink_follows_new_deleted_and_empty_topics(client, name,
 
 
 @pytest.mark.slow
+@limited
+async def test_an_empty_table_that_cannot_be_created_holds_only_its_topic(client, name, tmp_path):
+    copy, file, topic = tmp_path / "copy", tmp_path / "db", f"{name}.{{table}}"
+    script = f"{USERS}; CREATE TABLE empty (id int PRIMARY KEY)"
+    await drain(client, sqlite_source(name, file, topic, script, tables="users, empty"))
+    with closing(sqlite3.connect(copy)) as database:
+        database.executescript("CREATE TABLE other (id); CREATE INDEX empty ON other (id)")
+    async with running(client, sqlite_sink(f"{name}-copy", copy, f"{name}.*")) as (task, until):
+        await until(lambda: task.records == 2 and f"the topic {name}.empty is held" in task.progress.held)
+        with closing(sqlite3.connect(copy, timeout=60)) as database:
+            database.executescript("DROP INDEX empty")
+        await until(lambda: rows(copy, "SELECT id FROM empty") == [] and task.is_idle)
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("step", ["topics", "begin", "commit"])
 @limited
 async def test_a_sink_continues_if_a_topic_is_deleted_while_it_joins_or_commits(client, name, monkeypatch, step):
