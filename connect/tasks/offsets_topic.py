@@ -64,6 +64,20 @@ async def topic_to_write(client: Client, name: str, topic: str = OFFSETS_TOPIC) 
     return topic if is_shared else own_offsets_topic(name)
 
 
+async def check_not_deleted(client: Client, name: str) -> None:
+    """Raise ConfigError if a connector's own offsets topic is in the trash, and outdated positions would apply."""
+    topic = own_offsets_topic(name)
+    if (await _access(client, name)).has_own_offsets:
+        return
+    is_deleted = any(item.reason == "deleted" for item in await client.admin.list_trash(topic))
+    if is_deleted and await positions_through_node(client.cluster, name, waits=False):
+        raise ConfigError(
+            f"{topic} was deleted, and the positions of {name} in {OFFSETS_TOPIC} are outdated.",
+            hint=f"To continue where it was: ottla topic undelete {topic}\n"
+            f"To return to those positions, and repeat the records after them: ottla topic purge {topic}",
+        )
+
+
 async def move_positions(
     client: Client, name: str, writer: Producer[bytes, bytes] | Transaction[bytes, bytes]
 ) -> Copies:

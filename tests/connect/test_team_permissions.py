@@ -92,6 +92,20 @@ async def test_positions_stay_whoever_runs_the_connector(shared: Shared, tmp_pat
     assert await shared.values(name) == [b"one", b"two", b"three", b"four", b"five"]
 
 
+async def test_a_deleted_offsets_topic_does_not_bring_back_the_shared_positions(shared: Shared, tmp_path: Path) -> None:
+    name, file = "tax.log", tmp_path / "a.log"
+    await shared.add_user("tax", is_team=True)
+    await append_and_copy(shared, "admin", name, file, "one")
+    await append_and_copy(shared, "tax", name, file, "two")
+    async with shared.client() as admin:
+        await admin.admin.delete_topic(f"connect-offsets.{name}")
+        with pytest.raises(ConfigError, match=f"ottla topic undelete connect-offsets.{name}"):
+            await append_and_copy(shared, "tax", name, file, "three")
+        await admin.admin.undelete_topic(f"connect-offsets.{name}")
+    await append_and_copy(shared, "tax", name, file, "four")
+    assert await shared.values(name) == [b"one", b"two", b"three", b"four"]
+
+
 async def test_a_move_takes_all_positions_once_and_only_the_connectors_own(
     shared: Shared, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -56,6 +56,7 @@ from ..encoding import encoded, headers_error, position_value, unit_key
 from ..offsets_topic import (
     MOVED,
     Copies,
+    check_not_deleted,
     move_positions,
     newest,
     positions_in,
@@ -426,6 +427,8 @@ async def create_compacted(client: Client, topic: str, partitions: int, *, valid
 async def prepare_offsets(client: Client, name: str, group_offsets: str) -> str:
     """Create the topic to which a connector's positions are written, unless it exists, and return its name."""
     topic = await topic_to_write(client, name, group_offsets)
+    if topic != group_offsets:
+        await check_not_deleted(client, name)
     await create_compacted(client, topic, OFFSETS_PARTITIONS if topic == group_offsets else 1)
     return topic
 
