@@ -47,6 +47,9 @@ async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, r
     existing users get no ACLs, tokens or quotas, and a new user is added only after its ACLs and quotas.
     """
     _, present = await nodes.read_metadata()
+    if present.cluster_id == image.cluster_id:  # what it lacks was removed after the backup
+        _name_removed(image, present)
+        return
     security, rng, now_ms = image.security, client.cluster.rng, client.cluster.clock.now_ms()
     _name_existing_users(image, present, now_ms)
     others = [name for name in present.topics if name not in restored and name not in INTERNAL_TOPICS]
@@ -66,9 +69,21 @@ async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, r
         if token.user in new and token.expires_at_ms > now_ms:
             added = AddTokenRequest(digest, token.user, token.expires_at_ms, new_id(rng))
             await send_change(client, added, ConfigsAltered)
+    if new:
+        eprint(f"Restored these users, with the passwords and tokens of the backup: {some_of(sorted(new))}.")
     principals = {entry.principal for entry in present.security.acls - security.acls}
     if named_in_acls := sorted(name for name in new if f"User:{name}" in principals):
         eprint(f"Warning: this cluster has ACLs of its own for these restored users: {some_of(named_in_acls)}.")
+
+
+def _name_removed(image: MetadataImage, present: MetadataImage) -> None:
+    """Print the users and ACLs that the backup's own cluster no longer has."""
+    if (image.security, image.quotas) != (present.security, present.quotas):
+        eprint("The backup is of this cluster, so its users, tokens, ACLs and quotas stay as they are.")
+    if users := sorted(image.security.users.keys() - present.security.users.keys()):
+        eprint(f"Users that were removed since: {some_of(users)}. To add one again: ottla user add NAME")
+    if entries := sorted(image.security.acls - present.security.acls):
+        eprint("\n  ".join(("ACLs that were removed since:", *map(shown_acl, entries))))
 
 
 def _name_existing_users(image: MetadataImage, present: MetadataImage, now_ms: int) -> None:

@@ -157,10 +157,35 @@ def attempts(client, group: str) -> str:
     return next(entry.value for entry in client.admin.group_config(group) if entry.name == "share.delivery.count.limit")
 
 
-def test_a_whole_restore_leaves_the_topics_users_and_groups_of_the_cluster(backup, tmp_path, monkeypatch) -> None:
-    secret = tmp_path / "cluster.key"
-    secret.write_text("0123456789abcdef" * 2)
-    secret.chmod(0o600)
+@pytest.fixture
+def secret(tmp_path: Path) -> Path:
+    file = tmp_path / "cluster.key"
+    file.write_text("0123456789abcdef" * 2)
+    file.chmod(0o600)
+    return file
+
+
+def test_a_restore_into_the_original_cluster_lets_nobody_in_again(backup, tmp_path, secret) -> None:
+    with cluster(1, secret_file=str(secret)) as servers, sync.connect(servers) as old:
+        old.admin.create_topic("pay", partitions=1)
+        old.admin.add_user("ann", "a-long-password")
+        old.admin.add_token("ann", expires_s=3600)
+        for user in ("ann", "*"):
+            old.admin.grant(user, "produce", "pay")
+        backup("create", f"--servers {servers.servers[0]}", tmp_path / "b")
+        for user in ("ann", "*"):
+            old.admin.revoke(user)
+        old.admin.remove_user("ann")
+        old.admin.delete_topic("pay")
+        messages = backup("restore", f"--servers {servers.servers[0]}", tmp_path / "b")
+        assert not [*old.admin.list_users(), *old.admin.list_tokens(), *old.admin.list_acls()]
+        assert "Users that were removed since: ann." in messages
+        assert "allow User:* write topic:pay" in messages
+
+
+def test_a_whole_restore_leaves_the_topics_users_and_groups_of_the_cluster(
+    backup, tmp_path, monkeypatch, secret
+) -> None:
     with cluster(1, secret_file=str(secret)) as servers, sync.connect(servers) as old:
         old.admin.alter_broker_config(None, {"log.retention.ms": 3_600_000, "log.segment.bytes": 1 << 24})
         old.admin.create_topic("theirs", partitions=1)
@@ -182,12 +207,12 @@ def test_a_whole_restore_leaves_the_topics_users_and_groups_of_the_cluster(backu
         before = old.admin.list_tokens(), old.admin.list_acls(), old.admin.list_quotas()
         messages = backup("restore", f"--servers {servers.servers[0]}", tmp_path / "b")
         assert (old.admin.list_tokens(), old.admin.list_acls(), old.admin.list_quotas()) == before
-        assert "there already is a user ann. Skipped for this name: 1 token, " in messages
-        assert "existing users: client-id app." in messages
+        assert "users, tokens, ACLs and quotas stay as they are" in messages
     with cluster(1, secret_file=str(secret)) as servers, sync.connect(servers) as new:
         new.admin.create_topic("mine", partitions=1, config={"segment.bytes": 1 << 20})
         new.admin.add_user("ci", "a-long-password", is_super=True)
         new.admin.set_queue("shared", attempts=4)
+        new.admin.set_quota({"produce": 5e6}, client="app")
         with monkeypatch.context() as patch:  # the last attempt finds the ACLs of ann, but not the user
             patch.setattr("ottla.backup.restored_security.AlterUsersRequest", Mock(side_effect=InterruptedError))
             with pytest.raises(InterruptedError):
@@ -205,6 +230,8 @@ def test_a_whole_restore_leaves_the_topics_users_and_groups_of_the_cluster(backu
         assert [quota.user for quota in new.admin.list_quotas() if quota.user] == ["ann"]
         assert "there already is a user ci. Skipped for this name: 1 token, " in messages
         assert "user ann" not in messages
+        assert "Restored these users, with the passwords and tokens of the backup: ann." in messages
+        assert "existing users: client-id app." in messages
         assert (attempts(new, "later"), attempts(new, "shared")) == ("9", "4")
         assert "keep their settings: shared." in messages
 
