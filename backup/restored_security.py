@@ -3,6 +3,7 @@
 from collections.abc import Collection, Mapping
 
 import msgspec
+from msgspec.structs import replace
 
 from ottla.broker.security.authorizer import ANY, EVERYBODY, ROLE
 from ottla.client.client import Client
@@ -43,13 +44,15 @@ from .restored_settings import send_change
 async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, restored: Collection[str]) -> None:
     """Add users, ACLs, tokens and quotas. ``restored`` has the names of the restored topics. Raises OttlaError.
 
-    A user that an interrupted restore created looks like one whose permissions were revoked after the backup. So
-    existing users get no ACLs, tokens or quotas, and a new user is added only after its ACLs and quotas.
+    Existing users get no ACLs, tokens or quotas, since these may have been revoked. So that an interrupted restore can
+    be resumed, a new user gets its password last. A token needs its user, who has a locked password until then.
     """
     _, present = await nodes.read_metadata()
     if present.cluster_id == image.cluster_id:  # what it lacks was removed after the backup
         _name_removed(image, present)
         return
+    finished = {name: user for name, user in present.security.users.items() if user != _locked(user)}
+    present = replace(present, security=replace(present.security, users=finished))
     security, rng, now_ms = image.security, client.cluster.rng, client.cluster.clock.now_ms()
     _name_existing_users(image, present, now_ms)
     others = [name for name in present.topics if name not in restored and name not in INTERNAL_TOPICS]
@@ -61,19 +64,31 @@ async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, r
         for problem in (await send_change(client, AlterQuotasRequest(changes), QuotasAltered)).failed:
             raise error_for(problem.error, problem.message)
     new = security.users.keys() - present.security.users.keys()
-    for names in pieces(sorted(new), AT_ONCE):
-        request = AlterUsersRequest(tuple(user_change(name, security.users[name]) for name in names), new_id(rng))
-        for failure in (await send_change(client, request, UsersAltered)).failed:
-            raise error_for(failure.error, failure.message)
-    for digest, token in sorted(security.tokens.items()):
-        if token.user in new and token.expires_at_ms > now_ms:
-            added = AddTokenRequest(digest, token.user, token.expires_at_ms, new_id(rng))
-            await send_change(client, added, ConfigsAltered)
+    tokens = {key: it for key, it in security.tokens.items() if it.user in new and it.expires_at_ms > now_ms}
+    await _set_users(client, {token.user: _locked(security.users[token.user]) for token in tokens.values()})
+    for digest, token in sorted(tokens.items()):
+        await send_change(client, AddTokenRequest(digest, token.user, token.expires_at_ms, new_id(rng)), ConfigsAltered)
+    await _set_users(client, {name: security.users[name] for name in new})
     if new:
         eprint(f"Restored these users, with the passwords and tokens of the backup: {some_of(sorted(new))}.")
     principals = {entry.principal for entry in present.security.acls - security.acls}
     if named_in_acls := sorted(name for name in new if f"User:{name}" in principals):
         eprint(f"Warning: this cluster has ACLs of its own for these restored users: {some_of(named_in_acls)}.")
+
+
+def _locked(user: User) -> User:
+    """Return the user with credentials that no password matches: their stored keys are hashes, and all zero."""
+    return replace(
+        user, credentials=tuple(replace(it, stored_key=bytes(len(it.stored_key))) for it in user.credentials)
+    )
+
+
+async def _set_users(client: Client, users: Mapping[str, User]) -> None:
+    for names in pieces(sorted(users), AT_ONCE):
+        changes = tuple(user_change(name, users[name]) for name in names)
+        request = AlterUsersRequest(changes, new_id(client.cluster.rng))
+        for failure in (await send_change(client, request, UsersAltered)).failed:
+            raise error_for(failure.error, failure.message)
 
 
 def _name_removed(image: MetadataImage, present: MetadataImage) -> None:
@@ -180,6 +195,6 @@ def _quotas_to_add(stored: Quotas, present: Quotas, users: Mapping[str, User]) -
 
 
 def user_change(name: str, user: User) -> UserChange:
-    """Return the change that creates this user with its SCRAM credentials."""
+    """Return the change that creates this user, or replaces its SCRAM credentials."""
     credentials = tuple(ScramCredential(**msgspec.structs.asdict(each)) for each in user.credentials)
-    return UserChange(name, known=False, is_super=user.is_super, credentials=credentials)
+    return UserChange(name, known=None, is_super=user.is_super, credentials=credentials)

@@ -308,4 +308,4 @@ def _is_same(one: User, other: User) -> bool:
 def _replacement(name: str, user: User, present: User | None) -> requests.UserChange:
     kept = {each.mechanism for each in user.credentials}
     without = tuple(each.mechanism for each in (present.credentials if present else ()) if each.mechanism not in kept)
-    return replace(user_change(name, user), known=None, without=without)
+    return replace(user_change(name, user), without=without)

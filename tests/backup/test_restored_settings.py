@@ -183,6 +183,28 @@ def test_a_restore_into_the_original_cluster_lets_nobody_in_again(backup, tmp_pa
         assert "allow User:* write topic:pay" in messages
 
 
+def test_a_resumed_restore_adds_the_tokens_of_the_users_that_it_has_created(
+    backup, tmp_path, monkeypatch, secret
+) -> None:
+    with cluster(1, secret_file=str(secret)) as servers, sync.connect(servers) as old:
+        old.admin.add_user("ann", "a-long-password", is_super=True)
+        old.admin.add_token("ann", expires_s=3600)
+        tokens = [token.token_id for token in old.admin.list_tokens()]
+        backup("create", f"--servers {servers.servers[0]}", tmp_path / "b")
+    with cluster(1, secret_file=str(secret)) as servers, sync.connect(servers) as new:
+        with monkeypatch.context() as patch:
+            patch.setattr("ottla.backup.restored_security.AddTokenRequest", Mock(side_effect=InterruptedError))
+            with pytest.raises(InterruptedError):
+                backup("restore", f"--servers {servers.servers[0]}", tmp_path / "b")
+        assert "already" not in backup("restore", f"--servers {servers.servers[0]}", tmp_path / "b")
+        assert [token.token_id for token in new.admin.list_tokens()] == tokens
+        new.admin.set_security_mode("on")
+        with sync.connect(servers, user="ann", password="a-long-password") as ann:
+            ann.admin.remove_token(tokens[0])
+            backup("restore", f"--servers {servers.servers[0]} --secret-file {secret}", tmp_path / "b")
+            assert not ann.admin.list_tokens(), "a finished user gets no revoked token again"
+
+
 def test_a_whole_restore_leaves_the_topics_users_and_groups_of_the_cluster(
     backup, tmp_path, monkeypatch, secret
 ) -> None:
