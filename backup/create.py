@@ -235,15 +235,13 @@ async def backup_with_retries(
     """Return the result of ``make_backup``, which is tried up to ATTEMPTS times while it raises Interrupted."""
     for _ in range(ATTEMPTS - 1):
         try:
-            return await make_backup(client, location, wanted, is_last_attempt=False)
+            return await make_backup(client, location, wanted)
         except Interrupted as error:
             eprint(f"{error} The backup begins again.")
     return await make_backup(client, location, wanted)
 
 
-async def make_backup(
-    client: "Client", location: BackupLocation, wanted: BackupSelection, *, is_last_attempt: bool = True
-) -> tuple[str, Backup, int]:
+async def make_backup(client: "Client", location: BackupLocation, wanted: BackupSelection) -> tuple[str, Backup, int]:
     """Create a backup. Returns its name, its manifest, and the number of newly stored bytes. Raises OttlaError."""
     nodes, clock = Nodes(client), client.cluster.time
     await nodes.refresh()
@@ -265,7 +263,7 @@ async def make_backup(
                 raise NotFound(f"no topic has a name that matches {wanted.pattern}.", hint="List all: ottla topic ls")
             if SCHEMA_TOPIC in image.topics:
                 names = (*names, SCHEMA_TOPIC)
-            check_cut = partial(_check_new_partitions, nodes, image, wanted, is_last_attempt=is_last_attempt)
+            check_cut = partial(_check_new_partitions, nodes, image, wanted)
             topics, ending = await _copy_topics(nodes, copier, image, names, earlier, check_cut)
             copied = copier.copied
     if sizes.get(metadata.name) != metadata.size:
@@ -304,23 +302,16 @@ async def _earlier_logs(location: BackupLocation) -> dict[TopicIdPartition, LogM
     return {TopicIdPartition(topic.topic_id, log.partition): log for topic in topics for log in topic.logs}
 
 
-def _check_new_partitions(
-    nodes: Nodes, image: MetadataImage, wanted: BackupSelection, *, is_last_attempt: bool
-) -> None:
-    """Raise Interrupted if a transaction before the cut may have written to partitions that ``image`` lacks.
-
-    The last attempt only warns, or else a cluster that creates topics all the time would have no backup.
-    """
+def _check_new_partitions(nodes: Nodes, image: MetadataImage, wanted: BackupSelection) -> None:
+    """Raise Interrupted if a transaction before the cut may have written to partitions that ``image`` lacks."""
     grown = {
         topic.name
         for topic_id, topic in nodes.topics.items()
         if (old := image.topic_by_id(TopicId(topic_id))) is None or len(old.partitions) < len(topic.partitions)
     }
     if nodes.transaction_coordinators() and (names := [*wanted.among(grown), *(grown & {OFFSETS})]):
-        problem = f"Partitions of {some_of(names)} were created as the backup began."
-        if not is_last_attempt:
-            raise Interrupted(problem)
-        eprint(f"Warning: {problem} It lacks them, so a transaction that wrote to them just then may be incomplete.")
+        problem = f"partitions of {some_of(names)} were created as the backup began"
+        raise Interrupted(f"{problem}, so it could have only a part of a transaction.")
 
 
 def _pointers(location: BackupLocation, image: MetadataImage) -> RemoteStorage:
