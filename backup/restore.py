@@ -36,6 +36,7 @@ from .restored_parts import (
     report,
     restore_pointers,
     take_over,
+    warn_of_later_partitions,
     warn_of_later_records,
     warn_of_later_topics,
     with_parts,
@@ -124,8 +125,6 @@ async def _restore(
     nodes = Nodes(client)
     await check_permission(client.cluster, "cluster-action", "cluster", "*")  # before the first topic is created
     plan = await _checked_plan(nodes, location, image, chosen, wanted)
-    if isinstance(location, StoreLocation) and wanted.pattern is None:
-        await warn_of_later_topics(location, image)
     chosen = await _without_tiering(nodes, plan.topics)
     await nodes.refresh()
     if wanted.is_latest and await add_later_parts(client, nodes, location, name, image, chosen, wanted.configs):
@@ -216,6 +215,9 @@ async def _checked_plan(
     if tiered := with_parts(plan.topics):
         await check_cluster(nodes, location, tiered, wanted.configs, takes_over=wanted.takes_over)
     report(plan, skips_missing=wanted.skips_missing)
+    if wanted.pattern is None:
+        await warn_of_later_topics(location, image)
+    await warn_of_later_partitions(location, image, chosen)
     return plan
 
 

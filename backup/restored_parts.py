@@ -15,7 +15,7 @@ Invariants:
 """
 
 from collections import defaultdict
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import AsyncIterator, Collection, Mapping, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
@@ -33,6 +33,7 @@ from ottla.log.remote.builder import end_epoch
 from ottla.log.remote.deletion_notes import read_notes
 from ottla.log.remote.ownership import read_owner
 from ottla.log.remote.part import PART_BYTES, Footer, PartName, partition_folder, topic_folder
+from ottla.log.remote.reader import list_parts
 from ottla.log.remote.store import list_all
 from ottla.log.remote_pointer import PartsOrigin, RemotePart, RemotePointer
 from ottla.protocol.backups import (
@@ -89,7 +90,7 @@ async def plan_parts(
     plan = PartsPlan()
 
     async def plan_log(topic: Topic, log: LogManifest) -> LogManifest:
-        configs = {**inherited(image, topic, topic.configs), **topic.configs}
+        configs = _configs_of(image, topic)
         if log.remote is None and _is_untiered(configs):  # it cannot have a pointer, even if it was tiered later
             return log
         pointer = log.remote or replace(image.remote.pointer(topic.topic_id, log.partition), start_offset=log.start)
@@ -126,6 +127,10 @@ async def latest_parts(name: str, parts: PartitionParts, configs: Mapping[str, s
     planner = _LogPlanner(name, parts, configs, now_ms, plan)
     pointer = await planner.pointer(max(known.start_offset, known.end_offset), is_latest=True)
     return LatestParts(pointer, plan.warnings, plan.problems)
+
+
+def _configs_of(image: MetadataImage, topic: Topic) -> dict[str, str]:
+    return {**inherited(image, topic, topic.configs), **topic.configs}
 
 
 def _is_untiered(configs: Mapping[str, str]) -> bool:
@@ -416,13 +421,19 @@ def warn_of_later_records(plan: PartsPlan, topics: Collection[RestoreTarget]) ->
         )
 
 
+async def _folders_in(location: StoreLocation, folder: str) -> AsyncIterator[str]:
+    """Yield the names of a folder's subfolders, with one listing for each."""
+    after = ""
+    while page := await location.store.list(folder, after, 1):
+        yield (name := page[0].name.removeprefix(folder).partition("/")[0])
+        after = f"{folder}{name}0"  # 0 is the character after /
+
+
 async def warn_of_later_topics(location: StoreLocation, image: MetadataImage) -> None:
     """Warn of parts in the store whose topics are not in the backup, because they were created later or deleted."""
     deleted = {each.note.folder: each.note.topic for each in await read_notes(location.store, location.folder)}
-    after = ""
-    while page := await location.store.list(location.folder, after, 1):
-        name = page[0].name.removeprefix(location.folder).partition("/")[0]
-        folder, after = location.folder + name, f"{location.folder}{name}0"  # 0 is the character after /
+    async for name in _folders_in(location, location.folder):
+        folder = location.folder + name
         if name in image.topic_names or f"{name}/" in (BACKUPS, DATA, DAMAGED):
             continue
         objects = list_all(location.store, f"{folder}/")
@@ -434,6 +445,30 @@ async def warn_of_later_topics(location: StoreLocation, image: MetadataImage) ->
                 f"Warning: {show_bytes(size)} of {topic}, which was deleted or created later, are not in the backup. "
                 f"To bring its uploaded records back: ottla remote undelete --as NAME -- {folder}"
             )
+
+
+async def warn_of_later_partitions(
+    location: StoreLocation, image: MetadataImage, topics: Collection[RestoreTarget]
+) -> None:
+    """Warn of the parts of partitions that were added, or became tiered, after the backup. No restore adds them."""
+
+    async def check(topic: Topic) -> None:
+        folder = topic_folder(location.cluster_id, topic.topic_id)
+        first = 0 if _is_untiered(_configs_of(image, topic)) else len(topic.partitions)
+        numbers = [int(name) async for name in _folders_in(location, folder) if name.isdecimal()]
+        names = [
+            f"{topic.name}-{n}"
+            for n in sorted(numbers)
+            if n >= first
+            if await list_parts(location.store, f"{folder}{n}/", image.remote.pointer(topic.topic_id, n).next_number)
+        ]
+        if names:
+            eprint(
+                f"Warning: the uploaded records of {some_of(names)} are left out, because these partitions were added "
+                f"or tiered after the backup. To bring them back: ottla remote undelete --as NAME -- {folder[:-1]}"
+            )
+
+    await bounded_gather(CONCURRENCY, (partial(check, each.topic) for each in topics))
 
 
 def describe_parts(topics: Collection[RestoreTarget], *, is_latest: bool, takes_over: bool) -> None:

@@ -23,6 +23,7 @@ from ottla.backup.restored_parts import PartsPlan, latest_parts, plan_parts, tak
 from ottla.backup.restored_topics import RestoreTarget
 from ottla.cli.backup.show import loss_of
 from ottla.cli.remote.check import StoreThroughNodes, check_store
+from ottla.cli.remote.deleted import undelete
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.common.command_errors import UsageProblem
 from ottla.log.remote import ownership
@@ -33,7 +34,7 @@ from ottla.log.segment.producer_snapshot import decode_snapshot
 from .recovery import Operator
 from .remote_store import SimulatedStore, StoreFaults
 from .restoring import Abort, Objects, back_up, folder_of, lost, parts_in, restore_into, run_new, trim
-from .tiered import Tiered, run_tiered
+from .tiered import Tiered, run_tiered, value_of
 
 pytestmark = pytest.mark.slow
 
@@ -262,6 +263,31 @@ def test_a_restore_that_cannot_be_complete_changes_nothing() -> None:
     run_new(story, {name: data for name, data in old.objects.items() if name != gone})
 
 
+@pytest.mark.parametrize("takes_over", [False, True])
+def test_a_restore_names_the_partitions_that_are_newer_than_its_backup(takes_over: bool, capsys: Any) -> None:
+    objects: Objects = {}
+
+    async def old(t: Tiered) -> None:
+        await t.write(20)
+        await t.until_offloaded()
+        await back_up(t)
+        await t.client.admin.grow_topic("t", 3)
+        async with t.client.producer() as producer:
+            for number in range(20):
+                await producer.send("t", value_of(number), partition=2)
+        await t.cluster.until(lambda: parts_in(t.store.objects, f"{folder_of(t)}2/"), "uploaded")
+        objects.update(t.store.objects)
+
+    async def new(t: Tiered) -> None:
+        await restore_into(t, pattern="t", takes_over=takes_over)
+        (folder,) = re.findall(r"records of t-2 .* undelete --as NAME -- (\S+)", capsys.readouterr().err)
+        await undelete(t.client, folder, "all")
+        assert (await t.read(topic="all", partitions=[2]))[0] == value_of(0)
+
+    run_tiered(old)
+    run_new(new, objects)
+
+
 # --- repeating a restore ----------------------------------------------------------------------------------------------
 
 
@@ -465,7 +491,9 @@ def test_latest_stops_before_a_hole_and_names_the_parts_after_it() -> None:
 
 
 @pytest.mark.parametrize("is_enabled", [True, False])
-def test_latest_finds_the_parts_of_a_log_that_had_none_at_the_backup_if_it_is_tiered(is_enabled: bool) -> None:
+def test_latest_finds_the_parts_of_a_log_that_had_none_at_the_backup_if_it_is_tiered(
+    is_enabled: bool, capsys: Any
+) -> None:
     async def story(t: Tiered) -> None:
         await t.write(2)
         await t.client.admin.alter_topic_config("t", {"remote.storage.enable": is_enabled})
@@ -476,6 +504,7 @@ def test_latest_finds_the_parts_of_a_log_that_had_none_at_the_backup_if_it_is_ti
         await asyncio.sleep(3)
         await restore_into(t, t.image().cluster_id, prefix="copy.", is_latest=True)
         assert list(await t.read(topic="copy.t")) == list(range(t.pointer.end_offset if is_enabled else 2))
+        assert ("records of t-0 are left out" in capsys.readouterr().err) != is_enabled
 
     run_tiered(story)
 
