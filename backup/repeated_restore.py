@@ -19,6 +19,7 @@ from msgspec.structs import replace
 
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError, TopicExists
+from ottla.common.command_errors import incomplete
 from ottla.common.messages import counted, eprint, some_of
 from ottla.common.progress import progress
 from ottla.common.tasks import bounded_gather
@@ -33,7 +34,9 @@ from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
 
 from .contents import LogManifest
-from .locations import BackupLocation, read_stored
+from .create import BackupSelection, backup_with_retries
+from .in_store import RetryingStore, StoreLocation, own_location
+from .locations import BackupLocation, names_of, read_stored
 from .nodes import Nodes
 from .restored_origins import store_origins
 from .restored_parts import restore_pointers
@@ -121,6 +124,24 @@ async def add_later_parts(
         eprint(f"The store has no later records for the topics that were restored from {backup}.")
     eprint("All other partitions, and groups, schemas and users, stay as they are in this cluster.")
     return True
+
+
+async def renew_backup(client: Client, store: RetryingStore) -> None:
+    """Back the cluster up into its store, if it has backups there. Raises OttlaError.
+
+    The earlier ones lack the added parts, and may point to parts that these have replaced, which will be deleted.
+    """
+    assert client.cluster.latest is not None
+    if not await names_of(StoreLocation(store, client.cluster.latest.cluster_id)):
+        return
+    try:
+        name, _, _ = await backup_with_retries(client, await own_location(client, store), BackupSelection())
+    except OttlaError as error:
+        raise incomplete(
+            f"the records are restored, but this cluster's backups lack them, and a new one failed: {error.args[0]}",
+            f"Create one: ottla backup create {store}",
+        ) from error
+    eprint(f"Created the backup {name}, which supersedes this cluster's earlier ones in the store.")
 
 
 async def _partitions(

@@ -24,7 +24,7 @@ from .contents import DATA, Backup, BackupDamaged, image_in
 from .in_store import StoreLocation
 from .locations import BackupLocation, newest_complete, newest_with_records, read_backup, read_stored
 from .nodes import Nodes
-from .repeated_restore import add_later_parts
+from .repeated_restore import add_later_parts, renew_backup
 from .restored_groups import read_progress, restore_offsets, restore_queues
 from .restored_origins import origin_in_backup, store_origins
 from .restored_parts import (
@@ -128,7 +128,7 @@ async def _restore(
     chosen = await _without_tiering(nodes, plan.topics)
     await nodes.refresh()
     if wanted.is_latest and await add_later_parts(client, nodes, location, name, image, chosen, wanted.configs):
-        await _finish_repeated(nodes, with_parts(chosen), wanted)
+        await _finish_repeated(client, nodes, location, with_parts(chosen), wanted)
         return
     # Records name their schemas by id, so two registries cannot be merged. An existing one is only compared.
     new_registry = [] if registry is None or has_registry(nodes) else [registry]
@@ -167,11 +167,17 @@ def _names(targets: Iterable[RestoreTarget]) -> list[str]:
     return [target.name for target in targets]
 
 
-async def _finish_repeated(nodes: Nodes, tiered: list[RestoreTarget], wanted: RestoreSelection) -> None:
+async def _finish_repeated(
+    client: "Client", nodes: Nodes, location: BackupLocation, tiered: list[RestoreTarget], wanted: RestoreSelection
+) -> None:
     """Print the result of a restore that only extended an earlier one, and take over the remote parts if wanted."""
-    if tiered:
-        describe_parts(tiered, is_latest=True, takes_over=wanted.takes_over)
-    if wanted.takes_over and (refused := await take_over(nodes, _names(tiered))):
+    if not tiered:
+        return
+    assert isinstance(location, StoreLocation)
+    describe_parts(tiered, is_latest=True, takes_over=wanted.takes_over)
+    refused = await take_over(nodes, _names(tiered)) if wanted.takes_over else None
+    await renew_backup(client, location.store)
+    if refused:
         raise refused
 
 

@@ -333,6 +333,25 @@ def test_a_restore_counts_what_it_leaves_out_and_latest_adds_it_in_place(uploads
     run_new(story, old.objects)
 
 
+def test_latest_leaves_the_new_cluster_with_a_backup_that_can_be_restored() -> None:
+    """Its earlier backup points to a part with the tail, which the later parts replace."""
+    old, second = lost(), {}
+
+    async def restore_twice(t: Tiered) -> None:
+        await restore_into(t, takes_over=True, configs={"segment.ms": "1000"})
+        await t.cluster.until(lambda: t.pointer.end_offset == old.end, "the tail is uploaded")
+        await back_up(t)
+        await restore_into(t, is_latest=True, takes_over=True)
+        await t.cluster.until(lambda: not parts_in(t.store.objects, folder_of(t)), "the tail is deleted", 60)
+        second["cluster_id"] = t.image().cluster_id
+
+    async def restore_again(t: Tiered) -> None:
+        await restore_into(t, second["cluster_id"])
+        assert await t.read() == old.uploaded
+
+    run_new(restore_again, run_new(restore_twice, old.objects), seed=3)
+
+
 @pytest.mark.parametrize("is_racing", [False, True])
 def test_latest_is_refused_for_a_partition_with_new_records(is_racing: bool, monkeypatch: Any) -> None:
     old, pause = lost(), repeated_restore.pause_topics
