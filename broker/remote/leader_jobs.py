@@ -32,7 +32,7 @@ from ottla.common.scheduling import RunBlocking
 from ottla.log.batch.checksum import crc32c
 from ottla.log.batch.records import batches_in
 from ottla.log.environment.storage import Storage
-from ottla.log.errors import CorruptBatch, CorruptLog, RemoteUnavailable
+from ottla.log.errors import CorruptBatch, CorruptLog, RemotePartLost, RemoteUnavailable
 from ottla.log.model import LeaderEpoch, Offset
 from ottla.log.partition.leader_epochs import decode_epochs
 from ottla.log.remote.builder import BuiltPart, DamagedSource, build_part, end_epoch, next_source
@@ -231,6 +231,8 @@ class LeaderJobs:
             return next(remote.parts(offset, matches), None)
 
         oldest = await self._replica.loader.read(retention.oldest_kept, first)
+        if oldest is not None and oldest.number in remote.bridged:  # the parts before it would count as expired
+            raise RemotePartLost(f"retention waits at offset {oldest.start_offset}, from which several parts are lost")
         start = pointer.end_offset if oldest is None else oldest.start_offset
         await self._context.commit(replace(self.update(), start_offset=start, oldest=oldest))
 

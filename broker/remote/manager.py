@@ -167,8 +167,9 @@ class RemoteLogManager:
             BlockCache(capacity, self._now_s, memory.reservation("remote").hold)
             for capacity in (size // FOOTERS_FRACTION, size - size // FOOTERS_FRACTION)
         )
+        store = self.store
         self._access = RemoteAccess(
-            self.store.read_for_reader, footers, blocks, self.store.note_damage, self.store.list_for_reader
+            store.read_for_reader, footers, blocks, store.note_damage, store.list_for_reader, store.leftovers_for_reader
         )
         self.deletions = DelayedDeletions(
             manager,

@@ -27,7 +27,7 @@ from ottla.common.tasks import wait_at_most
 from ottla.log.environment.storage import Buffer, Storage
 from ottla.log.errors import RemotePartLost, RemoteUnavailable
 from ottla.log.remote.access import BadAccess, StoreThreads, is_bucket_url, read_keys
-from ottla.log.remote.deletion_notes import NOTES
+from ottla.log.remote.deletion_notes import NOTES, leftovers
 from ottla.log.remote.directory_store import DirectoryStore
 from ottla.log.remote.ownership import is_ownership_file, read_owner, topic_folder_of
 from ottla.log.remote.store import (
@@ -254,6 +254,13 @@ class StoreClient:
         """List one page of a folder's objects after the name ``after``. Raises RemoteUnavailable, not StoreError."""
         try:
             return await self.list(folder, after)
+        except StoreError as error:
+            raise RemoteUnavailable(f"the remote store cannot be read: {error}") from error
+
+    async def leftovers_for_reader(self, folder: str) -> set[str] | None:
+        """Return the ``leftovers`` of a topic's folder. Raises RemoteUnavailable, not StoreError."""
+        try:
+            return await leftovers(self, folder)
         except StoreError as error:
             raise RemoteUnavailable(f"the remote store cannot be read: {error}") from error
 

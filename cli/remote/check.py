@@ -31,9 +31,17 @@ from ottla.common.progress import Bar, progress
 from ottla.common.tasks import bounded_gather
 from ottla.log.environment.storage import Buffer
 from ottla.log.model import TopicId, TopicIdPartition
-from ottla.log.remote.deletion_notes import NOTES, StoredNote, marker_of, read_notes
-from ottla.log.remote.ownership import is_ownership_file, read_owner
-from ottla.log.remote.part import PartName, before_number, folder_of, partition_folder, precedes, topic_folder
+from ottla.log.remote.deletion_notes import NOTES, StoredNote, has_other_history, marker_of, read_notes
+from ottla.log.remote.ownership import is_ownership_file, read_owner, topic_folder_of
+from ottla.log.remote.part import (
+    PartName,
+    before_number,
+    folder_of,
+    may_precede,
+    partition_folder,
+    precedes,
+    topic_folder,
+)
 from ottla.log.remote.store import PAGE, ObjectMissing, StoredObject, StoreError, list_all
 from ottla.log.remote_pointer import RemotePart
 from ottla.protocol.backups import BackupRequest, ListStoreRequest, ReadStoreRequest, StoreListed, StoreRead
@@ -216,7 +224,7 @@ class _Checker:
                     newest = await self._part_before(key, parts, part.number)
                 if problem is None:
                     intact.append(part)
-                elif hides_earlier and newest is not None and precedes(newest, part):  # not its whole group
+                elif hides_earlier and newest is not None and await self._rebuilds(parts, newest, part):
                     note(replace(part, start_offset=newest.end_offset), problem)
                 elif hides_earlier and part.number > pointer.kept_number:  # nodes cannot rebuild its index
                     is_newest = part.number == pointer.next_number - 1  # its index leads to all parts
@@ -229,6 +237,13 @@ class _Checker:
         report.parts += len(intact)
         report.size_bytes += sum(part.record_bytes for part in intact)
         return indexed
+
+    async def _rebuilds(self, parts: PartitionParts, earlier: RemotePart, lost: RemotePart) -> bool:
+        """Return whether nodes rebuild the index of a lost part from the nearest intact one before it."""
+        if precedes(earlier, lost) and sum(name.number == earlier.number for name in parts.sizes) == 1:
+            return True
+        folder = topic_folder_of(parts.name_of(PartName.of(earlier)))
+        return may_precede(earlier, lost) and not await has_other_history(self._store, folder)
 
     async def _part_before(self, key: TopicIdPartition, parts: PartitionParts, end: int) -> RemotePart | None:
         """Return the last readable part numbered below ``end``, or None if there is none or its records have expired.

@@ -85,6 +85,21 @@ async def set_diverged(store: RemoteStore, folder: str, *, is_diverged: bool) ->
     await (_create(store, marker_of(folder), b"") if is_diverged else store.delete([marker_of(folder)]))
 
 
+async def has_other_history(store: RemoteStore, folder: str) -> bool:
+    """Return whether the topic with this folder has diverged, or its replaced parts still await their deletion."""
+    if marker_of(folder) in [each.name async for each in list_all(store, NOTES + folder)]:
+        return True
+    return any(each.note.reason == "replaced" for each in await read_notes(store, folder))
+
+
+async def leftovers(store: RemoteStore, folder: str) -> set[str] | None:
+    """Return a topic's objects that are noted as leftovers, or None if some objects may be of another history."""
+    if await has_other_history(store, folder):
+        return None
+    notes = [each.note for each in await read_notes(store, folder)]
+    return {name for note in notes if note.reason == "leftovers" for name in note.objects}
+
+
 def marker_of(folder: str) -> str:
     """Return the name of the file that marks the topic with this folder as diverged."""
     return f"{NOTES}{folder}{DIVERGED}"

@@ -8,7 +8,7 @@ place of Kafka's remote segments, and their footers that of its remote log metad
 **The index.** A footer lists the earlier parts like the digits of its own number in base 32: up to 31 single parts,
 before them up to 31 groups of 32, before those groups of 1,024, and so on. An entry for a group names its last part,
 whose footer lists the group in more detail. That part is the last one of its group to expire. So a search reads one
-footer for each digit, and there are no other objects. A lost footer's index follows from the footer before it.
+footer for each digit, and there are no other objects. A lost footer's index follows from an earlier footer.
 """
 
 import re
@@ -200,11 +200,12 @@ def next_index(previous: Footer, log_start_offset: Offset) -> tuple[RemotePart, 
 def substitute_footer(lost: RemotePart, previous: Footer | None, log_start_offset: Offset) -> Footer:
     """Return a stand-in for the lost footer of a part. It has the part's entry and the index, but no blocks.
 
-    ``lost`` is the index entry that names the part. ``previous`` is the preceding part's footer, or None if expired.
+    ``lost`` is the index entry that names the part. ``previous`` is the footer of the nearest intact part before it, or
+    None if all earlier parts have expired. The stand-in covers the offsets of the parts between, so no read skips them.
     """
     if previous is None:
         return Footer(lost, log_start_offset, (), (), b"", b"", ())
-    part = replace(lost, start_offset=max(lost.start_offset, previous.part.end_offset))
+    part = replace(lost, start_offset=previous.part.end_offset)
     return Footer(part, log_start_offset, (), (), b"", b"", next_index(previous, log_start_offset))
 
 
@@ -214,6 +215,17 @@ def precedes(part: RemotePart, entry: RemotePart) -> bool:
         (part.number, part.total_bytes) == (entry.number - 1, entry.total_bytes - entry.record_bytes)
         and part.leader_epoch <= entry.leader_epoch
         and entry.start_offset <= part.end_offset < entry.end_offset
+    )
+
+
+def may_precede(part: RemotePart, entry: RemotePart) -> bool:
+    """Return whether ``part`` can be an earlier part of the log that has the index ``entry``."""
+    if part.number == entry.number - 1:
+        return precedes(part, entry)
+    return (
+        part.total_bytes < entry.total_bytes - entry.record_bytes
+        and part.leader_epoch <= entry.leader_epoch
+        and part.end_offset < entry.end_offset
     )
 
 

@@ -4,12 +4,12 @@ No method waits: each raises ReadPending while a footer or a block is being down
 store fails, lacks an object or returns other bytes than were written. A failure never makes records count as deleted.
 
 Each part's footer has an index of earlier parts, so a lost footer would hide them. Searches then list the store to find
-the preceding part, and rebuild the index from that part's footer.
+the nearest intact part before it, and rebuild the index from that part's footer.
 """
 
 from bisect import bisect_right
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Iterator, Sequence
+from collections.abc import AsyncGenerator, Awaitable, Callable, Collection, Iterator, Sequence
 from contextlib import aclosing, suppress
 from functools import partial
 from itertools import islice
@@ -28,6 +28,7 @@ from ..segment.producer_snapshot import encode_snapshot
 from ..segment.segment import EXTENT
 from ..segment.txn_index import AbortedTransaction
 from .block_cache import BlockCache
+from .ownership import topic_folder_of
 from .part import (
     TRAILER,
     Block,
@@ -40,6 +41,7 @@ from .part import (
     footer_size,
     largest_timestamp_from,
     matching_parts,
+    may_precede,
     precedes,
     substitute_footer,
 )
@@ -49,6 +51,8 @@ BLOCKS_AHEAD = 12
 """The blocks that are downloaded ahead of a sequential reader. At 50 ms a request, that allows about 200 MB/s."""
 FOOTER_FACTOR = 4
 """The memory of a decoded footer, as a multiple of its stored size."""
+LISTED_PARTS = 256
+"""The part numbers that one listing must cover. A page has room for them and for the objects of failed uploads."""
 _END = attrgetter("end_offset")
 
 
@@ -56,7 +60,7 @@ class RemoteAccess(NamedTuple):
     """The store access and the caches that all readers of remote records on a node share.
 
     ``read`` takes an object's name, a position and a size. ``list`` takes a folder and the name after which the listing
-    begins. Both raise RemoteUnavailable.
+    begins. ``leftovers`` is that of deletion_notes.py. All three raise RemoteUnavailable.
     """
 
     read: Callable[[str, int, int], Awaitable[bytes]]
@@ -64,21 +68,23 @@ class RemoteAccess(NamedTuple):
     blocks: BlockCache
     on_damage: Callable[[str, str], None]  # gets the object's name and the problem
     list: Callable[[str, str], Awaitable[Sequence[StoredObject]]]
+    leftovers: Callable[[str], Awaitable[Collection[str] | None]]
 
 
 class RemoteLog:
     """Reads a partition's records in the remote store, as of ``pointer``. Requires ``pointer.has_records``.
 
-    With ``is_strict``, a search fails at a lost footer, instead of computing its index from the footer before it.
+    With ``is_strict``, a search fails at a lost footer, instead of computing its index from an earlier footer.
     """
 
-    __slots__ = ("_access", "_is_strict", "folder", "pointer")
+    __slots__ = ("_access", "_is_strict", "bridged", "folder", "pointer")
 
     def __init__(self, access: RemoteAccess, folder: str, pointer: RemotePointer, *, is_strict: bool = False) -> None:
         self._is_strict = is_strict
         self._access = access
         self.folder = folder
         self.pointer = pointer
+        self.bridged: set[int] = set()  # lost parts that searches have extended over the lost parts before them
 
     # --- what a PartitionLog needs -----------------------------------------------------------------------------------
 
@@ -173,6 +179,8 @@ class RemoteLog:
             size = FOOTER_FACTOR * (part.object_bytes - part.record_bytes)
             download = partial(self._download_previous, part, str(error))
             previous = self._access.footers.get((self._name(part), "previous"), size, download)
+            if previous.part.number < part.number - 1:
+                self.bridged.add(part.number)
             return substitute_footer(part, previous, self.pointer.start_offset)
 
     def _name(self, part: RemotePart) -> str:
@@ -211,20 +219,41 @@ class RemoteLog:
         return footer
 
     async def _download_previous(self, lost: RemotePart, problem: str) -> Footer:
-        """Download the footer of the part before ``lost``. Raises RemotePartLost if it is missing or ambiguous."""
-        number = lost.number - 1
-        folder = folder_of(number, self.folder, self.pointer)
-        listed = await self._access.list(folder, before_number(folder, number))
-        found = [each for each in listed if (named := PartName.parse(each.name)) and named.number == number]
-        if len(found) == 1:
-            name, size = found[0]
-            try:
-                footer = await read_footer(partial(self._access.read, name), size)
-            except DamagedPart as error:
-                raise self._damaged(name, str(error)) from error
-            if self._name(footer.part) == name and precedes(footer.part, lost):
-                return footer
+        """Download the footer of the nearest intact part before ``lost``. Raises RemotePartLost if none is certain."""
+        async with aclosing(self._objects_below(lost.number)) as numbers:
+            async for folder, objects in numbers:
+                leftovers = await self._access.leftovers(topic_folder_of(folder))
+                footers = [await self._listed_footer(*each) for each in objects if each.name not in (leftovers or ())]
+                fitting = [each for each in footers if each is not None and may_precede(each.part, lost)]
+                if leftovers is None and not (len(objects) == 1 and fitting and precedes(fitting[0].part, lost)):
+                    break  # the object may be of another history
+                if len({each.blocks for each in fitting}) == 1:
+                    return fitting[-1]
         raise RemotePartLost(problem)
+
+    async def _objects_below(self, end: int) -> AsyncGenerator[tuple[str, list[StoredObject]], None]:
+        """Yield the folder and the objects of each kept part number below ``end`` that has any, the highest first."""
+        while end > self.pointer.kept_number:
+            folder = folder_of(end - 1, self.folder, self.pointer)
+            borders = (each.end_number for each in self.pointer.origins if each.end_number < end)
+            first = max(self.pointer.kept_number, end - LISTED_PARTS, *borders)
+            found: dict[int, list[StoredObject]] = {}
+            for each in await self._access.list(folder, before_number(folder, first)):
+                if (name := PartName.parse(each.name)) is not None and name.number < end:
+                    found.setdefault(name.number, []).append(each)
+            for number in sorted(found, reverse=True):
+                yield folder, found[number]
+            end = first
+
+    async def _listed_footer(self, name: str, size: int) -> Footer | None:
+        try:
+            footer = await read_footer(partial(self._access.read, name), size)
+        except DamagedPart as error:
+            self._access.on_damage(name, str(error))
+            return None
+        except RemotePartLost:
+            return None
+        return footer if self._name(footer.part) == name else None
 
     def _damaged(self, name: str, problem: str) -> RemotePartLost:
         self._access.on_damage(name, problem)

@@ -173,13 +173,6 @@ def test_a_check_names_missing_damaged_and_unused_objects(capsys: pytest.Capture
         assert [shown[name] for name in ("missing", "damaged", "unused", "pending")] == [4, 1, 5, 1]
         assert next(each for each in shown["findings"] if each["object"] == names[5])["topic"] == "t"
 
-        last = pointer.next_number - 1
-        del objects[names[last]], objects[names[last - 1]]
-        report = await check_store(t.client, False)
-        hidden = {each.number: each.offsets for each in report.findings if check.LOST_INDEX in each.problem}
-        assert hidden.keys() == {31, last}
-        assert hidden[last] == (pointer.start_offset, pointer.end_offset - 1)
-
         with pytest.raises(OttlaError, match="is not a part"):
             await Nodes(t.client).ask(1, ReadStoreRequest(f"other/data/{'0' * 64}", 0, 10), StoreRead)
         objects.clear()  # as in an empty mount point

@@ -14,21 +14,24 @@ from random import Random
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from ottla.broker.errors import ApiError
 from ottla.broker.remote.deletions import HELD_S
 from ottla.broker.remote.leader_jobs import JobContext
 from ottla.broker.replication.replica import Replica, check_position
 from ottla.broker.resources.environment import Executors
-from ottla.cli.remote.check import check_store
+from ottla.cli.remote.check import LOST_INDEX, check_store
 from ottla.client.errors import OttlaError
 from ottla.log.errors import RemoteUnavailable
-from ottla.log.remote.deletion_notes import NOTES
-from ottla.log.remote.part import PartName
+from ottla.log.remote.deletion_notes import NOTES, set_diverged
+from ottla.log.remote.part import PartName, decode_footer, encode_footer, footer_size
 from ottla.log.remote.reader import RemoteAccess, RemoteLog
+from ottla.log.remote_pointer import RemotePart
 from ottla.protocol.fetch import DivergingEpoch, FetchPartition
 
 from .remote_store import StoreFaults
+from .restoring import folder_of, parts_in
 from .store_invariants import StoreInvariants
 from .tiered import CONFIG, Tiered, run_tiered, value_of
 
@@ -284,13 +287,75 @@ def test_a_consumer_neither_jumps_nor_spins_while_records_are_missing(missing: s
     run_tiered(story, replication=1)
 
 
+async def first_offsets(t: Tiered, start: int, count: int) -> list[int]:
+    async with asyncio.timeout(60), t.client.consumer("t", start=start) as consumer:
+        return [(await anext(consumer)).offset for _ in range(count)]
+
+
+async def lose_parts(t: Tiered, *numbers: int) -> tuple[dict[str, bytes], list[RemotePart]]:
+    """Upload over 33 parts, and remove some. Negative numbers count from the end. Also returns all parts."""
+    await t.write(150)
+    await t.until_offloaded()
+    await asyncio.sleep(65)  # the cache is empty again
+    objects = t.store.objects
+    names = parts_in(objects, folder_of(t))
+    parts = [decode_footer(objects[name][-footer_size(objects[name]) :]).part for name in names]
+    return {names[number]: objects.pop(names[number]) for number in numbers}, parts
+
+
+def test_adjacent_lost_parts_hide_no_other_part_and_may_be_copied_back() -> None:
+    async def story(t: Tiered) -> None:
+        lost, parts = await lose_parts(t, 29, 30, 31, -2, -1)
+        gap, second = parts[29].start_offset, range(parts[32].start_offset, parts[-2].start_offset)
+        assert await first_offsets(t, 0, gap) == list(range(gap))
+        assert await first_offsets(t, second.start, len(second)) == list(second)
+        with pytest.raises(TimeoutError):
+            await first_offsets(t, gap, 1)
+        assert {
+            each.number: each.offsets for each in (await check_store(t.client, False)).findings if each.offsets
+        } == {
+            31: (gap, second.start - 1),
+            parts[-1].number: (second.stop, parts[-1].end_offset - 1),
+        }
+        await t.write(30)
+        await t.until_offloaded()
+        assert await first_offsets(t, second.start, len(second)) == list(second)
+        await t.client.admin.delete_records("t", {0: gap})
+        await asyncio.sleep(30)
+        t.store.objects |= lost
+        await t.cluster.until(lambda: t.numbers()[0] == 29, "deleted up to the gap", 200)
+        assert await t.read() == t.written_from(gap)
+        assert not (await check_store(t.client, True)).findings
+
+    run_tiered(story, replication=1)
+
+
+@pytest.mark.parametrize("other", ["a failed upload", "another history"])
+def test_an_index_is_rebuilt_beside_a_failed_upload_but_not_from_another_history(other: str) -> None:
+    async def story(t: Tiered) -> None:
+        _, parts = await lose_parts(t, -1)
+        folder, objects = folder_of(t), t.store.objects
+        name = parts_in(objects, folder)[-1]
+        footer = decode_footer(objects[name][parts[-2].record_bytes :])
+        twin = replace(footer, part=replace(footer.part, suffix=1))
+        objects[PartName.of(twin.part).within(f"{folder}0/")] = objects[name][: twin.part.record_bytes] + encode_footer(
+            twin
+        )
+        if other == "a failed upload":
+            assert await first_offsets(t, 0, parts[-1].start_offset) == list(range(parts[-1].start_offset))
+            return
+        await set_diverged(t.store, folder, is_diverged=True)
+        with pytest.raises(TimeoutError):
+            await first_offsets(t, 0, 1)
+        (finding,) = [each for each in (await check_store(t.client, False)).findings if LOST_INDEX in each.problem]
+        assert finding.offsets == (0, parts[-1].end_offset - 1)
+
+    run_tiered(story, replication=1)
+
+
 @pytest.mark.parametrize("fault", ["missing", "damaged"])
 def test_a_lost_footer_hides_no_other_part_and_stops_neither_uploads_nor_retention(fault: str) -> None:
     """Only the newest footer names the groups, and only that of part 31 names the parts before it."""
-
-    async def first_offsets(t: Tiered, start: int, count: int) -> list[int]:
-        async with asyncio.timeout(60), t.client.consumer("t", start=start) as consumer:
-            return [(await anext(consumer)).offset for _ in range(count)]
 
     async def story(t: Tiered) -> None:
         await t.write(150)
