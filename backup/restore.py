@@ -39,6 +39,7 @@ from .restored_parts import (
     warn_of_later_partitions,
     warn_of_later_records,
     warn_of_later_topics,
+    warn_of_other_histories,
     with_parts,
 )
 from .restored_schemas import check_subjects, check_without_registry, compare_registries, has_registry, registry_in
@@ -224,6 +225,8 @@ async def _checked_plan(
     if wanted.pattern is None:
         await warn_of_later_topics(location, image)
     await warn_of_later_partitions(location, image, chosen)
+    if wanted.is_latest:
+        await warn_of_other_histories(location, tiered)
     return plan
 
 

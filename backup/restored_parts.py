@@ -30,7 +30,7 @@ from ottla.common.tasks import bounded_gather
 from ottla.log.model import Offset, TopicId
 from ottla.log.partition.leader_epochs import decode_epochs
 from ottla.log.remote.builder import end_epoch
-from ottla.log.remote.deletion_notes import read_notes
+from ottla.log.remote.deletion_notes import has_other_history, read_notes
 from ottla.log.remote.ownership import read_owner
 from ottla.log.remote.part import PART_BYTES, Footer, PartName, partition_folder, topic_folder
 from ottla.log.remote.reader import list_parts
@@ -469,6 +469,18 @@ async def warn_of_later_partitions(
             )
 
     await bounded_gather(CONCURRENCY, (partial(check, each.topic) for each in topics))
+
+
+async def warn_of_other_histories(location: StoreLocation, topics: Collection[RestoreTarget]) -> None:
+    """Warn of the topics whose later parts may be of either of two histories."""
+    folders = [topic_folder(location.cluster_id, each.topic.topic_id) for each in topics]
+    found = await bounded_gather(CONCURRENCY, (partial(has_other_history, location.store, each) for each in folders))
+    if names := [each.topic.name for each, has_other in zip(topics, found, strict=True) if has_other]:
+        eprint(
+            f"Warning: the store has two histories of {some_of(names)}, as after a rollback or a power cut. --latest "
+            "takes the one with the most parts that continues the backup. The old cluster has its own, and gets the "
+            "other with: ottla remote resume TOPIC, then ottla remote undelete TOPIC --as NAME"
+        )
 
 
 def describe_parts(topics: Collection[RestoreTarget], *, is_latest: bool, takes_over: bool) -> None:

@@ -36,7 +36,7 @@ from ottla.log.errors import CorruptBatch, CorruptLog, RemotePartLost, RemoteUna
 from ottla.log.model import LeaderEpoch, Offset
 from ottla.log.partition.leader_epochs import decode_epochs
 from ottla.log.remote.builder import BuiltPart, DamagedSource, build_part, end_epoch, next_source
-from ottla.log.remote.deletion_notes import set_diverged
+from ottla.log.remote.deletion_notes import is_marked_outdated, mark_outdated, set_diverged
 from ottla.log.remote.lifecycle import PARTS_AT_ONCE, Retention, is_next_part, is_out_of_date
 from ottla.log.remote.ownership import topic_folder_of
 from ottla.log.remote.part import (
@@ -391,16 +391,19 @@ class LeaderJobs:
                 await self._append([footer], 0)
 
     async def _diverge(self, foreign: list[PartName]) -> None:
+        store, names = self._context.store, [each.within(self._folder) for each in foreign]
         if not self.has_swept:
             self.is_out_of_date = is_out_of_date(foreign, self.pointer, self.epoch)
+            self.is_out_of_date |= await is_marked_outdated(store, names)
         if not self.foreign:
-            first = foreign[0].within(self._folder)
             stops = "uploads and deletions" if self.is_out_of_date else "deletions"
             log.error(
-                "remote.diverged", partition=str(self._replica.name), parts=len(foreign), first=first, stops=stops
+                "remote.diverged", partition=str(self._replica.name), parts=len(foreign), first=names[0], stops=stops
             )
         self.foreign = foreign
-        await set_diverged(self._context.store, topic_folder_of(self._folder), is_diverged=True)
+        await set_diverged(store, topic_folder_of(self._folder), is_diverged=True)
+        if self.is_out_of_date:  # in a later leader epoch, the same parts could be those of a power cut
+            await mark_outdated(store, names[0])
 
     # --- after a recovery of the quorum ------------------------------------------------------------------------------
 

@@ -3,11 +3,13 @@
     deleted/CLUSTER/TOPIC-ID/MS-CRC           a DeletionNote, as JSON with this CRC-32C
     deleted/CLUSTER/TOPIC-ID/MS-CRC.used-MS   empty: at that time, a cluster still used objects of the note
     deleted/CLUSTER/TOPIC-ID/diverged         empty: a leader or a backup has found records that the log lacks
+    deleted/CLUSTER/TOPIC-ID/outdated/part-*  empty: a cluster that lacks this part was rolled back
 
 A copy of a cluster has the same ids as the original, so neither can tell from its own metadata that an object is
-unused. The last two kinds of files are how one of them stops the deletions of the other.
+unused. With ``.used-MS`` and ``diverged``, one of them stops the deletions of the other.
 """
 
+from collections.abc import Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -15,10 +17,11 @@ import msgspec
 
 from ..batch.checksum import crc32c
 from ..remote_note import DeletionNote
+from .ownership import topic_folder_of
 from .store import ObjectExists, ObjectMissing, RemoteStore, StoreError, list_all
 
 NOTES = "deleted/"
-USED, DIVERGED = ".used-", "diverged"
+USED, DIVERGED, OUTDATED = ".used-", "diverged", "outdated/"
 READS = 3
 
 
@@ -81,8 +84,29 @@ async def remove_note(store: RemoteStore, stored: StoredNote) -> None:
 
 
 async def set_diverged(store: RemoteStore, folder: str, *, is_diverged: bool) -> None:
-    """Create or remove the file that stops all delayed deletions of the topic with this folder."""
-    await (_create(store, marker_of(folder), b"") if is_diverged else store.delete([marker_of(folder)]))
+    """Create the file that stops all delayed deletions of the topic with this folder, or remove all its marks."""
+    if is_diverged:
+        await _create(store, marker_of(folder), b"")
+        return
+    outdated = [each.name async for each in list_all(store, f"{NOTES}{folder}{OUTDATED}")]
+    await store.delete([*outdated, marker_of(folder)])
+
+
+async def mark_outdated(store: RemoteStore, part: str) -> None:
+    """Record that a cluster that lacks the part with this name has outdated metadata."""
+    await _create(store, _outdated_mark(part), b"")
+
+
+async def is_marked_outdated(store: RemoteStore, parts: Sequence[str]) -> bool:
+    """Return whether ``mark_outdated`` was called for any of these parts of one topic."""
+    marks = list_all(store, f"{NOTES}{topic_folder_of(parts[0])}{OUTDATED}")
+    return not {each.name async for each in marks}.isdisjoint(map(_outdated_mark, parts))
+
+
+def _outdated_mark(part: str) -> str:
+    folder = topic_folder_of(part)
+    # Earlier releases take a name that begins with a digit for a note.
+    return f"{NOTES}{folder}{OUTDATED}part-{part.removeprefix(folder).replace('/', '-')}"
 
 
 async def has_other_history(store: RemoteStore, folder: str) -> bool:

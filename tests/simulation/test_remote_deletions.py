@@ -20,6 +20,7 @@ from ottla.cli.remote.deleted import pending_deletions, purge, resume, show_dele
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.log.remote.deletion_notes import USED
+from ottla.log.remote.lifecycle import PARTS_AT_ONCE
 from ottla.log.remote_note import DeletionNote
 from ottla.protocol.backups import Purged, PurgeRequest
 from ottla.protocol.remote_storage import remote_problems
@@ -351,6 +352,31 @@ def test_a_cluster_that_was_rolled_back_goes_on_when_the_operator_says_so_and_th
         await t.client.admin.delete_topic("other")
         await t.until_store_is_exact(2 * GRACE_S + DAY_S)
         assert await t.read() == t.written
+
+    run(story)
+
+
+def test_a_restart_does_not_end_the_stop_after_a_rollback_of_few_parts_and_a_restore_warns(capsys: Any) -> None:
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        await back_up(t)
+        old, number = snapshot(t), t.pointer.next_number
+        await restart_all(t)  # the parts get the epoch in which the snapshot will start
+        await fill(t, 12)
+        assert number < t.pointer.next_number <= number + PARTS_AT_ONCE
+        await restart_all(t, old)
+        assert await diverged_topics(t.client) == [("t", True)]
+        parts = parts_in(t.store.objects, "")
+        await restart_all(t)
+        await t.write(30)
+        await asyncio.sleep(5)
+        assert (await diverged_topics(t.client), parts_in(t.store.objects, "")) == ([("t", True)], parts)
+        await restore_into(t, t.image().cluster_id, prefix="old.", pattern="t", is_latest=True)
+        assert "the store has two histories of t" in capsys.readouterr().err
+        await t.client.admin.delete_topic("old.t")
+        await resume(t.client, ["t"])
+        await t.until_offloaded()
+        assert not [name for name in t.store.objects if "outdated" in name]
 
     run(story)
 
