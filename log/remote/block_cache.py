@@ -63,6 +63,10 @@ class BlockCache:
     def __contains__(self, key: Hashable) -> bool:
         return key in self._entries
 
+    def period(self) -> int:
+        """Return a number that rises every minute. As a part of a key, it has a value in use downloaded again."""
+        return int(self._now_s() // 60)
+
     def get(self, key: Hashable, size: int, download: Callable[[], Awaitable[T]]) -> T:
         """Return the cached value, or start its ``download`` of about ``size`` bytes and raise ReadPending.
 

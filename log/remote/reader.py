@@ -178,7 +178,8 @@ class RemoteLog:
                 return substitute_footer(oldest, None, self.pointer.start_offset)
             size = FOOTER_FACTOR * (part.object_bytes - part.record_bytes)
             download = partial(self._download_previous, part, str(error))
-            previous = self._access.footers.get((self._name(part), "previous"), size, download)
+            cache = self._access.footers
+            previous = cache.get((self._name(part), cache.period()), size, download)  # a later one may be copied back
             if previous.part.number < part.number - 1:
                 self.bridged.add(part.number)
             return substitute_footer(part, previous, self.pointer.start_offset)

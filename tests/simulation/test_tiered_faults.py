@@ -309,11 +309,16 @@ def test_adjacent_lost_parts_hide_no_other_part_and_may_be_copied_back() -> None
         gap, second = parts[29].start_offset, range(parts[32].start_offset, parts[-2].start_offset)
         assert await first_offsets(t, 0, gap) == list(range(gap))
         assert await first_offsets(t, second.start, len(second)) == list(second)
-        with pytest.raises(TimeoutError):
-            await first_offsets(t, gap, 1)
-        assert {
-            each.number: each.offsets for each in (await check_store(t.client, False)).findings if each.offsets
-        } == {
+        async with t.client.consumer("t", start=parts[-2].start_offset) as consumer:
+            waiting = asyncio.ensure_future(anext(consumer))
+            await asyncio.sleep(10)
+            assert not waiting.done()
+            name = sorted(lost)[-2]
+            t.store.objects[name] = lost[name]
+            assert (await asyncio.wait_for(waiting, 120)).offset == parts[-2].start_offset
+            del t.store.objects[name]
+        findings = (await check_store(t.client, False)).findings
+        assert {each.number: each.offsets for each in findings if each.offsets} == {
             31: (gap, second.start - 1),
             parts[-1].number: (second.stop, parts[-1].end_offset - 1),
         }
@@ -338,9 +343,8 @@ def test_an_index_is_rebuilt_beside_a_failed_upload_but_not_from_another_history
         name = parts_in(objects, folder)[-1]
         footer = decode_footer(objects[name][parts[-2].record_bytes :])
         twin = replace(footer, part=replace(footer.part, suffix=1))
-        objects[PartName.of(twin.part).within(f"{folder}0/")] = objects[name][: twin.part.record_bytes] + encode_footer(
-            twin
-        )
+        records = objects[name][: twin.part.record_bytes]
+        objects[PartName.of(twin.part).within(f"{folder}0/")] = records + encode_footer(twin)
         if other == "a failed upload":
             assert await first_offsets(t, 0, parts[-1].start_offset) == list(range(parts[-1].start_offset))
             return
