@@ -14,6 +14,7 @@ from ottla.raft.metadata.config_tables import COPY_RATE, FETCH_RATE
 from .patches import EPOCH_S
 from .recovery import Operator
 from .remote_store import SimulatedStore, StoreFaults
+from .restoring import write_transaction
 from .tiered import CONFIG, Tiered, run_tiered, value_of
 
 pytestmark = pytest.mark.slow
@@ -200,6 +201,34 @@ def test_a_leader_of_an_unclean_election_continues_the_store() -> None:
         t.cluster.start(leader)
         await t.cluster.until(t.cluster.in_sync, "in sync")
         assert await t.read() == t.written
+
+    run_tiered(story, replication=2, config={"min.insync.replicas": 1})
+
+
+@pytest.mark.parametrize("commits", [True, False])
+def test_a_transaction_whose_marker_an_unclean_election_loses_ends_as_its_parts_say(commits: bool) -> None:
+    async def story(t: Tiered) -> None:
+        await t.client.admin.create_topic("prices", partitions=1)
+        leader = t.leader()
+        behind = next(host for host in t.replicas() if host != leader)
+        t.cluster.kill(behind)
+        await write_transaction(t, 20, commits=commits)
+        async with t.client.transaction("writer") as transaction:  # the coordinator forgets the first one
+            await transaction.send("prices", b"later")
+        await t.until_offloaded()
+        await asyncio.sleep(3)
+        end = t.pointer.end_offset
+        assert 0 < end <= 20
+        t.cluster.kill(leader)
+        t.cluster.start(behind)
+        await t.cluster.until(lambda: t.cluster.members[behind].ready, "ready")
+        await t.cluster.until(lambda: t.image(behind).topics["t"].partitions[0].leader is None, "leaderless")
+        await t.client.admin.elect_leaders([("t", 0)], unclean=True)
+        await t.cluster.until(lambda: t.leader() == behind, "leading")
+        log = t.replicas()[behind].log
+        await t.cluster.until(lambda: not log.open_transactions(), "ended")
+        assert bool(log.aborted_transactions(log.local_start_offset, log.log_end_offset)) != commits
+        assert list(await t.read()) == (list(range(end)) if commits else [])
 
     run_tiered(story, replication=2, config={"min.insync.replicas": 1})
 

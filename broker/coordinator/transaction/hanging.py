@@ -14,6 +14,7 @@ import structlog
 
 from ottla.common.scheduling import in_turns
 from ottla.log.batch.markers import Marker
+from ottla.log.errors import LogError, RemotePartLost
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, ProducerId, TopicIdPartition
 from ottla.log.partition.producer_state import OpenTransaction
 from ottla.protocol.error_codes import ErrorCode
@@ -65,6 +66,25 @@ def open_in(replica: Replica) -> list[OpenPartitionTransaction]:
     return [OpenPartitionTransaction(replica, replica.leader_epoch, each) for each in replica.log.open_transactions()]
 
 
+async def is_uploaded_as_committed(hanging: OpenPartitionTransaction) -> bool:
+    """Return whether the remote store has records of the transaction, and serves them as committed. Raises ApiError.
+
+    Records are uploaded only when their transaction has ended, and a part never changes. So its footer still has the
+    outcome when an unclean election has lost the marker.
+    """
+    replica, _, transaction = hanging
+    remote = replica.log.remote
+    if remote is None or transaction.first_offset >= (end := remote.pointer.end_offset):
+        return False
+    try:
+        aborted = await replica.loader.read(remote.aborted_transactions, Offset(end - 1), end)
+    except RemotePartLost:  # the outcome is lost with it
+        return False
+    except LogError as error:
+        raise ApiError(ErrorCode.named(error.code), str(error)) from error
+    return not any(each.producer_id == transaction.producer_id and each.last_offset >= end for each in aborted)
+
+
 class HangingTransactions:
     """Finds and ends hanging transactions in the partitions that this broker leads. ``send`` may raise LinkLost."""
 
@@ -99,6 +119,8 @@ class HangingTransactions:
                 f"the coordinator of the transactional id {known.transactional_id} knows the transaction, and "
                 + ("has committed it" if known.is_committed else "will end it"),
             )
+        if await is_uploaded_as_committed(found):
+            raise ApiError(ErrorCode.INVALID_TXN_STATE, "the remote store has the transaction's records as committed")
         if not request.validate_only:
             await self.end(found, commits=False, coordinator_epoch=request.coordinator_epoch)
         return found.described
@@ -240,8 +262,8 @@ class HangingTransactionMonitor:
     async def check(self) -> None:
         """Look up the transactions that are due for a check, and abort those that no coordinator knows.
 
-        If a coordinator reports one as committed, only its commit marker was lost, and is written again. Raises
-        ApiError if a coordinator is unavailable.
+        If a coordinator or the remote store has one as committed, only its commit marker was lost, and is written
+        again. Raises ApiError if a coordinator is unavailable.
         """
         due = await self._due()
         found = list(zip(due, await self._hanging.known(due), strict=True))
@@ -251,7 +273,7 @@ class HangingTransactionMonitor:
                 self._check_at_s[_key(each)] = recheck_at_s
         await asyncio.gather(
             *(
-                self._end(each, commits=known is not None)
+                self._end(each, is_known=known is not None)
                 for each, known in found
                 if known is None or known.is_committed
             )
@@ -271,15 +293,16 @@ class HangingTransactionMonitor:
                     due.append(each)
         return due
 
-    async def _end(self, hanging: OpenPartitionTransaction, *, commits: bool) -> None:
+    async def _end(self, hanging: OpenPartitionTransaction, *, is_known: bool) -> None:
         described = hanging.described
-        fields = {"partition": str(hanging.replica.name), "producer": described.producer_id, "commits": commits}
+        fields = {"partition": str(hanging.replica.name), "producer": described.producer_id}
         try:
+            commits = is_known or await is_uploaded_as_committed(hanging)
             await self._hanging.end(hanging, commits=commits)
         except ApiError as refused:
             log.warning("transaction.hanging", **fields, problem=str(refused))
         else:
-            log.warning("transaction.hanging.ended", **fields, first_offset=described.first_offset)
+            log.warning("transaction.hanging.ended", **fields, commits=commits, first_offset=described.first_offset)
 
 
 def _key(each: OpenPartitionTransaction) -> _Key:

@@ -27,6 +27,7 @@ class Log:
 
     def __init__(self, first_offset: int) -> None:
         self.config = LogConfig()
+        self.remote = None
         self.open = [OpenTransaction(ProducerId(PRODUCER), ProducerEpoch(0), 0, Offset(first_offset), Offset(20))]
 
     def open_transactions(self) -> list[OpenTransaction]:
