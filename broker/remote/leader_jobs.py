@@ -236,15 +236,15 @@ class LeaderJobs:
         start = pointer.end_offset if oldest is None else oldest.start_offset
         await self._context.commit(replace(self.update(), start_offset=start, oldest=oldest))
 
-    async def delete_below(self, number: int) -> None:
+    async def delete_below(self, number: int, *, spares_taken: bool) -> None:
         """Delete the parts numbered below ``number``, oldest first. Retention must have removed them from the pointer.
 
         Parts that a restored topic of this cluster still reads are kept. ``deleted_number`` then stays below them, so
-        the job runs again later.
+        the job runs again later. ``spares_taken`` is as in ``DelayedDeletions.spared``.
         """
         assert number <= self.pointer.kept_number
         await self._require_no_later_parts()
-        for folder, names in (await self._expired(number)).items():
+        for folder, names in (await self._expired(number, spares_taken=spares_taken)).items():
             if self.foreign:
                 raise SweepNeeded("the partition has diverged")
             if await self._context.store.is_owner(self._folder, folder):
@@ -269,7 +269,7 @@ class LeaderJobs:
         )
         await self._context.commit(replace(self.update(), deleted_number=pointer.kept_number))
 
-    async def _expired(self, number: int, *, spares_taken: bool = True) -> dict[str, list[str]]:
+    async def _expired(self, number: int, *, spares_taken: bool) -> dict[str, list[str]]:
         """Return the names of the parts numbered below ``number``, by folder.
 
         Parts that are left to a delayed deletion are omitted: see ``DelayedDeletions.spared``.

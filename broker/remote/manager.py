@@ -104,6 +104,7 @@ class _ExpiredParts(NamedTuple):
 
     below_number: int
     due_s: float
+    purged_ms: int | None = None  # of a trim for good, for which the grace period of a take-over does not apply
 
 
 @dataclass(slots=True, eq=False)
@@ -118,6 +119,7 @@ class _Leadership:
     sweep_from: int = 0  # uploads that fail from now on have this number or a higher one
     delayed_sweeps: list[_DelayedSweep] = field(default_factory=list)  # at most two, in the order of their times
     expired: _ExpiredParts | None = None
+    purged_ms: int | None = None  # of the last trim for good whose parts are deleted
     retained_s: float = -float("inf")  # when retention was last checked
     wanted_start: Offset = field(default=Offset(0))  # the log start offset that was last sent to the quorum
     waiting_s: float | None = None  # since when records wait for their upload
@@ -337,8 +339,8 @@ class RemoteLogManager:
         is_turned_off = has_expired and (pointer.is_detached or not local.config.is_tiered)
         if is_turned_off:
             state.expired = None
-        elif has_expired:
-            state.expired = self._expired_parts(replica, state.expired, pointer)
+        elif has_expired or pointer.origins:
+            state.expired = self._expired_parts(replica, state, pointer)
         if state.is_sweep_due(now_s):
             self._start(replica, "sweep", partial(self._sweep, state))
         elif is_turned_off:
@@ -346,19 +348,20 @@ class RemoteLogManager:
         elif state.waiting_s is not None and not _lacks_epochs(replica) and not state.jobs.is_out_of_date:
             self._start(replica, "upload", partial(self._upload, state))
         if state.expired is not None and now_s >= state.expired.due_s and state.jobs.may_delete:
-            self._start(replica, "delete", partial(self._delete, state, state.expired.below_number))
+            self._start(replica, "delete", partial(self._delete, state, state.expired))
 
-    def _expired_parts(
-        self, replica: Replica, known: _ExpiredParts | None, pointer: RemotePointer
-    ) -> _ExpiredParts | None:
+    def _expired_parts(self, replica: Replica, state: _Leadership, pointer: RemotePointer) -> _ExpiredParts | None:
         """Return the next parts to delete, without those in the trash."""
         entry = self._manager.image.trash.get(replica.topic_id)
         removed = None if entry is None else entry.removed(replica.partition)
-        if (number := pointer.kept_number if removed is None else removed.first_part) <= pointer.deleted_number:
+        number = pointer.kept_number if removed is None else removed.first_part
+        purged_ms = None if entry is None else entry.purged_ms
+        # A take-over spares parts even below ``deleted_number``, so each purge needs a deletion.
+        if number <= pointer.deleted_number and purged_ms in (None, state.purged_ms):
             return None
-        if entry is not None and entry.purged_ms is not None:
-            return _ExpiredParts(number, 0)
-        return known or _ExpiredParts(number, self._now_s() + replica.log.config.file_delete_delay_ms / 1000)
+        if purged_ms is not None:
+            return _ExpiredParts(number, 0, purged_ms)
+        return state.expired or _ExpiredParts(number, self._now_s() + replica.log.config.file_delete_delay_ms / 1000)
 
     def _note_backlog(self, replica: Replica, state: _Leadership, pointer: RemotePointer, now_s: float) -> None:
         """Track in ``state.waiting_s`` since when enough records for an upload have been waiting."""
@@ -465,13 +468,13 @@ class RemoteLogManager:
         ]
         state.is_swept = True
 
-    async def _delete(self, state: _Leadership, number: int) -> None:
+    async def _delete(self, state: _Leadership, expired: _ExpiredParts) -> None:
         try:
-            await state.jobs.delete_below(number)
+            await state.jobs.delete_below(expired.below_number, spares_taken=expired.purged_ms is None)
         except SweepNeeded:
             state.is_swept = False
             raise
-        state.expired = None
+        state.expired, state.purged_ms = None, expired.purged_ms
 
     async def _read_epochs(self, replica: Replica) -> None:
         cuts, remote = replica.log.cuts, RemoteLog(self._access, self._folder(replica), replica.pointer)

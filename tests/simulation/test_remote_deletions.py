@@ -500,6 +500,22 @@ def test_a_taken_over_folder_stays_for_the_grace_period_and_left_out_parts_until
     run_new(story, old.objects)
 
 
+@pytest.mark.parametrize("passes_parts", [True, False])
+def test_a_trim_for_good_does_not_wait_for_the_grace_period_of_a_take_over(passes_parts: bool) -> None:
+    async def story(t: Tiered) -> None:
+        await t.client.admin.alter_broker_config(None, {"trash.retention.ms": 0})
+        t.written = await fill(t)
+        await t.client.admin.delete_topic("t")
+        await undelete(t.client, "t")
+        await trim(t, 10)
+        assert t.numbers()[0] == 0
+        await t.client.admin.delete_records("t", {0: 20 if passes_parts else 10}, for_good=True)
+        await t.cluster.until(lambda: t.pointer.oldest.end_offset > t.pointer.start_offset, "expired")
+        await t.until_store_is_exact(GRACE_S / 3)
+
+    run(story)
+
+
 def test_left_out_parts_stay_when_new_parts_with_their_numbers_expire(monkeypatch: Any) -> None:
     old = lost()
 
