@@ -64,16 +64,21 @@ async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, r
         for problem in (await send_change(client, AlterQuotasRequest(changes), QuotasAltered)).failed:
             raise error_for(problem.error, problem.message)
     new = security.users.keys() - present.security.users.keys()
-    tokens = {key: it for key, it in security.tokens.items() if it.user in new and it.expires_at_ms > now_ms}
-    await _set_users(client, {token.user: _locked(security.users[token.user]) for token in tokens.values()})
-    for digest, token in sorted(tokens.items()):
-        await send_change(client, AddTokenRequest(digest, token.user, token.expires_at_ms, new_id(rng)), ConfigsAltered)
-    await _set_users(client, {name: security.users[name] for name in new})
+    await _add_users(client, security, new)
     if new:
         eprint(f"Restored these users, with the passwords and tokens of the backup: {some_of(sorted(new))}.")
     principals = {entry.principal for entry in present.security.acls - security.acls}
     if named_in_acls := sorted(name for name in new if f"User:{name}" in principals):
         eprint(f"Warning: this cluster has ACLs of its own for these restored users: {some_of(named_in_acls)}.")
+
+
+async def _add_users(client: Client, stored: Security, names: Collection[str]) -> None:
+    rng, now_ms = client.cluster.rng, client.cluster.clock.now_ms()
+    tokens = {digest: it for digest, it in stored.tokens.items() if it.user in names and it.expires_at_ms > now_ms}
+    await _set_users(client, {token.user: _locked(stored.users[token.user]) for token in tokens.values()})
+    for digest, token in sorted(tokens.items()):
+        await send_change(client, AddTokenRequest(digest, token.user, token.expires_at_ms, new_id(rng)), ConfigsAltered)
+    await _set_users(client, {name: stored.users[name] for name in names})
 
 
 def _locked(user: User) -> User:
