@@ -77,10 +77,14 @@ async def _plan(configured: Configured, offsets_topic: str, groups: list[str], c
     compares = not configured.transforms and not configured.use_schema
     plan = await planned(source, client, name, groups, compares=compares, offsets_topic=offsets_topic)
     for group, present in (await _set_offsets(plan, client, validate_only=True)).items():
+        if error := _rewinding(group, present, plan.offsets[group]):
+            plan.refusals[group] = error
+            del plan.offsets[group]
+            continue
         for (topic, partition), offset in sorted(plan.offsets[group].items()):
             before, change = present.get((topic, partition)), ""
             if before is not None and before != offset:
-                change = f". It is at {before} here, so it {'repeats' if before > offset else 'skips'} records"
+                change = f". It is at {before} here, so it skips records"
             eprint(f"{group}: {topic}-{partition} resumes at {offset}{change}")
     if not compares:
         eprint(
@@ -92,6 +96,20 @@ async def _plan(configured: Configured, offsets_topic: str, groups: list[str], c
     if not plan.incomplete:
         eprint(f"{name} has reached the end of {'the topics of these groups' if groups else 'all its topics'}.")
     return plan
+
+
+def _rewinding(
+    group: str, present: Mapping[tuple[str, int], int | None], planned: Mapping[tuple[str, int], int]
+) -> OttlaError | None:
+    """Return an error if a group has read further here than in Kafka. Only the user knows which offsets count."""
+    for (topic, partition), offset in sorted(planned.items()):
+        if (before := present.get((topic, partition))) is not None and before > offset:
+            return ConfigError(
+                f"{group} is at offset {before} of {topic}-{partition} here, beyond {offset}, its position in Kafka.",
+                hint="If it has moved already, leave it out. If these offsets are from a trial, delete them first: "
+                f"ottla group rm {group}",
+            )
+    return None
 
 
 async def _set_offsets(

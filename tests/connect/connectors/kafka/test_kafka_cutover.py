@@ -134,8 +134,21 @@ async def test_a_complete_move_names_what_only_a_mirror_brings(move, caplog):
     assert "ottla topic set stamped message.timestamp.type=LogAppendTime" in output
     assert "deleted old records of orders. The source does not follow DeleteRecords" in output
     assert not re.search("hidden|were compared|exact copy without: ottla topic set orders", output)
+
+
+async def test_a_repeated_cutover_rewinds_no_group(move):
+    await move.create("orders", "abcde")
+    await move.commit("billing", "orders", 2)
+    await move.copy()
+    await move.cutover()
     await move.new.admin.set_offsets("billing", {("orders", 0): 4})
-    assert "resumes at 2. It is at 4 here, so it repeats records" in await move.cutover()
+    await move.commit("audit", "orders", 1)
+    for groups in ((), ("billing",)):
+        assert "billing is at offset 4 of orders-0 here, beyond 2" in await move.cutover(*groups, fails=True)
+    for group, offset in (("billing", 4), ("audit", 1)):
+        assert (await move.new.admin.describe_group(group)).partitions[0].committed == offset
+    await move.new.admin.delete_group("billing")
+    assert "billing: orders-0 resumes at 2\n" in await move.cutover("billing")
 
 
 async def test_a_coordinator_that_loads_is_waited_for(move, monkeypatch):
