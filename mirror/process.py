@@ -462,7 +462,8 @@ class MirrorProcess:
     def _all_notices(self, state: MirrorState) -> tuple[Notice, ...]:
         notices = [*self._topics.notices, *self._readers.notices]
         if not state.ended_ms:
-            notices += (*self._schemas.notices, *self._access.notices, *self._readiness.notices)
+            notices += (*self._schemas.notices, *self._schemas.mode_notices)
+            notices += (*self._access.notices, *self._readiness.notices)
             notices += (notice for some in self._notices.values() for notice in some)
         for notice in notices:
             if notice not in self._logged:

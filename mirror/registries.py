@@ -263,17 +263,33 @@ def _in_order(versions: dict[SubjectVersion, dict[str, Any]]) -> Iterator[tuple[
             yield subject_version, versions[subject_version]
 
 
+def differing_modes(modes: Mapping[str, str]) -> list[str]:
+    """Return SCOPE: MODE for each of a registry's ``modes`` that is neither inherited nor the default."""
+
+    def inherited(scope: str) -> str:
+        parents = (each for each in (in_context(context_of(scope), ""), "") if each != scope and each in modes)
+        return next((modes[each] for each in parents), "READWRITE")
+
+    return [f"{scope or '(the registry)'}: {mode}" for scope, mode in modes.items() if mode != inherited(scope)]
+
+
 async def set_mode(cluster: Cluster, mode: str) -> None:
     """Set the mode of the whole registry. Raises OttlaError."""
     await ask_registry(cluster, "PUT", "mode", query={"force": "true"}, body={"mode": mode})
 
 
-async def set_config(cluster: Cluster, subject: str, settings: dict[str, Any], *, validate_only: bool = False) -> None:
-    """Set a subject's settings, unless they are empty or unchanged. The subject "" stands for the whole registry."""
+async def set_config(
+    cluster: Cluster, subject: str, settings: dict[str, Any], *, validate_only: bool = False, replaces: bool = False
+) -> None:
+    """Set a subject's settings, unless they are empty or unchanged. The subject "" stands for the whole registry.
+
+    With ``replaces``, its other settings are removed.
+    """
     path = ("config", *filter(None, (subject,)))
     ours = await _get_from_cluster(cluster, *path)
     if settings and settings != ours:
-        new = {("compatibility" if name == "compatibilityLevel" else name): value for name, value in settings.items()}
+        wanted = dict.fromkeys(ours if ours and replaces else ()) | settings
+        new = {("compatibility" if name == "compatibilityLevel" else name): value for name, value in wanted.items()}
         await ask_registry(cluster, "PUT", *path, body=new, validate_only=validate_only)
 
 

@@ -45,6 +45,7 @@ class SchemaFollower:
         stored: OwnedState,
     ) -> None:
         self.notices: list[Notice] = []
+        self.mode_notices: list[Notice] = []  # unlike ``notices``, they are no reason to repeat an import
         self.is_fenced = False  # the source has succeeded this cluster
         self._settings = settings
         self._source = source
@@ -95,6 +96,7 @@ class SchemaFollower:
             theirs = await registries.read(self._settings.registry)
         else:
             theirs = await registries.read_cluster(self._ottla.client.cluster)
+        self.mode_notices = _name_modes(theirs.modes or {})
         lacking = await registries.differences(self._cluster, theirs)
         # The update also shows that this process still runs the mirror, and that no promotion has ended the mode.
         state = await self._stored.update(lambda state: replace(state, has_schemas=not state.ended_ms))
@@ -125,10 +127,15 @@ class SchemaFollower:
                     await registries.purge_version(self._cluster, version)
                     log.warning("A schema that the source lacks was moved to the subject %s.", subject)
 
+    @property
+    def _is_whole(self) -> bool:
+        """Whether the mirror copies a whole Ottla cluster, so that the registry here is only a copy."""
+        settings = self._settings
+        return self._ottla is not None and settings.topics == ".*" and not settings.exclude and not settings.registry
+
     async def _reserve_ids(self, theirs: RegistryContent, lacking: Differences) -> None:
         """Leave a range of ids to the source, unless this cluster is a standby that takes over all of it."""
-        settings = self._settings
-        if self._ottla is not None and settings.topics == ".*" and not settings.exclude and not settings.registry:
+        if self._is_whole:
             return
         last = last_reserved_id(max((each["id"] for each in theirs.versions), default=0))
         if last > max(self._reserved_id, lacking.highest_id):
@@ -153,7 +160,8 @@ class SchemaFollower:
         subjects, refused = {version["subject"] for version in theirs.versions}.difference(held), {}
         for scope in (scope for scope in theirs.settings if scope not in held):
             try:
-                await registries.set_config(self._cluster, scope, theirs.settings[scope])
+                replaces = scope in subjects or self._is_whole  # other mirrors and this cluster share the rest
+                await registries.set_config(self._cluster, scope, theirs.settings[scope], replaces=replaces)
             except SchemaRefused as error:
                 if error.retriable or scope not in subjects:
                     raise
@@ -174,6 +182,13 @@ class SchemaFollower:
             problem = f"The {what} not copied completely: {reasons[some[0]].rstrip('.')}."
             notices.append(Notice(problem, remedy, not topics <= elsewhere, tuple(sorted(topics))))
         return notices
+
+
+def _name_modes(modes: Mapping[str, str]) -> list[Notice]:
+    """Name the source's read-only scopes. Here, that mode would stop the import of their schemas."""
+    names = [each for each in registries.differing_modes(modes) if "READONLY" in each.rpartition(" ")[2]]
+    problem = f"These modes of the source's schema registry are not copied: {some_of(names, VERSIONS_SHOWN)}."
+    return [Notice(problem, "After the promotion, set them: ottla schema set [SUBJECT] mode=MODE")] if names else []
 
 
 def _topic_of(subject: str, topics: Collection[str]) -> str:

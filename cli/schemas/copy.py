@@ -15,6 +15,7 @@ from ottla.mirror.registries import (
     RegistryContent,
     SubjectVersion,
     differences,
+    differing_modes,
     import_versions,
     read,
     references,
@@ -50,12 +51,7 @@ def _omitted_modes(modes: Mapping[str, str] | None) -> str:
     """
     if modes is None:
         return "\nModes are not copied, and the other registry refused to show them."
-
-    def inherited(scope: str) -> str:
-        parents = (each for each in (in_context(context_of(scope), ""), "") if each != scope and each in modes)
-        return next((modes[each] for each in parents), "READWRITE")
-
-    lines = [f"  {scope or '(the registry)'}: {mode}" for scope, mode in modes.items() if mode != inherited(scope)]
+    lines = [f"  {each}" for each in differing_modes(modes)]
     title = "Modes are not copied. Set these after the last copy, with `ottla schema set [SUBJECT] mode=MODE`:"
     return "\n".join(["", title, *lines]) if lines else ""
 

@@ -116,3 +116,22 @@ def test_a_conflict_holds_only_its_subject_and_those_that_reference_it(own, monk
         assert await ask(s.b, "GET", "schemas") == await ask(s.a, "GET", "schemas")
 
     two_sites(story)
+
+
+def test_a_single_removed_setting_follows_and_modes_are_named() -> None:
+    async def story(s: Sites) -> None:
+        await two_teams(s)
+        for scope in ("config", "config/pay-value"):
+            await ask(s.a, "PUT", scope, body={"compatibility": "FULL", "normalize": True})
+        s.mirror()
+        await s.b.next_cut()
+        for scope in ("config", "config/pay-value"):
+            await ask(s.a, "PUT", scope, body={"normalize": None})
+        await ask(s.a, "PUT", "mode/shop-value", body={"mode": "READONLY"})
+        await s.b.next_cut()
+        for scope in ("config", "config/pay-value"):
+            assert await ask(s.b, "GET", scope) == {"compatibilityLevel": "FULL"}
+        await s.b.until_named("shop-value: READONLY")
+        await s.b.promote()
+
+    two_sites(story)
