@@ -260,8 +260,13 @@ class AccessFollower:
     async def _follow_group_configs(
         self, here: MetadataImage, there: MetadataImage | None, groups: Collection[str]
     ) -> None:
-        if there is None:
-            wanted = await self._kafka_group_configs(groups)
+        if there is None:  # a group without configs there keeps those that were set here
+            found, owned = await self._kafka_group_configs(groups), self._stored.state.configured_groups
+            wanted = {group: values for group, values in found.items() if values or group in owned}
+            if not wanted.keys() <= owned:
+                await self._stored.update(
+                    lambda state: replace(state, configured_groups=state.configured_groups.union(wanted))
+                )
         else:
             wanted = {group: dict(there.group_configs.get(group, {})) for group in groups}
         for group, values in sorted(wanted.items()):
@@ -288,7 +293,7 @@ class AccessFollower:
         return {
             group: {name: each.values[name] for name in each.own}
             for group, each in found.items()
-            if isinstance(each, ResourceConfigs) and each.own
+            if isinstance(each, ResourceConfigs)
         }
 
 

@@ -237,6 +237,7 @@ class MirrorState(msgspec.Struct, frozen=True):
     lacks_holes: bool = False  # a drill has removed the holes of the cut, so their records must be copied again
     restarts: int = 0  # rises when the process must drop what it knows of the logs
     recreated: dict[str, int] = {}  # when the old copies of these topics went to the trash
+    configured_groups: frozenset[str] = frozenset()  # the groups that have got configs from Kafka
 
 
 class LoggedState(NamedTuple):

@@ -4,12 +4,15 @@ import asyncio
 
 import pytest
 
+from ottla.backup.nodes import Nodes
+from ottla.backup.restored_settings import configure
 from ottla.cli.mirror import show
 from ottla.cli.schemas.copy import _take_over
 from ottla.client import OttlaError
 from ottla.client.administration.schemas import ask_registry
 from ottla.client.reports.mirrors import MirrorReport, TopicReport
 from ottla.mirror import copier, cuts, registries
+from ottla.mirror.access import AccessFollower
 from ottla.protocol.mirror_state import Cut, GroupPosition, PartitionCut
 
 from .sites import Sites, two_sites
@@ -472,3 +475,32 @@ def test_dormant_offsets_are_copied_and_end_with_their_group(monkeypatch) -> Non
         assert await s.b.offsets("monthly") == {}
 
     two_sites(story, offsets_retention_minutes=1, offsets_retention_check_interval_ms=1_000)
+
+
+def test_a_kafka_group_loses_its_last_config_unless_that_was_set_here(monkeypatch) -> None:
+    follow = AccessFollower._follow_group_configs
+    monkeypatch.setattr(
+        AccessFollower, "_follow_group_configs", lambda self, here, _, groups: follow(self, here, None, groups)
+    )
+
+    async def story(s: Sites) -> None:
+        async def own_configs() -> dict[str, dict[str, str]]:
+            return dict((await Nodes(s.b.client).read_metadata())[1].group_configs)
+
+        async def is_removed() -> bool:
+            return "copied" not in await own_configs()
+
+        await s.a.admin.create_topic("t", 1)
+        for site, group in ((s.a, "copied"), (s.b, "local")):
+            await s.a.admin.set_offsets(group, {("t", 0): 0})
+            await configure(site.client, {"consumer.session.timeout.ms": "50000"}, group=group)
+        mirror = s.mirror()
+        await s.b.next_cut()
+        assert (await own_configs()).keys() == {"copied", "local"}
+        mirror.kill()
+        await configure(s.a.client, {}, group="copied")
+        s.mirror()
+        await s.b.until(is_removed, "removed")
+        assert (await own_configs()).keys() == {"local"}
+
+    two_sites(story)
