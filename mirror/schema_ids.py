@@ -13,11 +13,11 @@ from ottla.client.reports.mirrors import read_state
 from ottla.common.messages import some_of
 from ottla.protocol.mirror_state import MirrorState
 from ottla.protocol.mirrors import is_state_topic
+from ottla.protocol.sites import RESERVED_IDS
 
 from .destination import Destination, mirror_of
 from .registries import own_versions, set_mode
 
-RESERVED_IDS = 100_000
 PLACEHOLDER = "_mirror.reserved-ids"
 
 

@@ -20,6 +20,8 @@ STANDBY_EXPIRY_MS = 7 * 86_400_000
 """A primary disregards a standby whose last cut is older."""
 EPOCH_STEP = 1 << 16
 """A promotion raises leader epochs to a multiple of this, above those that the source can have reached meanwhile."""
+RESERVED_IDS = 100_000
+"""A failover skips this many schema ids for each term, since records may have ids that it has lost."""
 SWITCH_S_MAX = 60.0
 """A switch that has stopped writes for so long without a decision is cancelled."""
 SERVERS_MAX = STANDBYS_MAX = 16

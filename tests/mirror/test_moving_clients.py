@@ -168,9 +168,9 @@ async def test_a_schema_that_a_failover_has_lost_is_registered_again(sites, clie
     async with client.producer(value=Json(Order)) as orders, client.producer(value=Json(Parcel)) as parcels:
         await orders.send("t", Order(1))
         await fail_over(sites, client)
-        await parcels.send("keys", Parcel("takes the id"), b"k")
+        await parcels.send("keys", Parcel("first"), b"k")
         await orders.send("t", Order(2))
-    assert [(await sites.b.values(name))[-1][4] for name in ("keys", "t")] == [1, 2]
+    assert [int.from_bytes((await sites.b.values(name))[-1][:5]) for name in ("keys", "t")] == [100_001, 100_002]
 
 
 @nightly

@@ -284,6 +284,20 @@ def test_no_schema_id_of_a_lost_history_is_assigned_again():
     two_sites(story)
 
 
+def test_the_ids_of_the_very_first_schemas_are_not_assigned_again():
+    async def story(sites: Sites):
+        (await standby(sites)).kill()
+        lost = await register(sites.a, "lost")
+        await sites.b.failover()
+        new = await register(sites.b, "new")
+        assert new["id"] != lost["id"]
+        await rejoined(sites)
+        await sites.a.switch()
+        assert (await register(sites.a, "last"))["id"] == new["id"] + 1
+
+    two_sites(story)
+
+
 def test_a_lost_schema_that_is_registered_again_keeps_its_id_and_blocks_no_switch():
     async def story(sites: Sites):
         await register(sites.a, "first")

@@ -133,7 +133,8 @@ def _new_id(table: SchemaTable, context: str) -> int:
     The ids of another context are ignored if an import there has used the highest possible id.
     """
     highest = table.highest_ids
-    return max([highest.get(context, 0), *(each for each in highest.values() if each < ID_MAX)]) + 1
+    others = (each for each in (*highest.values(), table.reserved_id) if each < ID_MAX)
+    return max([highest.get(context, 0), *others]) + 1
 
 
 def _import(

@@ -14,6 +14,7 @@ from ottla.protocol.features import SCHEMA_DRY_RUN_LEVEL
 from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import SCHEMA_TOPIC
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
+from ottla.protocol.sites import RESERVED_IDS
 from ottla.raft.metadata.feature_levels import level_to_use
 
 from ...errors import ApiError
@@ -158,8 +159,10 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
         changes, outcome = list[AuditedChange](), "unknown"
 
         def decide_audited(waiter: ResponseHandle) -> CoordinatorResult[RegistryRecord, SchemasResponse]:
-            result = _outcome(decide, shard.state, isinstance(request, ValidateSchemasRequest), waiter)
             site = self._manager.image.site
+            # A failover reserves no ids in a registry that does not exist yet, but may have lost its first schemas.
+            shard.state.reserved_id = site.failover_term * RESERVED_IDS
+            result = _outcome(decide, shard.state, isinstance(request, ValidateSchemasRequest), waiter)
             if site.is_fenced and result.records and request.method == "POST" and shard.state.mode("") != "IMPORT":
                 refusal = RegistryError(42205 if site.has_successor else TIMED_OUT, site.refusal)
                 return CoordinatorResult(replies=[(waiter, refused(refusal))])

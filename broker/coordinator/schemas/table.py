@@ -151,6 +151,7 @@ class SchemaTable:
     def __init__(self) -> None:
         self.timers: Timers[str] = Timers()
         self.changes = 0
+        self.reserved_id = 0  # new ids are higher. The coordinator sets it from the metadata before each decision
         self._packing = SchemaCompressor()
         self._subjects: dict[str, dict[int, CompressedVersion]] = {}
         self._ids: defaultdict[str, ContextIds] = defaultdict(ContextIds)  # by context
