@@ -393,9 +393,16 @@ class Succession:
         self._logged.clear()
         self._pool.reset(self._probes.pool(address))
         self._probes.disconnect()
+        self._protect_lost_topics(topics)
         self._cluster.replace_metadata(topics.responses)
         self._notify(move)
         self._cluster.forget_deleted_topics()
+
+    def _protect_lost_topics(self, topics: SuccessorTopics) -> None:
+        """Keep producers from creating a topic that the successor lacks, if it would get other configs."""
+        present = {each.name for response in topics.responses for each in response.topics if each.topic_id is not None}
+        configured = {name for name, old in self._cluster.known_topics.items() if old.configs}
+        self._cluster.never_created |= configured - present
 
     def _plan(self, topics: SuccessorTopics) -> Move:
         site, moved = topics.responses[0].site, dict[TopicId, MovedTopic]()

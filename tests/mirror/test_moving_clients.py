@@ -7,7 +7,17 @@ from dataclasses import dataclass
 import aiohttp
 import pytest
 
-from ottla.client import NEW, ConfigError, ConnectFailed, DeliveryTimeout, Json, LogTruncated, OttlaError, connect
+from ottla.client import (
+    NEW,
+    ConfigError,
+    ConnectFailed,
+    DeliveryTimeout,
+    Json,
+    LogTruncated,
+    OttlaError,
+    TopicNotFound,
+    connect,
+)
 from ottla.client.errors import CommitUnknown, TransactionAborted
 from ottla.client.group.commits import CommitFailed
 from ottla.client.tables.scan import find_ranges, read_range
@@ -171,6 +181,22 @@ async def test_a_schema_that_a_failover_has_lost_is_registered_again(sites, clie
         await parcels.send("keys", Parcel("first"), b"k")
         await orders.send("t", Order(2))
     assert [int.from_bytes((await sites.b.values(name))[-1][:5]) for name in ("keys", "t")] == [100_001, 100_002]
+
+
+@with_a_standby
+async def test_a_producer_creates_a_lost_topic_again_only_if_that_had_no_configs(sites, client):
+    silence(sites.a, "mirror")
+    await client.admin.create_topic("state", config={"cleanup.policy": "compact"})
+    async with client.producer() as producer:
+        for topic in ("state", "plain"):
+            await producer.send(topic, b"lost", b"k")
+        await fail_over(sites, client)
+        await producer.send("plain", b"new", b"k")
+        with pytest.raises(TopicNotFound):
+            await producer.send("state", b"refused", b"k")
+        assert "state" not in await sites.b.topics()
+        await client.admin.create_topic("state", config={"cleanup.policy": "compact"})
+        await producer.send("state", b"new", b"k")
 
 
 @nightly
