@@ -118,6 +118,8 @@ DEMOTION_LEVEL = 6
 """Nodes probe each other, and the metadata marks a half-working node as degraded."""
 LAST_TIME_LEVEL = 6
 """A node without another machine to compare its clock with stores its time for its next start."""
+BACKUP_TIME_LEVEL = 6
+"""A node stores the time of the last backup."""
 DELAY_BUCKETS_LEVEL = 6
 """The share coordinator stores buckets of delayed jobs."""
 STORED_FAILURES_LEVEL = 6

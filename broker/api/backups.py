@@ -183,6 +183,7 @@ class BackupApi:
         *,
         manager: ReplicaManager,
         hold: BackupHold,
+        on_backup: Callable[[], Awaitable[None]],
         transactions: TransactionCoordinator,
         states: RemotePersister,
         read_metadata: Callable[[], Awaitable[tuple[int, bytes]]],
@@ -193,6 +194,7 @@ class BackupApi:
         self._store_handler = store_handler
         self._manager = manager
         self.hold = hold
+        self._on_backup = on_backup
         self._transactions = transactions
         self._states = states
         self._read_metadata = read_metadata
@@ -209,7 +211,7 @@ class BackupApi:
             case ReadMetadataRequest():
                 return MetadataRead(*await self._read_metadata()), []
             case BackupMadeRequest():
-                self.hold.backup_completed()
+                await self._on_backup()
                 return MadeNoted(), []
             case RestoreLogRequest():
                 replica = self._manager.require(request.topic_id, request.partition)

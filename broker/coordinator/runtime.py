@@ -731,7 +731,6 @@ class BackupHold:
         self._keep_until_s = self._commit_from_s = -inf
         self._holds: dict[str, tuple[float, float]] = {}  # these two times for each holder
         self._changed = asyncio.Event()
-        self._last_backup_s = clock.monotonic()  # the last backup that this node knows of, or its start
 
     @property
     def keeps(self) -> bool:
@@ -756,16 +755,3 @@ class BackupHold:
         """Wait until no backup is delaying the commits of transactions."""
         while (left_s := self._commit_from_s - self._clock.monotonic()) > 0:
             await wait_at_most(left_s, self._changed.wait())
-
-    def backup_completed(self) -> None:
-        self._last_backup_s = self._clock.monotonic()
-
-    def gauges(self) -> list[tuple[str, str, float]]:
-        age_s = self._clock.monotonic() - self._last_backup_s
-        return [
-            (
-                "ottla_backup_age_seconds",
-                "Time since the last complete backup outside the remote store, or since this node started",
-                age_s,
-            )
-        ]

@@ -150,6 +150,7 @@ class ApiComponents:
             backups=BackupApi(
                 manager=self._manager,
                 hold=self._node.storage.backup_hold,
+                on_backup=self._node.storage.backup_age.backup_completed,
                 transactions=self.transactions.coordinator,
                 states=self.queues.states,
                 read_metadata=levels.read,

@@ -127,6 +127,7 @@ class Components(QuorumComponents):
             audit=security_log.audit,
             execute=self._execute,
             leads_quorum=lambda: self.quorum.is_leader,
+            level=lambda: level_to_use(self.machine.image),
             sdk=lambda: self.sdk_handlers,
         )
         self.replication = ReplicationComponents(

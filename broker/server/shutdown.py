@@ -33,6 +33,7 @@ async def checkpoint_forever(components: Components, run_blocking: RunBlocking) 
     while True:
         await asyncio.sleep(CHECKPOINT_INTERVAL_S)
         await checkpoint(components, run_blocking)
+        await components.storage.backup_age.store_if_due()
 
 
 async def checkpoint(components: Components, run_blocking: RunBlocking) -> None:

@@ -1,6 +1,7 @@
 """Creates the components that maintain a node's logs: its disks, key indexes, scrub, trash and cleaner."""
 
 from collections.abc import Awaitable, Callable
+from pathlib import Path
 
 from ottla.log.directory.directories import LogDirectories
 from ottla.raft.metadata.commands import Body
@@ -14,6 +15,7 @@ from ..disks.directory_moves import DirectoryMoves
 from ..disks.disk_monitor import DiskMonitor
 from ..http.sdk_handlers import SdkHandlers
 from ..keys.key_indexes import KeyIndexes
+from ..metrics.backup_age import BackupAge
 from ..metrics.node_metrics import Metrics
 from ..replication.replica_manager import ReplicaManager
 from ..resources.environment import Environment
@@ -39,6 +41,7 @@ class StorageComponents:
         audit: Audit,
         execute: Callable[[Body], Awaitable[CommandResult]],
         leads_quorum: Callable[[], bool],
+        level: Callable[[], int],
         sdk: Callable[[], SdkHandlers],
     ) -> None:
         self._manager, self._logs, self._settings, self._environment = manager, logs, settings, environment
@@ -64,7 +67,10 @@ class StorageComponents:
         metrics.add_gauges(self.comparison)
         metrics.add_gauges(manager.absent)
         self.backup_hold = BackupHold(environment.clock)
-        metrics.add_gauges(self.backup_hold)
+        self.backup_age = BackupAge(
+            environment.clock, environment.storage, Path(settings.data), environment.run_for_logs, level
+        )
+        metrics.add_gauges(self.backup_age)
         self.trash = TrashManager(
             manager,
             logs,

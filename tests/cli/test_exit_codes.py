@@ -241,7 +241,7 @@ def test_no_conclusion_is_drawn_from_a_part_of_the_topics(ottla: Shell, words: s
 
 def test_a_refused_backup_leaves_no_backup_and_no_fresh_metric(ottla: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
     made = []
-    monkeypatch.setattr("ottla.broker.coordinator.runtime.BackupHold.backup_completed", lambda hold: made.append(hold))
+    monkeypatch.setattr("ottla.backup.create.BackupMadeRequest", lambda: made.append("notified"))
     for user in ("nobody", "monitor"):
         output = ottla("backup create other", user)[1]
         assert "Log in as a super user" in output

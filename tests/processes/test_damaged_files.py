@@ -6,6 +6,8 @@ from random import Random
 
 import pytest
 
+from ottla.backup.create import BackupSelection, make_backup
+from ottla.backup.locations import DirectoryLocation
 from ottla.client.client import connect
 from tests.helpers.polling import until
 from tests.simulation.damage.files import HARMS, HISTORY, REAL_KINDS, harmed, kind_of, unknown_kinds
@@ -40,6 +42,7 @@ async def test_a_secured_node_replaces_its_other_files(tmp_path: Path, harm: str
         async with connect(node.address) as client, client.producer() as producer:
             await client.admin.create_topic("t", partitions=1)
             await producer.send("t", b"kept")
+            await make_backup(client, DirectoryLocation(tmp_path / "backups"), BackupSelection())
             await client.admin.add_user(*LOGIN.values(), is_super=True)
             await client.admin.set_security_mode("trial")
             while not (await client.admin.describe_cluster()).nodes[0].details.tls.fingerprint:

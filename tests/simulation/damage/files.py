@@ -52,7 +52,7 @@ KINDS = (
 )
 """The kinds that simulated nodes have. P stands for a partition, ID for its topic's id, and N for a number."""
 
-REAL_KINDS = ("last-time", "lock", "login-required", "tls/ca.pem", "tls/node.pem")
+REAL_KINDS = ("last-backup", "last-time", "lock", "login-required", "tls/ca.pem", "tls/node.pem")
 """The kinds that only real or single nodes have (tests/processes/test_damaged_files.py)."""
 
 HISTORY = "history/*"

@@ -232,6 +232,7 @@ def backups_of(here: Coordinating) -> BackupApi:
     return BackupApi(
         manager=here.broker.manager,
         hold=here.hold,
+        on_backup=unused,
         transactions=here.coordinator,
         states=unused,
         read_metadata=read_metadata,
