@@ -119,6 +119,11 @@ async def _of_topic(client: Client, name: str, changes: Changes, with_counts: bo
     topic = await cluster.current_topic(name) if ends_tiering else None
     if topic is not None and (uploaded := await losses.uploaded_records(cluster, topic, f" --as {name}-old{option}")):
         loss.warnings.append(f"Records that are only in the remote store leave the topic. {uploaded}")
+        if any(len(each.replicas) > 1 for each in topic.partitions):
+            loss.warnings.append(
+                "A follower's disk may have fewer of the uploaded records than the leader's. The others leave the "
+                "topic when it becomes the leader. To keep all, set only remote.log.copy.disable=true instead."
+            )
         if with_counts:
             loss.counts.extend(await losses.describe_loss(cluster, await losses.only_remote(cluster, topic)))
     loss.warnings.extend(await _of_trash(client, name, losses.trash_ms(default_ms, before), kept_ms))

@@ -6,6 +6,7 @@ from random import Random
 
 import pytest
 
+from ottla.broker.http import setting_losses
 from ottla.broker.remote.store_client import StoreClient
 from ottla.client.errors import OttlaError
 from ottla.protocol.offsets import AT_TIME, EARLIEST, EARLIEST_LOCAL, LATEST, LATEST_TIERED, MAX_TIME
@@ -253,9 +254,9 @@ def test_turning_a_topic_off_needs_consent_and_moves_its_start() -> None:
         for config in ({"remote.storage.enable": "false"}, {"cleanup.policy": "compact"}):
             with pytest.raises(OttlaError, match="remote records"):
                 await t.client.admin.alter_topic_config("t", config)
-        await t.client.admin.alter_topic_config(
-            "t", {"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}
-        )
+        off = {"remote.storage.enable": "false", "remote.log.delete.on.disable": "true"}
+        assert "A follower's disk" in " ".join((await setting_losses.of_topic(t.client, "t", off)).warnings)
+        await t.client.admin.alter_topic_config("t", off)
         await t.write(30)
         await t.cluster.until(lambda: not t.numbers(), "empty")
         assert await t.read() == t.written_from(local_start)
