@@ -288,7 +288,7 @@ async def set_config(
     path = ("config", *filter(None, (subject,)))
     ours = await _get_from_cluster(cluster, *path)
     if settings and settings != ours:
-        wanted = dict.fromkeys(ours if ours and replaces else ()) | settings
+        wanted: dict[str, Any] = dict.fromkeys(ours if ours and replaces else ()) | settings
         new = {("compatibility" if name == "compatibilityLevel" else name): value for name, value in wanted.items()}
         await ask_registry(cluster, "PUT", *path, body=new, validate_only=validate_only)
 
