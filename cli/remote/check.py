@@ -42,6 +42,7 @@ from ottla.log.remote.part import (
     precedes,
     topic_folder,
 )
+from ottla.log.remote.reader import UNUSABLE_MAX
 from ottla.log.remote.store import PAGE, ObjectMissing, StoredObject, StoreError, list_all
 from ottla.log.remote_pointer import RemotePart
 from ottla.protocol.backups import BackupRequest, ListStoreRequest, ReadStoreRequest, StoreListed, StoreRead
@@ -242,6 +243,8 @@ class _Checker:
         """Return whether nodes rebuild the index of a lost part from the nearest intact one before it."""
         if precedes(earlier, lost) and sum(name.number == earlier.number for name in parts.sizes) == 1:
             return True
+        if len({name.number for name in parts.sizes if earlier.number < name.number < lost.number}) >= UNUSABLE_MAX:
+            return False
         folder = topic_folder_of(parts.name_of(PartName.of(earlier)))
         return may_precede(earlier, lost) and not await has_other_history(self._store, folder)
 

@@ -109,19 +109,18 @@ def _outdated_mark(part: str) -> str:
     return f"{NOTES}{folder}{OUTDATED}part-{part.removeprefix(folder).replace('/', '-')}"
 
 
-async def has_other_history(store: RemoteStore, folder: str) -> bool:
-    """Return whether the topic with this folder has diverged, or its replaced parts still await their deletion."""
-    if marker_of(folder) in [each.name async for each in list_all(store, NOTES + folder)]:
-        return True
-    return any(each.note.reason == "replaced" for each in await read_notes(store, folder))
-
-
 async def leftovers(store: RemoteStore, folder: str) -> set[str] | None:
     """Return a topic's objects that are noted as leftovers, or None if some objects may be of another history."""
-    if await has_other_history(store, folder):
+    names = [each.name async for each in list_all(store, NOTES + folder)]
+    notes = [each.note for each in await read_notes(store, folder)] if names else []
+    if marker_of(folder) in names or any(note.reason == "replaced" for note in notes):
         return None
-    notes = [each.note for each in await read_notes(store, folder)]
     return {name for note in notes if note.reason == "leftovers" for name in note.objects}
+
+
+async def has_other_history(store: RemoteStore, folder: str) -> bool:
+    """Return whether the topic with this folder has diverged, or its replaced parts still await their deletion."""
+    return await leftovers(store, folder) is None
 
 
 def marker_of(folder: str) -> str:

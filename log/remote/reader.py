@@ -53,6 +53,8 @@ FOOTER_FACTOR = 4
 """The memory of a decoded footer, as a multiple of its stored size."""
 LISTED_PARTS = 256
 """The part numbers that one listing must cover. A page has room for them and for the objects of failed uploads."""
+UNUSABLE_MAX = 3
+"""The search for an intact part ends after so many unusable ones, since the store may be damaging every read."""
 _END = attrgetter("end_offset")
 
 
@@ -221,15 +223,20 @@ class RemoteLog:
 
     async def _download_previous(self, lost: RemotePart, problem: str) -> Footer:
         """Download the footer of the nearest intact part before ``lost``. Raises RemotePartLost if none is certain."""
+        unusable, noted = 0, dict[str, Collection[str] | None]()
         async with aclosing(self._objects_below(lost.number)) as numbers:
             async for folder, objects in numbers:
-                leftovers = await self._access.leftovers(topic_folder_of(folder))
+                if folder not in noted:
+                    noted[folder] = await self._access.leftovers(topic_folder_of(folder))
+                leftovers = noted[folder]
                 footers = [await self._listed_footer(*each) for each in objects if each.name not in (leftovers or ())]
                 fitting = [each for each in footers if each is not None and may_precede(each.part, lost)]
                 if leftovers is None and not (len(objects) == 1 and fitting and precedes(fitting[0].part, lost)):
                     break  # the object may be of another history
                 if len({each.blocks for each in fitting}) == 1:
                     return fitting[-1]
+                if (unusable := unusable + 1) == UNUSABLE_MAX:
+                    break
         raise RemotePartLost(problem)
 
     async def _objects_below(self, end: int) -> AsyncGenerator[tuple[str, list[StoredObject]], None]:
