@@ -66,6 +66,7 @@ class CachedCluster(Protocol):
     clock: Clock
     follows: bool
     latest: MetadataResponse | None
+    never_created: frozenset[str]
 
     @property
     def known_topics(self) -> Mapping[str, TopicMetadata]: ...
