@@ -25,12 +25,14 @@ from ottla.common.command_errors import NotFound
 from ottla.common.messages import eprint
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.security.refusals import CERTIFICATE_HINT
 
 from ..options import DEFAULT_SERVERS, confirm, is_terminal
 from ..sdk import advised, run_async
 from .certificates import fingerprints, shown_by
 from .users import read_password
 
+WRONG_LOGIN = "Check the user's name and the password."
 LOOPBACK = frozenset({"127.0.0.1", "::1", "localhost"})
 
 
@@ -63,7 +65,8 @@ def log_in(
     async def work() -> SavedLogin:
         from ottla.client.client import connect
 
-        async with connect([str(address)], user=name, password=password, ca=trusted) as client:
+        cert, key = ((has_tls and os.environ.get(variable)) or None for variable in ("OTTLA_CERT", "OTTLA_CERT_KEY"))
+        async with connect([str(address)], user=name, password=password, ca=trusted, cert=cert, key=key) as client:
             token = await client.admin.add_token(name, expires_s=expires_s)
             others = {str(Address(each.host, each.port)) for each in client.cluster.brokers.values()}
         return SavedLogin((str(address), *sorted(others - {str(address)})), trusted, token)
@@ -72,7 +75,8 @@ def log_in(
         with advised(server):
             saved = run_async(work())
     except AuthenticationFailed as error:
-        error.hint = "Check the user's name and the password."
+        needs_certificate = error.hint == CERTIFICATE_HINT
+        error.hint = "Name its file in OTTLA_CERT, also for later commands." if needs_certificate else WRONG_LOGIN
         raise
     except RequestFailed as error:
         if error.error is ErrorCode.RESOURCE_NOT_FOUND:

@@ -112,7 +112,7 @@ def test_a_certificate_that_nodes_refuse_is_suspected(
         assert f"ottla login {next(iter(servers))}" in capsys.readouterr().err
 
 
-def test_a_required_certificate_is_required_of_http_clients(directory: Path, tmp_path: Path, capsys) -> None:
+def test_a_required_certificate_is_required_of_http_clients(directory, tmp_path, capsys, monkeypatch) -> None:
     ca, shown = tmp_path / "ca.pem", tmp_path / "shop.pem"
     ca.write_bytes(authority_of(SECRET).pem)
     shown.write_bytes(client_certificate(authority_of(SECRET), "shop", datetime.now(UTC), timedelta(days=1)))
@@ -142,6 +142,11 @@ def test_a_required_certificate_is_required_of_http_clients(directory: Path, tmp
         assert [*map(status_of, paths)] == [401, 401, 401, 200, 200]
         assert "--cert FILE" in command("topic", "ls")
         assert "tls.client.auth" not in command("doctor", "--cert", str(shown))
+        log_in = ["login", address, "--user", "admin", "--password-file", str(directory / "password"), "-y"]
+        assert (run(log_in), "Name its file in OTTLA_CERT" in capsys.readouterr().err) == (1, True)
+        with monkeypatch.context() as patch:
+            patch.setenv("OTTLA_CERT", str(shown))
+            assert run(log_in) == run(["topic", "ls", "--servers", address]) == 0
         # The hourly backup logs in like this.
         with sync.connect(servers, ca=ca, user=SECRET_OWNER, password=password_of_secret(SECRET)) as client:
             client.admin.alter_broker_config(None, {"tls.client.auth.http": False})
