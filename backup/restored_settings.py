@@ -20,7 +20,7 @@ from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.requests import Request, Response
 from ottla.protocol.topic_names import MAX_TOPIC_NAME
 from ottla.raft.metadata.config_rules import MIN_INSYNC, canonical, elements
-from ottla.raft.metadata.config_tables import NEWEST_TABLES, RETENTION_GROUPS, groups_of
+from ottla.raft.metadata.config_tables import NEWEST_TABLES, RETENTION_GROUPS, TLS_CLIENT_AUTH_HTTP, groups_of
 from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
 
@@ -236,7 +236,9 @@ async def restore_cluster_settings(
         if (config := NEWEST_TABLES.defaults.get(name)) is not None:
             new = {canonical(NEWEST_TABLES.topic[config], value)}
             affected = [topic for topic, values in inherited.items() if values.get(config, new) != new]
-        if affected:
+        if name == TLS_CLIENT_AUTH_HTTP:  # as with the security mode, a restore must not let more clients in
+            eprint(f"The cluster setting {name}={value} is not restored, because it decides who may log in.")
+        elif affected:
             eprint(
                 f"The cluster setting {name}={value} is not restored, because it would change {some_of(affected)}. "
                 "Restored topics that inherited it get it as their own setting."
