@@ -297,6 +297,8 @@ def _discontinuity_reason(old: TableState, new: TableState, topic: TableTopic) -
         return "it has another topic or format"
     if old.topic_id not in ("", new.topic_id):
         return f"its topic {topic.name} was deleted"
+    if old.has_respelled_key:  # its tombstone and its row may be in two partitions, and a sink may store both as one
+        return "a key has changed only its notation, as from 1.0 to 1.00"
     if old.recopies < new.recopies:
         return "its topic has lost records, or has more partitions"
     return "it has another primary key" if old.key != new.key else ""
@@ -367,8 +369,6 @@ def _row_loss_reason(
 
 def _key_change_reason(old: TableState, new: TableState, table: SourceTable, is_rewritten: bool) -> str:
     """Return why a change of primary key values may have left wrong rows downstream, or ""."""
-    if old.has_respelled_key:  # its tombstone and its row may be in two partitions, and a sink may store both as one
-        return "a key has changed only its notation, as from 1.0 to 1.00"
     before, after = _pairs(old.columns), _pairs(new.columns)
     is_retyped = any(before[column.number - 1 : column.number] != [after[column.number - 1]] for column in table.key)
     if is_retyped or (is_rewritten and old.versions[0] != new.versions[0]):
