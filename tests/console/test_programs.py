@@ -86,7 +86,7 @@ def test_a_connector_is_seen_paused_and_removed(
         expect(page.get_by_role("dialog")).to_contain_text("ottla connect pause logs")
         page.get_by_role("dialog").get_by_role("button", name="Pause").click()
         expect(fact(page, "State")).to_have_text("paused")
-        expect(page.get_by_role("region", name="Events")).to_contain_text("pause by", timeout=60_000)
+        expect(page.get_by_role("region", name="Events")).to_contain_text("STARTED -> PAUSED", timeout=60_000)
         page.get_by_role("button", name="Resume").click()
         page.get_by_role("dialog").get_by_role("button", name="Resume").click()
         expect(fact(page, "State")).to_have_text("running")
