@@ -32,7 +32,6 @@ from ..sdk import advised, run_async
 from .certificates import fingerprints, shown_by
 from .users import read_password
 
-WRONG_LOGIN = "Check the user's name and the password."
 LOOPBACK = frozenset({"127.0.0.1", "::1", "localhost"})
 
 
@@ -75,8 +74,7 @@ def log_in(
         with advised(server):
             saved = run_async(work())
     except AuthenticationFailed as error:
-        needs_certificate = error.hint == CERTIFICATE_HINT
-        error.hint = "Name its file in OTTLA_CERT, also for later commands." if needs_certificate else WRONG_LOGIN
+        error.hint = _hint_for(error)
         raise
     except RequestFailed as error:
         if error.error is ErrorCode.RESOURCE_NOT_FOUND:
@@ -90,6 +88,12 @@ def log_in(
     elif not _is_default(saved):
         eprint(f"Commands without --servers still act on {default_servers()}. To change that: ottla use {address}")
     eprint("Try: ottla topic ls" + f" --servers {address}" * (not _is_default(saved)))
+
+
+def _hint_for(refusal: AuthenticationFailed) -> str:
+    if refusal.hint == CERTIFICATE_HINT:
+        return "Name its file in OTTLA_CERT, also for later commands."
+    return "Check the user's name and the password."
 
 
 def _is_default(login: SavedLogin) -> bool:
