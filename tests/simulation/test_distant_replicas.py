@@ -83,7 +83,7 @@ def test_both_ends_notice_a_cut_link() -> None:
     async def story(s: Scene) -> None:
         await s.create()
         follower = s.replicas(s.leader)[0].leader.followers[node_id(s.cluster, s.follower)]
-        dialling = s.components(s.follower)._dial_coordinator(node_id(s.cluster, s.leader))
+        dialling = s.components(s.follower).apis._dial_coordinator(node_id(s.cluster, s.leader))
         coordinator = await s.cluster.loop.spawn(s.cluster.members[s.follower].process, dialling)
         assert not coordinator.closed
         session = follower.session
