@@ -15,7 +15,7 @@ A partition's ``RemotePointer`` in the metadata image alone defines its *parts*,
 Only the deletion of expired parts runs concurrently with these jobs, so that uploads continue if the store refuses
 deletions. All other objects are deleted after a grace period (deletions.py).
 
-Each replica deletes its own segments once they are uploaded (replication/log_cleaner.py). Trims do not wait for a job
+Each replica deletes its own segments once they are uploaded (cleaning/log_cleaner.py). Trims do not wait for a job
 or for the store. Nor does retention, if it can decide without reading the footer of a part.
 
 Invariants:
