@@ -30,6 +30,28 @@ def test_a_version_that_others_use_stays(registry: MemoryRegistry) -> None:
     assert registry.ask("DELETE", "/subjects/money") == [1]
 
 
+@pytest.mark.parametrize("path", ["/subjects/money", "/subjects/money/versions/1"])
+def test_a_version_is_not_deleted_for_good_while_a_soft_deleted_one_uses_it(
+    registry: MemoryRegistry, path: str
+) -> None:
+    registry.ask("DELETE", "/subjects/orders-value")
+    registry.ask("DELETE", path)
+    assert registry.ask("DELETE", f"{path}?permanent=true") == 42206
+    assert "the soft-deleted version 1 of orders-value" in registry.message
+    assert "cents" in registry.ask("GET", "/schemas/ids/2?format=resolved")["schema"]
+    assert registry.ask("DELETE", "/subjects/orders-value?permanent=true") == [1]
+    assert registry.ask("DELETE", f"{path}?permanent=true") in ([1], 1)
+
+
+def test_versions_that_use_each_other_are_deleted_for_good_together(registry: MemoryRegistry) -> None:
+    registry.ask("PUT", "/config/money", {"compatibility": "NONE"})
+    registry.add("money", ORDER, references=[TO_MONEY])
+    for path in ("orders-value", "orders-value?permanent=true", "money/versions/2", "money"):
+        registry.ask("DELETE", f"/subjects/{path}")
+    assert registry.ask("DELETE", "/subjects/money/versions/1?permanent=true") == 42206
+    assert registry.ask("DELETE", "/subjects/money?permanent=true") == [1, 2]
+
+
 def test_the_text_can_have_what_it_refers_to(registry: MemoryRegistry) -> None:
     inside = {"type": "record", "name": "Money", "fields": MONEY["fields"]}
     whole = json.dumps(ORDER | {"fields": [{"name": "price", "type": inside}]}, separators=(",", ":"))

@@ -216,6 +216,7 @@ def delete(
             raise RegistryError(
                 40405 if whole else 40407, f"{subject} must be deleted before it is deleted for good", hint
             )
+        _check_no_soft_deleted_users(table, subject, {version.version for version in found})
         gone = [RegistryRecord("SCHEMA", subject, version.version) for version in found]
         highest = RegistryRecord("NOOP", "", value=HighestIds(table.highest_ids))
         return RegistryResult([version.version for version in found], [highest, *gone, *settings])
@@ -225,6 +226,16 @@ def delete(
         raise RegistryError(40404 if whole else 40406, f"{what} is deleted already", "Use permanent=true.")
     records = [RegistryRecord("SCHEMA", subject, version.version, version) for version in left]
     return RegistryResult([version.version for version in left], [*records, *settings])
+
+
+def _check_no_soft_deleted_users(table: SchemaTable, subject: str, numbers: set[int]) -> None:
+    """Refuse to delete versions permanently that the records of a remaining soft-deleted version need."""
+    for number in sorted(numbers):
+        for user in table.referring_to(subject, number, deleted=True):
+            if user.subject != subject or user.version not in numbers:
+                uses = f"the soft-deleted version {user.version} of {user.subject}"
+                hint = "Its records could not be decoded any more. Delete that one for good first."
+                raise RegistryError(42206, f"version {number} of {subject} is used by {uses}", hint)
 
 
 def _settings(table: SchemaTable, subject: str) -> list[RegistryRecord]:

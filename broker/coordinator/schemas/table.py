@@ -255,9 +255,9 @@ class SchemaTable:
         """The highest id that each context ever had."""
         return {name: ids.highest for name, ids in self._ids.items()}
 
-    def referring_to(self, subject: str, version: int) -> list[CompressedVersion]:
-        """Return the versions that have a reference to the given version, except soft-deleted ones."""
-        return [each for each in self._all_at(self._users.get((subject, version), ())) if not each.deleted]
+    def referring_to(self, subject: str, version: int, *, deleted: bool = False) -> list[CompressedVersion]:
+        """Return the versions that have a reference to the given version. ``deleted`` includes soft-deleted ones."""
+        return [each for each in self._all_at(self._users.get((subject, version), ())) if deleted or not each.deleted]
 
     def is_referenced(self, subject: str, version: int) -> bool:
         """Whether any schema references this version, even a soft-deleted one, which old records may still need."""
