@@ -1,7 +1,8 @@
-"""Reads Avro so that its JSON is written back to the same union branches.
+"""Reads Avro so that its JSON is written back to the same union branches, and with the same text of each UUID.
 
 A union's value is bare, unless the writer in avro_from_json.py would then choose another branch. It is
-``{BRANCH: value}`` in that case, as in Avro's own JSON encoding.
+``{BRANCH: value}`` in that case, as in Avro's own JSON encoding. Likewise a UUID is ``{"string": TEXT}`` if the writer
+would change its notation.
 """
 
 import itertools
@@ -10,20 +11,47 @@ from collections.abc import Callable, Iterator
 from functools import lru_cache
 from io import BytesIO
 from typing import Any
+from uuid import UUID
 
 import fastavro
 
 from ottla.common.non_finite import encode_json
 
-from .avro_from_json import EXPLICIT, JSON, LENIENT, Convert, Converters, SchemaMismatch, is_explicit, name_of
+from .avro_from_json import (
+    EXPLICIT,
+    JSON,
+    LENIENT,
+    STANDARD_UUID,
+    Convert,
+    Converters,
+    SchemaMismatch,
+    is_explicit,
+    name_of,
+)
+
+
+@lru_cache(maxsize=1_000)
+def with_uuids_as_text(text: str) -> str:
+    """Return a schema for the same bytes without the logical type ``uuid``, whose text fastavro normalizes."""
+
+    def without_uuid(part: dict[str, Any]) -> dict[str, Any]:
+        return {name: value for name, value in part.items() if name != "logicalType"} if _is_uuid(part) else part
+
+    plain = json.loads(text, object_hook=without_uuid)
+    return text if plain == json.loads(text) else json.dumps(plain)
+
+
+def _is_uuid(schema: Any) -> bool:
+    return isinstance(schema, dict) and (schema.get("type"), schema.get("logicalType")) == ("string", "uuid")
 
 
 @lru_cache(maxsize=100)
 def branch_reader(text: str) -> Callable[[bytes], Any] | None:
-    """Return a function that decodes data of the schema ``text``, or None if no union has two types besides null."""
+    """Return a function that decodes data of the schema ``text``, or None if plain decoding loses nothing."""
     unions: list[list[Any]] = []
-    indexed = _indexed(json.loads(text), unions, itertools.count())
-    if all(len(each) - each.count("null") < 2 for each in unions):
+    plain = with_uuids_as_text(text)
+    indexed = _indexed(json.loads(plain), unions, itertools.count())
+    if plain == text and all(len(each) - each.count("null") < 2 for each in unions):
         return None
     return _Reader(text, indexed).read
 
@@ -61,6 +89,9 @@ class _Reader:
         if isinstance(schema, list):
             [(index, inner)] = value.items()
             return self._in_union(schema, schema[int(index)], inner)
+        if isinstance(value, str) and _is_uuid(schema) and not STANDARD_UUID.fullmatch(value):
+            UUID(value)  # raises for other text, as every reader does
+            return {"string": value}
         if not isinstance(value, dict | list):
             return value
         schema = self._named.get(name_of(schema), schema)

@@ -2,8 +2,10 @@
 
 import json
 import math
+import re
 import struct
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import date, datetime, time, timedelta
 from decimal import Decimal
 from io import BytesIO
@@ -39,9 +41,10 @@ _TEXTS: dict[str, tuple[Any, str]] = {
     "long-time-micros": _TIME,
     "long-timestamp-micros": _TIMESTAMP,
     "long-timestamp-millis": _TIMESTAMP,
-    "string-uuid": (UUID, "a UUID"),
 }
 """The types that are text in JSON, by their type in Avro, and perhaps their logical type."""
+STANDARD_UUID = re.compile(r"[0-9a-fA-F]{8}(-[0-9a-fA-F]{4}){3}-[0-9a-fA-F]{12}")
+"""The notation that Avro prescribes. Python's libraries also write and read others, such as that without hyphens."""
 _JSON_ENCODER = msgspec.json.Encoder(decimal_format="number")
 
 
@@ -68,6 +71,8 @@ def scalar(schema: dict[str, Any]) -> Convert:
     kind, logical = schema["type"], f"{schema['type']}-{schema.get('logicalType')}"
     if logical in ("bytes-decimal", "fixed-decimal"):
         return _decimal(schema["precision"], schema.get("scale", 0))
+    if logical == "string-uuid":
+        return _uuid
     if logical not in _TEXTS and kind not in _TEXTS:
         return _SIMPLE[kind]
     type_, expected = _TEXTS.get(logical) or _TEXTS[kind]
@@ -120,6 +125,19 @@ def _decimal(precision: int, scale: int) -> Convert:
         return converted
 
     return convert
+
+
+def _uuid(given: Any, exact: bool) -> str:
+    """Keep the text of a UUID. Without hyphens it gets the standard notation, unless it is ``{"string": TEXT}``."""
+    if type(given) is str and STANDARD_UUID.fullmatch(given):
+        return given
+    if not exact:
+        with suppress(ValueError, msgspec.ValidationError):
+            if _only_key(given) == "string" and type(text := given["string"]) is str:
+                UUID(text)
+                return text
+            return str(msgspec.convert(given, UUID))
+    raise wrong(given, "a UUID")
 
 
 def _characters(given: Any, exact: bool) -> bytes:

@@ -100,17 +100,27 @@ def _row(content: bytes, written: KnownSchema) -> JsonRow:
     return JsonRow(encode_json(found), [name for name, value in found.items() if isinstance(value, bytes)])
 
 
-def shown(content: bytes, written: KnownSchema, *, with_defaults: bool = False, with_branches: bool = False) -> bytes:
+def shown(
+    content: bytes,
+    written: KnownSchema,
+    *,
+    with_defaults: bool = False,
+    with_branches: bool = False,
+    with_uuid_text: bool = False,
+) -> bytes:
     """Convert the bytes that follow a record's schema id to JSON. Raises an error if they cannot be decoded.
 
     ``with_defaults`` includes the fields that Protobuf omits because they have their default value. ``with_branches``
-    names the branch of an Avro union wherever the bare value would be written back to another branch.
+    names the branch of an Avro union wherever the bare value would be written back to another branch. With it or
+    with ``with_uuid_text``, an Avro UUID keeps its stored text. Otherwise it is normalized, as sinks have stored it.
     """
     if written.kind == "AVRO":
         from .avro import AvroFormat
-        from .avro_branches import branch_reader
+        from .avro_branches import branch_reader, with_uuids_as_text
 
         read = branch_reader(written.text) if with_branches else None
+        if with_uuid_text:
+            written = KnownSchema("AVRO", with_uuids_as_text(written.text))
         return encode_json(AvroFormat(None, "").decode(content, written) if read is None else read(content))
     if written.kind == "PROTOBUF":
         from .protobuf_json import shown as shown_message

@@ -186,6 +186,45 @@ def test_a_union_comes_back_byte_for_byte(kinds: list[Kind], data: st.DataObject
     assert writer.encode(shown(content, writer.schema, with_branches=True))[PREFIX_SIZE:] == content
 
 
+ID = {"type": "string", "logicalType": "uuid"}
+UPPER = "123E4567-E89B-12D3-A456-426614174ABC"
+
+
+@pytest.mark.parametrize(
+    ("stored", "text"),
+    [
+        (UPPER, UPPER),
+        (UPPER.lower(), UPPER.lower()),
+        (UPPER.replace("-", ""), {"string": UPPER.replace("-", "")}),
+        (f"urn:uuid:{UPPER}", {"string": f"urn:uuid:{UPPER}"}),
+    ],
+)
+def test_a_uuid_keeps_its_text(stored: str, text: object) -> None:
+    strings = {"type": "map", "values": "string"}
+    schema = record_of(
+        "R", a=ID, b=["null", ID], c={"type": "array", "items": ["long", ID]}, d=[strings, ID], e=[ID, strings]
+    )
+    value = {"a": stored, "b": stored, "c": [stored], "d": stored, "e": {"string": stored}}
+    content, writer = avro(schema, value), writer_of(schema)
+    found = shown(content, writer.schema, with_branches=True)
+    assert [json.loads(found)[name] for name in "abc"] == [text, text, [text]]
+    assert writer.encode(found)[PREFIX_SIZE:] == content
+    assert json.loads(shown(content, writer.schema, with_uuid_text=True)) == value
+    assert json.loads(shown(content, writer.schema))["a"] == UPPER.lower(), "sinks have stored this form in keys"
+    alone = writer_of(ID)
+    assert alone.encode(shown(avro(ID, stored), alone.schema, with_branches=True))[PREFIX_SIZE:] == avro(ID, stored)
+
+
+def test_a_bare_uuid_gets_its_hyphens() -> None:
+    assert writer_of(ID).encode(json.dumps(UPPER.replace("-", "")))[PREFIX_SIZE:] == avro(ID, UPPER.lower())
+
+
+@pytest.mark.parametrize("given", ["zz", {"string": "zz"}, {"string": 1}, {"text": UPPER}, 1])
+def test_other_text_is_no_uuid(given: object) -> None:
+    with pytest.raises(ottla.UnencodableRecord, match="must be a UUID"):
+        writer_of(ID).encode(json.dumps(given))
+
+
 NON_FINITE = [(math.nan, "NaN"), (math.inf, "Infinity"), (-math.inf, "-Infinity")]
 
 

@@ -53,6 +53,7 @@ class SearchDecoder:
         schema = self._registry.schema(schema_id) or await self._fetch(schema_id)
         is_inline = len(data) <= INLINE_BYTES and schema_id in self._used
         self._used.add(schema_id)
+        form["with_uuid_text"] = True  # a term must match what the response shows
         try:
             if is_inline:
                 return shown(data[PREFIX_SIZE:], schema, **form)
