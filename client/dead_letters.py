@@ -12,6 +12,7 @@ import shlex
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
+from itertools import groupby
 from typing import Any
 
 from ottla.common.dead_letters import (
@@ -47,6 +48,7 @@ from .consume.arguments import check_limit
 from .consume.options import ConsumerOptions
 from .consumer import Consumer
 from .errors import ConfigError, NotAuthorized, OttlaError, TopicNotFound
+from .group.missed_records import is_compacted
 from .produce.options import ProducerOptions
 from .producer import Producer
 from .records import ConsumerRecord
@@ -174,6 +176,8 @@ async def list_dead_letters(
 # --- queues -----------------------------------------------------------------------------------------------------------
 
 JOBS_PER_REQUEST = 200
+OFFSETS_PER_READ = 1_000
+"""Jobs that are this close share one read of a compacted topic."""
 RETRIED = ErrorCode.NONE, ErrorCode.INVALID_RECORD_STATE
 JobResults = dict[tuple[int | None, int | None], ErrorCode]
 """The result of a retry for each partition and offset."""
@@ -273,11 +277,14 @@ class QueueDeadJobs:
         # Nodes of 0.2.0, which have no ordered queues, refuse the dead jobs that follow a revived one.
         jobs.sort(key=lambda job: job.offset, reverse=(await self._configs()).get(ORDERED) != "true")
         results: JobResults = {}
-        for some in pieces(jobs, JOBS_PER_REQUEST):
+        compacted = await _removed_by_compaction(self._cluster, self._topic, jobs)
+        for some in pieces([it for it in jobs if (it.partition, it.offset) not in compacted], JOBS_PER_REQUEST):
             results.update((await revive_jobs(self._cluster, self._topic, self._group, some)).items())
         try:
             await self._resend_trimmed(newest_of_each_job(letters), results)
         finally:
+            # Only now, since a job that was sent again would replace the newer record of its key.
+            results.update(dict.fromkeys(compacted, ErrorCode.OFFSET_OUT_OF_RANGE).items())
             await self._record(letters, results)
         counts = Counter(results.values())
         retried, not_dead, deleted = (counts.pop(code, 0) for code in (*RETRIED, ErrorCode.OFFSET_OUT_OF_RANGE))
@@ -288,7 +295,7 @@ class QueueDeadJobs:
         trimmed = {
             (each.record.partition, each.record.offset): each
             for each in letters
-            if results[each.partition, each.offset] is ErrorCode.OFFSET_OUT_OF_RANGE
+            if results.get((each.partition, each.offset)) is ErrorCode.OFFSET_OUT_OF_RANGE
         }
         if not trimmed:
             return
@@ -312,6 +319,28 @@ class QueueDeadJobs:
             if self._warn is None:
                 raise
             self._warn(f"warning: this retry was not recorded, so the next one runs these jobs again: {error.args[0]}")
+
+
+async def _removed_by_compaction(cluster: Cluster, topic: str, jobs: Iterable[DeadJob]) -> set[tuple[int, int]]:
+    """Return the partitions and offsets of the jobs that compaction has removed. A node revives them unchecked."""
+    await cluster.current_topic(topic)
+    if not is_compacted(cluster, topic):
+        return set()
+    options = ConsumerOptions(isolation="read_uncommitted")
+    consumer: Consumer[bytes, bytes] = Consumer(cluster, topic, "latest", None, options)
+    async with consumer:
+        starts, ends = await consumer.beginning_offsets(), await consumer.end_offsets()
+        missing = {
+            (job.partition, int(job.offset))
+            for job in jobs
+            if starts.get(job.partition, 0) <= job.offset < ends.get(job.partition, 0)
+        }
+        for (partition, _), near in groupby(sorted(missing), lambda job: (job[0], job[1] // OFFSETS_PER_READ)):
+            offsets = [offset for _, offset in near]
+            await consumer.seek(topic, partition, offsets[0])
+            async for record in consumer.read_to_end(dict.fromkeys(ends, 0) | {partition: offsets[-1] + 1}):
+                missing.discard((record.partition, record.offset))
+    return missing
 
 
 async def _resend(producer: Producer[bytes, bytes], job: DeadLetterDescription, copy: StoredDeadLetter) -> ErrorCode:

@@ -252,19 +252,6 @@ def _shortened(content: bytes | None) -> str | None:
     return text if text is None or len(text) <= VALUE_MAX else text[: VALUE_MAX - 3] + "..."
 
 
-async def _warn_if_compacted(client: "Client", topic: str) -> None:
-    """A node revives a job by its offset, and notices a missing record only when it delivers the job."""
-    from ottla.client.group.missed_records import is_compacted
-
-    with suppress(OttlaError):  # the retry reports it
-        await client.cluster.current_topic(topic)
-    if is_compacted(client.cluster, topic):
-        eprint(
-            f"Warning: {topic} is compacted. A job that compaction has removed counts as given back, but no worker "
-            "gets it. Its dead letter is then no longer listed."
-        )
-
-
 def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
     """Redeliver dead jobs to the group's workers. Jobs that are no longer dead are left unchanged."""
     from ottla.client.dead_letters import QueueDeadJobs, newest_of_each_job
@@ -273,7 +260,6 @@ def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
     if not dead_letters:
         eprint(f"{topic} has no dead letters of {group}.")
         return
-    with_client(servers, lambda client: _warn_if_compacted(client, topic))
     confirm(f"Give {counted(len(newest_of_each_job(dead_letters)), 'dead job')} back to the workers of {group}?", yes)
     jobs = with_client(servers, lambda client: QueueDeadJobs(client.cluster, topic, group, eprint).retry(dead_letters))
     eprint(f"{counted(jobs.retried, 'job')} can be taken again.")
@@ -281,7 +267,7 @@ def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
         eprint(f"{counted(jobs.not_dead, 'job')} had been given back before.")
     if jobs.deleted:
         message = f"{counted(jobs.deleted, 'record')} of {topic} had been deleted, and cannot be taken again."
-        hint = "Their dead letters still have the values. A retry sends those only for the sole retention group."
+        hint = "Their dead letters still have the values. A retry sends trimmed jobs only for the sole retention group."
         raise incomplete(message, hint)
     if jobs.failed:
         raise incomplete(f"some jobs were not given back: {', '.join(sorted(jobs.failed))}.")

@@ -14,7 +14,7 @@ from ottla.client.errors import NotAuthorized
 from ottla.client.testing import cluster
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import REASON_LOST
-from tests.helpers.polling import wait_until
+from tests.helpers.polling import until
 
 pytestmark = pytest.mark.slow
 
@@ -134,19 +134,32 @@ def test_of_two_dead_letters_of_a_job_the_one_with_the_reason_is_shown():
     assert dead_letters.newest_of_each_job([*twice, letter(2, REASON_LOST, 2)]) == [letter(2, REASON_LOST, 2)]
 
 
-def test_a_retry_in_a_compacted_topic_warns_that_jobs_may_be_gone(capsys):
-    async def kill_job():
+def test_a_job_that_compaction_has_removed_is_not_counted_as_retried(capsys):
+    async def kill_jobs():
         async with connect(servers) as client, client.producer() as producer:
-            await client.admin.create_topic("mails", 1, config={"cleanup.policy": "compact"})
-            await producer.send("mails", b"a", key=b"ann")
+            await client.admin.create_topic("mails", 2, config={"cleanup.policy": "compact", "segment.ms": 1})
+            for key, partition in (b"ann", 0), (b"bob", 0), (b"eve", 1):
+                await producer.send("mails", b"first", key=key, partition=partition)
             async with client.queue("mails", group="senders") as queue:
-                await (await queue.take()).reject("no address")
+                for _ in range(3):
+                    await (await queue.take()).reject("no address")
 
-    def printed(*options):
-        assert run(["queue", "dead", "mails", "-g", "senders", "--servers", servers.servers[0], *options]) in (0, 3)
-        return capsys.readouterr()
+            async def are_dead():
+                found = await client.admin.list_dead_letters("mails", "senders")
+                return len(found) == 3 and not (await client.admin.describe_queue("mails", "senders")).dying
 
-    with cluster(1) as servers:
-        asyncio.run(kill_job())
-        wait_until(lambda: "no address" in printed("-o", "json").out)
-        assert "Warning: mails is compacted" in printed("--retry", "-y").err
+            async def is_compacted():
+                await producer.send("mails", b"later", key=b"bob", partition=0)
+                async with client.consumer("mails") as consumer:
+                    return (b"bob", b"first") not in [(it.key, it.value) async for it in consumer.read_to_end()]
+
+            await until(are_dead)
+            await until(is_compacted, interval_s=0.05)
+
+    with cluster(1, log_cleaner_backoff_ms=50) as servers:
+        asyncio.run(kill_jobs())
+        command = ["queue", "dead", "mails", "-g", "senders", "--servers", servers.servers[0]]
+        assert run([*command, "--retry", "-y"]) == 1
+        printed = capsys.readouterr().err
+        assert "2 jobs can be taken again" in printed
+        assert "1 record of mails had been deleted" in printed
