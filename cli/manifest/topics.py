@@ -27,7 +27,7 @@ from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
 from ottla.raft.metadata.retention import Retention
 
 from ..options import is_terminal
-from ..target import name_cluster
+from ..target import SERVERS_OPTION, name_cluster
 from .configs import declarable, flattened, read_configs, written
 from .document import Table, Tables
 from .owners import ClusterTopics
@@ -94,6 +94,7 @@ async def plan(plan: Plan, declared: Mapping[str, Topic], present: ClusterTopics
             eprint(
                 f"Warning: the trash has records of {some_of(names)}, but this creates empty topics. "
                 f"To bring the records back, delete an empty one again, and run: ottla topic undelete {names[0]}"
+                f"{SERVERS_OPTION.get()}"
             )
     for name, topic in declared.items():
         with topic.table.checking():

@@ -51,6 +51,7 @@ from ottla.raft.metadata.image import MetadataImage
 
 from ..output import Output, show_document, show_table
 from ..problems import EXIT_DONE, EXIT_FAILED
+from ..target import SERVERS_OPTION
 
 MISSING, IS_DAMAGED, UNUSED = "missing", "damaged", "unused"
 COLUMNS = ("kind", "topic", "partition", "offsets", "object", "problem")
@@ -90,7 +91,8 @@ async def check_store(client: Client, is_deep: bool) -> StoreReport:
     nodes = Nodes(client)
     _, before = await nodes.read_metadata()
     if not before.remote.store_id:
-        hint = "Start every node with --remote URL. If they have it, see what is missing: ottla doctor"
+        doctor = f"ottla doctor{SERVERS_OPTION.get()}"
+        hint = f"Start every node with --remote URL. If they have it, see what is missing: {doctor}"
         raise NotFound("tiered storage has not begun in this cluster.", hint=hint)
     pointers = [each for topic in before.remote.pointers.values() for each in topic.values()]
     with progress("Checking", sum(each.size_bytes for each in pointers), in_bytes=True) as bar:

@@ -43,6 +43,7 @@ from ottla.raft.metadata.config_tables import DELETE_ON_DISABLE, NOT_RESTORED, R
 from ottla.raft.metadata.image import MetadataImage
 
 from ..output import Output, show_document, show_table, time_cell
+from ..target import SERVERS_OPTION
 from .check import StoreThroughNodes
 
 COLUMNS = ("topic", "id", "reason", "parts", "size", "since", "until", "state")
@@ -117,25 +118,26 @@ def show_deletions(deletions: Sequence[PendingDeletion], output: Output) -> None
         eprint("No parts wait for their deletion.")
     else:
         show_table(rows, COLUMNS)
-        eprint("To bring a topic's uploaded records back: ottla remote undelete TOPIC")
+        eprint(f"To bring a topic's uploaded records back: ottla remote undelete TOPIC{SERVERS_OPTION.get()}")
         if any(each.note.reason == "taken over" for each in deletions):
             eprint("Parts that a restore has left out stay until you purge them.")
         if any(each.user == each.note.topic and each.user for each in deletions):
-            eprint("To withdraw what a copy of this cluster has noted for a topic: ottla remote resume TOPIC")
+            resume = f"ottla remote resume TOPIC{SERVERS_OPTION.get()}"
+            eprint(f"To withdraw what a copy of this cluster has noted for a topic: {resume}")
 
 
 def chosen(deletions: Sequence[PendingDeletion], topic: str) -> list[PendingDeletion]:
     """Return the pending deletions of the topic with this name or id. Raises NotFound and UsageProblem."""
     found = [each for each in deletions if topic in (each.note.topic, _id_of(each.note))]
     if len(ids := {_id_of(each.note) for each in found}) > 1:
-        hint = "Name one by its id. To list them with their dates: ottla remote deleted"
+        hint = f"Name one by its id. To list them with their dates: ottla remote deleted{SERVERS_OPTION.get()}"
         raise UsageProblem(f"{len(ids)} topics had the name {topic}.", hint=hint)
     if found:
         return found
     raise NotFound(
         f"no parts of {topic} wait for their deletion.",
         hint="It had no uploaded records, its grace period is over, or it was deleted in a cluster that this one was "
-        "restored from. To list all of this cluster: ottla remote deleted",
+        f"restored from. To list all of this cluster: ottla remote deleted{SERVERS_OPTION.get()}",
     )
 
 
@@ -177,7 +179,8 @@ async def resume(client: Client, topics: Collection[str]) -> None:
         raise NotFound(f"there is no topic {unknown[0]}.")
     for name in topics:
         await nodes.send_to_all(ResumeRequest(image.topics[name].topic_id), Resumed)
-    eprint(f"Uploads and deletions of {some_of(list(topics))} go on. To list the parts given up: ottla remote deleted")
+    command = f"ottla remote deleted{SERVERS_OPTION.get()}"
+    eprint(f"Uploads and deletions of {some_of(list(topics))} go on. To list the parts given up: {command}")
 
 
 # --- bringing a topic back --------------------------------------------------------------------------------------------
@@ -225,7 +228,7 @@ async def undelete(client: Client, topic: str, new_name: str | None = None) -> N
         raise TopicExists(
             f"there is a topic {name} already, so nothing was brought back.",
             hint="A running client may have created it again, so it may have new records. Bring the old ones back "
-            f"beside it: ottla remote undelete {topic} --as {name}-old",
+            f"beside it: ottla remote undelete {topic} --as {name}-old{SERVERS_OPTION.get()}",
         )
     count, pointers, problems = await _plan(nodes, image, notes)
     if present is None:
@@ -276,7 +279,7 @@ def _require_noted(image: MetadataImage, topic: str) -> None:
             raise OttlaError(
                 f"not all partitions of {found.name} have given up their parts yet, so nothing was brought back.",
                 code="OTTLA-POLICY-VIOLATION",
-                hint="Try again in a few seconds. If that does not help, see: ottla doctor",
+                hint=f"Try again in a few seconds. If that does not help, see: ottla doctor{SERVERS_OPTION.get()}",
             )
 
 
@@ -295,7 +298,8 @@ def _to_restore(deletions: Sequence[PendingDeletion], topic: str, cluster_id: st
 def _from_backup(topic: str, cluster_id: str) -> str:
     return (
         "Each of the last three hourly backups also has the records that were not uploaded at its time, and the "
-        f"groups' offsets: ottla backup restore URL --cluster={cluster_id} --topic {topic} --as old. --backup NAME"
+        f"groups' offsets: ottla backup restore URL --cluster={cluster_id} --topic {topic} --as old"
+        f"{SERVERS_OPTION.get()}. --backup NAME"
     )
 
 
@@ -361,12 +365,13 @@ def _report(name: str, note: DeletionNote, pointers: Mapping[int, RemotePointer]
     if note.reason == "deleted" and note.topic:
         eprint(_from_backup(note.topic, note.folder.partition("/")[0]))
     if takes_over:
-        eprint("Do not wait for the next backup into the store: ottla backup create URL")
+        eprint(f"Do not wait for the next backup into the store: ottla backup create URL{SERVERS_OPTION.get()}")
     else:
         eprint(
             f"The parts still belong to {note.topic or note.folder}, so the retention of {name} deletes none of them."
         )
     if not takes_over and not note.topic:
-        eprint(f"If their topic is gone for good, let this one own and delete them: ottla remote take-over {name}")
+        command = f"ottla remote take-over {name}{SERVERS_OPTION.get()}"
+        eprint(f"If their topic is gone for good, let this one own and delete them: {command}")
     if not note.topic:
         eprint("Warning: its settings are not known. It keeps all records for ever, until you set its retention.")

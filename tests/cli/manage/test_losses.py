@@ -149,11 +149,12 @@ def test_the_question_names_a_full_disk(client, monkeypatch):
     assert "n1 is nearly full" in ottla("topic rm t", "n", code=1)
 
 
-def test_commands_name_an_earlier_topic_in_the_trash(client, tmp_path):
+def test_commands_name_an_earlier_topic_in_the_trash(client, running, tmp_path):
     fill(client, "again")
     client.admin.delete_topic("again")
     (tmp_path / "setup.toml").write_text("[topics.again]")
-    assert "ottla topic undelete again" in ottla(f"apply {tmp_path}/setup.toml")
+    option = f"--servers {running.servers[0]}"
+    assert f"ottla topic undelete again {option}" in ottla(f"apply {tmp_path}/setup.toml {option}")
     assert "ottla topic purge again" in ottla("topic rm again --for-good -y")
 
 
@@ -183,3 +184,6 @@ def test_without_the_trash_only_uploaded_records_return(tmp_path, monkeypatch):
         assert "The uploaded records (58.7 KiB)" in ottla("topic rm t", "n", code=1)
         assert ottla("topic rm t -y").endswith("ottla remote undelete t\n")
         assert ottla("topic rm local -y").endswith("deleted for good from the disks.\n")
+        option = f"--servers {nodes.servers[0]}"
+        wait_until(lambda: f"ottla remote undelete TOPIC {option}" in ottla(f"remote deleted {option}"))
+        assert f"ottla remote deleted {option}" in ottla(f"remote undelete none {option}", code=3)
