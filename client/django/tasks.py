@@ -71,6 +71,25 @@ class KeyedTask(base.Task):
         return cls(**{each.name: getattr(task, each.name) for each in dataclasses.fields(base.Task)}, key=str(key))
 
 
+@dataclasses.dataclass(frozen=True, kw_only=True)
+class MissingTask(base.Task):
+    """The task of a result whose function has been renamed or removed. It keeps the former ``module_path``."""
+
+    path: str
+
+    @property
+    def module_path(self) -> str:
+        return self.path
+
+    @property
+    def name(self) -> str:
+        return self.path.rpartition(".")[2]
+
+
+def _missing_function(*args: Any, **kwargs: Any) -> None:
+    raise ImportError("The function of this task has been renamed or removed.")
+
+
 class _Record(NamedTuple):
     topic: str
     value: str
@@ -260,8 +279,9 @@ class OttlaBackend(BaseTaskBackend):
         has_expired = state.finished_ms is not None and state.finished_ms + topics.expiry_ms < _ms(timezone.now())
         if state.call is None or has_expired:
             raise exceptions.TaskResultDoesNotExist(result_id)
-        is_queue_gone = self.queues and state.call.get("queue") not in self.queues
-        result = self.result_of_call(state.call | {"queue": None} if is_queue_gone else state.call)
+        call = state.call
+        task = self._task_of_result(call["task"], call.get("queue"))
+        result = self.result_of(task, call["id"], call["args"], call["kwargs"], _time(call["enqueued_ms"]))
         set_fields(
             result,
             task=result.task.using(run_after=_time(state.call.get("run_after_ms"))),
@@ -274,6 +294,22 @@ class OttlaBackend(BaseTaskBackend):
             _return_value=state.value,
         )
         return result
+
+    def _task_of_result(self, path: str, queue_name: str | None) -> Any:
+        """Return the task of a stored call. A result outlasts its queue and its function."""
+        if self.queues and queue_name not in self.queues:
+            queue_name = None
+        try:
+            return self._task(path, queue_name)
+        except (ImportError, NoTask):
+            return MissingTask(
+                path=path,
+                func=_missing_function,
+                priority=0,
+                backend=self.alias,
+                queue_name=queue_name or next(iter(self.queue_names), "default"),
+                run_after=None,
+            )
 
     def _state(self, topics: ResultTopics, name: str) -> TaskState:
         history = functools.partial(self._history, topics, name)

@@ -94,6 +94,16 @@ def test_only_a_finished_result_expires(project):
     assert configs["retention.ms"] == "86400001"
 
 
+def test_a_result_outlasts_the_name_of_its_function(project):
+    project.options["results"] = True
+    [[name]], _ = project.run("say(evaluates.enqueue('6 * 7').id)")
+    project.work(1)
+    source = project.directory / "jobs.py"
+    source.write_text(source.read_text().replace("def evaluates(", "def calculates_anew("))
+    program = f"result = backend.get_result({name!r}); result.refresh(); say(result.task.module_path, *ended(result))"
+    assert project.run(program)[0] == [["jobs.evaluates", "SUCCESSFUL", 42, 1, []]]
+
+
 def test_late_and_repeated_events_do_not_set_a_task_back():
     first, second = (event("started", n, acquisition=n, attempt=n, worker=f"w{n}", call={}) for n in (1, 2))
     late = [
