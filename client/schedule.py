@@ -45,7 +45,7 @@ from .errors import ConfigError, Conflict, Fenced, OttlaError, TopicNotFound
 from .keys import NEW, After, KeyCalls, conditional_batch
 from .produce.encoding import OutgoingColumns, RecordEncoding, encode_columns
 from .produce.options import ProducerOptions
-from .produce.transactional_id import TransactionalId
+from .produce.transactional_id import AbortedEarly, TransactionalId
 from .queue.periods import COUNTED_MAX, DUE_MAX, Periods, due_periods
 from .transaction import Transaction
 
@@ -227,7 +227,7 @@ class Schedule:
                 await self._step()
                 failures = 0
             except Exception as error:
-                if not isinstance(error, Fenced):  # which only means that another process has taken over
+                if not isinstance(error, Fenced | AbortedEarly):  # another process has only taken over
                     self._report(error)
                 # The backoff grows, or processes with slow connections would keep fencing each other.
                 await asyncio.sleep(self._jittered(exponential_s(failures, TAKEOVER_S, BACKOFF_S_MAX)))

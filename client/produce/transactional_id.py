@@ -54,6 +54,13 @@ RAISES_EPOCH = 2
 """Version of a transaction whose end raises the producer's epoch."""
 
 
+class AbortedEarly(TransactionAborted):
+    """The coordinator has aborted a transaction before its timeout.
+
+    A takeover begins with that. Until its markers are written, the coordinator responds as it does after a timeout.
+    """
+
+
 def check_transactional_id(name: str) -> None:
     """Raise ConfigError unless ``name`` is a valid transactional id."""
     check_name("transactional_id", name, ID_MAX)
@@ -77,6 +84,7 @@ class TransactionalId:
         self._identity: ProducerIdAndEpoch | None = None
         self._timeout_ms = 0
         self._confirmed_ms = 0  # by the wall clock, which also advances while the machine sleeps
+        self._begun_ms = 0  # of the last transaction, likewise
         # The end of the last transaction, until its response has come. Only then ``_identity`` may begin another one.
         self._unfinished: EndTransactionRequest | None = None
         self._is_unsure = False  # whether an attempt of the last request may have been applied unnoticed
@@ -138,6 +146,7 @@ class TransactionalId:
             self._accept(await self._request(self._init(timeout_ms), timeout_s))
             self._timeout_ms = timeout_ms
         assert self._identity is not None
+        self._begun_ms = self._cluster.clock.now_ms()
         self._unfinished = EndTransactionRequest(self.name, *self._identity, commits=False, version=RAISES_EPOCH)
         return self._identity
 
@@ -209,6 +218,12 @@ class TransactionalId:
             log.warning("Transactions are aborted again and again, and a retry does not help. %s", failure)
 
     def timed_out(self) -> TransactionAborted:
+        if self._cluster.clock.now_ms() - self._begun_ms < self._timeout_ms:
+            return AbortedEarly(
+                f"the coordinator aborted the transaction {self.name} before its timeout, as it does when another "
+                "producer takes over the id.",
+                hint="Run it again.",
+            )
         return TransactionAborted(
             f"the coordinator aborted the transaction {self.name}, as it does after {self._timeout_ms / 1000:g} s.",
             hint="Run it again, or raise timeout_s.",

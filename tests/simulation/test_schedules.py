@@ -8,7 +8,9 @@ from types import SimpleNamespace
 
 import pytest
 
+from ottla.broker.coordinator.transaction.markers import MarkerSender
 from ottla.client import OttlaError, connect, schedule
+from ottla.client.produce.transactional_id import TransactionalId
 
 from .signals import as_client, check
 from .undoing import run
@@ -109,6 +111,32 @@ def test_two_definitions_of_a_rolling_deploy_both_get_their_jobs(intervals):
         expected = [each for each in range(start_s, start_s + 50) if not all(each % it for it in intervals)]
         assert [each for each in await sent(client) if start_s <= each < start_s + 50] == expected
 
+    run(story)
+
+
+def test_a_takeover_with_slow_markers_is_no_failure(monkeypatch):
+    async def slowly(*arguments, **options):
+        await asyncio.sleep(0.3)
+        return await write(*arguments, **options)
+
+    async def story(cluster, client):
+        async def overtaken(self, *arguments, **options):
+            if not rivals:
+                rival = TransactionalId(client.cluster, self.name)
+                rivals.append(asyncio.create_task(rival.begin(20_000, timeout_s=20)))
+                await asyncio.sleep(0.1)
+            await commit(self, *arguments, **options)
+
+        commit, rivals = TransactionalId.commit, []
+        monkeypatch.setattr(TransactionalId, "commit", overtaken)
+        async with ticks(client) as running:
+            await cluster.until(lambda: running.metrics().sent, "a job")
+        await rivals[0]
+        assert (warnings, running.metrics().failed) == ([], 0)
+
+    warnings, write = [], MarkerSender._write
+    monkeypatch.setattr(MarkerSender, "_write", slowly)
+    monkeypatch.setattr(schedule, "log", SimpleNamespace(warning=lambda text, *args, **_: warnings.append(text % args)))
     run(story)
 
 
