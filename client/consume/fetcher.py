@@ -84,6 +84,10 @@ class BatchMemory(Protocol):
         """Release the reservation, because the consumer holds no batch."""
 
 
+def _deleted(topic: str) -> TopicNotFound:
+    return TopicNotFound(f"the topic {topic} was deleted.", code=ErrorCode.UNKNOWN_TOPIC_ID.stable_code)
+
+
 class Fetcher:
     """Prefetches a consumer's partitions. Partitions added to a topic in ``growing`` are read too, from the start."""
 
@@ -98,6 +102,8 @@ class Fetcher:
         self.read_ahead = FetchBuffer(options.prefetch_bytes)
         self.takes_turns = False  # whether partitions have had to wait for the handlers of the current ``run``
         self._revoked: dict[TopicIdPartition, tuple[PartitionState, float]] = {}  # with the time of expiry
+        # A group may revoke a deleted topic before a fetch fails. The next refresh checks these, one for each topic.
+        self._removed: dict[TopicId, PartitionState] = {}
         self._has_gone_back = False
         self.memory: BatchMemory | None = None
         # Whether a batch was dropped to wait for memory. Its reservation must then outlast the empty buffer.
@@ -127,6 +133,8 @@ class Fetcher:
     def add(self, partitions: Iterable[PartitionState]) -> None:
         added = {partition.key: partition for partition in partitions}
         self.partitions.update(added)
+        for partition in added.values():
+            self._removed.pop(partition.target.topic_id, None)
         if (move := self._cluster.succession.last_move) is not None:  # they may have been looked up before it
             self._follow(move, [each for each in added.values() if move.target(each.target) != each.target])
         returned = {self._revoked.pop(it.target)[0]: it for it in added.values() if it.target in self._revoked}
@@ -153,6 +161,7 @@ class Fetcher:
         until_s = self._cluster.clock.monotonic() + REVOKED_S
         self._revoked |= {each.target: (each, until_s) for each in gone if each.held and each.buffered_bytes}
         self._drop([each for each in gone if each.target not in self._revoked])
+        self._removed |= {each.target.topic_id: each for each in gone if each.muted_until_s != math.inf}
         self._schedule()
 
     def _drop(self, partitions: Collection[PartitionState]) -> None:
@@ -409,6 +418,7 @@ class Fetcher:
             if not move.is_lossless:
                 self.withdraw(self.partitions)
             self._expire_revoked(math.inf)
+            self._removed.clear()
             self._follow(move, list(self.partitions.values()))
             self._schedule()
 
@@ -519,7 +529,8 @@ class Fetcher:
         await asyncio.sleep(backoff_s(2, self._cluster.rng))
 
     async def _try_refresh(self) -> None:
-        topics = {*self.growing, *(key.topic for key in self.partitions)}
+        removed = list(self._removed.values())
+        topics = {*self.growing, *(key.topic for key in self.partitions), *(each.topic for each in removed)}
         try:
             await self._cluster.refresh(topics)
         except OttlaError as error:
@@ -531,7 +542,20 @@ class Fetcher:
         finally:
             self._refreshed_s = self._cluster.clock.monotonic()
         self._notice_deletions(self.partitions.values())
+        for partition in removed:
+            if self._removed.pop(partition.target.topic_id, None) is not None:
+                self._check_removed(partition)
         self._grow()
+
+    def _check_removed(self, partition: PartitionState) -> None:
+        """Report if the topic of a revoked partition was deleted. If no topic is left, the next read raises that."""
+        topic = partition.topic
+        if self._cluster.deleted_topic(partition.target.topic_id) is None:
+            return
+        log.warning("The topic %s was deleted, so the consumer no longer has its partitions.", topic)
+        is_missing = self._cluster.known_topic(topic) is None
+        if is_missing and partition.failure is None and not self.continues_without(topic):
+            self.fail(partition, _deleted(topic))
 
     def _notice_deletions(self, partitions: Iterable[PartitionState]) -> None:
         by_topic: dict[str, list[PartitionState]] = {}
@@ -550,14 +574,15 @@ class Fetcher:
             and partition.failure is None
             and partition.muted_until_s != math.inf
         ]
+        for partition in gone:
+            self._removed.pop(partition.target.topic_id, None)
         if gone and self.continues_without(topic):
             log.warning("The topic %s was deleted. The consumer goes on with the others.", topic)
             for partition in gone:
                 partition.muted_until_s = math.inf
             return
         for partition in gone:
-            message = f"the topic {topic} was deleted."
-            self.fail(partition, TopicNotFound(message, code=ErrorCode.UNKNOWN_TOPIC_ID.stable_code))
+            self.fail(partition, _deleted(topic))
 
     def _grow(self) -> None:
         for topic, topic_id in self.growing.items():

@@ -7,7 +7,7 @@ import pytest
 
 from ottla.client.client import connect
 from ottla.client.consume.options import NotAssigned
-from ottla.client.errors import ConfigError, OttlaError
+from ottla.client.errors import ConfigError, OttlaError, TopicNotFound
 from ottla.client.group.commits import CommitFailed
 from ottla.protocol.error_codes import ErrorCode
 from tests.client.both_apis import Connect
@@ -16,7 +16,7 @@ from tests.client.fake_broker import FakeCluster
 from tests.helpers.nobody import NOBODY
 from tests.helpers.polling import until
 
-from .consumers import QUICK, SECONDS_MAX, in_group, soon, take
+from .consumers import QUICK, SECONDS_MAX, in_group, soon, take, take_away
 
 
 async def test_a_member_alone_reads_everything_and_the_next_continues_where_it_left(connect: Connect) -> None:
@@ -492,3 +492,25 @@ async def test_a_commit_of_what_is_no_offset_is_refused_at_once(offset: int) -> 
             with pytest.raises(ConfigError):
                 consumer.commit_nowait({("t", 0): offset})
         assert not cluster.groups.commits
+
+
+@pytest.mark.parametrize("topics", [["t", "u"], ["t"]])
+async def test_a_deletion_is_reported_also_after_the_partitions_were_revoked(
+    topics: list[str], caplog: pytest.LogCaptureFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async with FakeCluster() as cluster, connect(cluster.servers) as client:
+        for name in topics:
+            cluster.create(name)
+        async with client.consumer(topics, group="g") as consumer:
+            await until(lambda: len(consumer.assignment) == len(topics))
+            take_away(cluster)
+            await until(lambda: not consumer.assignment)
+            del cluster.topics["t"]
+            monkeypatch.setattr("ottla.client.consume.fetcher.METADATA_AGE_S", 0.01)
+            consumer._fetcher._schedule()
+            await until(lambda: "The topic t was deleted" in caplog.text)
+            if topics == ["t"]:
+                with pytest.raises(TopicNotFound):
+                    await consumer.poll(0)
+            assert await consumer.poll(0) is None
+    assert caplog.text.count("was deleted") == 1
