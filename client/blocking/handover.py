@@ -30,12 +30,12 @@ T = TypeVar("T")
 UNRESOLVED_MAX = 100_000
 """The number of unacknowledged records at which ``send_nowait`` waits, or raises BufferFull."""
 STALLED_BYTES_MAX = 256 << 20
-"""The bytes of large values beyond a full buffer at which ``send_nowait`` raises BufferFull."""
+"""The bytes of large records beyond a full buffer at which ``send_nowait`` raises BufferFull."""
 CHECK_INTERVAL = 500
 """The number of records after which a caller checks the backlog."""
 CHECK_INTERVAL_BYTES = 4 << 20
 LARGE_BYTES = 1 << 10
-"""A value above this size is large: its bytes count toward CHECK_INTERVAL_BYTES."""
+"""A record above this size, with its key and headers, is large: its bytes count toward CHECK_INTERVAL_BYTES."""
 POLL_S = 0.001
 STALLED_S = 10.0
 """After this long without an acknowledgement, ``send_nowait`` no longer waits. A failover is shorter."""
@@ -57,7 +57,7 @@ class Handover:
         self._take = self._take_all  # one object, since each access would create a new bound method
         self._is_awaited = False
         self._progress: tuple[object, float] = -1, 0.0  # ``Backlog.progress``, and since when it is known
-        self._untaken_bytes = 0  # approximately, of the large values in ``_records``
+        self._untaken_bytes = 0  # approximately, of the large records in ``_records``
         self._unchecked_bytes = 0
         self._excess_bytes = 0  # accepted since the buffer last had space
         self.sent = 0
@@ -76,7 +76,7 @@ class Handover:
                 self._owner._before_exit()
 
     def note_large(self, size_bytes: int) -> None:
-        """Count the bytes of large values. After CHECK_INTERVAL_BYTES, the next send calls ``check_backlog``."""
+        """Count the bytes of large records. After CHECK_INTERVAL_BYTES, the next send calls ``check_backlog``."""
         self._untaken_bytes += size_bytes
         self._unchecked_bytes += size_bytes
         if self._unchecked_bytes >= CHECK_INTERVAL_BYTES:

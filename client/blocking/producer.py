@@ -10,6 +10,7 @@ from types import EllipsisType, TracebackType
 from typing import Any, Generic, Self
 
 from ottla.common.durations import Duration
+from ottla.log.batch.batch_format import Header
 
 from .. import producer as _producer, transaction as _transaction
 from ..errors import ConfigError
@@ -100,6 +101,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         handover = self._handover
         if handover.sent >= handover.next_check:
             handover.check_backlog()
+        pairs: tuple[Header, ...] | None = None
         try:
             if delay_s is not None or deliver_at is not None:
                 headers = self._inner._delayed(topic, headers, timestamp_ms, delay_s, deliver_at)
@@ -107,13 +109,20 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
                 record = self._inner._encode(topic, value, key, headers, partition, timestamp_ms)
                 topic, value, key, headers, partition, timestamp_ms = record
             if headers is not None:
-                headers = header_list(headers)  # the caller may change its own after this call
+                pairs = header_list(headers)  # the caller may change its own after this call
         except Exception as error:
             return self._refused(topic, 1, error)
-        if isinstance(value, bytes) and len(value) > LARGE_BYTES:
-            handover.note_large(len(value))
+        size = len(value) if isinstance(value, bytes) else 0  # the event loop refuses other types
+        if key is not None and isinstance(key, bytes):
+            size += len(key)
+        if pairs:
+            for name, content in pairs:
+                size += len(name) if isinstance(name, str) else 0
+                size += len(content) if isinstance(content, bytes) else 0
+        if size > LARGE_BYTES:
+            handover.note_large(size)
         future: SendFuture[RecordMetadata] = SendFuture(handover)
-        handover.put((future, topic, value, key, headers, partition, timestamp_ms), 1)
+        handover.put((future, topic, value, key, pairs, partition, timestamp_ms), 1)
         return future
 
     def send_columns(

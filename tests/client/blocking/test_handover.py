@@ -207,7 +207,12 @@ def test_in_an_outage_a_full_buffer_makes_only_one_call_wait(client, servers, to
     assert (len(sleeps), len(values_in(client, topic))) == (10, 30)
 
 
-def test_in_an_outage_the_memory_of_large_records_is_bounded(client, servers, topic, monkeypatch, sleeps):
+@pytest.mark.parametrize(
+    "record",
+    [(b"x" * 2_000,), (b"x" * 500, b"k" * 500, {"a": b"x" * 499, "b": "x" * 499})],
+    ids=["value", "key and headers"],
+)
+def test_in_an_outage_the_memory_of_large_records_is_bounded(client, servers, topic, monkeypatch, sleeps, record):
     monkeypatch.setattr(handover, "CHECK_INTERVAL_BYTES", 2_000)
     monkeypatch.setattr(handover, "STALLED_BYTES_MAX", 20_000)
     with client.producer(buffer_bytes=5_000) as producer:
@@ -216,7 +221,7 @@ def test_in_an_outage_the_memory_of_large_records_is_bounded(client, servers, to
             with paused(servers):
                 for _ in range(30):
                     with suppress(sync.BufferFull):
-                        accepted.append(producer.send_nowait(topic, b"x" * 2_000))
+                        accepted.append(producer.send_nowait(topic, *record))
                     producer.metrics()
             producer.flush()
             assert 10 <= len(accepted) <= 13
