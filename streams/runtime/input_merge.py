@@ -30,6 +30,7 @@ Invariants:
   committed offsets cover only the first two kinds.
 """
 
+import logging
 from bisect import bisect_left, bisect_right
 from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
@@ -60,6 +61,8 @@ from .repartition import (
 )
 from .task import Task
 from .watermarks import AHEAD_MS, NEVER, InputProgress, not_ahead
+
+log = logging.getLogger("ottla.streams")
 
 # --- channels ---------------------------------------------------------------------------------------------------------
 # One partition of a repartition topic, divided into its channels: the records and watermark records of each upstream
@@ -160,6 +163,8 @@ class Channels:
         self.has_one_subtopology = len(senders) == 1
         self._saved = saved
         self._store = store
+        self._opened_ms = now_ms
+        self._has_warned = False
         self._by_name: dict[str, Channel] = {}
         self.all: list[Channel] = []  # by rank
         for subtopology, count in senders.items():
@@ -272,6 +277,13 @@ class Channels:
         if headers[-1][0] == GAP:
             self.on_gap(*msgspec.json.decode(headers[-1][1] or b""))
         channel = self._channel(mark.channel)
+        if channel.rank < 0 and mark.now_ms > self._opened_ms and not self._has_warned:
+            self._has_warned = True
+            log.warning(
+                "%s gets records from the task %s of another release, which reads or joins other inputs. The windows "
+                "after it may wait until all workers run the same release: finish the restart.",
+                *(self.topic, mark.channel),
+            )
         channel.time_ms = max(channel.time_ms, mark.time_ms)
         channel.complete_ms, channel.pending_ms = mark.complete_ms, mark.pending_ms
         self._save_time(channel)

@@ -12,7 +12,7 @@ from ottla.streams import App, Collect, Last, Record, StepFailed, Store, tumblin
 from ottla.streams.rows import InputBatch
 from ottla.streams.runtime import input_merge
 from ottla.streams.runtime.http_server import StreamsMetrics
-from ottla.streams.runtime.repartition import IDLE, MARK, ORDER, ORDER_TIMES
+from ottla.streams.runtime.repartition import IDLE, MARK, NONE_PENDING, ORDER, ORDER_TIMES, WatermarkRecord
 from ottla.streams.runtime.watermarks import NEVER, IdlePolicy, InputProgress, PartitionWatermark, TimeContext
 from ottla.streams.simulation.memory import MemoryInputs, MemoryTransactionalIO
 from ottla.streams.state.store import StoreSpec
@@ -508,3 +508,16 @@ def test_the_log_names_a_remedy_for_a_silent_partition_of_a_feed_that_lags(
         feed(world, [30], minutes=6)
         assert (len(values(world)) >= 5, world.dropped) == (bool(remedy), {})
     assert caplog.text.count('App(wall_clock=False, idle="1m")') == (0 if remedy else 1)
+
+
+def test_a_running_release_with_other_joins_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:
+    def read(sender: str, sent_ms: int) -> int:
+        mark = WatermarkRecord(f"{sender} 0", YESTERDAY, sent_ms, NONE_PENDING, sent_ms, has_sent=False)
+        channels.without_marks(InputBatch("keys", 0, [0], [sent_ms], [None], [None], [mark.headers]))
+        return len(caplog.records)
+
+    channels = input_merge.Channels("keys", {"in": 1}, {}, None, BEGAN_MS)
+    assert read("in", BEGAN_MS + 1) == 0
+    assert read("other", BEGAN_MS - 1) == 0, "that release may have stopped before this one began"
+    assert (read("other", BEGAN_MS + 1), read("other", BEGAN_MS + 2)) == (1, 1)
+    assert "until all workers run the same release" in caplog.text
