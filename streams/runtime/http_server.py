@@ -2,8 +2,8 @@
 
 import errno
 import logging
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from contextlib import asynccontextmanager
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager
 from functools import partial
 from typing import Protocol
 
@@ -13,7 +13,7 @@ from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from ottla.client import OttlaError
-from ottla.client.spi.http import WorkerTls, serving, while_authorized
+from ottla.client.spi.http import Port, WorkerTls, serving, while_authorized
 from ottla.common.addresses import address_setting, cannot_listen
 
 from ..queries.texts import to_json
@@ -146,6 +146,58 @@ def parse_address(text: str) -> tuple[str, int]:
     return address_setting("http", text, "127.0.0.1:8088")
 
 
+async def _live(request: web.BaseRequest) -> web.Response:
+    return web.json_response({"status": "live"})
+
+
+async def _while_restarting(request: web.BaseRequest) -> web.Response:
+    if request.path == "/health/live":
+        response = await _live(request)
+    else:
+        response = problem(503, OttlaError("this worker restarts its tasks.", code="OTTLA-NOT-READY", retriable=True))
+    response.force_close()  # the connection would not reach the routes of the restarted tasks
+    return response
+
+
+class Listener:
+    """A listening socket that outlasts a restart of the tasks. Meanwhile it serves only /health/live."""
+
+    def __init__(self) -> None:
+        self._restarting = web.Server(_while_restarting, access_log=None)
+        self._server = self._restarting
+        self._tls: WorkerTls | None = None
+        self._port = Port(lambda: self._server())
+        self._port.accept_tls(lambda: None if self._tls is None else self._tls.context)
+        self.address: str | None = None
+
+    async def open(self, address: str, *, or_any: bool) -> str:
+        """Listen, unless it does already, and return the address. Raises ConfigError or OTTLA-CANNOT-LISTEN."""
+        if self.address is None:
+            host, number = parse_address(address)
+            try:
+                await self._port.open(host, number)
+            except OSError as error:
+                if not or_any or error.errno != errno.EADDRINUSE:
+                    raise cannot_listen(address, error, "--http") from error
+                await self._port.open(host, 0)
+            self.address = "{}:{}".format(*self._port.address)
+        return self.address
+
+    @contextmanager
+    def passing_to(self, server: web.Server, tls: WorkerTls | None) -> Iterator[None]:
+        """Pass new connections to ``server`` during the block."""
+        self._server, self._tls = server, tls
+        try:
+            yield
+        finally:
+            self._server = self._restarting
+
+    async def aclose(self) -> None:
+        self._port.close()
+        self._restarting.pre_shutdown()
+        await self._restarting.shutdown(LAST_REQUESTS_S)
+
+
 @asynccontextmanager
 async def http_port(
     address: str,
@@ -156,18 +208,17 @@ async def http_port(
     check: AccessCheck | None = None,
     check_metrics: AccessCheck | None = None,
     tls: WorkerTls | None = None,
+    listener: Listener | None = None,
 ) -> AsyncIterator[str]:
     """Serve /metrics, /health/live and ``routes``, and yield the address. Raises ConfigError or OTTLA-CANNOT-LISTEN.
 
     With ``or_any``, another port is used if this one is taken. ``check`` authorizes a request or raises, and is
-    repeated while the request waits or streams. ``check_metrics`` replaces ``check`` for /metrics.
+    repeated while the request waits or streams. ``check_metrics`` replaces ``check`` for /metrics. A given
+    ``listener`` stays open after the block.
     """
 
     async def metrics(request: web.Request) -> web.Response:
         return web.Response(body=samples.page(), headers={"content-type": CONTENT_TYPE})
-
-    async def live(request: web.Request) -> web.Response:
-        return web.json_response({"status": "live"})
 
     @web.middleware
     async def guard(request: web.Request, handler: Handler) -> web.StreamResponse:
@@ -179,14 +230,11 @@ async def http_port(
         return await while_authorized(request, handler, authorize)
 
     application = web.Application(middlewares=[problems, guard])
-    application.add_routes([web.get("/metrics", metrics), web.get("/health/live", live), *routes])
+    application.add_routes([web.get("/metrics", metrics), web.get("/health/live", _live), *routes])
     runner = web.AppRunner(application, access_log=None, shutdown_timeout=LAST_REQUESTS_S, handler_cancellation=True)
-    host, number = parse_address(address)
-    async with serving(runner, tls) as port:
-        try:
-            await port.open(host, number)
-        except OSError as error:
-            if not or_any or error.errno != errno.EADDRINUSE:
-                raise cannot_listen(address, error, "--http") from error
-            await port.open(host, 0)
-        yield "{}:{}".format(*port.address)
+    async with AsyncExitStack() as opened:
+        await opened.enter_async_context(serving(runner, tls))  # for the runner and the certificate, not its port
+        listener = listener or await opened.enter_async_context(aclosing(Listener()))
+        assert runner.server is not None
+        with listener.passing_to(runner.server, tls):
+            yield await listener.open(address, or_any=or_any)

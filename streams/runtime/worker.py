@@ -7,7 +7,7 @@ import threading
 import time
 import uuid
 from collections.abc import AsyncIterator, Collection, Container, Mapping, Sequence
-from contextlib import AsyncExitStack, asynccontextmanager
+from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -58,7 +58,7 @@ from .app_definition import AppDefinition
 from .assignor import TaskAssignor, WorkerSubscription
 from .cluster_io import ClusterTransactionalIO, GroupInputs, PromptOutputs
 from .engine import Engine, wall_clock_ms
-from .http_server import StreamsMetrics, http_port, parse_address
+from .http_server import Listener, StreamsMetrics, http_port, parse_address
 from .internal_topics import PartitionWatch, create_internal_topics, internal_configs, trim_forever, waited_for_undelete
 from .schedules import Scheduler, run_beside, run_together
 from .transactional_engine import TransactionalEngine
@@ -160,6 +160,7 @@ class ApplicationWorker:
         self._stores: Path | None = None  # the directory of their files, if there are any
         self._registry = WorkerRegistry()
         self._program = program_of(app.graph)
+        self._listener: Listener | None = None
         self._others: OtherWorkers | None = None
         self._announcer: Announcer | None = None
         self._scheduler: Scheduler | None = None
@@ -174,6 +175,7 @@ class ApplicationWorker:
         app = self._app
         async with AsyncExitStack() as opened:
             await open_resources(app.resources, opened)
+            self._listener = await opened.enter_async_context(aclosing(Listener()))
             client = await opened.enter_async_context(connect(self._servers))
             client.cluster.rack = self._rack or client.cluster.rack
             client.cluster.use_cluster_time()
@@ -309,7 +311,14 @@ class ApplicationWorker:
 
             address = self._http or DEFAULT_HTTP
             port = http_port(
-                address, metrics, routes, or_any=not self._http, check=check, check_metrics=check_metrics, tls=tls
+                address,
+                metrics,
+                routes,
+                or_any=not self._http,
+                check=check,
+                check_metrics=check_metrics,
+                tls=tls,
+                listener=self._listener,
             )
             self.address = await opened.enter_async_context(port)
             log.info("%s: metrics at http://%s/metrics", app.name, self.address)

@@ -5,10 +5,13 @@ from collections import Counter
 from collections.abc import AsyncIterator, Iterator, Sequence
 from functools import partial
 from pathlib import Path
+from typing import Any
 
+import aiohttp
 import pytest
 
 import ottla.client as ottla
+from ottla.client.cluster.succession import Succession
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App, StepFailed
 from ottla.streams.registry.entries import RUNNING, STANDBY, WorkerEntry
@@ -19,6 +22,7 @@ from ottla.streams.state import standbys
 from ottla.streams.state.changelog import ClusterChangelogs
 from ottla.streams.state.store import EntryChange
 from tests.client.time_limit import limited
+from tests.helpers.polling import until
 from tests.streams.runtime.stopping import stopped
 
 pytestmark = pytest.mark.slow
@@ -252,3 +256,44 @@ async def test_outputs_that_are_deleted_at_once_cause_a_warning(
         await stopped(worker)
     warnings = [record.getMessage() for record in caplog.records if "older than its retention" in record.getMessage()]
     assert sorted(warning.split()[0] for warning in warnings) == ["old-out", "uncreated-out"]
+
+
+@limited
+async def test_the_port_stays_open_while_the_tasks_restart(
+    servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    async def statuses() -> list[int]:
+        found = []
+        for path in "health/live", "metrics":
+            async with session.get(f"http://{address}/{path}") as response:
+                found.append(response.status)
+        return found
+
+    async def after_move(*arguments: Any) -> None:
+        restarts.set()
+        await may_start.wait()
+
+    async def until_moved(*arguments: Any) -> None:
+        await moved.wait()
+        moved.clear()
+
+    app, moved, restarts, may_start = App("moves"), asyncio.Event(), asyncio.Event(), asyncio.Event()
+    app.stream("moves-in").to("moves-out")
+    monkeypatch.setattr(Succession, "until_moved", until_moved)
+    async with ottla.connect(servers) as client, aiohttp.ClientSession() as session:
+        for topic in "moves-in", "moves-out":
+            await client.admin.create_topic(topic, 1)
+        worker = ApplicationWorker(app, ",".join(servers), "127.0.0.1:0", str(tmp_path))
+        running = asyncio.create_task(worker.run())
+        try:
+            address = await until(lambda: worker.address)
+            monkeypatch.setattr("ottla.streams.runtime.worker.until_no_moved_stores", after_move)
+            moved.set()
+            await restarts.wait()
+            assert await statuses() == [200, 503]
+            worker.address = None
+            may_start.set()
+            assert await until(lambda: worker.address) == address
+            assert await statuses() == [200, 200]
+        finally:
+            await stopped(running)
