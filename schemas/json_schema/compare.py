@@ -78,7 +78,7 @@ class _Comparison:
             elif isinstance(reader.schema, dict) and reader.schema and not self._is_among(reader, written):
                 yield from self._once((id(reader.schema), written.key, True), self._keywords(reader, written, location))
         if self._direction.overlaps and isinstance(reader.schema, dict) and self._adds_overlap(reader, cases, location):
-            what = "has a new alternative in oneOf that overlaps an old one, so old records that fit both are invalid"
+            what = "has a new alternative in oneOf that may overlap an old one. Old records that fit both are invalid"
             self.overlaps.append(self._break(location, (what, what), "Use anyOf, or make the alternatives disjoint."))
 
     def _is_among(self, reader: SchemaNode, writer: WriterSchema) -> bool:

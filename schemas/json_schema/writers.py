@@ -174,12 +174,12 @@ def item_of(part: SchemaNode, number: int | None) -> SchemaNode:
 
 
 def _fits(pattern: str, name: str) -> bool:
-    found = _compiled(pattern)
+    found = compiled(pattern)
     return found is not None and found.search(name) is not None
 
 
 @lru_cache(maxsize=100)
-def _compiled(pattern: str) -> Any:
+def compiled(pattern: str) -> Any:
     """Compile a pattern with RE2, which matches in linear time. Returns None if RE2 does not support the pattern."""
     import re2
 

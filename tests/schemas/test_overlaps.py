@@ -43,6 +43,23 @@ def responses(old, new, level="BACKWARD"):
         (one_of({"enum": [1, 2]}), one_of({"enum": [1, 2]}, {"enum": [2, 3]}), 2, "The whole value"),
         (one_of(record(a=TEXT)), one_of(record(a=TEXT), record(b=TEXT)), {"a": "", "b": ""}, "The whole value"),
         (one_of(NOTHING, record(a=WHOLE)), one_of(NOTHING, record(a=one_of(WHOLE, NUMBER))), {"a": 1}, "a"),
+        *(
+            (one_of(old), one_of(old, added), value, "The whole value")
+            for old, added, value in [
+                (WHOLE | {"maximum": 1}, WHOLE | {"minimum": 1}, 1),
+                (NUMBER | {"maximum": 0.6}, NUMBER | {"exclusiveMinimum": 0.4}, 0.5),
+                (WHOLE | {"multipleOf": 2}, WHOLE | {"multipleOf": 3}, 6),
+                (TEXT | {"maxLength": 3}, TEXT | {"minLength": 3}, "abc"),
+                (TEXT | {"pattern": "^a"}, TEXT | {"pattern": "b$"}, "ab"),
+                (TEXT | {"pattern": "^a"}, TEXT | {"pattern": "^b|c"}, "ac"),
+                (TEXT | {"pattern": "^[a-m]+$"}, TEXT | {"pattern": "^(m|n)"}, "m"),
+                (TEXT | {"pattern": "^a"}, TEXT | {"pattern": "^(?=.b)"}, "ab"),
+                (TEXT | {"pattern": "^a"}, TEXT | {"maxLength": 2}, "ab"),
+                ({"enum": ["x", "ab"]}, TEXT | {"pattern": "^a"}, "ab"),
+                ({"enum": [1, 5]}, WHOLE | {"minimum": 5}, 5),
+                (record(a=WHOLE | {"minimum": 0}), record(a=WHOLE | {"maximum": 0}), {"a": 0}),
+            ]
+        ),
     ],
 )
 def test_an_overlap_is_accepted_with_a_warning(old, new, value, location):
@@ -62,6 +79,12 @@ def test_an_overlap_is_accepted_with_a_warning(old, new, value, location):
         ([record(a=TEXT) | {"additionalProperties": False}], record(b=TEXT)),
         ([TEXT | {"pattern": "^a"}], TEXT | {"pattern": "^b"}),
         ([WHOLE | {"maximum": 0}], WHOLE | {"minimum": 1}),
+        ([WHOLE | {"exclusiveMaximum": 1}], NUMBER | {"exclusiveMinimum": 0}),
+        ([NUMBER | {"maximum": 0.5}], NUMBER | {"exclusiveMinimum": 0.5}),
+        ([TEXT | {"maxLength": 2}], TEXT | {"minLength": 3}),
+        ([TEXT | {"pattern": "^[0-9]+$"}], TEXT | {"pattern": "^(user|team)-[0-9|]+$"}),
+        ([{"enum": ["x", 1]}], TEXT | {"pattern": "a"}),
+        ([{"enum": [1, 4]}], WHOLE | {"minimum": 5}),
         ([record(next={"$ref": "#"}), NOTHING], record(next=TEXT)),
     ],
 )
@@ -72,4 +95,4 @@ def test_a_disjoint_alternative_has_no_warning(old, added):
 def test_a_check_of_two_files_fails(tmp_path):
     for name, schema in (("old", one_of(WHOLE)), ("new", one_of(WHOLE, NUMBER))):
         (tmp_path / f"{name}.json").write_text(json.dumps(schema))
-    assert "overlaps an old one" in ottla(f"schema check {tmp_path}/old.json {tmp_path}/new.json", code=1)
+    assert "may overlap an old one" in ottla(f"schema check {tmp_path}/old.json {tmp_path}/new.json", code=1)
