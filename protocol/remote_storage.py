@@ -75,6 +75,7 @@ class RemoteStoreDescription(msgspec.Struct, array_like=True, frozen=True):
     held: tuple[tuple[str, str], ...] = ()  # topics, and why their delayed deletions are held
     unchecked: int = 0  # partitions that it may lead, and has not compared with the store yet
     lost: tuple[str, ...] = ()  # topics whose folders a restored topic has taken over
+    is_shared: bool = False  # a copy of the cluster has run on the same store, so no part is deleted
 
 
 class RemoteProblem(NamedTuple):
@@ -120,6 +121,13 @@ def _other_histories(stores: Collection[RemoteStoreDescription]) -> Iterator[Rem
             f"others for the grace period: ottla remote resume {topic}"
         )
         yield RemoteProblem(topic, text, remedy, is_urgent=is_out_of_date)
+    if is_shared := any(store.is_shared for store in stores):
+        text = "A copy of this cluster has run on the same remote store, so neither of them deletes any parts."
+        remedy = (
+            "Stop the copy, or give it its own copy of the store. Then run this with any topic, but never on a copy "
+            "that still shares the store: ottla remote resume TOPIC"
+        )
+        yield RemoteProblem("remote store", text, remedy, is_urgent=False)
     for topic in sorted({each for store in stores for each in store.lost}):
         text = f"{topic} uploads nothing, because a restored topic has taken over its parts in the remote store."
         remedy = (
@@ -127,7 +135,7 @@ def _other_histories(stores: Collection[RemoteStoreDescription]) -> Iterator[Rem
         )
         yield RemoteProblem(topic, text, remedy, is_urgent=True)
     for topic, problem in sorted(dict(each for store in stores for each in store.held).items()):
-        if topic not in diverged:
+        if topic not in diverged and not is_shared:
             text = f"Parts of {topic} in the remote store are not deleted, because {problem}."
             remedy = "Stop any copy of this cluster. To see the parts and what can be done: ottla remote deleted"
             yield RemoteProblem(topic, text, remedy, is_urgent=False)

@@ -10,7 +10,7 @@ node writes an objection beside that note. Carrying out a note twice, or on two 
 A note that is due is held, and reported, while anything suggests that its objects are not garbage:
 
 * a topic of this cluster uses one of them, or another cluster has written an objection within the last OBJECTION_MS
-* a leader has found that the topic has diverged from the store
+* a leader has found that the topic has diverged from the store, or a node a copy of the cluster (claims.py)
 * a deleted topic has more parts beyond its pointer than a failed upload can leave
 """
 
@@ -52,6 +52,7 @@ from ottla.raft.metadata.results import CommandResult
 
 from ..replication.log_configs import default_setting
 from ..replication.replica_manager import ReplicaManager
+from .claims import StoreClaim
 from .store_client import FIRST_RETRY_S, StoreClient
 
 log = structlog.get_logger(__name__)
@@ -63,6 +64,7 @@ CHECK_S, HELD_S = 1.0, 300.0
 LATE_MS = 120_000
 """The notes are read again this long after a failed write. A note that appears even later waits for the daily read."""
 DELAY = "file.delete.delay.ms"
+SHARED = "a copy of this cluster uses the same store"
 
 
 class _Verdict(NamedTuple):
@@ -84,6 +86,7 @@ class DelayedDeletions:
         self,
         manager: ReplicaManager,
         store: StoreClient,
+        claim: StoreClaim,
         access: RemoteAccess,
         *,
         grace_ms: int | None,
@@ -95,6 +98,7 @@ class DelayedDeletions:
         self.held: dict[str, str] = {}  # by topic, why its deletions are held
         self._manager = manager
         self._store = store
+        self._claim = claim
         self._access = access
         self._grace_ms = grace_ms
         self._delayed_sweep_ms = delayed_sweep_s * 1000
@@ -106,6 +110,7 @@ class DelayedDeletions:
         self._next_read_ms = 0
         self._next_due_ms = math.inf  # of the earliest known note
         self._in_trash: list[DeletionNote] = []  # due notes that wait until their topics leave the trash
+        self._awaits_claim = False  # a due note waits until this node may delete
         self._late_ms = 0  # until then, a note whose write has failed may still appear
         self._noting = asyncio.Lock()
 
@@ -237,13 +242,14 @@ class DelayedDeletions:
             await asyncio.sleep(CHECK_S)
 
     def _is_review_due(self) -> bool:
-        if not all(map(self._is_in_trash, self._in_trash)):
+        if not all(map(self._is_in_trash, self._in_trash)) or (self._awaits_claim and self._claim.may_delete):
             return True
         # A wait of over a day means that the clock was set back.
         return not 0 < self._next_read_ms - self._now_ms() <= DAY_MS or self._expiry_ms() >= self._next_due_ms
 
     async def _review_all(self) -> None:
         now_ms, self._next_due_ms, self._in_trash = self._now_ms(), math.inf, []
+        self._awaits_claim = False
         self._next_read_ms = self._late_ms if 0 < self._late_ms - now_ms <= LATE_MS else now_ms + DAY_MS
         notes, held, failure = await read_notes(self._store, removes_orphans=True), dict[str, str](), None
         if notes:
@@ -287,10 +293,21 @@ class DelayedDeletions:
             self._next_due_ms = min(self._next_due_ms, due_ms)
         elif self._grace_ms is None and self._is_in_trash(note):
             self._in_trash.append(note)
-        elif note.reason == "taken over":
-            await self._end_take_over(stored, verdict)
-        elif verdict.doubt and verdict.objects:
+        else:
+            return await self._process_due(stored, verdict)
+        return ""
+
+    async def _process_due(self, stored: StoredNote, verdict: _Verdict) -> str:
+        """Carry out a note that is due, or return the reason why it is held."""
+        is_take_over = stored.note.reason == "taken over"
+        if verdict.doubt and verdict.objects and not is_take_over:
             return verdict.doubt
+        if not await self._claim.check():
+            if self._claim.is_shared:
+                return SHARED
+            self._awaits_claim = True
+        elif is_take_over:
+            await self._end_take_over(stored, verdict)
         else:
             await self._carry_out(stored, verdict)
         return ""
@@ -358,6 +375,8 @@ class DelayedDeletions:
             owned = await self._owned(note, sorted({topic_folder_of(name) for name in noted}))
             listed = sorted({_folder_of(name) for name in noted if topic_folder_of(name) in owned})
             objects = {name: size for name, size in (await self._parts_in(listed)).items() if name in noted}
+        if self._claim.is_shared:
+            doubt = SHARED
         if stored.is_diverged:
             doubt = "the topic has diverged from the store"
         if any(self._expiry_ms() < used_ms + OBJECTION_MS for used_ms in stored.used_ms):
@@ -438,6 +457,8 @@ class DelayedDeletions:
 
         With ``is_forced``, it refuses only if a topic of this cluster uses them. Raises StoreError and LogError.
         """
+        if not is_forced:
+            await self._claim.settle()
         for stored in await read_notes(self._store, f"{self._manager.image.cluster_id}/"):
             if stored.name == name:
                 verdict = await self._judge(stored)

@@ -23,7 +23,7 @@ Invariants:
 * An offset in the store never gets another record: no replica leads whose log does not continue the store.
 * Writes and local reads never wait for the store, and the event loop never does.
 * An idle partition causes no request, except for one sweep after an election and another a day later.
-  A node lists the notes of delayed deletions once a day.
+  A node lists the notes of delayed deletions once a day, and the quorum's leader polls the claims (claims.py).
 * A node sends at most one command a second with the updates of all its partitions.
 """
 
@@ -70,6 +70,7 @@ from ..replication.replica_manager import ReplicaManager
 from ..resources.background_tasks import BackgroundTasks
 from ..resources.environment import Environment
 from ..settings import Settings
+from .claims import StoreClaim
 from .deletions import DelayedDeletions
 from .leader_jobs import JobContext, LeaderJobs, SweepNeeded, UpdateRefused
 from .store_client import FIRST_RETRY_S, StoreClient
@@ -173,9 +174,11 @@ class RemoteLogManager:
         self._access = RemoteAccess(
             store.read_for_reader, footers, blocks, store.note_damage, store.list_for_reader, store.leftovers_for_reader
         )
+        self._claim = StoreClaim(manager, store, catch_up=catch_up, leads_quorum=leads_quorum)
         self.deletions = DelayedDeletions(
             manager,
             self.store,
+            self._claim,
             self._access,
             grace_ms=settings.remote_delete_grace_ms,
             delayed_sweep_s=DELAYED_SWEEP_S,
@@ -271,6 +274,7 @@ class RemoteLogManager:
                     self.store.run,
                     self._send_updates,
                     self._report_store,
+                    self._claim.run,
                     self.deletions.run,
                     self._pass_forever,
                 ):
@@ -347,7 +351,8 @@ class RemoteLogManager:
             self._start(replica, "give up", state.jobs.give_up_parts)
         elif state.waiting_s is not None and not _lacks_epochs(replica) and not state.jobs.is_out_of_date:
             self._start(replica, "upload", partial(self._upload, state))
-        if state.expired is not None and now_s >= state.expired.due_s and state.jobs.may_delete:
+        may_delete = state.jobs.may_delete and self._claim.may_delete
+        if state.expired is not None and now_s >= state.expired.due_s and may_delete:
             self._start(replica, "delete", partial(self._delete, state, state.expired))
 
     def _expired_parts(self, replica: Replica, state: _Leadership, pointer: RemotePointer) -> _ExpiredParts | None:
@@ -469,6 +474,8 @@ class RemoteLogManager:
         state.is_swept = True
 
     async def _delete(self, state: _Leadership, expired: _ExpiredParts) -> None:
+        if not await self._claim.check():
+            return
         try:
             await state.jobs.delete_below(expired.below_number, spares_taken=expired.purged_ms is None)
         except SweepNeeded:
@@ -575,6 +582,7 @@ class RemoteLogManager:
             if self._now_s() > until_s:
                 raise StoreError(f"not all partitions have resumed yet. The last error: {self.store.last_error}")
             await asyncio.sleep(PASS_S)
+        await self._claim.resume()
         await self.deletions.resume(topic_id)
 
     # --- metrics -----------------------------------------------------------------------------------------------------
@@ -605,6 +613,7 @@ class RemoteLogManager:
             tuple(sorted(name for topic_id, name in image.topic_names.items() if self._is_lost(topic_id)))
             if store.lost_folders
             else (),
+            self._claim.is_shared,
         )
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:

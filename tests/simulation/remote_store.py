@@ -56,6 +56,10 @@ class SimulatedStore:
         self._planned: list[tuple[str, str, str]] = []
         self._random = Random(f"store {seed}")
 
+    def without_claims(self) -> set[str]:
+        """Return the names of all objects but the claims that restarted nodes keep in the store."""
+        return {name for name in self.objects if "/claims/run-" not in name}
+
     def plan(self, kind: str, fault: str, name_contains: str = "") -> None:
         """Let the next request of this kind (read, create, list, delete) with such a name have one of FAULTS."""
         assert fault in FAULTS

@@ -52,7 +52,7 @@ class StoreInvariants:
         used = {"store-id", *(name for kept in self._kept.values() for name in kept)}
         for key, pointer in self._pointers.items():  # a trim does not always pass it at once
             used |= {self._name(key, pointer.oldest)} if pointer.oldest and pointer.has_records else set()
-        return sorted(self._store.objects.keys() - used)
+        return sorted(self._store.without_claims() - used)
 
     async def check_at_rest(self, seconds: float = 60) -> None:
         """Wait until no object is unused. Then compare each replica with the store."""

@@ -3,6 +3,8 @@
 import asyncio
 import json
 import re
+from contextlib import suppress
+from pathlib import Path
 from typing import Any
 
 import pytest
@@ -12,6 +14,7 @@ from ottla.backup.in_store import diverged_topics, own_location
 from ottla.backup.nodes import Nodes
 from ottla.backup.scheduled import back_up_and_prune
 from ottla.broker.remote import deletions
+from ottla.broker.remote.claims import CLAIM_S
 from ottla.broker.remote.scheduled_backups import BackupFailed
 from ottla.cli.output import Output
 from ottla.cli.remote import deleted
@@ -29,7 +32,8 @@ from ottla.raft.metadata.image_codec import decode_image, encode_image
 
 from .remote_store import StoreFaults
 from .restoring import back_up, folder_of, lost, parts_in, restore_into, run_new, store_of, trim
-from .tiered import CONFIG, Tiered, run_tiered
+from .tiered import CONFIG, SETTINGS, Tiered, run_tiered
+from .world import CLIENT, SimulatedCluster, simulate
 
 pytestmark = pytest.mark.slow
 
@@ -68,7 +72,7 @@ async def problems(t: Tiered) -> list[str]:
 
 
 async def until_empty(t: Tiered, seconds: float = GRACE_S + 10) -> None:
-    await t.cluster.until(lambda: list(t.store.objects) == ["store-id"], "empty", seconds)
+    await t.cluster.until(lambda: t.store.without_claims() == {"store-id"}, "empty", seconds)
 
 
 async def restart_all(t: Tiered, disks: dict[str, Any] | None = None) -> None:
@@ -420,6 +424,53 @@ def test_the_original_objects_when_a_copy_deletes_an_idle_topic() -> None:
         assert await t.read() == t.written
 
     run(story)
+
+
+@pytest.mark.parametrize("mistake", ["trim", "retention", "purge"])
+def test_a_copy_that_runs_beside_an_idle_original_deletes_nothing(mistake: str) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        async with connect(cluster.servers) as client:
+            t = Tiered(cluster, client)
+            await cluster.until(lambda: t.image().remote.store_id, "tiering")
+            await client.admin.create_topic("t", partitions=1, config=CONFIG)
+            await fill(t)
+            parts, copy = t.numbers(), SimulatedCluster(cluster.loop, 2, 1, SETTINGS | DEFAULTS, site=1)
+            copy.store, copy.members["c1"].storage = t.store, snapshot(t)["b1"]
+            copy.members["c1"].storage.replace(Path("/b1"), Path("/c1"))
+            copy.start_all()
+            await copy.until_ready()
+            async with connect(copy.servers) as other:
+                if mistake == "trim":
+                    await other.admin.delete_records("t", {0: 25}, for_good=True)
+                elif mistake == "retention":
+                    await other.admin.alter_topic_config("t", {"retention.ms": 1})
+                else:
+                    await other.admin.delete_topic("t")
+                    with suppress(OttlaError):
+                        await purge(other, await pending_deletions(other), is_forced=False)
+                await asyncio.sleep(2 * CLAIM_S)
+                assert t.numbers() == parts
+                for each in (t, Tiered(copy, other)):
+                    assert "A copy of this cluster has run on the same remote store" in (await problems(each))[0]
+            cluster.kill("b1")  # the finding outlasts the original's process and the copy's
+            copy.kill("c1")
+            copy.start_all()
+            await asyncio.sleep(2 * CLAIM_S)
+            copy.kill("c1")
+            await restart_all(t)
+            assert await t.read() == t.written
+            await resume(client, ["t"])
+            await client.admin.delete_records("t", {0: 25}, for_good=True)
+            await cluster.until(lambda: t.numbers()[0] > 0, "deleted", 2 * CLAIM_S)
+            assert not await problems(t)
+
+    async def whole(cluster: SimulatedCluster) -> None:
+        cluster.start_all()
+        await cluster.until_ready()
+        await cluster.loop.spawn(CLIENT, story(cluster))
+
+    outcome = simulate(1, whole, brokers=1, settings=SETTINGS | DEFAULTS, remote=True)
+    assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
 
 
 def test_doctor_reports_a_topic_that_a_copy_has_taken_over() -> None:

@@ -17,6 +17,7 @@ import pytest
 from msgspec.structs import replace
 
 from ottla.broker.errors import ApiError
+from ottla.broker.remote.claims import POLL_S
 from ottla.broker.remote.deletions import HELD_S
 from ottla.broker.remote.leader_jobs import JobContext
 from ottla.broker.replication.replica import Replica, check_position
@@ -609,7 +610,9 @@ def test_kills_during_uploads_trims_and_deletions_leave_nothing_missing_or_unuse
         assert [name for name in t.image().topics if name.startswith("brief")] == []
         assert len({name.split("/")[1] for name in t.store.created[1:]}) > 1, "deleted topics had parts"
         # After so many failed requests, the backoff of delayed deletions may have reached its maximum.
-        await t.cluster.until(lambda: not any(name.startswith(NOTES) for name in t.store.objects), "deleted", HELD_S)
+        await t.cluster.until(
+            lambda: not any(name.startswith(NOTES) for name in t.store.without_claims()), "deleted", HELD_S
+        )
 
     run_checked(story, seed)
 
@@ -647,7 +650,8 @@ def test_idle_partitions_cause_no_request_and_a_failover_needs_no_store(partitio
         await asyncio.sleep(DELAYED_SWEEP_S + 5)
         requests = t.store.requests.copy()
         await asyncio.sleep(2 * DELAYED_SWEEP_S)
-        assert t.store.requests == requests
+        assert (t.store.requests - requests).keys() == {"list"}
+        assert (t.store.requests - requests).total() <= 2 * DELAYED_SWEEP_S / POLL_S, "only the claims are listed"
         assert max(tiering_bytes(each.node.components) for each in t.cluster.running()) < 2_000 * partitions
         t.store.faults = StoreFaults(hang=1.0)
         t.cluster.kill(t.leader())

@@ -240,7 +240,7 @@ def test_a_deleted_topic_leaves_no_object() -> None:
         await t.write(30)
         await t.until_offloaded()
         await t.client.admin.delete_topic("t")
-        await t.cluster.until(lambda: list(t.store.objects) == ["store-id"], "empty")
+        await t.cluster.until(lambda: t.store.without_claims() == {"store-id"}, "empty")
 
     run_tiered(story)
 

@@ -404,7 +404,7 @@ class StoreRun:
             elif "/owner/" in name or "/taken/" in name:
                 is_needed = bool(self.records)
             else:
-                is_needed = name == "store-id" or name.split("/")[1] in ("backups", "data")
+                is_needed = name == "store-id" or name.split("/")[1] in ("backups", "data") or "/claims/run-" in name
             if not is_needed and not name.startswith(self._abandoned):
                 garbage.append(name)
         return garbage
