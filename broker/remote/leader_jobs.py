@@ -8,7 +8,7 @@ all parts. A *sweep* lists the partition's folder, and examines each object that
 
     it continues the pointer, and the log has its batches   the pointer is advanced over it
     the log has its batches, or they have expired           a leftover: it is noted for deletion (deletions.py)
-    it has other records                                    the partition has diverged, and nothing is deleted
+    it has other records, or is marked as having had them   the partition has diverged, and nothing is deleted
 
 Invariants:
 
@@ -23,6 +23,7 @@ from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import partial
+from itertools import dropwhile
 
 import structlog
 from msgspec.structs import replace
@@ -36,7 +37,7 @@ from ottla.log.errors import CorruptBatch, CorruptLog, RemotePartLost, RemoteUna
 from ottla.log.model import LeaderEpoch, Offset
 from ottla.log.partition.leader_epochs import decode_epochs
 from ottla.log.remote.builder import BuiltPart, DamagedSource, build_part, end_epoch, next_source
-from ottla.log.remote.deletion_notes import is_marked_outdated, mark_outdated, set_diverged
+from ottla.log.remote.deletion_notes import foreign_marks, is_marked_outdated, mark_foreign, mark_outdated, set_diverged
 from ottla.log.remote.lifecycle import PARTS_AT_ONCE, Retention, is_next_part, is_out_of_date
 from ottla.log.remote.ownership import topic_folder_of
 from ottla.log.remote.part import (
@@ -98,6 +99,7 @@ class LeaderJobs:
         self._replica = replica
         self._folder = folder
         self._known: set[PartName] = set()  # beyond the pointer: being uploaded, or examined by a sweep
+        self._marked: set[PartName] = set()  # parts in which an earlier sweep has found other records
         self.has_swept = False
         self.epoch = epoch
         self.foreign: list[PartName] = []  # parts with records that the log lacks: the partition has diverged
@@ -296,7 +298,7 @@ class LeaderJobs:
         operator has chosen this log over the store, so such a part is scheduled for deletion instead.
         """
         store, sizes = self._context.store, await list_parts(self._context.store, self._folder, number)
-        unknown = await self._unindexed(sizes)
+        unknown = await self._unknown(sizes)
         if unknown:
             is_noted = await self._context.deletions.spared(self._replica.topic_id)
             unknown = [name for name in unknown if not is_noted(name.within(self._folder))]
@@ -307,21 +309,29 @@ class LeaderJobs:
             # The empty update fails if this leader was deposed. It would then misjudge the parts of its successor.
             await self._context.commit(self.update())
         if foreign and not gives_up_foreign:
-            await self._diverge(foreign)
+            await self._diverge(foreign, await self._last_of_other_history(foreign, sizes))
         elif unknown:
             await self._take_next(footers)
-            left = [name.within(self._folder) for name in await self._unindexed(sizes) if name in unknown]
+            left = [name.within(self._folder) for name in await self._unknown(sizes) if name in unknown]
             last = await self._last_of_other_history(foreign, sizes)
             other = (
                 None if last is None else replace(self.pointer, start_offset=last.log_start_offset, newest=last.part)
             )
             await self._give_up("replaced" if foreign else "leftovers", left, other)
         if gives_up_foreign:
-            self.foreign, self.is_out_of_date = [], False
+            self.foreign, self._marked, self.is_out_of_date = [], set(), False
         self._known, self.has_swept = set(sizes), True
 
-    async def _unindexed(self, names: Collection[PartName]) -> list[PartName]:
-        return await self._replica.loader.read(unindexed_parts, names, self._remote(self.pointer))
+    async def _unknown(self, names: Collection[PartName]) -> list[PartName]:
+        """Return the parts that the index lacks. Expired ones count from the first that is marked as foreign."""
+        pointer = self.pointer
+        unindexed = await self._replica.loader.read(unindexed_parts, names, self._remote(pointer))
+        expired = sorted(name for name in names if name.number < pointer.kept_number)
+        if unindexed or expired:
+            is_marked = await foreign_marks(self._context.store, topic_folder_of(self._folder))
+            # Added, since other nodes remove the marks as soon as the operator resumes.
+            self._marked |= {name for name in names if is_marked(name.within(self._folder))}
+        return sorted({*unindexed, *dropwhile(lambda name: name not in self._marked, expired)})
 
     async def _examine(
         self, names: Collection[PartName], sizes: Mapping[PartName, int]
@@ -358,7 +368,7 @@ class LeaderJobs:
         local, start = self._replica.log, footer.part.start_offset
         if footer.part.end_offset <= self.pointer.restored_end:  # a repeated restore has compared its records
             return True
-        if footer.part.end_offset > local.log_end_offset:
+        if footer.part.end_offset > local.log_end_offset or PartName.of(footer.part) in self._marked:
             return False
         for block in footer.blocks:
             # The start of the log may rise during the read.
@@ -390,7 +400,7 @@ class LeaderJobs:
             if is_usable and is_next_part(footer, self.pointer):
                 await self._append([footer], 0)
 
-    async def _diverge(self, foreign: list[PartName]) -> None:
+    async def _diverge(self, foreign: list[PartName], last: Footer | None) -> None:
         store, names = self._context.store, [each.within(self._folder) for each in foreign]
         if not self.has_swept:
             self.is_out_of_date = is_out_of_date(foreign, self.pointer, self.epoch)
@@ -402,6 +412,9 @@ class LeaderJobs:
             )
         self.foreign = foreign
         await set_diverged(store, topic_folder_of(self._folder), is_diverged=True)
+        # Once a trim or retention has passed their offsets, these parts would look like leftovers.
+        for name in dict.fromkeys((foreign[0], foreign[0] if last is None else PartName.of(last.part))):
+            await mark_foreign(store, name.within(self._folder))
         if self.is_out_of_date:  # in a later leader epoch, the same parts could be those of a power cut
             await mark_outdated(store, names[0])
 

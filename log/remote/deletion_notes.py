@@ -4,12 +4,13 @@
     deleted/CLUSTER/TOPIC-ID/MS-CRC.used-MS   empty: at that time, a cluster still used objects of the note
     deleted/CLUSTER/TOPIC-ID/diverged         empty: a leader or a backup has found records that the log lacks
     deleted/CLUSTER/TOPIC-ID/outdated/part-*  empty: a cluster that lacks this part was rolled back
+    deleted/CLUSTER/TOPIC-ID/outdated/other-* empty: a leader has found other records in this part than in its log
 
 A copy of a cluster has the same ids as the original, so neither can tell from its own metadata that an object is
 unused. With ``.used-MS`` and ``diverged``, one of them stops the deletions of the other.
 """
 
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -103,10 +104,21 @@ async def is_marked_outdated(store: RemoteStore, parts: Sequence[str]) -> bool:
     return not {each.name async for each in marks}.isdisjoint(map(_outdated_mark, parts))
 
 
-def _outdated_mark(part: str) -> str:
+async def mark_foreign(store: RemoteStore, part: str) -> None:
+    """Record that the part with this name has other records than the log, which may later be too short to show it."""
+    await _create(store, _outdated_mark(part, "other"), b"")
+
+
+async def foreign_marks(store: RemoteStore, folder: str) -> Callable[[str], bool]:
+    """Return a predicate for the names of a topic's parts for which ``mark_foreign`` was called."""
+    marks = {each.name async for each in list_all(store, f"{NOTES}{folder}{OUTDATED}")}
+    return lambda part: _outdated_mark(part, "other") in marks
+
+
+def _outdated_mark(part: str, kind: str = "part") -> str:
     folder = topic_folder_of(part)
     # Earlier releases take a name that begins with a digit for a note.
-    return f"{NOTES}{folder}{OUTDATED}part-{part.removeprefix(folder).replace('/', '-')}"
+    return f"{NOTES}{folder}{OUTDATED}{kind}-{part.removeprefix(folder).replace('/', '-')}"
 
 
 async def leftovers(store: RemoteStore, folder: str) -> set[str] | None:

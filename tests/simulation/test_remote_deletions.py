@@ -385,6 +385,32 @@ def test_a_restart_does_not_end_the_stop_after_a_rollback_of_few_parts_and_a_res
     run(story)
 
 
+def test_the_history_that_a_small_rollback_has_lost_outlasts_uploads_a_trim_and_a_restart() -> None:
+    """Its parts are few and of an earlier epoch, as after a power cut. Once trimmed, the log cannot be compared."""
+
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        old, written = snapshot(t), dict(t.written)
+        other = await fill(t, 12)
+        parts = set(parts_in(t.store.objects, ""))
+        await restart_all(t, old)
+        assert await diverged_topics(t.client) == [("t", False)]
+        t.written = written
+        await fill(t, 40)
+        await t.client.admin.delete_records("t", {0: 60}, for_good=True)
+        await restart_all(t)
+        await asyncio.sleep(GRACE_S + CLAIM_S)
+        assert "ottla remote resume t" in (await problems(t))[0]
+        assert parts <= t.store.objects.keys()
+        await resume(t.client, ["t"])
+        await asyncio.sleep(GRACE_S / 2)
+        with pytest.raises(OttlaError, match="lacks the offsets 0 to 29"):  # both histories had them before the trim
+            await undelete(t.client, "t", "other")
+        assert await t.read(topic="other") == {offset: value for offset, value in other.items() if offset >= 30}
+
+    run(story)
+
+
 def test_a_leader_looks_for_the_parts_of_a_running_copy_before_it_deletes() -> None:
     """The copy began while both had the same parts, so its first sweep found nothing."""
 
