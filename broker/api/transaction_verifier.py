@@ -17,6 +17,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.produce import ACKS_ALL, ProduceRequest
 
 from ..coordinator.transaction.add_partitions import AddPartitions, AddPartitionsManager, join_transaction
+from ..coordinator.transaction.hanging import awaits_uploaded_outcome
 from ..errors import ApiError
 from ..replication.replica import Replica
 
@@ -47,6 +48,9 @@ class TransactionVerifier:
         if request.acks != ACKS_ALL:
             # Otherwise a commit could include a record that only one replica had.
             then(ApiError(ErrorCode.INVALID_REQUIRED_ACKS, "records of a transaction need acks=all"))
+            return
+        if replica.log.remote is not None and awaits_uploaded_outcome(replica, producer):
+            then(ApiError(ErrorCode.NOT_ENOUGH_REPLICAS, f"{replica.name} first ends an earlier transaction"))
             return
         queue = self._queues.get((replica, producer))
         if queue is None and self._is_joined(request, replica, producer, epoch):

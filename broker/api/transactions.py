@@ -33,7 +33,7 @@ from ottla.raft.metadata.results import ProducerIdBlock
 from ..coordinator.group.coordinator import GroupCoordinator
 from ..coordinator.group.decision import INTERNAL_TOPIC, leaderless
 from ..coordinator.transaction.coordinator import TransactionCoordinator, find_transactions
-from ..coordinator.transaction.hanging import HangingTransactions
+from ..coordinator.transaction.hanging import HangingTransactions, awaits_uploaded_outcome
 from ..coordinator.transaction.kept_partitions import KeptPartitions
 from ..coordinator.transaction.markers import write_markers
 from ..coordinator.transaction.records import STATE_NAMES, TransactionMetadata, TransactionState
@@ -138,13 +138,19 @@ class TransactionsApi:
     async def handle_broker_request(self, request: TransactionPeerRequest) -> CoordinatorResponse:
         """Handle a request about transactions from another broker, or from this one."""
         if isinstance(request, WriteMarkersRequest):
-            errors = await write_markers(self._manager, request.markers, self._append, self._commit_timeout_s)
+            errors = await write_markers(self._manager, request.markers, self._append_decided, self._commit_timeout_s)
             return WriteMarkersResponse(tuple(errors))
         if isinstance(request, FindTransactionsRequest):
             return await find_transactions(self._coordinator, request)
         return AddPartitionsResponse(
             self._refusal_by_role(request.request) or await self._coordinator.handle(request.request)
         )
+
+    def _append_decided(self, replica: Replica, requested: PartitionMarker) -> Offset:
+        """Append a coordinator's marker. The coordinator repeats it after a refusal."""
+        if awaits_uploaded_outcome(replica, requested.marker.producer_id):
+            raise ApiError(ErrorCode.CONCURRENT_TRANSACTIONS, f"{replica.name} first ends an earlier transaction")
+        return self._append(replica, requested)
 
     def _append(self, replica: Replica, requested: PartitionMarker) -> Offset:
         """Append a marker, and return the log end offset. For `__consumer_offsets` the group coordinator does it."""

@@ -234,6 +234,33 @@ def test_a_transaction_whose_marker_an_unclean_election_loses_ends_as_its_parts_
     run_tiered(story, replication=2, config={"min.insync.replicas": 1})
 
 
+@pytest.mark.parametrize("commits", [True, False])
+def test_the_next_transaction_does_not_decide_an_uploaded_one_whose_marker_was_lost(commits: bool) -> None:
+    async def story(t: Tiered) -> None:
+        await t.client.admin.create_topic("prices", partitions=1)
+        leader = t.leader()
+        behind = next(host for host in t.replicas() if host != leader)
+        t.cluster.kill(behind)
+        await write_transaction(t, 20, commits=commits)
+        await t.until_offloaded()
+        await asyncio.sleep(3)
+        end = t.pointer.end_offset
+        assert 0 < end <= 20
+        t.cluster.kill(leader)
+        t.cluster.start(behind)
+        await t.cluster.until(lambda: t.cluster.members[behind].ready, "ready")
+        await t.cluster.until(lambda: t.image(behind).topics["t"].partitions[0].leader is None, "leaderless")
+        await t.client.admin.elect_leaders([("t", 0)], unclean=True)
+        await write_transaction(t, 1, commits=not commits)
+        log = t.replicas()[behind].log
+        await t.cluster.until(lambda: not log.open_transactions(), "ended")
+        aborted = log.aborted_transactions(log.local_start_offset, log.log_end_offset)
+        assert [each.first_offset for each in aborted] == [end + 1 if commits else 0]
+        assert list(await t.read()) == (list(range(end)) if commits else [end + 1])
+
+    run_tiered(story, replication=2, config={"min.insync.replicas": 1})
+
+
 def test_a_deleted_topic_leaves_no_object() -> None:
     async def story(t: Tiered) -> None:
         await t.client.admin.alter_broker_config(None, {"log.segment.delete.delay.ms": 1_000})

@@ -66,8 +66,26 @@ def open_in(replica: Replica) -> list[OpenPartitionTransaction]:
     return [OpenPartitionTransaction(replica, replica.leader_epoch, each) for each in replica.log.open_transactions()]
 
 
-async def is_uploaded_as_committed(hanging: OpenPartitionTransaction) -> bool:
-    """Return whether the remote store has records of the transaction, and serves them as committed. Raises ApiError.
+def _is_uploaded(replica: Replica, transaction: OpenTransaction) -> bool:
+    remote = replica.log.remote
+    return remote is not None and transaction.first_offset < remote.pointer.end_offset
+
+
+def awaits_uploaded_outcome(replica: Replica, producer_id: ProducerId) -> bool:
+    """Return whether the producer's open transaction has uploaded records, so that its marker must have been lost.
+
+    Until the monitor has written that marker again, a batch or marker of the producer's next transaction would give
+    these records another outcome on the disks than in the store.
+    """
+    own = replica.log
+    if own.remote is None or own.last_stable_offset(replica.high_watermark) >= own.remote.pointer.end_offset:
+        return False
+    is_own = (each.producer_id == producer_id and _is_uploaded(replica, each) for each in own.open_transactions())
+    return not own.config.mirror_writer and any(is_own)
+
+
+async def uploaded_outcome(hanging: OpenPartitionTransaction) -> bool | None:
+    """Return whether the remote store serves the transaction as committed, or None if it cannot tell. Raises ApiError.
 
     Records are uploaded only when their transaction has ended, and a part never changes. So its footer still has the
     outcome when an unclean election has lost the marker.
@@ -75,11 +93,11 @@ async def is_uploaded_as_committed(hanging: OpenPartitionTransaction) -> bool:
     replica, _, transaction = hanging
     remote = replica.log.remote
     if remote is None or transaction.first_offset >= (end := remote.pointer.end_offset):
-        return False
+        return None
     try:
         aborted = await replica.loader.read(remote.aborted_transactions, Offset(end - 1), end)
     except RemotePartLost:  # the outcome is lost with it
-        return False
+        return None
     except LogError as error:
         raise ApiError(ErrorCode.named(error.code), str(error)) from error
     return not any(each.producer_id == transaction.producer_id and each.last_offset >= end for each in aborted)
@@ -119,7 +137,7 @@ class HangingTransactions:
                 f"the coordinator of the transactional id {known.transactional_id} knows the transaction, and "
                 + ("has committed it" if known.is_committed else "will end it"),
             )
-        if await is_uploaded_as_committed(found):
+        if await uploaded_outcome(found):
             raise ApiError(ErrorCode.INVALID_TXN_STATE, "the remote store has the transaction's records as committed")
         if not request.validate_only:
             await self.end(found, commits=False, coordinator_epoch=request.coordinator_epoch)
@@ -262,8 +280,9 @@ class HangingTransactionMonitor:
     async def check(self) -> None:
         """Look up the transactions that are due for a check, and abort those that no coordinator knows.
 
-        If a coordinator or the remote store has one as committed, only its commit marker was lost, and is written
-        again. Raises ApiError if a coordinator is unavailable.
+        If the remote store or a coordinator has one as committed, only its commit marker was lost, and is written
+        again. The store comes first, since a coordinator may already know the producer's next transaction. Raises
+        ApiError if a coordinator is unavailable.
         """
         due = await self._due()
         found = list(zip(due, await self._hanging.known(due), strict=True))
@@ -273,9 +292,9 @@ class HangingTransactionMonitor:
                 self._check_at_s[_key(each)] = recheck_at_s
         await asyncio.gather(
             *(
-                self._end(each, is_known=known is not None)
+                self._end(each, is_committed=known is not None and known.is_committed)
                 for each, known in found
-                if known is None or known.is_committed
+                if known is None or known.is_committed or _is_uploaded(each.replica, each.transaction)
             )
         )
 
@@ -289,15 +308,17 @@ class HangingTransactionMonitor:
                 at_s = self._check_at_s[key] = before.get(
                     key, now_s if _is_inherited(each) else now_s + self._timeout_s
                 )
-                if at_s <= now_s or self._is_unreported(each.replica, each.transaction):
+                is_due = at_s <= now_s or _is_uploaded(each.replica, each.transaction)
+                if is_due or self._is_unreported(each.replica, each.transaction):
                     due.append(each)
         return due
 
-    async def _end(self, hanging: OpenPartitionTransaction, *, is_known: bool) -> None:
+    async def _end(self, hanging: OpenPartitionTransaction, *, is_committed: bool) -> None:
         described = hanging.described
         fields = {"partition": str(hanging.replica.name), "producer": described.producer_id}
         try:
-            commits = is_known or await is_uploaded_as_committed(hanging)
+            uploaded = await uploaded_outcome(hanging)
+            commits = is_committed if uploaded is None else uploaded
             await self._hanging.end(hanging, commits=commits)
         except ApiError as refused:
             log.warning("transaction.hanging", **fields, problem=str(refused))
