@@ -53,7 +53,7 @@ WAIT_S = 120.0
 TRANSACTION_S = 960.0
 """How long a promotion waits for open transactions. Kafka allows 15 minutes by default, which Flink may use."""
 SKIPPED_OFFSETS = 1_000_000_000
-"""A failover skips so many offsets of an indexed topic, so that no lost record's offset satisfies a condition."""
+"""A forced promotion skips a multiple of this in an indexed topic, so that no lost offset satisfies a condition."""
 
 
 class NotReady(OttlaError):
@@ -327,8 +327,7 @@ async def finish(destination: Destination, store: StateStore) -> Promoted | None
     if await _includes(store, promotion, others):
         return await finish(destination, store)
     importing = await release_registry(destination, state) if is_last and state.has_schemas else []
-    if site is not None:
-        await _separate_histories(destination, state, writer, cuts, ends)
+    await _separate_histories(destination, state, writer, cuts, ends, has_site=site is not None)
     await _open(destination, state, writer, cuts, ends)
     if is_last:
         await destination.retrying(partial(_store_role, destination, store, promotion))
@@ -360,15 +359,19 @@ async def _separate_histories(
     writer: str,
     cuts: Mapping[str, Mapping[int, PartitionCut]],
     ends: Mapping[tuple[str, int], int],
+    *,
+    has_site: bool,
 ) -> None:
-    """Ensure that no leader epoch of the source is used again, nor after a failover an offset of an indexed topic."""
+    """Ensure that no leader epoch of the source is used again, nor after a cut an offset of an indexed topic."""
     assert state.promotion is not None
     topics, removal = [destination.topics[name] for name in cuts], Removal(destination, writer, state.promotion.stamp)
     highest = max([state.source_epoch, *(each.leader_epoch for topic in topics for each in topic.partitions)])
-    await destination.raise_epochs(writer, cuts, (highest // EPOCH_STEP + 1) * EPOCH_STEP)
-    indexed = (topic.name for topic in topics if is_indexed(topic.configs) and state.promotion.term)
+    steps = highest // EPOCH_STEP + 1  # it rises with each promotion, so none repeats the offsets of a discarded one
+    if has_site:
+        await destination.raise_epochs(writer, cuts, steps * EPOCH_STEP)
+    indexed = (topic.name for topic in topics if is_indexed(topic.configs))
     if targets := {key: each for key, each in destination.partitions(indexed).items() if key[1] in cuts[key[0]]}:
-        skipped = {key: ends[key] + SKIPPED_OFFSETS for key in targets}
+        skipped = {key: ends[key] + steps * SKIPPED_OFFSETS for key in targets}
         skips = (partial(removal.skip_offsets, target, skipped[key]) for key, target in targets.items())
         await bounded_gather(CONCURRENCY, (partial(destination.retrying, skip) for skip in skips))
         await destination.retrying(partial(GroupWriter(destination, writer).skip, ends, skipped))

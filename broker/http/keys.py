@@ -1,7 +1,8 @@
 """HTTP handlers that read and write single keys of a topic with ``key.index``, with conditional requests (RFC 9110).
 
 An ETag contains the offset of the key's newest record, and the topic's id: a topic that is created again under the
-same name has other records at the same offsets.
+same name has other records at the same offsets. So has a log that a mirror has truncated, so the tags from that offset
+on also contain the truncation's leader epoch.
 """
 
 import re
@@ -25,6 +26,8 @@ from ottla.log.model import TopicId
 from ottla.protocol.key_hash import key_partition
 from ottla.protocol.keys import HISTORY_PAGE_MAX
 from ottla.protocol.schemas import id_in
+from ottla.raft.metadata.image import LogTruncation, MetadataImage
+from ottla.raft.metadata.mirror_decisions import TRUNCATIONS_KEPT
 
 from .memory import request_memory
 from .problem import SEE_REFERENCE, json_response, problem
@@ -78,11 +81,35 @@ class _Page(NamedTuple):
     tag: str | None
 
 
+class _ETags(NamedTuple):
+    """Converts between a partition's offsets and their ETags, ``"OFFSET:TOPIC_ID"`` or ``"OFFSET:TOPIC_ID:EPOCH"``."""
+
+    topic_id: TopicId
+    truncations: tuple[LogTruncation, ...]
+
+    def of(self, offset: int) -> str:
+        epochs = [each.leader_epoch for each in self.truncations if each.offset <= offset]
+        if not epochs and len(self.truncations) == TRUNCATIONS_KEPT:  # a lower one may have been forgotten
+            epochs = [self.truncations[0].leader_epoch]
+        return f'"{offset}:{self.topic_id}:{epochs[-1]}"' if epochs else f'"{offset}:{self.topic_id}"'
+
+    def offsets(self, tags: list[str]) -> set[int]:
+        """Return the offsets of those tags that are still valid. Ignores weak tags, as If-Match requires."""
+        found = (re.match(r'"([0-9]{1,18}):', tag) for tag in tags)
+        return {int(each[1]) for each in found if each and each.string == self.of(int(each[1]))}
+
+
 class KeyHandlers:
     """The handlers of the requests for one key. They raise OttlaError."""
 
-    def __init__(self, client: Callable[[], Awaitable[Client]], producer: Callable[[], Awaitable[Producer]]) -> None:
+    def __init__(
+        self,
+        client: Callable[[], Awaitable[Client]],
+        producer: Callable[[], Awaitable[Producer]],
+        image: Callable[[], MetadataImage],
+    ) -> None:
         self._client = client
+        self._image = image
         self._producer = producer
 
     async def get_key(self, request: web.Request) -> web.Response:
@@ -95,7 +122,7 @@ class KeyHandlers:
         client, topic = await self._client(), request.match_info["topic"]
 
         async def respond() -> web.Response:
-            records, _, tag = await _read(client, topic, key, None, 1, is_raw=kind == "BINARY")
+            records, _, tag = await _read(client, self._image, topic, key, None, 1, is_raw=kind == "BINARY")
             note_read(topic, records)
             if tag is None or records[0].value is None:
                 return problem(404, "OTTLA-NO-SUCH-KEY", f"this key has no value in {topic}")
@@ -116,10 +143,10 @@ class KeyHandlers:
             kind = data_type(query.type)
         except ValueError as error:
             raise _invalid(str(error)) from error
-        read = partial(_read, await self._client(), request.match_info["topic"], key, query.start, query.limit)
+        read = partial(_read, await self._client(), self._image, request.match_info["topic"], key, query.start)
 
         async def respond() -> web.Response:
-            records, next_offset, tag = await read(is_raw=kind == "BINARY")
+            records, next_offset, tag = await read(query.limit, is_raw=kind == "BINARY")
             note_read(request.match_info["topic"], records)
             return json_response(KeyHistory([show_record(record, kind) for record in records], next_offset, tag))
 
@@ -149,22 +176,24 @@ class KeyHandlers:
         topic = await client.cluster.current_topic(request.match_info["topic"])
         assert topic.topic_id is not None
         record, warning = await _encoded(client, topic.name, key, given)
-        if record.key not in (None, key) or record.partition not in (None, key_partition(key, len(topic.partitions))):
+        partition = key_partition(key, len(topic.partitions))
+        tags = _ETags(topic.topic_id, self._image().truncations_of(topic.topic_id, partition))
+        if record.key not in (None, key) or record.partition not in (None, partition):
             raise _invalid("the body has another key or partition than the path; leave them out")
         record = record._replace(key=key, partition=None)
         try:
             if match or none_match:
-                expected = _offsets(match, topic.topic_id) if match else {NEW}
+                expected = tags.offsets(match) if match else {NEW}
                 stored = await _append_if(client, topic.name, topic.topic_id, record, set[After](expected))
             else:
                 stored = await (await self._producer()).send(topic.name, *record)
         except Conflict as conflict:
             found = "no record" if conflict.offset is None else f"its newest record at offset {conflict.offset}"
             refusal = problem(412, conflict.code, f"the key has {found}; nothing was written", offset=conflict.offset)
-            return refusal if conflict.offset is None else _tagged(refusal, _tag(topic.topic_id, conflict.offset))
+            return refusal if conflict.offset is None else _tagged(refusal, tags.of(conflict.offset))
         note_written(topic.name, [record])
         assert stored.offset is not None  # the producer waits for all in-sync replicas
-        return _tagged(json_response(with_warning(position(stored), warning)), _tag(topic.topic_id, stored.offset))
+        return _tagged(json_response(with_warning(position(stored), warning)), tags.of(stored.offset))
 
 
 async def _encoded(client: Client, topic: str, key: bytes, given: Posted | None) -> tuple[Outgoing, str]:
@@ -187,16 +216,29 @@ async def _encoded(client: Client, topic: str, key: bytes, given: Posted | None)
     return record, warning
 
 
-async def _read(client: Client, name: str, key: bytes, start: int | None, limit: int, *, is_raw: bool) -> _Page:
+async def _read(
+    client: Client,
+    image: Callable[[], MetadataImage],
+    name: str,
+    key: bytes,
+    start: int | None,
+    limit: int,
+    *,
+    is_raw: bool,
+) -> _Page:
     cluster = client.cluster
     codec = Labelled(formats_of(client), is_raw=is_raw)
     decoding = Decoding(codec.bound(cluster, "key"), codec.bound(cluster, "value"))
     while True:
-        topic_id = (await cluster.topic(name)).topic_id
+        topic_id, before = (await cluster.topic(name)).topic_id, image()
         records, next_offset = await client.key_calls.page(name, key, decoding, start, limit, TIMEOUT_S)
         if topic_id is not None and topic_id == (await cluster.topic(name)).topic_id:  # otherwise it was replaced
             request_memory().grow(3 * sum(len(record.value or b"") for record in records))  # also as text and as body
-            return _Page(records, next_offset, _tag(topic_id, records[-1].offset) if records else None)
+            if not records:
+                return _Page(records, next_offset, None)
+            # With the image from before the read, a concurrent truncation can only make the tag invalid.
+            tags = _ETags(topic_id, before.truncations_of(topic_id, records[-1].partition))
+            return _Page(records, next_offset, tags.of(records[-1].offset))
 
 
 async def _append_if(
@@ -241,16 +283,6 @@ def _tags(request: web.Request, header: str) -> list[str] | None:
     if not _TAGS.fullmatch(text):
         raise ValueError(f"{header} is {text[:80]!r}, not * or a list of entity tags, each with its double quotes")
     return re.findall(_TAG, text)
-
-
-def _tag(topic_id: TopicId, offset: int) -> str:
-    return f'"{offset}:{topic_id}"'
-
-
-def _offsets(tags: list[str], topic_id: TopicId) -> set[int]:
-    """Return the offsets in the ETags ``"OFFSET:TOPIC_ID"`` of this topic. Ignores weak tags, as If-Match requires."""
-    own = re.compile(rf'"(0|[1-9][0-9]{{0,17}}):{re.escape(topic_id)}"')
-    return {int(found[1]) for found in map(own.fullmatch, tags) if found}
 
 
 def _tagged(response: web.Response, tag: str) -> web.Response:

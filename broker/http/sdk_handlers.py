@@ -249,7 +249,7 @@ class SdkHandlers:
             rest,
             SchemaHandlers(records.client, own.cluster_id, self.known_schema),
             DeadLetterWriter(records.client),
-            KeyHandlers(records.client, records.producer),
+            KeyHandlers(records.client, records.producer, around.image),
         )
 
 

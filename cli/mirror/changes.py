@@ -15,6 +15,7 @@ from ottla.mirror.settings import read_settings
 from ottla.mirror.source import SourceCluster
 from ottla.mirror.switch import REVERSAL_S, await_state
 from ottla.mirror.way_back import WayBack
+from ottla.protocol.keys import is_indexed
 from ottla.protocol.mirror_state import MirrorState
 from ottla.protocol.sites import NO_SITE, Site
 from ottla.protocol.topic_patterns import matching
@@ -135,6 +136,13 @@ async def _resync(
         f"The mirror copies {some_of(topics)} again."
         + (f" Removed records are in {', '.join(saved)}." if saved else "")
     )
+    if indexed := [
+        each for each in topics if each in destination.topics and is_indexed(destination.topics[each].configs)
+    ]:
+        eprint(
+            f"Warning: in {some_of(indexed)}, the offsets of removed records may now belong to other records. Programs "
+            "that have kept offsets for conditions must read their keys again. ETags are safe."
+        )
     if effect and site.is_provisional and not store.state.promoted:  # so that a switch or a drill can follow at once
         await await_state(store, lambda state: state.cut is not None, REVERSAL_S)
     if effect and state.is_from_ottla:

@@ -1,8 +1,9 @@
 """A mirrored topic has the key index of its source."""
 
+import aiohttp
 import pytest
 
-from ottla.client import NEW, OttlaError
+from ottla.client import NEW, Conflict, OttlaError
 
 from .sites import Sites, two_sites
 
@@ -34,6 +35,54 @@ def test_a_key_index_follows_also_when_the_source_grows_without_it() -> None:
         await s.b.promote()
         async with s.b.client.producer() as producer:
             assert (await producer.send("ledger", b"3", key=b"ann", after=1)).offset == 2
+
+    two_sites(story)
+
+
+def test_no_offset_that_a_forced_promotion_removes_or_a_resync_discards_satisfies_a_condition() -> None:
+    async def story(s: Sites) -> None:
+        await s.a.admin.create_topic("t", 1, config={"key.index": "true"})
+        await s.a.send("t", b"first", key=b"k")
+        s.mirror()
+        stale = [1]  # the source's next offset
+        for _ in range(2):
+            await s.b.next_cut()
+            await s.b.promote(force=True)
+            async with s.b.client.producer() as producer:
+                offset = (await producer.send("t", b"new", key=b"k", after=0)).offset
+                for each in stale:
+                    with pytest.raises(Conflict):
+                        await producer.send("t", b"stale", key=b"k", after=each)
+            stale.append(offset)
+            await s.b.resync(promoted=True)
+
+    two_sites(story)
+
+
+def test_the_etag_of_a_record_that_a_resync_has_removed_matches_no_other(capsys) -> None:
+    async def story(s: Sites) -> None:
+        await s.a.admin.create_topic("t", 1, config={"key.index": "true"})
+        await s.a.send("t", b"kept", key=b"other")
+        s.mirror()
+        await s.b.next_cut()
+        await s.b.promote()
+        async with aiohttp.ClientSession(f"http://{s.b.cluster.servers[0]}") as session:
+
+            async def ask(method: str, key: str, **headers: str) -> tuple[int, str]:
+                body = {"value": {"data": 1}} if method == "PUT" else None
+                headers = {name.replace("_", "-"): value for name, value in headers.items()}
+                async with session.request(method, f"/v1/topics/t/keys/{key}", json=body, headers=headers) as response:
+                    return response.status, response.headers["ETag"]
+
+            (_, kept), (_, removed) = await ask("GET", "other"), await ask("PUT", "k")
+            await s.a.send("t", b"of the source", key=b"k")
+            await s.b.resync(promoted=True)
+            assert "must read their keys again" in capsys.readouterr().err
+            await s.b.next_cut()
+            await s.b.promote()
+            status, current = await ask("GET", "k", If_None_Match=removed)
+            assert (status, await ask("PUT", "k", If_Match=removed)) == (200, (412, current))
+            assert (await ask("PUT", "k", If_Match=current))[0] == (await ask("PUT", "other", If_Match=kept))[0] == 200
 
     two_sites(story)
 
