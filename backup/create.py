@@ -7,7 +7,8 @@ A backup has these steps:
 2. Choose the cut (``RetentionHold.choose``). All nodes postpone transaction commits, while the leaders report the
    extent of each log: first of the topics with group offsets and queue state, then of the others. The attempt is
    repeated if a node's hold had a gap, or a transaction coordinator has moved. The time limits are ``COMMITS_MS``.
-   If partitions were created since step 1, the backup starts again (``_check_new_partitions``).
+   If partitions were created since step 1, a transaction may have written to them. Then another cut is chosen, for
+   which step 1 is repeated while commits wait. That lengthens the pause, so it is not done at first.
 3. Copy the internal topics, and those that compaction may have left gaps in. Meanwhile the nodes start no compaction,
    and delete no queue state. This hold is a lease that is renewed, so it expires if the command dies. If a node has
    lost it, the backup starts again from step 1, up to ``ATTEMPTS`` times in all.
@@ -29,7 +30,7 @@ Invariants:
 import asyncio
 import hashlib
 import sys
-from collections.abc import AsyncIterator, Callable, Collection, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
@@ -84,6 +85,7 @@ RENEW_S = 30.0
 PAUSE_S = 0.5
 
 DescribedLogs = dict[TopicIdPartition, DescribedLog]
+CutPartitions = tuple[Collection[TopicIdPartition], Collection[TopicIdPartition]]
 
 
 class ConsistentCut(NamedTuple):
@@ -111,15 +113,21 @@ class RetentionHold:
         self.holder = holder
         self._is_broken = False
 
-    async def choose(self, first: Collection[TopicIdPartition], then: Collection[TopicIdPartition]) -> ConsistentCut:
+    async def choose(
+        self,
+        first: Collection[TopicIdPartition],
+        then: Collection[TopicIdPartition],
+        renewed: Callable[[], Awaitable[CutPartitions]] | None = None,
+    ) -> ConsistentCut:
         """Return a consistent cut of the partitions in ``first`` and ``then``. Offsets of ``first`` are read first.
 
+        ``renewed`` is called while commits wait, and replaces both.
         Raises Interrupted if every attempt fails, and other OttlaErrors if they are not retriable.
         """
         problem = ""
         for commits_ms in COMMITS_MS:
             try:
-                found = await self._try_to_choose(commits_ms, first, then)
+                found = await self._try_to_choose(commits_ms, (first, then), renewed)
             except OttlaError as error:
                 if not error.retriable:
                     raise
@@ -134,7 +142,7 @@ class RetentionHold:
         )
 
     async def _try_to_choose(
-        self, commits_ms: int, first: Collection[TopicIdPartition], then: Collection[TopicIdPartition]
+        self, commits_ms: int, partitions: CutPartitions, renewed: Callable[[], Awaitable[CutPartitions]] | None
     ) -> ConsistentCut | None:
         await self._nodes.refresh()
         before = self._nodes.transaction_coordinators()
@@ -142,6 +150,7 @@ class RetentionHold:
         if not all(each.knows_all for each in held):
             return None
         ending = _ending(held)
+        first, then = partitions if renewed is None else await renewed()
         logs = await self._nodes.describe_logs(first)
         logs |= await self._nodes.describe_logs(then)
         held = await self._hold()
@@ -216,6 +225,42 @@ class BackupSelection(NamedTuple):
         return matching_with_positions(".*" if self.pattern is None else self.pattern, names)
 
 
+class _Contents:
+    """The snapshot of the metadata that goes into a backup, and the topics that it selects for copying."""
+
+    def __init__(self, nodes: Nodes, wanted: BackupSelection, snapshot: bytes, image: MetadataImage) -> None:
+        self._nodes, self._wanted = nodes, wanted
+        self.snapshot, self.image = snapshot, image
+
+    @property
+    def internal(self) -> list[Topic]:
+        return [self.image.topics[name] for name in (OFFSETS, QUEUES) if name in self.image.topics]
+
+    @property
+    def chosen(self) -> list[Topic]:
+        topics = self.image.topics
+        return [topics[name] for name in (*self._wanted.among(topics), SCHEMA_TOPIC) if name in topics]
+
+    @property
+    def partitions(self) -> CutPartitions:
+        return _partitions_of(self.internal), _partitions_of(self.chosen)
+
+    async def renew(self) -> CutPartitions:
+        """Read the metadata again, and return its partitions."""
+        self.snapshot, self.image = await self._nodes.read_metadata()
+        await self._nodes.refresh()
+        return self.partitions
+
+    def may_split_transactions(self) -> bool:
+        """Return whether the cluster has transactions, and its last listing has partitions that are missing here."""
+        grown = {
+            topic.name
+            for topic_id, topic in self._nodes.topics.items()
+            if (old := self.image.topic_by_id(TopicId(topic_id))) is None or len(old.partitions) < len(topic.partitions)
+        }
+        return bool(self._nodes.transaction_coordinators() and (self._wanted.among(grown) or OFFSETS in grown))
+
+
 async def create(client: "Client", location: BackupLocation, wanted: BackupSelection) -> None:
     """Create a backup, and print its name."""
     clock = client.cluster.clock
@@ -248,26 +293,21 @@ async def make_backup(client: "Client", location: BackupLocation, wanted: Backup
     damaged, before = await marked_files(location), await names_of(location)
     sizes = {file: size for file, size in (await location.sizes(DATA)).items() if file not in damaged}
     earlier = await _earlier_logs(location) if wanted.has_records else {}
-    snapshot, image = await nodes.read_metadata()  # late, so that few partitions are created between it and the cut
-    metadata = StoredFile(hashlib.sha256(snapshot).hexdigest(), len(snapshot))
+    contents = _Contents(nodes, wanted, *await nodes.read_metadata())  # late, so that it seldom needs a renewal
     assert client.cluster.latest is not None
     cluster_id = client.cluster.latest.cluster_id
     made_ms, topics, ending, copied = clock.now_ms(), list[TopicCopy](), tuple[ProducerId, ...](), 0
     if wanted.has_records:
         with progress("Copying", 0, in_bytes=True) as bar:
-            copier = LogCopier(
-                nodes, location, sizes, clock, ReadThrottle(clock, wanted.rate), bar, _pointers(location, image)
-            )
-            names = wanted.among(image.topics)
-            if wanted.pattern is not None and not names:
+            pointers = _pointers(location, contents.image)
+            copier = LogCopier(nodes, location, sizes, clock, ReadThrottle(clock, wanted.rate), bar, pointers)
+            if wanted.pattern is not None and not wanted.among(contents.image.topics):
                 raise NotFound(f"no topic has a name that matches {wanted.pattern}.", hint="List all: ottla topic ls")
-            if SCHEMA_TOPIC in image.topics:
-                names = (*names, SCHEMA_TOPIC)
-            check_cut = partial(_check_new_partitions, nodes, image, wanted)
-            topics, ending = await _copy_topics(nodes, copier, image, names, earlier, check_cut)
+            topics, ending = await _copy_topics(nodes, copier, contents, earlier)
             copied = copier.copied
+    metadata = StoredFile(hashlib.sha256(contents.snapshot).hexdigest(), len(contents.snapshot))
     if sizes.get(metadata.name) != metadata.size:
-        await location.write(metadata.name, [snapshot])
+        await location.write(metadata.name, [contents.snapshot])
         copied += metadata.size
     has_pointers = any(log.remote for topic in topics for log in topic.logs)
     manifest = Backup(
@@ -300,18 +340,6 @@ async def _earlier_logs(location: BackupLocation) -> dict[TopicIdPartition, LogM
     """Return the newest copy of each log in the last EARLIER backups."""
     topics = [topic for backup in reversed(await newest_backups(location, EARLIER)) for topic in backup.topics]
     return {TopicIdPartition(topic.topic_id, log.partition): log for topic in topics for log in topic.logs}
-
-
-def _check_new_partitions(nodes: Nodes, image: MetadataImage, wanted: BackupSelection) -> None:
-    """Raise Interrupted if a transaction before the cut may have written to partitions that ``image`` lacks."""
-    grown = {
-        topic.name
-        for topic_id, topic in nodes.topics.items()
-        if (old := image.topic_by_id(TopicId(topic_id))) is None or len(old.partitions) < len(topic.partitions)
-    }
-    if nodes.transaction_coordinators() and (names := [*wanted.among(grown), *(grown & {OFFSETS})]):
-        problem = f"partitions of {some_of(names)} were created as the backup began"
-        raise Interrupted(f"{problem}, so it could have only a part of a transaction.")
 
 
 def _pointers(location: BackupLocation, image: MetadataImage) -> RemoteStorage:
@@ -357,24 +385,21 @@ async def _check_not_pruned(location: BackupLocation, name: str, backup: Backup)
 
 
 async def _copy_topics(
-    nodes: Nodes,
-    copier: LogCopier,
-    image: MetadataImage,
-    names: Iterable[str],
-    earlier: dict[TopicIdPartition, LogManifest],
-    check_cut: Callable[[], None],
+    nodes: Nodes, copier: LogCopier, contents: _Contents, earlier: dict[TopicIdPartition, LogManifest]
 ) -> tuple[list[TopicCopy], tuple[ProducerId, ...]]:
-    """Copy the records of these topics and the progress of all groups, up to one consistent cut.
+    """Copy the records of the chosen topics and the progress of all groups, up to one consistent cut.
 
     Also returns the producers whose transactions are committed, although some copied logs lack their markers.
     """
-    internal = [image.topics[name] for name in (OFFSETS, QUEUES) if name in image.topics]
-    chosen = [image.topics[name] for name in names]
+    internal, chosen = contents.internal, contents.chosen
     await nodes.refresh()
     await _check_deleted(nodes, [topic for topic in (*chosen, *internal) if topic.topic_id not in nodes.topics])
     async with retention_hold(nodes) as hold:
-        logs, ending = await hold.choose(_partitions_of(internal), _partitions_of(chosen))
-        check_cut()
+        logs, ending = await hold.choose(*contents.partitions)
+        if contents.may_split_transactions():
+            logs, ending = await hold.choose(*contents.partitions, contents.renew)
+            internal, chosen = contents.internal, contents.chosen
+            copier.remote = _pointers(copier.location, contents.image)
         copier.expect(logs.values())
         # Compaction resumes when these are copied, so they come first.
         gapped = {topic_partition.topic_id for topic_partition, log in logs.items() if log.has_gaps}

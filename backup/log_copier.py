@@ -139,9 +139,9 @@ class LogCopier:
         bar: Bar,
         remote: RemoteStorage = NO_REMOTE_STORAGE,
     ) -> None:
-        self._remote = remote
+        self.remote = remote
         self._nodes = nodes
-        self._location = location
+        self.location = location
         self._sizes = dict(sizes)
         self._clock = clock
         self._pace = pace
@@ -158,7 +158,7 @@ class LogCopier:
 
         Raises TopicGone and OttlaError.
         """
-        pointer = self._remote.pointer(log.topic_id, log.partition)
+        pointer = self.remote.pointer(log.topic_id, log.partition)
         if not pointer.has_records or pointer.end_offset <= log.start:
             return await self._copy(log, before)
         end = pointer.end_offset
@@ -225,7 +225,7 @@ class LogCopier:
         if self._sizes.get(part.name) != part.size:
             self._sizes[part.name] = part.size  # at once, since another log may have the same part
             self.copied += part.size
-            await self._location.write(part.name, content)
+            await self.location.write(part.name, content)
 
     # --- Reading ------------------------------------------------------------------------------------------------------
 

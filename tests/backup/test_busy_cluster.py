@@ -11,7 +11,7 @@ from msgspec.structs import replace
 import ottla.client as ottla
 from ottla.backup import create
 from ottla.backup.create import BackupSelection, make_backup
-from ottla.backup.locations import DirectoryLocation, names_of
+from ottla.backup.locations import DirectoryLocation
 from ottla.backup.nodes import Nodes
 from ottla.backup.restored_groups import read_progress
 from ottla.client.testing import LocalCluster, cluster
@@ -158,14 +158,11 @@ async def test_a_transaction_may_write_to_a_partition_that_is_created_meanwhile(
         return await choose(*arguments)
 
     monkeypatch.setattr(create.RetentionHold, "choose", write_and_choose)
-    if times == create.ATTEMPTS:
-        with pytest.raises(create.Interrupted, match="were created as the backup began"):
-            await create.backup_with_retries(client, DirectoryLocation(tmp_path), BackupSelection())
-        assert not await names_of(DirectoryLocation(tmp_path))
-        return
     _, made, _ = await create.backup_with_retries(client, DirectoryLocation(tmp_path), BackupSelection())
     logs = [log for topic in made.topics if not topic.name.startswith("__") for log in topic.logs]
-    assert len([record for log in logs for record in await asyncio.to_thread(committed, tmp_path, log)]) == 2
+    assert len([record for log in logs for record in await asyncio.to_thread(committed, tmp_path, log)]) == 2 * min(
+        times, 2
+    )
 
 
 @limited

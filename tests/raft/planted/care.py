@@ -60,10 +60,10 @@ _LEVEL_OF = state_machine.level_of
 
 
 async def _records_first(
-    keeping: Any, ms: int, first: Any, then: Any, *, choose: Any = RetentionHold._try_to_choose
+    keeping: Any, ms: int, partitions: Any, renewed: Any, *, choose: Any = RetentionHold._try_to_choose
 ) -> Any:
     """Ask for the ends of the topics before those of the groups' offsets."""
-    return await choose(keeping, ms, then, first)
+    return await choose(keeping, ms, partitions[::-1], renewed)
 
 
 async def _set_aside_at_once(
