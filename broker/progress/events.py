@@ -1,14 +1,15 @@
 """Turns changes in the progress of groups into events of the timeline, and the progress into samples of the history."""
 
-from collections.abc import Iterator, Mapping
+from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from typing import NamedTuple
 
 from ottla.common.clock import Clock
 from ottla.common.messages import counted
 from ottla.common.scheduling import in_turns
-from ottla.protocol.history import EventKind
+from ottla.protocol.history import EventKind, ReadEventsRequest
 from ottla.protocol.progress import STALLED, Progress, cause, dead_warning, loss_warning
 
+from ..history.queries import EventPage
 from ..history.sampler import ReaderSample
 from ..history.timeline import Timeline
 from . import tracker
@@ -18,6 +19,8 @@ LOSS_AGAIN_MS, GROWTH = 3_600_000, 10
 """While a loss grows, the timeline gets the new total this often, and when it has grown so many times."""
 LOSS_ENDED_MS = 600_000
 """It also gets the total of a loss that has not grown for so long, which is two runs of retention."""
+RECALLED_MAX = 10_000
+"""A new coordinator looks for a loss among so many of the newest ones."""
 
 
 def history_samples(monitor: ProgressMonitor) -> Iterator[ReaderSample] | None:
@@ -58,32 +61,59 @@ class ProgressEvents:
     """Records when a group stops making progress, when it reads again, and when it loses records.
 
     A stall is recorded with the time at which it began. So a new coordinator's event is merged with the old one's.
+    The time of a loss is unknown, so a new coordinator looks it up with ``read``, which queries all nodes' events.
     """
 
-    def __init__(self, timeline: Timeline, clock: Clock) -> None:
+    def __init__(
+        self, timeline: Timeline, clock: Clock, read: Callable[[ReadEventsRequest], Awaitable[EventPage]]
+    ) -> None:
+        self._read = read
+        self._measured: set[tuple[str, str]] = set()  # the groups and topics whose progress this node has known
         self._timeline = timeline
         self._clock = clock
         self._reported: dict[tuple[str, str], _Reported] = {}
 
     async def note(self, groups: Mapping[str, MeasuredGroup]) -> None:
         before, reported, now_ms = self._reported, {}, self._clock.now_ms()
-        async for some in in_turns(each for measured in groups.values() for each in measured.topics):
+        measured, recorded = set[tuple[str, str]](), None
+        async for some in in_turns(each for group in groups.values() for each in group.topics):
             for progress in some:
                 last = before.get(key := (progress.group, progress.topic), _NOTHING)
+                if key in self._measured:
+                    measured.add(key)
+                elif not progress.unknown:
+                    measured.add(key)
+                    if progress.expired or progress.dead:
+                        recorded = await self._recorded_losses() if recorded is None else recorded
+                        last = _recalled(groups[progress.group], progress, recorded, now_ms)
                 is_notable = progress.expired or progress.dead or progress.status in STALLED
                 if not progress.unknown and (is_notable or last is not _NOTHING):
-                    expire_ms = groups[progress.group].offsets_expire_ms.get(progress.topic, 0) if progress.lag else 0
-                    last = _Reported(
-                        *self._stall(progress, last, now_ms),
-                        self._count("group_expired", progress, progress.expired, loss_warning(progress), last.expired),
-                        self._count("jobs_dead", progress, progress.dead, dead_warning(progress), last.dead),
-                        progress if expire_ms else None,
-                        expire_ms,
-                    )
+                    last = self._report(groups[progress.group], progress, last, now_ms)
                 if last != _NOTHING:
                     reported[key] = last
-        self._reported = reported
-        for key in before.keys() - reported.keys():
+        self._reported, self._measured = reported, measured
+        self._note_expired_offsets(before, groups, now_ms)
+
+    def _report(self, group: MeasuredGroup, progress: Progress, last: _Reported, now_ms: int) -> _Reported:
+        expire_ms = group.offsets_expire_ms.get(progress.topic, 0) if progress.lag else 0
+        return _Reported(
+            *self._stall(progress, last, now_ms),
+            self._count("group_expired", group, progress, progress.expired, last.expired),
+            self._count("jobs_dead", group, progress, progress.dead, last.dead),
+            progress if expire_ms else None,
+            expire_ms,
+        )
+
+    async def _recorded_losses(self) -> set[str]:
+        """Return the keys of the losses in the timeline. If a node does not respond, a loss may be recorded twice."""
+        now_ms = self._clock.now_ms()
+        page = await self._read(ReadEventsRequest(0, now_ms + 1, RECALLED_MAX, ("group_expired", "jobs_dead")))
+        return {it.key for it in page.events if it.kind != "jobs_dead" or now_ms - it.time_ms < tracker.LOST_MS}
+
+    def _note_expired_offsets(
+        self, before: Mapping[tuple[str, str], _Reported], groups: Collection[str], now_ms: int
+    ) -> None:
+        for key in before.keys() - self._reported.keys():
             gone = before[key].expiring
             if gone is not None and key[0] not in groups and now_ms >= before[key].offsets_expire_ms:
                 text = f"Its offsets in {gone.topic} have expired, with {counted(gone.lag, 'unread record')}."
@@ -109,7 +139,7 @@ class ProgressEvents:
         self._add("group_stopped" if progress.status == "stopped" else "group_stuck", progress, text, since_ms)
         return progress.status, since_ms
 
-    def _count(self, kind: EventKind, progress: Progress, count: int, warning: str | None, last: _Count) -> _Count:
+    def _count(self, kind: EventKind, group: MeasuredGroup, progress: Progress, count: int, last: _Count) -> _Count:
         now_ms = self._clock.now_ms()
         if not count:
             return _Count()
@@ -118,5 +148,25 @@ class ProgressEvents:
         is_due = now_ms - last.at_ms >= LOSS_AGAIN_MS or now_ms - last.grown_ms >= LOSS_ENDED_MS
         if count <= last.total or not (is_due or count >= GROWTH * last.total):
             return last
-        self._add(kind, progress, f"In {progress.topic}, {warning}")
+        text = f"In {progress.topic}, {dead_warning(progress) if kind == 'jobs_dead' else loss_warning(progress)}"
+        key = _loss_key(kind, group, progress)
+        self._timeline.add(kind, f"group:{progress.group}", text, topics=(progress.topic,), key=key)
         return last._replace(total=count, at_ms=now_ms)
+
+
+def _loss_key(kind: EventKind, group: MeasuredGroup, progress: Progress) -> str:
+    """Identify a loss in the same way on each coordinator. Expired records count until the group passes them."""
+    count, position = progress.dead, 0
+    if kind == "group_expired":
+        behind = (each for each in group.partitions if each.topic == progress.topic and each.expired)
+        count, position = progress.expired, sum(each.committed or 0 for each in behind)
+    return f"{kind} {count} {position} {progress.topic} group:{progress.group}"
+
+
+def _recalled(group: MeasuredGroup, progress: Progress, recorded: Collection[str], now_ms: int) -> _Reported:
+    """Return what an earlier coordinator has reported of the losses in ``progress``."""
+
+    def count(kind: EventKind, total: int) -> _Count:
+        return _Count(total, now_ms, total, now_ms) if _loss_key(kind, group, progress) in recorded else _Count()
+
+    return _Reported(expired=count("group_expired", progress.expired), dead=count("jobs_dead", progress.dead))

@@ -231,7 +231,7 @@ class Components(QuorumComponents):
         )
         self.api.history = self.history.queries
         self.history.readers = partial(history_samples, self.progress)
-        self.progress.on_measured = ProgressEvents(self.timeline, self.manager.clock).note
+        self.progress.on_measured = ProgressEvents(self.timeline, self.manager.clock, self.history.queries.events).note
         self.manager.on_refused = RefusalEvents(self.timeline, self._environment.clock).note
         rebalances = RebalanceEvents(self.timeline, self._environment.clock)
 

@@ -4,6 +4,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from ottla.broker.history.queries import EventPage
 from ottla.broker.history.timeline import Timeline, merge_events
 from ottla.broker.progress.events import ProgressEvents
 from ottla.broker.progress.monitor import MeasuredGroup
@@ -13,16 +14,19 @@ START_MS = 1_800_000_000_000
 
 
 class Watched:
-    def __init__(self):
+    def __init__(self, earlier=()):
+        async def read(request):
+            return EventPage([each for each in earlier if each.time_ms >= request.start_ms], None, {})
+
         self.now_ms = START_MS
         clock = SimpleNamespace(now_ms=lambda: self.now_ms, monotonic=lambda: self.now_ms / 1000)
         self._timeline = Timeline(1, clock)
-        self._events = ProgressEvents(self._timeline, clock)
+        self._events = ProgressEvents(self._timeline, clock, read)
 
     async def after(self, seconds, status, offsets_expire_ms=None, **fields):
         self.now_ms += 1000 * seconds
         progress = Progress("g", "t", None, "group", status, named=(("t", 4),), **fields)
-        measured = MeasuredGroup(1, [], [progress], {"t": offsets_expire_ms} if offsets_expire_ms else {})
+        measured = MeasuredGroup(1, [progress], [progress], {"t": offsets_expire_ms} if offsets_expire_ms else {})
         await self._events.note({"g": measured} if status else {})
         self.taken = self._timeline.take()
         return [(each.kind, (each.time_ms - START_MS) // 1000) for each in self.taken]
@@ -65,6 +69,26 @@ async def test_offsets_that_expire_with_lag_leave_an_event_and_those_that_move_t
         watched = Watched()
         await watched.after(0, "stopped", START_MS + 600_000, lag=5, risk=risk, expires_ms=expires_ms)
         assert await watched.after(seconds, None) == events
+
+
+@pytest.mark.parametrize(
+    ("loss", "other", "later_s"),
+    [
+        ({"expired": 5, "committed": 3}, {"expired": 5, "committed": 9}, 86_400),
+        ({"expired": 5, "committed": 3}, {"expired": 6, "committed": 3}, 60),
+        ({"dead": 2}, {"dead": 3}, 600),
+    ],
+)
+async def test_a_new_coordinator_records_only_the_losses_that_the_timeline_lacks(loss, other, later_s):
+    old = Watched()
+    assert await old.after(0, "behind", **loss)
+    new = Watched(old.taken)
+    assert await new.after(later_s, "unknown", unknown=1) == []
+    for seconds in (0, 7_200):
+        assert await new.after(seconds, "behind", **loss) == []
+    assert await new.after(10, "behind") == []
+    assert await new.after(10, "behind", **loss), "it has happened again"
+    assert await Watched(old.taken).after(later_s, "behind", **other)
 
 
 async def test_a_stall_appears_once_however_often_its_coordinator_changes():
