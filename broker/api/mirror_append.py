@@ -154,7 +154,7 @@ class _Append:
                 replica = self._led()
                 if not self.is_over.is_set():
                     raise ApiError(ErrorCode.REQUEST_TIMED_OUT, f"{replica.name} has not committed its end in time")
-                replica.raise_mirrored_start(Offset(min(self._target.start, self._end)))
+                replica.raise_start(Offset(min(self._target.start, self._end)))
             except ApiError as error:
                 refused = error
         code, message = (ErrorCode.NONE, "") if refused is None else (refused.error, str(refused))

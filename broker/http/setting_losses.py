@@ -121,8 +121,9 @@ async def _of_topic(client: Client, name: str, changes: Changes, with_counts: bo
         loss.warnings.append(f"Records that are only in the remote store leave the topic. {uploaded}")
         if any(len(each.replicas) > 1 for each in topic.partitions):
             loss.warnings.append(
-                "A follower's disk may have fewer of the uploaded records than the leader's. The others leave the "
-                "topic when it becomes the leader. To keep all, set only remote.log.copy.disable=true instead."
+                "A follower's disk may have fewer of the uploaded records than the leader's, or none if it is new. The "
+                "others leave the topic too, and are not counted here. To keep all, set only "
+                "remote.log.copy.disable=true instead."
             )
         if with_counts:
             loss.counts.extend(await losses.describe_loss(cluster, await losses.only_remote(cluster, topic)))

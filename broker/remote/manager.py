@@ -123,6 +123,7 @@ class _Leadership:
     purged_ms: int | None = None  # of the last trim for good whose parts are deleted
     retained_s: float = -float("inf")  # when retention was last checked
     wanted_start: Offset = field(default=Offset(0))  # the log start offset that was last sent to the quorum
+    has_aligned: bool = False  # see ``_align_start``
     waiting_s: float | None = None  # since when records wait for their upload
 
     def is_sweep_due(self, now_s: float) -> bool:
@@ -138,6 +139,22 @@ def _lacks_epochs(replica: Replica) -> bool:
     The epochs cannot be read while the log's pointer is so old that it ends before the local segments begin.
     """
     return replica.log.lacks_remote_epochs and replica.log.local_start_offset <= replica.pointer.end_offset
+
+
+def _align_start(replica: Replica, state: _Leadership) -> None:
+    """After tiering was turned off, remove the uploaded records that a follower's disk lacks from the leader's log.
+
+    They would otherwise leave the topic when that follower is elected, perhaps after their parts have been deleted.
+    """
+    latest = max((start for _, start in replica.require_leader().log_starts()), default=Offset(0))
+    start, before = min(latest, replica.pointer.end_offset, replica.high_watermark), replica.log.log_start_offset
+    if start <= before:
+        return
+    replica.raise_start(start)
+    if not state.has_aligned:  # later, followers may only be ahead with their retention
+        state.has_aligned = True
+        hint = f"A follower lacks them. In the grace period: ottla remote undelete {replica.name.topic} --as NAME"
+        log.warning("remote.records_left", partition=str(replica.name), start=before, end=start, hint=hint)
 
 
 class RemoteLogManager:
@@ -227,6 +244,8 @@ class RemoteLogManager:
             remote = RemoteLog(self._access, self._folder(replica), pointer) if pointer.has_records else None
             replica.set_pointer(pointer, remote)
             self._offloaded[replica] = None
+            if pointer.is_detached:
+                replica.on_deletion(replica)  # which stores the log's new start, and reports it to the leader
             self._wake.set()
 
     def may_lead(self, replica: Replica, epoch: LeaderEpoch) -> bool:
@@ -334,6 +353,8 @@ class RemoteLogManager:
     def _check_leader(self, replica: Replica, state: _Leadership, pointer: RemotePointer) -> None:
         now_s, local = self._now_s(), replica.log
         self._note_backlog(replica, state, pointer, now_s)
+        if pointer.is_detached and not local.config.is_tiered:
+            _align_start(replica, state)
         if now_s - state.retained_s >= self._retention_check_s:
             self._retain(replica, state, pointer)
         # A node that starts on a snapshot of its disk begins a new epoch.

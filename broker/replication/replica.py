@@ -477,8 +477,8 @@ class Replica:
             self._trim(wanted)
         return wanted
 
-    def raise_mirrored_start(self, offset: Offset) -> None:
-        """Advance a mirrored leader's log start offset, regardless of cleanup.policy. ``offset`` must be committed."""
+    def raise_start(self, offset: Offset) -> None:
+        """Advance the leader's log start offset, regardless of cleanup.policy. ``offset`` must be committed."""
         if offset > self.log.log_start_offset:
             self._trim(offset)
             self.on_deletion(self)

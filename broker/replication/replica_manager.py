@@ -734,14 +734,17 @@ class ReplicaManager:
         opened, pointer = replica.log, self.image.remote.pointer(replica.topic_id, replica.partition)
         if opened.missing_from is None:
             return
-        if pointer.is_unverified or opened.local_start_offset <= max(pointer.start_offset, pointer.end_offset):
+        # Once a topic has given up its parts, a replica must not pass for complete: the leader would adopt its start.
+        is_given_up = pointer.is_detached and pointer.deleted_number >= pointer.kept_number
+        end = pointer.start_offset if is_given_up else pointer.end_offset
+        if pointer.is_unverified or opened.local_start_offset <= max(pointer.start_offset, end):
             opened.missing_from = None
             return
         self.incomplete[replica] = None
         log.error(
             "log.segments_missing",
             partition=str(replica.name),
-            start=max(opened.missing_from, pointer.end_offset),
+            start=max(opened.missing_from, end),
             end=opened.local_start_offset,
             hint="They are fetched from the leader. If the partition has none, see: ottla doctor",
         )

@@ -631,6 +631,43 @@ def test_turning_off_keeps_the_records_on_the_disks_also_on_a_node_that_was_down
     run(story, config={"local.retention.bytes": -2})
 
 
+def test_after_turning_off_no_election_moves_the_start_and_the_records_that_have_left_can_be_undeleted() -> None:
+    async def story(t: Tiered) -> None:
+        late = next(host for host in t.cluster.hosts if host != t.leader())
+        await t.write(40)
+        await t.cluster.until(lambda: t.pointer.end_offset > 30, "uploaded")
+        t.replicas()[late].log.detach_first(2)  # as on a disk that is nearly full
+        assert t.replicas()[late].log.local_start_offset > t.replicas()[t.leader()].log.local_start_offset
+        await t.client.admin.alter_topic_config("t", OFF)
+        await asyncio.sleep(5)
+        left = await t.read()
+        await undelete(t.client, "t", "old")
+        assert await t.read(topic="old") | left == t.written
+        await t.client.admin.move_partitions({("t", 0): sorted((1, 2, 3), key=lambda n: f"b{n}" != late)})
+        await t.client.admin.elect_leaders([("t", 0)])
+        await t.cluster.until(lambda: t.leader() == late, "elected")
+        assert await t.read() == left
+
+    run(story, config={"local.retention.bytes": -2})
+
+
+def test_after_turning_off_a_follower_that_loses_its_first_segment_copies_it_again() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(40)
+        await t.cluster.until(lambda: t.pointer.end_offset > 30, "uploaded")
+        await t.client.admin.alter_topic_config("t", OFF)
+        await until_empty(t)
+        host = next(host for host in t.cluster.hosts if host != t.leader())
+        first = t.replicas()[host].log.segments[0].path
+        await t.cluster.stop(host)
+        t.cluster.members[host].storage.remove(first)
+        t.cluster.start(host)
+        await asyncio.sleep(10)
+        assert [each.log.log_start_offset for each in t.replicas().values()] == [0, 0, 0]
+
+    run(story, config={"local.retention.bytes": -2})
+
+
 @pytest.mark.parametrize("keeps_local", [True, False])
 def test_the_parts_of_a_topic_that_was_turned_off_stay_restorable_while_it_is_tiered_again(
     keeps_local: bool, monkeypatch: Any
