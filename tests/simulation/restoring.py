@@ -112,7 +112,8 @@ def run_new(story: Callable[[Tiered], Awaitable[None]], objects: Objects, seed: 
         await cluster.until_ready()
         await cluster.loop.spawn(CLIENT, as_client(cluster))
         assert not cluster.violations
-        left.update(cluster.store.objects)
+        kept = cluster.store.without_claims() | objects.keys()
+        left.update({name: data for name, data in cluster.store.objects.items() if name in kept})
 
     outcome = simulate(seed, whole, settings=SETTINGS, remote=True)
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"

@@ -421,9 +421,9 @@ def test_a_leader_looks_for_the_parts_of_a_running_copy_before_it_deletes() -> N
         objects, t.store.objects = t.store.objects, before
         await restart_all(t, old)
         assert not await diverged_topics(t.client)
-        t.store.objects = dict(objects)
+        t.store.objects |= objects
         await t.client.admin.delete_records("t", {0: 25})
-        await asyncio.sleep(10)
+        await asyncio.sleep(CLAIM_S + 10)
         assert objects.items() <= t.store.objects.items()
         assert await diverged_topics(t.client)
 

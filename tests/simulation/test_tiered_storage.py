@@ -2,11 +2,13 @@
 
 import asyncio
 import contextlib
+from collections import Counter
 from random import Random
 
 import pytest
 
 from ottla.broker.http import setting_losses
+from ottla.broker.remote.claims import POLL_S
 from ottla.broker.remote.store_client import StoreClient
 from ottla.client.errors import OttlaError
 from ottla.protocol.offsets import AT_TIME, EARLIEST, EARLIEST_LOCAL, LATEST, LATEST_TIERED, MAX_TIME
@@ -43,8 +45,8 @@ def test_records_leave_the_disks_and_are_read_from_the_store() -> None:
                     jobs[job.offset] = job.value
         assert jobs == t.written
         requests = t.store.requests.copy()
-        await asyncio.sleep(10)
-        assert t.store.requests == requests, "an idle partition causes no request"
+        await asyncio.sleep(POLL_S)
+        assert t.store.requests - requests <= Counter(list=1), "an idle partition causes no request, only the claims do"
 
     run_tiered(story)
 
