@@ -146,6 +146,8 @@ def _align_start(replica: Replica, state: _Leadership) -> None:
 
     They would otherwise leave the topic when that follower is elected, perhaps after their parts have been deleted.
     """
+    if not replica.pointer.is_detached or replica.log.config.is_tiered:
+        return
     latest = max((start for _, start in replica.require_leader().log_starts()), default=Offset(0))
     start, before = min(latest, replica.pointer.end_offset, replica.high_watermark), replica.log.log_start_offset
     if start <= before:
@@ -353,8 +355,7 @@ class RemoteLogManager:
     def _check_leader(self, replica: Replica, state: _Leadership, pointer: RemotePointer) -> None:
         now_s, local = self._now_s(), replica.log
         self._note_backlog(replica, state, pointer, now_s)
-        if pointer.is_detached and not local.config.is_tiered:
-            _align_start(replica, state)
+        _align_start(replica, state)
         if now_s - state.retained_s >= self._retention_check_s:
             self._retain(replica, state, pointer)
         # A node that starts on a snapshot of its disk begins a new epoch.
