@@ -13,6 +13,7 @@ from contextlib import ExitStack
 
 import msgspec
 
+from ottla.broker.remote.claims import CLAIMS, SHARED
 from ottla.broker.remote.scheduled_backups import BackupFailed, BackupJob
 from ottla.broker.remote.store_client import open_store
 from ottla.broker.tls.between_nodes import trusting_context
@@ -67,17 +68,18 @@ def failure_of(error: OttlaError, created: str = "") -> BackupFailed:
 
 
 async def _require_one_history(location: StoreLocation, name: str, backup: Backup) -> None:
-    """Raise BackupFailed if the cluster has diverged from its earlier backups, which must then not be pruned.
+    """Raise BackupFailed if the earlier backups may be of another history or of a copy, and so must not be pruned.
 
     ``ottla remote resume`` allows pruning again.
     """
     folders = {topic.name: topic_folder(location.cluster_id, topic.topic_id) for topic in backup.topics}
     markers = {each.name async for each in list_all(location.store, NOTES + location.folder)}
-    if names := sorted(topic for topic, folder in folders.items() if marker_of(folder) in markers):
+    names = sorted(topic for topic, folder in folders.items() if marker_of(folder) in markers)
+    if names or f"{NOTES}{location.folder}{CLAIMS}{SHARED}" in markers:
         raise BackupFailed(
             "the cluster was rolled back or has lost records, or a copy of it has used the store. Earlier backups may "
             "have records that the newest lacks: restore them with --backup NAME. Afterwards, this lets them be "
-            f"deleted: ottla remote resume {' '.join(names)}",
+            f"deleted: ottla remote resume {' '.join(names) or 'TOPIC'}",
             DIVERGED,
             name,
         )

@@ -485,7 +485,10 @@ def test_a_copy_that_runs_beside_an_idle_original_deletes_nothing(mistake: str) 
             copy.kill("c1")
             await restart_all(t)
             assert await t.read() == t.written
+            with pytest.raises(BackupFailed, match="a copy of it has used the store"):
+                await back_up_and_prune(client, store_of(t))
             await resume(client, ["t"])
+            await back_up_and_prune(client, store_of(t))
             await client.admin.delete_records("t", {0: 25}, for_good=True)
             await cluster.until(lambda: t.numbers()[0] > 0, "deleted", 2 * CLAIM_S)
             assert not await problems(t)
