@@ -26,6 +26,8 @@ CONFLICT, BUSY = 409, 429
 OF_SERVER = (401, 403, 404, 405)
 VERSION = re.compile(r"current version \[(\d+)\]")
 ID_BYTES = 512
+ESCAPE = re.compile(rb'(?:^|"\\)\\x(?:[0-9a-f]{2}){2,}(?="|\Z)|\\x([89a-f][0-9a-f])')
+"""An invalid byte in a document's id. PostgreSQL's text of a ``bytea``, alone or in JSON, matches without the group."""
 NEAR = 2_000
 """Offsets that are less than this apart are looked up with one read of the topic."""
 MOVED = "%s replaces %d documents despite a version conflict, since their versions are not offsets of their partitions."
@@ -205,9 +207,18 @@ async def _keys_between(
 
 
 def _identity(batch: Batch, record: Record) -> str:
+    """Return the id of a record's document. Raises Bad unless its key is the one key to which that id belongs."""
     if record.key is None:
         return batch.record_id(record)
-    return str(record.key, "utf-8", "backslashreplace")
+    identity = str(record.key, "utf-8", "backslashreplace")
+    if "\\x" in identity and ESCAPE.sub(_unescaped, identity.encode()) != record.key:
+        reason = f"another key has the same document id {identity:.100}, since \\xNN may be text or an invalid byte"
+        raise Bad(record, f"{reason}. Encode the keys with a transform, for example in Base64")
+    return identity
+
+
+def _unescaped(found: re.Match[bytes]) -> bytes:
+    return bytes([int(found[1], 16)]) if found[1] else found[0]
 
 
 def _check(record: Record, result: dict[str, Any], target: str) -> None:

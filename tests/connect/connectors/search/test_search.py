@@ -1,5 +1,6 @@
 """OpenSearch as a sink, with a real server."""
 
+import json
 from typing import Any
 from unittest.mock import patch
 
@@ -159,3 +160,21 @@ async def check_held(url: str) -> None:
                 assert (await response.json())["count"] == 2
     finally:
         await sink.close()
+
+
+@pytest.mark.parametrize(
+    ("kept", "refused"),
+    [
+        (b"\xff", rb"\xff"),
+        (b"\0\x80\xfe", b"\0\x80\\xfe"),
+        (rb"\xff01", b"\xff01"),
+        (rb'["\\xff01","\\x8002"]', b'["\\\xff01","\\\x8002"]'),
+    ],
+)
+def test_no_two_keys_share_a_document(kept: bytes, refused: bytes) -> None:
+    sink = configured(SearchSink, {"url": "http://127.0.0.1:1"})
+    assert isinstance(sink, SearchSink)
+    (line,) = sink.describe(Batch([Record("t", None, kept)]))
+    assert json.loads(line)["delete"]["_id"] == refused.decode(errors="backslashreplace")
+    with pytest.raises(Bad, match="same document id"):
+        list(sink.describe(Batch([Record("t", None, refused)])))
