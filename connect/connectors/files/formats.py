@@ -3,6 +3,7 @@
 import csv
 import os
 import re
+from collections import deque
 from collections.abc import Callable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -17,10 +18,20 @@ from ottla.client.capture.number_types import exact_fraction
 from ...model import Bad, Headers, Record, Records
 from .cell_types import CellTypes
 from .finder import size_of
-from .layout import CsvLayout, Dialect, OpenQuote, csv_rows, find_layout, with_decimal_point
+from .layout import (
+    CsvLayout,
+    Dialect,
+    OpenQuote,
+    StrayQuoteRow,
+    continuation,
+    csv_rows,
+    find_layout,
+    with_decimal_point,
+)
 from .text import LINE_BYTES_MAX, UNDECODED, FileEncoding, TextLines, Unreadable, chunks, lines
 
 RECORDS_AT_ONCE = 500
+AHEAD_BYTES = 2048
 DOCUMENT_BYTES_MAX = 256 << 20
 INFERRED_BYTES = 32 << 20
 """The types of a table's columns are inferred from this much of it."""
@@ -184,14 +195,16 @@ class FileParser:
         self.guess = " and ".join(guesses)
         return text.end
 
-    def table(self, begin: int, dialect: Dialect, decimal_comma: list[str]) -> Iterator[ParsedRecords]:
+    def table(
+        self, begin: int, dialect: Dialect, decimal_comma: list[str], *, is_quiet: bool
+    ) -> Iterator[ParsedRecords]:
         is_begun = "columns" in self.state
         end = begin if is_begun else self._layout(dialect)
         if end is None:
             return
         layout = CsvLayout(self.state["separator"], self.state["columns"], self.state.get("is_spaced", False))
         self._check_columns(layout, decimal_comma)
-        read_rows = partial(self._rows, end, layout, dialect.trim, decimal_comma)
+        read_rows = partial(self._rows, end, layout, dialect.trim, decimal_comma, is_quiet=is_quiet)
         if dialect.infers_types and not is_begun:
             sample = takewhile(lambda parsed: parsed[1] <= INFERRED_BYTES, read_rows())
             self.state["types"] = self.cell_types.infer(self.name, (row for row, _ in sample if isinstance(row, dict)))
@@ -211,25 +224,52 @@ class FileParser:
                 raise NoColumn(f"it has no column {name}, which is the setting {setting}. Its columns are {columns}")
 
     def _rows(
-        self, end: int, layout: CsvLayout, trim: bool, decimal_comma: list[str]
+        self, end: int, layout: CsvLayout, trim: bool, decimal_comma: list[str], *, is_quiet: bool
     ) -> Iterator[tuple[dict[str, str] | Bad | None, int]]:
         """Yield each CSV row with its end position, starting at the byte ``end``. An empty line yields the row None."""
-        text = self._text(end)
+        text, cells = self._text(end), layout.columns
+        further = partial(self._continuation, layout, trim, is_quiet=is_quiet)
         while True:
             try:
                 for parsed in csv_rows(text, layout.separator, trim or layout.is_spaced):
+                    if type(parsed) is StrayQuoteRow and (count := further(text.end, cells)) != 0:
+                        break
                     cells, end = [cell.strip() for cell in parsed] if trim else parsed, text.end
                     is_row = any(cells) if trim else bool(cells)
                     yield self._row(layout, cells, decimal_comma) if is_row else None, end
-                return
+                else:
+                    return
+                reason = "a cell with a stray quote may continue in the next lines"
             except csv.Error as error:
                 if isinstance(error, OpenQuote) and not self.is_complete():  # the closing quote may still come
                     return
                 text = self._text(end)
-                if (line := next(text, None)) is None:
+                if next(text, None) is None:
                     return
-                end = text.end
-                yield self._bad(self.encoding.encode(line.rstrip()), f"the row cannot be read: {error}"), end
+                count, reason = further(text.end, cells, is_unreadable=True), str(error)
+            if count is None:
+                return
+            deque(islice(text, count), 0)
+            begin, end = max(end, self.encoding.start), text.end
+            row = self.encoding.decode(os.pread(self.file.fileno(), end - begin, begin))
+            yield self._bad(self.encoding.encode(row.rstrip()), f"the row cannot be read: {reason}"), end
+
+    def _continuation(
+        self,
+        layout: CsvLayout,
+        trim: bool,
+        begin: int,
+        above: list[str],
+        *,
+        is_quiet: bool,
+        is_unreadable: bool = False,
+    ) -> int | None:
+        """Return how many lines from the byte ``begin`` on belong to a damaged row, or None if more may be written."""
+        ahead = TextLines(self.file, self.encoding, begin, self.is_complete, AHEAD_BYTES)
+        widths = len(layout.columns), len(above)  # in some tables, all rows lack the last columns
+        is_trimmed = trim or layout.is_spaced
+        count, is_open = continuation(ahead, layout.separator, is_trimmed, widths, is_unreadable=is_unreadable)
+        return None if is_open and not (is_quiet and ahead.end == size_of(self.file)) else count
 
     def _row(self, layout: CsvLayout, cells: list[str], decimal_comma: list[str]) -> dict[str, str] | Bad:
         joined = layout.separator.join(cells)

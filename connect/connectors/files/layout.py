@@ -2,9 +2,10 @@
 
 import csv
 import re
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
-from itertools import chain, islice
+from copy import copy
+from itertools import chain, islice, tee
 from typing import NamedTuple
 
 from .text import Unreadable
@@ -12,6 +13,8 @@ from .text import Unreadable
 SEPARATORS = ",;\t|"
 SAMPLE_LINES = 200
 TITLE_ROWS_MAX = 10
+ROWS_AHEAD, QUOTED_LINES_AHEAD = 20, 200
+"""The search for the closing quote of a damaged cell ends after this many complete rows, or lines with a quote."""
 DECIMAL_COMMA = re.compile(r"[+-]?(\d+|[1-9]\d{0,2}([. \u00a0\u202f]\d{3})+)(,\d+)?([eE][+-]?\d+)?")
 NUMBER = re.compile(r"\s*[+-]?\d[\d.,:/T -]*\s*")
 """A number, a date or a time."""
@@ -203,6 +206,10 @@ class OpenQuote(csv.Error):
     """The input ends inside a quoted cell."""
 
 
+class StrayQuoteRow(list[str]):
+    """A row with text after the closing quote of a cell. That cell may continue in the next lines."""
+
+
 def csv_rows(lines: Iterable[str], separator: str, trim: bool = False) -> Iterator[list[str]]:
     """Yield the rows of a table. Raises OpenQuote, and csv.Error for a cell that is ambiguous or too long."""
     row: list[str] = []  # the lines of the current row
@@ -226,19 +233,65 @@ def csv_rows(lines: Iterable[str], separator: str, trim: bool = False) -> Iterat
             cells = next(csv.reader(chain(row.copy(), rest), delimiter=separator, skipinitialspace=trim))
         if cells[-1].endswith(END):
             raise OpenQuote("a quote has no end")
-        _restore_quotes(cells, "".join(row), separator, trim)
+        has_stray_quote = _restore_quotes(cells, "".join(row), separator, trim)
         row.clear()
-        yield cells
+        yield StrayQuoteRow(cells) if has_stray_quote else cells
 
 
-def _restore_quotes(cells: list[str], row: str, separator: str, trim: bool) -> None:
+def continuation(
+    lines: Iterator[str], separator: str, trim: bool, widths: Collection[int], *, is_unreadable: bool
+) -> tuple[int, bool]:
+    """Count the lines that may belong to the damaged row before them. Also returns whether more lines could add to it.
+
+    They reach to a closing quote without an opening one. A row that ``is_unreadable`` also has the lines up to the next
+    complete row, which is one whose number of cells is in ``widths``.
+    """
+    edge = re.escape(separator)
+    quoted = re.compile(rf'(?:^|(?<={edge})) *"(?:[^"]|"")*+"(?= *(?:{edge}|[\r\n]|$))')
+    closing = re.compile(rf'" *(?:{edge}|[\r\n]|$)')
+    count = seen = rows = quoted_lines = 0
+    is_closed = False
+    (rest,) = tee(lines, 1)
+    while rows < ROWS_AHEAD and quoted_lines < QUOTED_LINES_AHEAD:
+        length = _complete_row(copy(rest), separator, trim, widths)
+        if not (text := "".join(islice(rest, length or 1))):
+            return count, not is_closed
+        if length and is_closed:
+            break
+        seen += length or 1
+        quoted_lines += '"' in text
+        bare = quoted.sub("", text)
+        if closing.search(bare) and (not length or bare.count('"') % 2):
+            count, is_closed = seen, True
+        elif length:
+            rows += 1
+        elif is_unreadable and not (rows or is_closed):
+            count = seen
+    return count, False
+
+
+def _complete_row(lines: Iterator[str], separator: str, trim: bool, widths: Collection[int]) -> int:
+    """Return the number of lines of the next row if its number of cells is in ``widths``, and otherwise 0."""
+    first = next(lines, "")
+    reader = csv.reader(chain((first,), lines), delimiter=separator, skipinitialspace=trim, strict=True)
+    try:
+        cells = next(reader)
+    except csv.Error:
+        return int(first.count(separator) + 1 in widths)
+    return reader.line_num if cells and len(cells) in widths else 0
+
+
+def _restore_quotes(cells: list[str], row: str, separator: str, trim: bool) -> bool:
     """Put back the quotes of cells with text after the closing one, such as ``"5" screen``. ``row`` is their text.
 
-    Raises csv.Error if such quotes enclose a separator or a line end, since the end of the cell is unknown then.
+    Returns whether there are any. Raises csv.Error if they enclose a separator or a line end, since the end of the cell
+    is unknown then.
     """
     pattern = re.compile(rf'{" *" if trim else ""}("(?:[^"]|"")*+")?([^{re.escape(separator)}\r\n]*).?')
+    has_any = False
     for index, cell in zip(range(len(cells)), pattern.finditer(row), strict=False):
         if cell[1] and cell[2].strip():
             if not {separator, "\r", "\n"}.isdisjoint(cell[1]):
                 raise csv.Error("text follows a quoted separator or line end")
-            cells[index] = cell[1] + cell[2]
+            cells[index], has_any = cell[1] + cell[2], True
+    return has_any

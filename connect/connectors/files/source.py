@@ -409,7 +409,7 @@ class FileSource(TransientSource):
             if self.infer_types is None and not self._infers_types:
                 self.untyped_values_hint = UNTYPED_HINT
             dialect = Dialect(self.separator, self.header_line, self.columns, self.trim, self._infers_types)
-            yield from reader.table(begin, dialect, self.decimal_comma)
+            yield from reader.table(begin, dialect, self.decimal_comma, is_quiet=is_quiet)
         elif kind == "lines" and self.record_start:
             yield from reader.groups(begin, self._start, lambda: is_quiet)
         else:

@@ -76,11 +76,11 @@ def has_writer(file: BinaryIO) -> bool:
 
 
 def chunks(
-    file: BinaryIO, encoding: FileEncoding, begin: int, is_complete: Callable[[], bool]
+    file: BinaryIO, encoding: FileEncoding, begin: int, is_complete: Callable[[], bool], read_bytes: int = 0
 ) -> Iterator[tuple[int, bytes]]:
     """Yield ``(file offset, chunk)`` for chunks of whole lines from ``begin`` on. Raises TooLong.
 
-    A last line without a line end is included only if ``is_complete()`` is true.
+    A last line without a line end is included only if ``is_complete()`` is true. ``read_bytes`` shortens the first reads.
     """
     newline, width = encoding.newline, len(encoding.newline)
     begin = max(begin, encoding.start)
@@ -88,7 +88,8 @@ def chunks(
         begin = _after_hole(file)
     rest = b""
     while True:
-        data = os.pread(file.fileno(), CHUNK_BYTES, begin + len(rest))
+        data = os.pread(file.fileno(), read_bytes or CHUNK_BYTES, begin + len(rest))
+        read_bytes = min(2 * read_bytes, CHUNK_BYTES)
         if not data:
             break
         rest += data
@@ -145,8 +146,10 @@ def text_lines(text: str) -> list[str]:
 class TextLines:
     """An iterator over a file's lines as text. ``end`` is the byte offset after the last line that was returned."""
 
-    def __init__(self, file: BinaryIO, encoding: FileEncoding, begin: int, is_complete: Callable[[], bool]) -> None:
-        self._lines = self._read(chunks(file, encoding, begin, is_complete), encoding)
+    def __init__(
+        self, file: BinaryIO, encoding: FileEncoding, begin: int, is_complete: Callable[[], bool], read_bytes: int = 0
+    ) -> None:
+        self._lines = self._read(chunks(file, encoding, begin, is_complete, read_bytes), encoding)
         self.end = max(begin, encoding.start)
 
     def __iter__(self) -> "TextLines":

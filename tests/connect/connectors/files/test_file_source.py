@@ -23,7 +23,7 @@ import pytest
 
 from ottla.client import ConfigError
 from ottla.common.zstd import zstd
-from ottla.connect import Waiting
+from ottla.connect import Bad, Waiting
 from ottla.connect.connectors.files import source as source_module, text as text_module
 from ottla.connect.tasks.encoding import position_value, unit_key
 from ottla.connect.tasks.source import task as source_task
@@ -119,6 +119,7 @@ async def test_no_quote_hides_the_rows_behind_it(tmp_path: Path, monkeypatch: py
     rest = [rb'{"a":1,"b":"\"5\" screen"}', b'{"a":3,"b":"x"}']
     assert found == [rest[0], b"a.csv: the row cannot be read: a quote has no end", rest[1]]
     monkeypatch.setattr(text_module, "QUIET_S", 1_000.0)  # the rest of the quote may still come
+    (tmp_path / "a.csv").write_text('a,b\n1,"""5"" screen"\n2,"open\n3,x\n')
     assert [value for _, _, value in await read_source(source(tmp_path))] == rest[:1]
 
 
@@ -133,6 +134,41 @@ async def test_quotes_that_do_not_enclose_a_cell_are_kept(separator: str, tmp_pa
         b"a.tsv: the row cannot be read: text follows a quoted separator or line end",
         {"a": "z", '"b" c': '"9" disk'},
     ]
+
+
+@pytest.mark.parametrize(
+    "row",
+    [
+        '2,"first\nsay "hi" there\nlast",x',
+        '2,"first\n"hi", she, said\n\nlast","x\ny"',
+        '2,"a, 5" screen\nis, too, small\n",x',
+        '2,"a 5" screen\nlast",x',
+        '2,x,"say "hi"\none, two, three"',
+        '2,x,"a 5" screen\na 7"\nlast"',
+        '2,"never\nclosed',
+        '2,"' + "long\n" * 300_000 + '",x',
+    ],
+    ids=range(8),
+)
+async def test_all_lines_of_a_damaged_row_are_one_dead_letter(row: str, tmp_path: Path) -> None:
+    after = '3,y,z\n4,"two\nlines",z\n'
+    (tmp_path / "a.csv").write_text(f"a,b,c\n1,y,z\n{row}\n{after}")
+    reader = source(tmp_path, header_line=1, separator=",", infer_types=False)
+    reader.open()
+    (unit,) = reader.units()
+    items = [each for item in reader.read(unit, None) if isinstance(item, list) for each in item]
+    found = [each.record.value.decode() if isinstance(each, Bad) else each.value["a"] for each in items]
+    assert found == ["1", row, "3", "4"]
+
+
+async def test_a_row_with_a_stray_quote_waits_for_its_other_lines(tmp_path, monkeypatch):
+    path, new = tmp_path / "a.csv", Restarts(tmp_path)
+    monkeypatch.setattr(text_module, "QUIET_S", 1_000.0)
+    path.write_text('a,b\n1,x\n2,"a 5" screen\n')
+    assert len(await new()) == 1
+    path.write_text('a,b\n1,x\n2,"a 5" screen\nlast"\n')
+    (dead_letter,) = await new()
+    assert "stray quote" in dead_letter
 
 
 async def test_long_cells_are_read_and_endless_ones_are_dead_letters(tmp_path: Path) -> None:
