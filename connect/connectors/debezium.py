@@ -25,6 +25,8 @@ DECIMALS = "ottla.decimals"
 """The header with the source's ``decimals``, unless that is ``precise``."""
 UNAVAILABLE = "ottla.unavailable"
 """The header with a JSON list of the columns whose value is unavailable. A real value may look like the placeholder."""
+FREE_NUMBERS = "ottla.free-numbers"
+"""In an unwrapped event, the header with a JSON list of the key columns that have several notations of a number."""
 TRUNCATE_KEY = ENVELOPE_TRUNCATE_KEY.decode()
 """The key of the operation ``t``. Debezium's is null, which compacted topics refuse."""
 

@@ -32,6 +32,7 @@ from ottla.client.spi.records import filter_records
 from ..model import Bad, Batch, Columns, DestinationError, Headers, Record, blaming
 from .debezium import (
     DECIMALS,
+    FREE_NUMBERS,
     UNAVAILABLE,
     VERBATIM,
     ColumnEncoding,
@@ -207,6 +208,12 @@ class _ColumnReader:
         self._known[name] = None if encoding.is_array else VERBATIM.get(encoding.name), encoding
         return self._known[name]
 
+    def free_numbers(self, names: Iterable[str]) -> Headers:
+        """Return the header FREE_NUMBERS for these key columns, if they need one."""
+        kinds = {name: (self._known.get(name) or self._learn(name))[1] for name in names}
+        free = [name for name, kind in kinds.items() if kind.name in ("decimal", "float") and kind.size is None]
+        return ((FREE_NUMBERS, _encode(free)),) if free else ()
+
     def convert(self, row: dict[str, Any]) -> None:
         """Replace the values of a row by those of Ottla's format."""
         known = self._known
@@ -263,6 +270,8 @@ class _EventReader:
         names = tuple(fields)
         if names not in self._with_key:
             self._with_key[names] = (*(pair for pair in headers if pair[0] not in (KEY, NULLS)), (KEY, _encode(names)))
+            if self._table is None:  # postgres-source begins a generation instead
+                self._with_key[names] += keys.free_numbers(names)
         if event.op == "d":
             # With the types of the rows around it, a deletion does not end their run.
             around = self._rows if value is None else self._row_reader(outer)
@@ -306,6 +315,7 @@ class _EventReader:
         keys = self._keys
         if keys is None or keys.schema != schema:
             keys = self._keys = _column_reader(self._target, self._table, bytes(schema), None, "")
+            self._with_key = {}
         keys.convert(fields)
         return keys, fields
 

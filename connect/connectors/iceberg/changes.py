@@ -45,7 +45,7 @@ from ..tables.records import (
     runs_of,
     text_of,
 )
-from ..tables.state import Fact, Facts, advance_generations, current
+from ..tables.state import Fact, Facts, advance_generations, current, unordered_deletion
 from .migrations import by_declared_columns, digest, is_outdated, migrated
 from .schemas import conformed, keeps_files
 from .settings import IcebergSettings
@@ -272,6 +272,8 @@ class _UpsertConversion:
             copy = (table.source, table.schema, table.table, table.generation) if table.is_copy else None
             result.replaces_all, result.position = True, replace(result.position, copy=copy)
         self._check_one_table(facts)
+        if problem := unordered_deletion(facts, runs, 0):
+            raise RefillError(problem, hint=REFILL)
         result.position = replace(result.position, facts=list(facts.known.items()))
         kept = [rest for run in runs if (rest := current(facts, run))]
         result.skipped["superseded"] = _row_count(runs) - _row_count(kept)

@@ -25,13 +25,13 @@ from ottla.client.capture.table_headers import (
 
 from ...model import Columns, Headers
 from ...tasks.record_lists import is_uniform, map_runs, shared_prefix, taken
-from ..debezium import UNAVAILABLE, Decimals
+from ..debezium import FREE_NUMBERS, UNAVAILABLE, Decimals
 from ..envelopes import InvalidEvent, unwrap
 from .column_types import JSONS, NUMBERS, TIMESTAMP, TIMESTAMPTZ, parse_type
 
 RawRow = dict[str, msgspec.Raw]
 decode_row = msgspec.json.Decoder(RawRow).decode
-_HEADERS = frozenset((KEY, TABLE, NULLS, BLOBS, OBSOLETE, TRUNCATE, UNSET, UNAVAILABLE, TYPES, QUOTED))
+_HEADERS = frozenset((KEY, TABLE, NULLS, BLOBS, OBSOLETE, TRUNCATE, UNSET, UNAVAILABLE, TYPES, QUOTED, FREE_NUMBERS))
 
 
 class RecordShape(NamedTuple):
@@ -48,6 +48,7 @@ class RecordShape(NamedTuple):
     unavailable: tuple[str, ...] = ()  # the columns for which Debezium has sent a placeholder
     schema_types: tuple[tuple[str, str], ...] = ()  # types of PostgreSQL for the fields in ottla.types
     has_quoted_key: bool = False
+    free_numbers: tuple[str, ...] = ()
 
     def schema_type(self, name: str) -> str:
         """Return the PostgreSQL type for a field according to the record's schema, or "" if it is unknown."""
@@ -183,7 +184,7 @@ def _shape(headers: Headers) -> RecordShape:
         raise ValueError(f"the generation is {table.generation}")
     if table is not None and "\0" in "".join((table.source, table.schema, table.table, *table.columns, *key)):
         raise ValueError("a name has the character NUL")
-    unset, unavailable = (parse_names(by_name.get(name, b"[]")) for name in (UNSET, UNAVAILABLE))
+    unset, unavailable, free = (parse_names(by_name.get(name, b"[]")) for name in (UNSET, UNAVAILABLE, FREE_NUMBERS))
     types = tuple(_schema_types(by_name.get(TYPES, b"{}")))
     return RecordShape(
         key,
@@ -196,6 +197,7 @@ def _shape(headers: Headers) -> RecordShape:
         unavailable=unavailable,
         schema_types=types,
         has_quoted_key=QUOTED in by_name,
+        free_numbers=free,
     )
 
 

@@ -11,6 +11,10 @@ from .records import RecordError, RecordRun, named_key, row_at
 from .state import Fact, Facts
 
 ADD_COLUMNS = "or set add_columns = true."
+NEW_SNAPSHOT = (
+    "stop the sink, drop the table, run `ottla connect resolve NAME -t {} --to end`, let Debezium take a snapshot of "
+    "it, and start the sink."
+)
 
 
 class TableDefinition:
@@ -70,10 +74,7 @@ class TableDefinition:
             topic = run.records.topic
             hint = f"Change the primary key of {self.table.name}" + ("." if self._may_alter else f", {ADD_COLUMNS}")
             if run.shape.has_named_key and run.shape.table is None:
-                hint += (
-                    f" If its rows lack the new key's values: stop the sink, drop the table, run `ottla connect "
-                    f"resolve NAME -t {topic} --to end`, let Debezium take a snapshot of it, and start the sink."
-                )
+                hint += f" If its rows lack the new key's values: {NEW_SNAPSHOT.format(topic)}"
             problem = f"the key of {topic} has changed from {', '.join(before)} to {', '.join(names)}."
             raise TableError(problem, hint=hint)
         for old, new in renamed:

@@ -16,6 +16,7 @@ import hashlib
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
+from itertools import product
 
 import msgspec
 from msgspec.structs import replace
@@ -24,8 +25,9 @@ from ottla.client.spi.records import filter_records
 
 from ...checkpoints import Checkpoint, CheckpointUpdate
 from ...errors import CheckpointConflict
+from ..notations import Notation, notation_of
 from .destination import Database, KeyChange, TableError, TableName
-from .records import RecordRun
+from .records import RecordRun, named_key, text_of
 
 OFFSETS, PENDING = "ottla_connect_offsets", "ottla_connect_pending"
 OFFSETS_COLUMNS = "sink text, topic text, number int, next bigint NOT NULL, PRIMARY KEY (sink, topic, number)"
@@ -52,6 +54,7 @@ class Fact(IntEnum):
     STAGED = -9  # connector, setting: the number of their batches in ottla_connect_staged
     HAS_STAGED = -10  # topic, connector, setting: 1 if they have ever staged a batch
     EVENT_TYPE = -11  # topic, column: the CRC-32 of its type in the schema of the last event of Debezium
+    NOTATION = -12  # topic, partition, and a ``Notation`` of Debezium's keys in it: the id of the table
 
 
 def _listed(*parts: str) -> str:
@@ -119,6 +122,31 @@ def advance_generations(facts: Facts, runs: Sequence[RecordRun]) -> list[RecordR
             if header.truncated or known is not None:
                 replacing[origin] = run
     return list(replacing.values())
+
+
+def unordered_deletion(facts: Facts, runs: Sequence[RecordRun], table_id: int) -> str:
+    """Record the notations of Debezium's numeric keys. Returns why a deletion may remove a newer row, or "".
+
+    That is so if an equal key may have been in another partition. Notations of a dropped table's keys do not count.
+    """
+    deleted: set[tuple[str, ...]] = set()
+    for shape, records in (run for run in runs if run.shape.free_numbers):
+        found: set[tuple[Notation, bool]] = set()
+        for key, value in zip(map(named_key, records.keys), records.values, strict=True):
+            found.add((notation_of(text_of(key.get(name, b"")) for name in shape.free_numbers), value is None))
+        for notation, is_deletion in found:
+            about = records.topic, str(records.partition), *notation
+            facts.put(Fact.NOTATION, about, table_id)
+            if is_deletion:
+                deleted.add(about)
+    known = [about for about, value in facts.all(Fact.NOTATION).items() if value == table_id] if deleted else []
+    for (topic, partition, digits, padding), other in product(sorted(deleted), known):
+        if (topic, digits) == (other[0], other[2]) and partition != other[1] and padding != other[3]:
+            return (
+                f"the keys of {topic} have several notations, such as 1.0 and 1.00, so a deletion may be older than "
+                "the row of an equal key in another partition. Declare the key's scale in the source."
+            )
+    return ""
 
 
 def current(facts: Facts, run: RecordRun) -> RecordRun | None:

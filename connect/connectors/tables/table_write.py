@@ -16,14 +16,15 @@ import msgspec
 
 from ...model import DestinationError, blaming
 from .access import TableAccess
+from .column_types import affinity
 from .destination import DestinationTable, KeyChange, TableError, TableName
 from .records import RecordError, RecordRun, is_envelope, unwrapped
 from .routes import first_topic, input_topics
 from .row_writer import RowWriter
-from .schema import TableDefinition, declared_type, definition, note_inferred, null_columns
+from .schema import NEW_SNAPSHOT, TableDefinition, declared_type, definition, note_inferred, null_columns
 from .sink import PLACEHOLDER
 from .staging import STAGED, STAGED_COLUMNS, AwaitedCopy, ReadRecords, StagedBatches
-from .state import Fact, Facts, PendingChanges, advance_generations, current
+from .state import Fact, Facts, PendingChanges, advance_generations, current, unordered_deletion
 
 
 class NeedsLockError(Exception):
@@ -84,6 +85,7 @@ class TableWrite:
         self._row_writer = rows = RowWriter(self._access, self.name, self._schema, facts, self._exclusively)
         rows.left = await pending.load()
         runs = await self._current(runs)
+        self._check_notations(runs, table)
         for _, same_key in groupby(runs, lambda run: run.shape.key):
             await rows.write([self._with_known_key(run) for run in same_key], is_new=self._is_new)
         if not runs:
@@ -93,6 +95,14 @@ class TableWrite:
             self._exclusively()
         await pending.store(self.left)
         await self._store_facts()
+
+    def _check_notations(self, runs: Sequence[RecordRun], table: DestinationTable) -> None:
+        """Raise TableError if a deletion may remove a newer row. Text columns keep the notations of a key apart."""
+        for run in runs:
+            columns = (column for name in run.shape.free_numbers if (column := table.column(name)))
+            has_numbers = any(affinity(column.type) != "TEXT" for column in columns)
+            if has_numbers and (problem := unordered_deletion(self._facts, [run], table.id)):
+                raise TableError(problem, hint=f"Then {NEW_SNAPSHOT.format(run.records.topic)}")
 
     async def _stage(self, runs: list[RecordRun], table: DestinationTable) -> bool:
         """Stage the records if they belong to or follow a snapshot that replaces the table's rows. True if staged."""

@@ -1,5 +1,6 @@
 """The sinks that keep rows by their keys apply Debezium's events. tests/connect/debezium uses the real Debezium."""
 
+from base64 import b64encode
 from datetime import date, timedelta
 from decimal import Decimal
 
@@ -241,3 +242,24 @@ async def test_a_new_key_column_is_a_rename_only_if_the_old_one_is_gone(lite, op
         await lite.write(record(keyed(op, new=7)[0], keyed(op, id=1, new=7)[1]), **EVENTS)
     await lite.write(*records(keyed("c", id=2), keyed(op, new=2)), **EVENTS)
     assert await lite.rows("new") == [(1,), (2,)][: 1 + (op == "u")]
+
+
+def scaled(op, digits, scale):
+    value = {"scale": scale, "value": b64encode(digits.to_bytes(2)).decode()}
+    return keyed(op, {"type": "struct", "name": "io.debezium.data.VariableScaleDecimal"}, id=value)
+
+
+@pytest.mark.parametrize("sink", ["pg", "lake"])
+async def test_a_deletion_stops_if_an_equal_key_may_be_in_another_partition(sink, pg, lake):
+    async def write_to(partition, *events):
+        if sink == "pg":
+            await pg.write(*records(*events, partition=partition), **EVENTS)
+        else:
+            batch = Batch(lake.record(value, key, partition=partition) for key, value in events)
+            await lake.sink(format="debezium").write(batch)
+
+    await write_to(1, scaled("c", 100, 2), scaled("c", 225, 2))
+    await write_to(0, scaled("c", 300, 2), scaled("d", 300, 2), scaled("c", 35, 1), scaled("d", 35, 1))
+    with pytest.raises((ConfigError, DestinationError), match="several notations"):
+        await write_to(0, scaled("c", 10, 1), scaled("d", 10, 1))
+    assert len(await pg.rows() if sink == "pg" else lake.ids()) == 2

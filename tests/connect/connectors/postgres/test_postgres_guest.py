@@ -4,6 +4,7 @@ import asyncio
 import os
 import signal
 import subprocess
+from contextlib import AsyncExitStack
 
 import pytest
 
@@ -617,6 +618,29 @@ async def test_a_key_that_changes_only_its_notation_begins_a_generation(kind, ol
         await database.execute(f"UPDATE things SET id = '{new}', note = 'late'")
         await source.until(lambda: [row[2] for row in source.table()] == ["late", "late"] and source.task.is_idle)
     assert sum(header(record.headers, TRUNCATE) is not None for record in source.offset_store.records) == is_equal
+
+
+@pytest.mark.parametrize(("new", "restarts"), [("1.00", False), ("1.00", True), ("2.00", False), ("1.0", True)])
+@limited
+async def test_a_deleted_key_that_returns_in_another_notation_begins_a_generation(new, restarts, url, database):
+    await database.execute("CREATE TABLE things (id numeric PRIMARY KEY, note text)")
+    await database.execute("INSERT INTO things VALUES (1.0, 'early')")
+    source, expected = Reading(url), new == "1.00"
+
+    def truncates():
+        return sum(header(record.headers, TRUNCATE) is not None for record in source.offset_store.records)
+
+    async with AsyncExitStack() as running:
+        await running.enter_async_context(source)
+        await source.until(lambda: len(source.table()) == 1 and source.task.is_idle)
+        await database.execute("DELETE FROM things")
+        await source.until(lambda: not source.table() and source.task.is_idle)
+        if restarts:
+            await running.aclose()
+            await running.enter_async_context(source)
+        await database.execute(f"INSERT INTO things VALUES ({new}, 'late')")
+        await source.until(lambda: len(source.table()) == 1 and source.task.is_idle and truncates() >= expected)
+    assert truncates() == expected
 
 
 @limited
