@@ -2,10 +2,11 @@
 
 import zlib
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
-from itertools import takewhile
+from itertools import pairwise, takewhile
 from typing import NamedTuple
 
 from ..debezium import is_column_for
+from .access import TableAccess
 from .destination import Column, Database, DestinationTable, TableError, TableName
 from .records import RecordError, RecordRun, named_key, row_at
 from .state import Fact, Facts
@@ -21,9 +22,9 @@ class TableDefinition:
     """Alters one destination table within a transaction. ``altering`` gets a log line before each change."""
 
     def __init__(
-        self, database: Database, table: DestinationTable, *, may_alter: bool, altering: Callable[[str], None]
+        self, access: TableAccess, table: DestinationTable, *, may_alter: bool, altering: Callable[[str], None]
     ) -> None:
-        self._database, self._may_alter, self._altering = database, may_alter, altering
+        self._database, self._warn, self._may_alter, self._altering = access.database, access.warn, may_alter, altering
         self._followed: object = None  # the last topic and types that ``follow_event_types`` has seen
         self.table = table
 
@@ -46,9 +47,9 @@ class TableDefinition:
             and {column.name for name in before if (column := self.table.column(name))} == set(self.table.primary_key)
             and bool(before)
         )
-        may_rekey = is_rekeyed and self._may_alter and (is_new or not self._renamed(run, before))
+        may_rekey = is_rekeyed and self._may_alter and (is_new or not self._renamed(run, facts))
         if is_rekeyed and not (may_rekey and await self._database.is_empty(self.table)):
-            await self._rename_key(run, before)
+            await self._rename_key(run, facts)
             is_rekeyed = False
         if self._may_alter:
             await self.follow_types(run)
@@ -58,28 +59,48 @@ class TableDefinition:
             await self._reload()
         if shape.key:
             facts.put_key(topic, shape.key)
+        self._note_key_places(run, facts)
 
-    def _renamed(self, run: RecordRun, before: Sequence[str]) -> list[tuple[str, str]]:
+    def _note_key_places(self, run: RecordRun, facts: Facts) -> None:
+        """Remember which columns follow Debezium's key columns. Warns if one may be new, although its name is not."""
+        topic, columns = run.records.topic, _event_columns(run)
+        for name, following in pairwise([*columns, ""]):
+            if name in run.shape.key:
+                if _has_moved(facts, topic, name, columns[: columns.index(name)]):
+                    self._warn_of_replacement(topic, name, "has moved in the source")
+                facts.put(Fact.NEXT_COLUMN, (topic, name), _crc(following))
+
+    def _warn_of_replacement(self, topic: str, name: str, change: str) -> None:
+        self._warn(
+            f"{self.table.name}.{name} {change}. If the source has instead dropped it and added a column with other "
+            f"values, the stored rows have wrong keys. In that case, {NEW_SNAPSHOT.format(topic)}"
+        )
+
+    def _renamed(self, run: RecordRun, facts: Facts) -> list[tuple[str, str]]:
         """Return the old and new names of key columns if renames alone explain the new key, and otherwise []."""
+        before = facts.key(run.records.topic)
         renamed = [(old, new) for old, new in zip(before, run.shape.key, strict=False) if old != new]
         first_row = named_key(next(filter(None, run.records.values), None))
         present = {*run.shape.types, *dict(run.shape.schema_types), *first_row}
         is_renamed = all(old not in present and self.table.column(new) is None for old, new in renamed)
+        is_renamed &= not any(_is_replaced(run, facts, old, new) for old, new in renamed)
         return renamed if is_renamed and len(before) == len(run.shape.key) else []
 
-    async def _rename_key(self, run: RecordRun, before: Sequence[str]) -> None:
+    async def _rename_key(self, run: RecordRun, facts: Facts) -> None:
         """Rename the key columns as the source did. Raises TableError if the key change cannot be applied that way."""
-        names, renamed = run.shape.key, self._renamed(run, before)
+        topic, is_debezium = run.records.topic, run.shape.has_named_key and run.shape.table is None
+        before, names, renamed = facts.key(topic), run.shape.key, self._renamed(run, facts)
         if not self._may_alter or not renamed:
-            topic = run.records.topic
             hint = f"Change the primary key of {self.table.name}" + ("." if self._may_alter else f", {ADD_COLUMNS}")
-            if run.shape.has_named_key and run.shape.table is None:
+            if is_debezium:
                 hint += f" If its rows lack the new key's values: {NEW_SNAPSHOT.format(topic)}"
             problem = f"the key of {topic} has changed from {', '.join(before)} to {', '.join(names)}."
             raise TableError(problem, hint=hint)
         for old, new in renamed:
             self._altering(f"renames {self.table.name}.{old} to {new}")
             await self._database.rename_column(self.table, old, new)
+            if is_debezium:
+                self._warn_of_replacement(topic, old, f"is taken as renamed to {new}")
         await self._reload()
 
     async def follow_types(self, run: RecordRun) -> None:
@@ -102,7 +123,7 @@ class TableDefinition:
             return
         self._followed = topic, types
         for name, sent in types:
-            before, now = facts.get(Fact.EVENT_TYPE, topic, name), zlib.crc32(sent.encode())
+            before, now = facts.get(Fact.EVENT_TYPE, topic, name), _crc(sent)
             facts.put(Fact.EVENT_TYPE, (topic, name), now)
             column = self.table.column(name)
             if before in (None, now) or column is None or column.is_generated or is_column_for(column.type, sent):
@@ -154,6 +175,31 @@ class TableDefinition:
         self._altering(f"drops NOT NULL from {self.table.name}.{name}")
         await self._database.allow_null(self.table, name)
         await self._reload()
+
+
+def _crc(text: str) -> int:
+    return zlib.crc32(text.encode())
+
+
+def _event_columns(run: RecordRun) -> list[str]:
+    """Return the columns of an event of Debezium itself in the source's order, or [] for other records."""
+    if not run.shape.has_named_key or run.shape.table is not None:
+        return []
+    return [*dict(run.shape.schema_types)] or [*named_key(next(filter(None, run.records.values), None))]
+
+
+def _is_replaced(run: RecordRun, facts: Facts, old: str, new: str) -> bool:
+    """Whether Debezium's key column ``new`` is not ``old`` renamed: it has another type, or a later place."""
+    topic, columns = run.records.topic, _event_columns(run)
+    if new not in columns:
+        return False
+    kind = dict(run.shape.schema_types).get(new)
+    has_other_type = kind is not None and facts.get(Fact.EVENT_TYPE, topic, old) not in (None, _crc(kind))
+    return has_other_type or _has_moved(facts, topic, old, columns[: columns.index(new)])
+
+
+def _has_moved(facts: Facts, topic: str, name: str, preceding: Iterable[str]) -> bool:
+    return facts.get(Fact.NEXT_COLUMN, topic, name) in map(_crc, preceding)
 
 
 def declared_type(database: Database, run: RecordRun, name: str) -> str:

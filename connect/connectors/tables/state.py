@@ -55,6 +55,7 @@ class Fact(IntEnum):
     HAS_STAGED = -10  # topic, connector, setting: 1 if they have ever staged a batch
     EVENT_TYPE = -11  # topic, column: the CRC-32 of its type in the schema of the last event of Debezium
     NOTATION = -12  # topic, partition, and a ``Notation`` of Debezium's keys in it: the id of the table
+    NEXT_COLUMN = -13  # topic, key column: the CRC-32 of the name of the column after it in Debezium's rows
 
 
 def _listed(*parts: str) -> str:

@@ -77,7 +77,7 @@ class TableWrite:
             await self._store_facts()
             return
         self._schema = TableDefinition(
-            self._database, table, may_alter=self._sink.add_columns, altering=self._exclusively
+            self._access, table, may_alter=self._sink.add_columns, altering=self._exclusively
         )
         pending = PendingChanges(self._database, facts)
         if facts.get(Fact.PENDING):
@@ -157,7 +157,7 @@ class TableWrite:
             facts.put_key(run.records.topic, run.shape.key)
             await facts.store(self._database)
         elif self._sink.add_columns and facts.key(run.records.topic) == run.shape.key:
-            await TableDefinition(self._database, table, may_alter=True, altering=self._exclusively).follow_types(run)
+            await TableDefinition(self._access, table, may_alter=True, altering=self._exclusively).follow_types(run)
 
     async def _store_facts(self) -> None:
         if self._facts.changed:

@@ -263,3 +263,28 @@ async def test_a_deletion_stops_if_an_equal_key_may_be_in_another_partition(sink
     with pytest.raises((ConfigError, DestinationError), match="several notations"):
         await write_to(0, scaled("c", 10, 1), scaled("d", 10, 1))
     assert len(await pg.rows() if sink == "pg" else lake.ids()) == 2
+
+
+@pytest.mark.parametrize("op", ["u", "d"])
+@pytest.mark.parametrize(
+    ("columns", "is_renamed"),
+    [({"new": INTEGER, "v": INTEGER}, True), ({"v": INTEGER, "new": INTEGER}, False), ({"new": TEXT}, False)],
+)
+async def test_a_replaced_key_column_is_not_taken_for_a_renamed_one(lite, caplog, op, columns, is_renamed):
+    await lite.write(*records(event("c", 1, 5)), **EVENTS)
+    row = {name: 7 if kind == INTEGER else "x" for name, kind in columns.items()}
+    key = {"schema": struct(new=columns["new"]), "payload": {"new": row["new"]}}
+    changed = record(key, keyed(op, **row)[1] | {"schema": struct(after=struct(**columns))})
+    if is_renamed:
+        await lite.write(changed, **EVENTS)
+        assert "things.id is taken as renamed to new" in caplog.text
+    else:
+        with pytest.raises(DestinationError, match=r"(?s)has changed from id to new.*take a snapshot"):
+            await lite.write(changed, **EVENTS)
+
+
+async def test_a_key_column_that_may_be_replaced_under_its_name_is_reported_once(lite, caplog):
+    await lite.write(*records(event("c", 1, 5)), **EVENTS)
+    for number in (2, 3):
+        await lite.write(record(event("c", number)[0], keyed("c", v=5, id=number)[1]), **EVENTS)
+    assert caplog.text.count("things.id has moved in the source") == 1
