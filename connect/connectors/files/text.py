@@ -80,7 +80,8 @@ def chunks(
 ) -> Iterator[tuple[int, bytes]]:
     """Yield ``(file offset, chunk)`` for chunks of whole lines from ``begin`` on. Raises TooLong.
 
-    A last line without a line end is included only if ``is_complete()`` is true. ``read_bytes`` shortens the first reads.
+    A last line without a line end is included only if ``is_complete()`` is true. ``read_bytes`` is the size of the
+    first read, for a caller that needs only a few lines.
     """
     newline, width = encoding.newline, len(encoding.newline)
     begin = max(begin, encoding.start)
