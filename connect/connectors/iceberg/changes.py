@@ -52,6 +52,8 @@ from .settings import IcebergSettings
 from .state import REFILL, ColumnState, RefillError, TablePosition
 
 REST = "_rest"
+WRITER = "_ottla_record"
+"""The column with ``PARTITION:TIMESTAMP`` of a row's last record, in tables whose rows may be in several partitions."""
 APPEND = 'Set mode = "append".'
 MISTAKEN_KEY_RECORDS = 10
 """If a table's first batch has at least this many records, and all lack a key field, the settings are at fault."""
@@ -84,6 +86,7 @@ class TopicRows:
     effects: list[RowEffect] = field(default_factory=list)
     record_keys: list[bytes | None] = field(default_factory=list)
     is_captured: bool = False  # whether a source has partitioned the records by the table's key
+    has_partitions: bool = False  # whether the topic may have several
     rounded: dict[str, str] = field(default_factory=dict)  # for a rounded column, the variant with its exact values
     replaces_all: bool = False
     may_rewrite: bool = True  # whether a column may get a type that needs a rewrite of the table
@@ -319,6 +322,22 @@ class _UpsertConversion:
         result.is_captured = any(run.shape.key for run in runs)
         for name in state.key or ():
             self._complete_key(name)
+        if WRITER in state.names or (result.has_partitions and not self._is_partitioned_by_key(upserts)):
+            writers = pa.array(map("{}:{}".format, result.partitions, result.times_ms), pa.string())
+            result.rows = result.rows.append_column(WRITER, writers)
+
+    def _is_partitioned_by_key(self, upserts: Sequence[_ConvertedRun]) -> bool:
+        """Whether each record has the key of its row, so that all records for one row are in one partition."""
+        result, columns = self._result, self._result.state.key_columns
+        if result.is_captured or result.bad or not (upserts and columns):
+            return True
+        keys, rows = result.record_keys, result.rows.select([column.name for column in columns])
+        is_plain = len(columns) == 1 and columns[0].type.kind in ("string", "int32", "int64")
+        if is_plain and rows[0].cast(pa.string()).cast(pa.binary()).to_pylist() == keys:  # a fast path
+            return True
+        values: list[bytes | None] = [self._key_row(RecordShape(), key) for key in keys]
+        records = Columns(self._topic, 0, result.offsets, result.times_ms, keys, values, [()] * len(keys))
+        return bool(conformed(pa.table(self._convert_columns(columns, records).rows), rows.schema).equals(rows))
 
     def _complete_key(self, name: str) -> None:
         """Fill a key column's nulls from the field's columns for other types. Rows still without a key are bad."""

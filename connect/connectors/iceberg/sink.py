@@ -21,6 +21,7 @@ from bisect import bisect_left
 from collections import Counter, defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
+from functools import partial
 from uuid import UUID
 
 import msgspec
@@ -109,12 +110,14 @@ class IcebergWriter(TypedSink):
         self._committing = asyncio.Lock()
         self._checked: dict[UUID, int] = {}  # the next sequence number of each table that passed ``check_is_newest``
         self._copying: set[str] = set()  # the topics whose tables had a branch with a new copy
+        self._client: Client | None = None
         self._captured: CopyEnds | None = None
         self._idle_tables: IdleTables | None = None
         self._watching: asyncio.Task[None] | None = None
 
     def attach(self, client: Client) -> None:
         super().attach(client)
+        self._client = client
         registry = TableRegistry(client, f"{self.connector_name} adds and drops columns only at a table's next record")
         self._captured = CopyEnds(client, self.connector_name)
         self._idle_tables = IdleTables(registry, self.follow_definition)
@@ -301,11 +304,13 @@ class IcebergWriter(TypedSink):
         return ""
 
     async def _convert(self, table: Table | None, position: TablePosition, partitions: list[Columns]) -> TopicRows:
-        converted = TopicRows(stored_columns(table), position, may_rewrite=_may_rewrite(table))
+        known = None if self._client is None else self._client.cluster.known_topic(position.topic)
+        begun = partial(TopicRows, position=position, has_partitions=known is None or len(known.partitions) > 1)
+        converted = begun(stored_columns(table), may_rewrite=_may_rewrite(table))
         await convert_topic(self._settings, self.registry, converted, partitions)
         terms = self._settings.partition_by
         if table is None and (state := await call(implied_time_columns, terms, self.registry, converted, partitions)):
-            converted = await convert_topic(self._settings, self.registry, TopicRows(state, position), partitions)
+            converted = await convert_topic(self._settings, self.registry, begun(state), partitions)
         if table is not None and CREATED not in table.properties:
             required = {field.name for field in table.schema().fields if field.required}
             for name, stored in converted.state.names.items():

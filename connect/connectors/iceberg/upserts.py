@@ -18,7 +18,7 @@ from pyiceberg.manifest import ManifestEntry
 from ottla.client import ConfigError
 from ottla.client.spi.tables import json_text, parse_json
 
-from .changes import REST, RowEffect, TopicRows
+from .changes import REST, WRITER, RowEffect, TopicRows
 from .data_files import DataFiles
 from .schemas import SchemaPlan, conformed
 
@@ -195,6 +195,7 @@ class Upsert:
         matches = pc.index_in(_identities(keys, self._key), self._identities).to_pylist() if self._keeps_any else ()
         kept = set[str]().union(*{self._effects[index].keeps for index in matches})
         kept |= {column.name for column in files.plan.state.outgoing.values()}
+        kept |= {WRITER} & files.plan.sources.keys()
         if not kept:
             return keys
         return files.rows_at(
@@ -226,11 +227,22 @@ class Upsert:
         matched = dict(pairs)
         if not self._keyless.isdisjoint(matched):  # the stored row may be from a later record of another partition
             raise _unordered(self._batch, self._key)
+        if WRITER in plan.sources:
+            self._check_order(stored, matched)
         updates = {new: old for new, old in matched.items() if not (self._effects[new].deletes or new in self._applied)}
         self._applied.update(updates)
         rows, before = self._rows.take(_indexes([*updates])), stored.take(_indexes([*updates.values()]))
         rows = _with_kept_values(rows, before, [self._effects[index].keeps for index in updates], plan)
         return pa.concat_tables([stored.filter(matches.is_null()), rows])
+
+    def _check_order(self, stored: pa.Table, matched: Mapping[int, int]) -> None:
+        """Raise ConfigError if a stored row is from a record of another partition that is not older than its change."""
+        olds = stored[WRITER].take(_indexes([*matched.values()])).to_pylist()
+        for old, new in zip(olds, self._rows[WRITER].take(_indexes([*matched])).to_pylist(), strict=True):
+            if old is not None:
+                (old_partition, old_ms), (partition, time_ms) = old.split(":"), new.split(":")
+                if old_partition != partition and int(old_ms) >= int(time_ms):
+                    raise _unordered(self._batch, self._key)
 
 
 def _with_kept_values(rows: pa.Table, before: pa.Table, keeps: Sequence[frozenset[str]], plan: SchemaPlan) -> pa.Table:

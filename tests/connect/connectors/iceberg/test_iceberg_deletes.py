@@ -116,6 +116,25 @@ async def test_records_for_one_row_in_two_partitions_are_refused(lake, keys):
         await sink.write(Batch(lake.record({"id": 1}, key, partition=number) for number, key in enumerate(keys)))
 
 
+@pytest.mark.parametrize("mode", ["merge-on-read", "copy-on-write"])
+async def test_an_older_record_of_another_partition_replaces_no_row_in_a_later_batch(lake, mode):
+    older = lake.record({"id": 1, "v": 0}, "event 1")
+    await lake.sink(keys=["id"]).write(lake.batch(*({"id": n, "v": 1} for n in range(100)), key="event 2", partition=1))
+    lake.set_properties({"write.merge.mode": mode})
+    await lake.sink(keys=["id"]).write(lake.batch({"id": 2, "v": 2}, key="event 3", partition=2))
+    with pytest.raises(ConfigError, match="not partitioned by id"):
+        await lake.sink(keys=["id"]).write(Batch([older]))
+    assert lake.rows("id", "v")[:3] == [(0, 1), (1, 1), (2, 2)]
+
+
+@pytest.mark.parametrize(
+    ("names", "key"), [(["id"], 1), (["id"], {"id": 1}), (["v"], b"a"), (["id", "v"], [1, "a"]), (["v"], "other")]
+)
+async def test_only_records_without_the_keys_of_their_rows_add_a_column(lake, names, key):
+    await lake.sink(keys=names).write(lake.batch({"id": 1, "v": "a"}, key=key))
+    assert ("_ottla_record" in lake.table().schema().column_names) == (key == "other")
+
+
 async def test_records_without_keys_may_add_rows_from_any_partition_but_change_none(lake):
     sink = await filled(lake)
     await sink.write(lake.batch({"id": 100, "v": 1}, partition=1))
