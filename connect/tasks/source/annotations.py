@@ -30,6 +30,7 @@ class Output(msgspec.Struct, frozen=True, omit_defaults=True):
     tables: frozenset[str] = frozenset()  # the topics, before transforms, of the captured tables in it
     former_ids: tuple[str, ...] = ()  # of topics from which it has inherited all of the source's records
     routing: int = 0  # the ``routing_checksum`` with which it was last written
+    lead: int = 0  # how many more times than the offsets topic it had been copied
 
 
 class UnitOrigin(msgspec.Struct, frozen=True, omit_defaults=True):

@@ -22,6 +22,7 @@ class Change(Enum):
     LOST_RECORDS = auto()
     GROWN = auto()
     OLDER_POSITION = auto()
+    COPIED_REPEATEDLY = auto()
     OTHER_ORIGIN = auto()
     DOUBTFUL_ORIGIN = auto()
 
@@ -58,6 +59,7 @@ RULES = (
     Rule(Change.GROWN, "snapshot", None, Action.RECOPY),
     Rule(Change.GROWN, None, None, Action.WARN),
     Rule(Change.OLDER_POSITION, None, None, Action.WARN),
+    Rule(Change.COPIED_REPEATEDLY, None, None, Action.WARN),
     Rule(Change.OTHER_ORIGIN, None, None, Action.REREAD),
     Rule(Change.DOUBTFUL_ORIGIN, None, None, Action.WARN),
 )
@@ -84,6 +86,11 @@ class TopicState(NamedTuple):
     def replaced(self) -> tuple[tuple[int, int], ...]:
         return () if self.origin is None else self.origin.replaced
 
+    @property
+    def copies(self) -> int:
+        """How often the topic has been restored, undeleted or mirrored."""
+        return 0 if self.origin is None else self.origin.generation
+
 
 def topic_change(output: Output, setting: str, topic: TopicState, offsets: TopicState) -> Change:
     """Compare what a source has written with the present states of that topic and of its offsets topic."""
@@ -99,7 +106,15 @@ def topic_change(output: Output, setting: str, topic: TopicState, offsets: Topic
         return Change.LOST_RECORDS
     if output.tables and topic.partitions != len(output.ends):
         return Change.GROWN
-    return Change.OLDER_POSITION if _is_ahead(output, topic, offsets) else Change.NONE
+    if _is_ahead(output, topic, offsets):
+        return Change.OLDER_POSITION
+    # The numbers of copies also agree if the topic was recreated, or restored again from the same backup.
+    is_unproven = is_copied_together and not is_same and _origin_id(topic) not in (output.topic_id, *output.former_ids)
+    return Change.COPIED_REPEATEDLY if is_unproven else Change.NONE
+
+
+def _origin_id(topic: TopicState) -> str:
+    return "" if topic.origin is None else topic.origin.topic_id
 
 
 def _differs_from_cut(output: Output, topic: TopicState, offsets: TopicState) -> bool:
@@ -107,9 +122,10 @@ def _differs_from_cut(output: Output, topic: TopicState, offsets: TopicState) ->
     origin = topic.origin
     if origin is None or offsets.origin is None:
         return False
-    # An origin names only the last copy. After several, the end offsets still tell, since every copy keeps them.
+    # An origin names only the last copy. After several, the end offsets and the numbers of copies still tell.
     is_shorter = any(origin.end(number) < end for number, end in enumerate(output.ends))
-    return is_shorter or (origin.topic_id != output.topic_id and offsets.origin.topic_id == output.offsets_id)
+    is_copied_alone = offsets.origin.topic_id == output.offsets_id or topic.copies - offsets.copies != output.lead
+    return is_shorter or (origin.topic_id != output.topic_id and is_copied_alone)
 
 
 def _is_ahead(output: Output, topic: TopicState, offsets: TopicState) -> bool:

@@ -159,6 +159,7 @@ class OutputTopics:
             ends=(*ends, *[0] * state.partitions)[: state.partitions],
             replaced=state.replaced,
             offsets_id=self._offsets.topic_id,
+            lead=state.copies - self._offsets.copies,
             former_ids=() if lost else former[-FORMER_IDS_MAX:],
         )
         if new != output:
@@ -176,6 +177,8 @@ class OutputTopics:
             Change.GROWN: f"{topic} has {state.partitions} partitions now, so a row's older versions may be in another "
             "partition than its newest",
             Change.OLDER_POSITION: f"its positions are older than {topic}, so records there may be repeated",
+            Change.COPIED_REPEATEDLY: f"the cluster was copied more than once since its last start, so {topic} lacks "
+            "records if it had been recreated or restored without the positions before",
         }[change]
 
     def _warn(self, cause: str, *, has_gap: bool = True) -> None:
@@ -192,7 +195,14 @@ class OutputTopics:
 
     def _new(self, state: TopicState, ends: tuple[int, ...], units: frozenset[str] | None) -> Output:
         return Output(
-            state.topic_id, ends, state.replaced, self._offsets.topic_id, self._setting, units, routing=self._routing
+            state.topic_id,
+            ends,
+            state.replaced,
+            self._offsets.topic_id,
+            self._setting,
+            units,
+            routing=self._routing,
+            lead=state.copies - self._offsets.copies,
         )
 
     # --- positions without annotations --------------------------------------------------------------------------------

@@ -66,6 +66,11 @@ class Story(Source):
     def positions_restored(self):
         self.store.replace_topic(self.store.offsets, 0)
 
+    def copied_twice(self):
+        for name in ("t", self.store.offsets):
+            origin = TopicOrigin("c", "first copy", (2,), generation=2, time_ms=7)
+            self.topics[name] = TopicState(f"second copy of {name}", 1, origin)
+
     def other_origin(self):
         self.identity = "second"
 
@@ -86,6 +91,7 @@ ROWS = [
     (Story.grown, "snapshot", "copies"),
     (Story.grown, "reread", "warns"),
     (Story.positions_restored, "reread", "warns"),
+    (Story.copied_twice, "reread", "warns"),
     (Story.other_origin, "reread", "rereads"),
     (Story.other_records, "reread", "warns"),
 ]
@@ -137,6 +143,13 @@ LATER_COPY = TopicOrigin("c", "b", (10, 5), time_ms=7)
         (replace(WRITTEN, ends=(5, 9)), TopicState("a", 2, FAILBACK), OFFSETS, False),
         (replace(WRITTEN, replaced=FAILBACK.replaced), TopicState("a", 2, FAILBACK), OFFSETS, False),
         (WRITTEN, TopicState("x", 2, LATER_COPY), TopicState("p", 1, LATER_COPY), False),
+        (WRITTEN, TopicState("x", 2, replace(LATER_COPY, generation=2)), TopicState("p", 1, LATER_COPY), True),
+        (
+            replace(WRITTEN, lead=1),
+            TopicState("x", 2, replace(LATER_COPY, generation=2)),
+            TopicState("p", 1, LATER_COPY),
+            False,
+        ),
         (replace(WRITTEN, ends=(11, 0)), TopicState("x", 2, LATER_COPY), TopicState("p", 1, LATER_COPY), True),
         (WRITTEN, TopicState("x", 2, LATER_COPY), TopicState("o", 1, LATER_COPY), True),
         (WRITTEN, TopicState("x", 2, LATER_COPY), TopicState("p", 1, replace(LATER_COPY, time_ms=8)), True),
@@ -144,7 +157,8 @@ LATER_COPY = TopicOrigin("c", "b", (10, 5), time_ms=7)
     ],
 )
 def test_histories(output, topic, offsets, is_lost):
-    assert topic_change(output, "", topic, offsets) is (Change.LOST_RECORDS if is_lost else Change.NONE)
+    kept = Change.NONE if topic.topic_id == output.topic_id else Change.COPIED_REPEATEDLY
+    assert topic_change(output, "", topic, offsets) is (Change.LOST_RECORDS if is_lost else kept)
 
 
 @pytest.mark.parametrize(
