@@ -12,7 +12,7 @@ from ottla.common.connect_topics import worker_groups as worker_groups
 from .secrets import shown_settings
 from .tasks.dead_letters import dead_letter_topic as dead_letter_topic
 from .tasks.offsets_topic import shared_positions as shared_positions
-from .tasks.source.offset_store import position_text, positions_if_any
+from .tasks.source.offset_store import position_text, positions_if_any, store_move as store_move
 from .workers.configs import ConfigRecords, Configs, TargetState, removed, restarted, targeted
 from .workers.groups import group_of
 from .workers.overview import (

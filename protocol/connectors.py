@@ -29,12 +29,14 @@ class ConnectAccess(Message, tag="connect_access_response"):
 class ReadPositionsRequest(Message, tag="read_positions"):
     """Read a connector's positions in ``connect-offsets``, sorted by key, beginning after the key ``after``.
 
-    With ``waits``, the node first waits for the end of the transactions that are open in the topic.
+    With ``waits``, the node first waits for the end of the transactions that are open in the topic. With
+    ``notes_move``, it reads nothing, and notes in that topic that the connector has its own, if that is true.
     """
 
     connector: Name
     waits: bool = True
     after: bytes = b""
+    notes_move: bool = False
 
 
 class StoredPositions(Message, tag="stored_positions"):

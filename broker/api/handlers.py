@@ -156,9 +156,11 @@ def to_registry(call: Call) -> Awaitable[Response]:
 
 async def to_connect_topics(call: Call) -> Response:
     """Read or write one of Connect's shared topics."""
-    if isinstance(call.request, ReadPositionsRequest) and not await call.api.metadata.exists_now(OFFSETS_TOPIC):
-        return StoredPositions((), has_more=False)  # by the quorum, since this node may lag
-    return await call.api.connect_records(call.request)
+    if isinstance(request := call.request, ReadPositionsRequest):
+        needed = own_offsets_topic(request.connector) if request.notes_move else OFFSETS_TOPIC
+        if not await call.api.metadata.exists_now(needed):  # by the quorum, since this node may lag
+            return StoredPositions((), has_more=False)
+    return await call.api.connect_records(request)
 
 
 async def on_fast_path(call: Call) -> Response:

@@ -51,6 +51,9 @@ async def handle(client: Client, request: ConnectRecordsRequest) -> ConnectRespo
 
 
 async def _read_positions(client: Client, request: ReadPositionsRequest) -> StoredPositions:
+    if request.notes_move:
+        await management.store_move(client, request.connector)
+        return StoredPositions((), has_more=False)
     stored = await management.shared_positions(client, request.connector, waits=request.waits)
     page, size = list[tuple[bytes, bytes]](), 0
     for key in sorted(key for key in stored if key > request.after):

@@ -66,6 +66,11 @@ async def positions_through_node(cluster: Cluster, connector: str, *, waits: boo
             return found
 
 
+async def note_own_offsets(cluster: Cluster, connector: str) -> None:
+    """Have a node note in ``connect-offsets`` that a connector has its own offsets topic. Raises OttlaError."""
+    await ask(cluster, ReadPositionsRequest(connector, waits=False, notes_move=True), StoredPositions)
+
+
 async def descriptions_through_node(
     cluster: Cluster, topic_id: str = "", start: int = 0, *, as_writer: bool = False
 ) -> AsyncIterator[StoredDescriptions]:

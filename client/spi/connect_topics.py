@@ -6,6 +6,7 @@ from ..administration.connect_topics import (
     audit_connector,
     connect_access,
     descriptions_through_node,
+    note_own_offsets,
     positions_through_node,
     store_through_node,
 )
@@ -16,6 +17,7 @@ __all__ = [
     "audit_connector",
     "connect_access",
     "descriptions_through_node",
+    "note_own_offsets",
     "positions_through_node",
     "store_through_node",
 ]

@@ -7,25 +7,30 @@ them from the shared topic, and writes them to the connector's topic, followed b
 
 Invariants:
 
-* Once the connector's topic exists, nothing is written to the shared one for this connector, whoever runs it. A user
-  without a permission on the connector's topic is refused.
+* Once the connector's topic exists, no position is written to the shared one for this connector, whoever runs it. A
+  user without a permission on the connector's topic is refused.
 * The positions in the shared topic apply until the connector's topic has MOVED, and are never read afterwards.
+* The shared topic has an entry that says so. If the connector's topic is deleted, that entry stops the connector.
 * Positions that cannot be read are an error, and never count as absent.
 """
 
 import asyncio
+import logging
 import re
 from collections.abc import Callable
+from contextlib import suppress
 from typing import Any
 
 import msgspec
 
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, Producer, Transaction
 from ottla.client.capture.captured_tables import current_topic_id
-from ottla.client.spi.connect_topics import ConnectAccess, connect_access, positions_through_node
+from ottla.client.spi.connect_topics import ConnectAccess, connect_access, note_own_offsets, positions_through_node
 from ottla.common.connect_topics import OFFSETS_TOPIC, own_offsets_topic
 
-from .encoding import position_of
+from .encoding import position_of, unit_key
+
+log = logging.getLogger("ottla.connect")
 
 MOVED = b'["",{"moved":true}]'
 """The key of the record that marks the move as complete. It has Kafka Connect's format, with an empty connector name.
@@ -64,18 +69,36 @@ async def topic_to_write(client: Client, name: str, topic: str = OFFSETS_TOPIC) 
     return topic if is_shared else own_offsets_topic(name)
 
 
+def move_key(name: str) -> bytes:
+    """Return the key of the entry in the shared topic which says that a connector has moved to its own."""
+    return unit_key(name, {"ottla": "moved", "of": ""})
+
+
+async def note_move(client: Client, name: str) -> None:
+    """Have a node write the entry ``move_key``. Each start does, since earlier releases have moved without it."""
+    try:
+        await note_own_offsets(client.cluster, name)
+    except OttlaError as error:
+        log.warning("%s would not notice a deletion of %s: %s", name, own_offsets_topic(name), error)
+
+
 async def check_not_deleted(client: Client, name: str) -> None:
-    """Raise ConfigError if a connector's own offsets topic is in the trash, and outdated positions would apply."""
+    """Raise ConfigError if a connector has moved to its own offsets topic, and that no longer exists."""
+    if not (await _access(client, name)).has_own_offsets:
+        with suppress(NotAuthorized):  # the next step names all missing permissions
+            if move_key(name) in await positions_through_node(client.cluster, name, waits=False):
+                raise deleted_topic(name)
+
+
+def deleted_topic(name: str) -> ConfigError:
+    """Return the error for a connector whose own offsets topic was deleted."""
     topic = own_offsets_topic(name)
-    if (await _access(client, name)).has_own_offsets:
-        return
-    is_deleted = any(item.reason == "deleted" for item in await client.admin.list_trash(topic))
-    if is_deleted and await positions_through_node(client.cluster, name, waits=False):
-        raise ConfigError(
-            f"{topic} was deleted, and the positions of {name} in {OFFSETS_TOPIC} are outdated.",
-            hint=f"To continue where it was: ottla topic undelete {topic}\n"
-            f"To return to those positions, and repeat the records after them: ottla topic purge {topic}",
-        )
+    return ConfigError(
+        f"{topic} was deleted, with the positions of {name}, so records would be repeated.",
+        hint=f"To continue where it was: ottla topic undelete {topic}\n"
+        f"To return to its earlier positions in {OFFSETS_TOPIC}, or without any to begin anew: "
+        f"ottla topic create {topic} -p 1 -c cleanup.policy=compact",
+    )
 
 
 async def move_positions(
@@ -87,6 +110,7 @@ async def move_positions(
     if copies.pop(MOVED, None) is not None:
         return copies
     shared = await positions_through_node(client.cluster, name, waits=True)
+    shared.pop(move_key(name), None)
     if shared:
         await writer.send_columns(topic, shared.values(), shared.keys(), partition=0)
     await writer.send(topic, b"{}", MOVED, partition=0)

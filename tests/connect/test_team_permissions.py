@@ -104,6 +104,16 @@ async def test_a_deleted_offsets_topic_does_not_bring_back_the_shared_positions(
         await admin.admin.undelete_topic(f"connect-offsets.{name}")
     await append_and_copy(shared, "tax", name, file, "four")
     assert await shared.values(name) == [b"one", b"two", b"three", b"four"]
+    async with shared.client() as admin:
+        await admin.admin.delete_topic(f"connect-offsets.{name}")
+        await admin.admin.purge_trash(f"connect-offsets.{name}")
+        for user in ("admin", "tax"):
+            async with shared.client(user) as client:
+                with pytest.raises(ConfigError, match="was deleted, with the positions"):
+                    await ClusterOffsetStore(client, name).positions()
+    async with shared.client("tax") as client:
+        await client.admin.create_topic(f"connect-offsets.{name}", 1, config={"cleanup.policy": "compact"})
+        assert [each["byte"] for each in (await ClusterOffsetStore(client, name).positions()).values()] == [4]
 
 
 async def test_a_move_takes_all_positions_once_and_only_the_connectors_own(

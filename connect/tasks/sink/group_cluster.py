@@ -14,7 +14,7 @@ from ottla.client.spi.records import TopicPartitionKey
 from ...checkpoints import Checkpoint
 from ...model import Bad, Record
 from ..encoding import unit_key
-from ..offsets_topic import move_positions, read_sink_entries
+from ..offsets_topic import move_positions, note_move, read_sink_entries
 from ..sites import TaskSite
 from ..source.offset_store import prepare_offsets
 from .decision import Commit, Log, history_of
@@ -101,6 +101,7 @@ class GroupCluster:
             async with self._client.producer() as producer:
                 if topic != self._offsets:
                     await move_positions(self._client, self._name, producer)
+                    await note_move(self._client, self._name)
                 keys = [unit_key(self._name, {"topic": it.topic, "partition": it.partition}) for it in checkpoints]
                 await producer.send_columns(topic, [str(each).encode() for each in checkpoints], keys)
 

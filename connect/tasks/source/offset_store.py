@@ -42,6 +42,7 @@ from ottla.client import (
     TopicNotFound,
     Transaction,
 )
+from ottla.client.capture.captured_tables import current_topic_id
 from ottla.client.spi.dead_letters import raise_dead_letter_limit
 from ottla.client.spi.outbox import due_ms_of, warn_of_delay
 from ottla.client.spi.records import header_list, header_size, partition_for_key, smallest_batch_bytes, timestamp_error
@@ -57,8 +58,11 @@ from ..offsets_topic import (
     MOVED,
     Copies,
     check_not_deleted,
+    deleted_topic,
+    move_key,
     move_positions,
     newest,
+    note_move,
     positions_in,
     read_copies,
     read_positions as read_positions,
@@ -355,8 +359,12 @@ class ClusterOffsetStore:
             dead_letters = connector_topic(self._name)
             if (limit := await raise_dead_letter_limit(self._client, dead_letters)) is not None:
                 self.limits[dead_letters] = limit
-        if not is_own:
+        if is_own:
+            await note_move(client, name)
+        else:
             await scan_copies(client, name, self.offsets, loaded.add)
+            if newest(loaded.copies_of(move_key(name))):
+                raise deleted_topic(name)
         if has_left(name, loaded.copies_of(unit_key(name, LEFT))):
             raise await moved_away(client, name, self.group, self.group_offsets)
         if not loaded.has_records:  # not even a tombstone, which a reset leaves
@@ -424,13 +432,21 @@ async def create_compacted(client: Client, topic: str, partitions: int, *, valid
             ) from None
 
 
-async def prepare_offsets(client: Client, name: str, group_offsets: str) -> str:
+async def prepare_offsets(client: Client, name: str, group_offsets: str, *, resets: bool = False) -> str:
     """Create the topic to which a connector's positions are written, unless it exists, and return its name."""
     topic = await topic_to_write(client, name, group_offsets)
-    if topic != group_offsets:
+    if topic != group_offsets and not resets:
         await check_not_deleted(client, name)
     await create_compacted(client, topic, OFFSETS_PARTITIONS if topic == group_offsets else 1)
     return topic
+
+
+async def store_move(client: Client, name: str) -> None:
+    """Write the entry ``move_key`` to the shared topic. A node does this for users who may not write it."""
+    if not await current_topic_id(client.cluster, OFFSETS):
+        await create_compacted(client, OFFSETS, OFFSETS_PARTITIONS)
+    async with client.producer(linger_ms=0) as producer:
+        await producer.send(OFFSETS, b'{"position":null}', move_key(name))
 
 
 async def positions_if_any(client: Client, name: str, topic: str, *, waits: bool = True) -> list[tuple[Any, Any]]:
@@ -456,7 +472,7 @@ async def begin_anew(client: Client, name: str, group: str, topic: str) -> None:
 
     This writes a tombstone, so that ``check_first_start`` no longer takes the source for a new one.
     """
-    await prepare_offsets(client, name, topic)
+    await prepare_offsets(client, name, topic, resets=True)
     await change_positions(client, name, {unit_key(name, ANEW): None, unit_key(name, LEFT): None}, group, topic)
 
 
@@ -535,7 +551,7 @@ async def write_positions(
     """
     copies: Copies = {}
     if await topic_to_write(client, name, topic) != topic:
-        topic = await prepare_offsets(client, name, topic)
+        topic = await prepare_offsets(client, name, topic, resets=positions is None)
         copies = await move_positions(client, name, transaction)
     elif positions is None:
         copies = await read_copies(client, name, topic)
