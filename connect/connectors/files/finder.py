@@ -406,6 +406,10 @@ class FileFinder:
         """Return the name that a file had before its rotation, or its own if it matches the patterns."""
         return path if path in self._matched else self._generations.get(path) or unrotated(self._beside_log(path))
 
+    def has_log(self, path: str) -> bool:
+        """Whether a file has the name of a rotation of one that was read."""
+        return any(self._named(_origins(self._beside_log(path))))
+
     def _beside_log(self, path: str) -> str:
         """Return the path that a rotation in an olddir would have without one. Other paths are unchanged."""
         directory = os.path.dirname(path)

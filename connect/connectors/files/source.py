@@ -110,6 +110,7 @@ class FileSource(TransientSource):
         self._changed: dict[str, Version] = {}  # the files of the last scan that are not finished
         self._scan_due_s = 0.0
         self._is_new = True  # no position was stored before this start
+        self._zstd_after_ns = 0  # when a release that did not read zstd last stored a position
         self._stored_types: StoredPosition | None = None
         self._displaced: deque[StoredPosition] = deque()  # not stored yet; see ``_keep_displaced``
         self._count: int | None = None  # of the units
@@ -152,6 +153,7 @@ class FileSource(TransientSource):
             return False
         if self.infer_types is None and not position.get("infers_types"):
             self._infers_types = False
+        self._zstd_after_ns = max(self._zstd_after_ns, position.get("zstd_after", position.get("time", 0)))
         self._cell_types.remember(position.get("types", {}))
         if "file" in position:
             self._finder.restore(position)
@@ -294,6 +296,7 @@ class FileSource(TransientSource):
             "file": unit,
             "directory": directory_identity(os.path.dirname(path)),
             "infers_types": self._infers_types,
+            "zstd_after": self._zstd_after_ns,
             **self._finder.olddir(origin),
         }
 
@@ -316,6 +319,11 @@ class FileSource(TransientSource):
             return None
         start = self._finder.inherited(unit, path, file, is_packed=is_packed)
         if start is None:
+            if path.endswith(".zst") and stat.st_mtime_ns <= self._zstd_after_ns and self._finder.has_log(path):
+                raise Unreadable(
+                    "an earlier release, which left zstd out, may have sent its lines before the rotation. Move it "
+                    "away, or touch it to have it read"
+                )
             if self._age_s(stat) < text.QUIET_S and self._finder.is_rewritten(path, file):
                 return None
             if lost := self._finder.lost(path):

@@ -726,3 +726,19 @@ async def test_a_restart_after_a_commit_under_backpressure_repeats_nothing(name,
 async def test_an_undecodable_line_of_json_is_the_only_dead_letter(tmp_path):
     (tmp_path / "a.jsonl").write_bytes(b'1\n\n"\x81"\n \n2\n')
     assert [topic for topic, _, _ in await read_source(source(tmp_path, encoding="cp1252"))] == ["t", "dead", "t"]
+
+
+async def test_rotations_in_zstd_that_an_earlier_release_left_are_not_sent_again(tmp_path, caplog):
+    log, packed, new = tmp_path / "a.log", tmp_path / "a.log.2.zst", Restarts(tmp_path)
+    log.write_text("two\n")
+    assert await new() == ["two"]
+    stored = new.offset_store.stored
+    stored |= {key: value.replace(b'"zstd_after":0,', b"") for key, value in stored.items()}
+    packed.write_bytes(zstd.compress(b"one\n"))
+    age(packed, 1000)
+    for line in ("three", "four"):
+        append(log, f"{line}\n".encode())
+        assert await new() == [line]
+    assert "a.log.2.zst is not read: an earlier release" in caplog.text
+    age(packed, -1)
+    assert await new() == ["one"]
