@@ -135,6 +135,14 @@ async def test_only_records_without_the_keys_of_their_rows_add_a_column(lake, na
     assert ("_ottla_record" in lake.table().schema().column_names) == (key == "other")
 
 
+async def test_rows_whose_partition_is_unknown_are_reported(lake, caplog):
+    steps = ({"id": 1}, 1, False), ({"id": 2}, "event 1", True), ({"id": 3}, "event 2", False), (None, 1, True)
+    for value, key, warns in steps:
+        caplog.clear()
+        await lake.sink(keys=["id"]).write(lake.batch(value, key=key))
+        assert ("would not be noticed" in caplog.text) == warns
+
+
 async def test_records_without_keys_may_add_rows_from_any_partition_but_change_none(lake):
     sink = await filled(lake)
     await sink.write(lake.batch({"id": 100, "v": 1}, partition=1))
