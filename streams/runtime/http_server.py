@@ -3,7 +3,7 @@
 import errno
 import logging
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
-from contextlib import AsyncExitStack, aclosing, asynccontextmanager, contextmanager
+from contextlib import AsyncExitStack, asynccontextmanager, contextmanager
 from functools import partial
 from typing import Protocol
 
@@ -234,7 +234,9 @@ async def http_port(
     runner = web.AppRunner(application, access_log=None, shutdown_timeout=LAST_REQUESTS_S, handler_cancellation=True)
     async with AsyncExitStack() as opened:
         await opened.enter_async_context(serving(runner, tls))  # for the runner and the certificate, not its port
-        listener = listener or await opened.enter_async_context(aclosing(Listener()))
+        if listener is None:
+            listener = Listener()
+            opened.push_async_callback(listener.aclose)
         assert runner.server is not None
         with listener.passing_to(runner.server, tls):
             yield await listener.open(address, or_any=or_any)

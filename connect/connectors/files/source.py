@@ -153,7 +153,7 @@ class FileSource(TransientSource):
             return False
         if self.infer_types is None and not position.get("infers_types"):
             self._infers_types = False
-        self._zstd_after_ns = max(self._zstd_after_ns, position.get("zstd_after", position.get("time", 0)))
+        self._zstd_after_ns = max(self._zstd_after_ns, position.get("zstd_after", position.get("time")) or 0)
         self._cell_types.remember(position.get("types", {}))
         if "file" in position:
             self._finder.restore(position)

@@ -199,7 +199,7 @@ def _is_replaced(run: RecordRun, facts: Facts, old: str, new: str) -> bool:
 
 
 def _has_moved(facts: Facts, topic: str, name: str, preceding: Iterable[str]) -> bool:
-    return facts.get(Fact.NEXT_COLUMN, topic, name) in map(_crc, preceding)
+    return facts.get(Fact.NEXT_COLUMN, topic, name) in set(map(_crc, preceding))
 
 
 def declared_type(database: Database, run: RecordRun, name: str) -> str:
