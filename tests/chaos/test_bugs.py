@@ -31,6 +31,13 @@ def test_every_bug_has_a_seed_search_and_a_catch_or_a_reason() -> None:
     assert {name for name, seed_search in SEARCHES.items() if not seed_search.is_caught} == set(WHY_NOT)
 
 
+def test_every_bug_can_be_planted() -> None:
+    """A renamed method would otherwise be noticed only by the nightly run."""
+    for bug in BUGS.values():
+        with bug.plant():  # raises AttributeError if its target is gone
+            pass
+
+
 def test_the_tests_that_catch_bugs_exist() -> None:
     root = Path(__file__).parents[2]
     directed = {bug: seed_search.test for bug, seed_search in SEARCHES.items() if seed_search.test}

@@ -149,7 +149,7 @@ GROUPS = {
         "Kafka CoordinatorRuntime",
     ),
     "deposed_coordinator_tells": Bug(
-        put(GroupsApi, "_still_coordinator", _takes_itself_for_the_coordinator),
+        put(GroupsApi, "confirm_coordinator", _takes_itself_for_the_coordinator),
         "Before it returns offsets, a coordinator asks the quorum whether it still is the coordinator",
         "decision 0012",
     ),
