@@ -46,6 +46,7 @@ BOUNDED = {
     "the end of a step of the history": "Combined.*",
     "the history's kinds and tiers": "HistoryStore._by_tier",
     "the refill of an event's token bucket": "Timeline._allowances _Allowance",
+    "the functions that coverage has seen": "CodeInfo",
     "the sink's files, which stay": "FileSink.* TopicPartition",
 }
 """What may grow in so short a run, by the limit that ends its growth."""
