@@ -232,7 +232,7 @@ class FileParser:
         while True:
             try:
                 for parsed in csv_rows(text, layout.separator, trim or layout.is_spaced):
-                    if type(parsed) is StrayQuoteRow and (count := further(text.end, cells)) != 0:
+                    if type(parsed) is StrayQuoteRow and (count := further(text.end, cells, parsed)) != 0:
                         break
                     cells, end = [cell.strip() for cell in parsed] if trim else parsed, text.end
                     is_row = any(cells) if trim else bool(cells)
@@ -246,7 +246,7 @@ class FileParser:
                 text = self._text(end)
                 if next(text, None) is None:
                     return
-                count, reason = further(text.end, cells, is_unreadable=True), str(error)
+                count, reason = further(text.end, cells, None), str(error)
             if count is None:
                 return
             deque(islice(text, count), 0)
@@ -260,15 +260,15 @@ class FileParser:
         trim: bool,
         begin: int,
         above: list[str],
+        damaged: StrayQuoteRow | None,
         *,
         is_quiet: bool,
-        is_unreadable: bool = False,
     ) -> int | None:
         """Return how many lines from the byte ``begin`` on belong to a damaged row, or None if more may be written."""
         ahead = TextLines(self.file, self.encoding, begin, self.is_complete, AHEAD_BYTES)
         widths = len(layout.columns), len(above)  # in some tables, all rows lack the last columns
         is_trimmed = trim or layout.is_spaced
-        count, is_open = continuation(ahead, layout.separator, is_trimmed, widths, is_unreadable=is_unreadable)
+        count, is_open = continuation(ahead, layout.separator, is_trimmed, widths, damaged)
         return None if is_open and not (is_quiet and ahead.end == size_of(self.file)) else count
 
     def _row(self, layout: CsvLayout, cells: list[str], decimal_comma: list[str]) -> dict[str, str] | Bad:

@@ -209,6 +209,10 @@ class OpenQuote(csv.Error):
 class StrayQuoteRow(list[str]):
     """A row with text after the closing quote of a cell. That cell may continue in the next lines."""
 
+    def __init__(self, cells: Iterable[str], quotes: int) -> None:
+        super().__init__(cells)
+        self.has_paired_quotes = quotes % 2 == 0
+
 
 def csv_rows(lines: Iterable[str], separator: str, trim: bool = False) -> Iterator[list[str]]:
     """Yield the rows of a table. Raises OpenQuote, and csv.Error for a cell that is ambiguous or too long."""
@@ -233,18 +237,19 @@ def csv_rows(lines: Iterable[str], separator: str, trim: bool = False) -> Iterat
             cells = next(csv.reader(chain(row.copy(), rest), delimiter=separator, skipinitialspace=trim))
         if cells[-1].endswith(END):
             raise OpenQuote("a quote has no end")
-        has_stray_quote = _restore_quotes(cells, "".join(row), separator, trim)
+        text = "".join(row)
         row.clear()
-        yield StrayQuoteRow(cells) if has_stray_quote else cells
+        yield StrayQuoteRow(cells, text.count('"')) if _restore_quotes(cells, text, separator, trim) else cells
 
 
 def continuation(
-    lines: Iterator[str], separator: str, trim: bool, widths: Collection[int], *, is_unreadable: bool
+    lines: Iterator[str], separator: str, trim: bool, widths: Collection[int], damaged: StrayQuoteRow | None
 ) -> tuple[int, bool]:
     """Count the lines that may belong to the damaged row before them. Also returns whether more lines could add to it.
 
-    They reach to a closing quote without an opening one. A row that ``is_unreadable`` also has the lines up to the next
-    complete row, which is one whose number of cells is in ``widths``.
+    They reach to a closing quote without an opening one. An unreadable row (None) also has the lines up to the next
+    complete row, which is one whose number of cells is in ``widths``. A complete row with paired quotes has none if
+    another complete row follows, since a later quote is then rather an inch mark.
     """
     edge = re.escape(separator)
     quoted = re.compile(rf'(?:^|(?<={edge})) *"(?:[^"]|"")*+"(?= *(?:{edge}|[\r\n]|$))')
@@ -252,6 +257,9 @@ def continuation(
     count = seen = rows = quoted_lines = 0
     is_closed = False
     (rest,) = tee(lines, 1)
+    is_whole = damaged is not None and damaged.has_paired_quotes and len(damaged) in widths
+    if is_whole and _complete_row(copy(rest), separator, trim, widths):
+        return 0, False
     while rows < ROWS_AHEAD and quoted_lines < QUOTED_LINES_AHEAD:
         length = _complete_row(copy(rest), separator, trim, widths)
         if not (text := "".join(islice(rest, length or 1))):
@@ -265,7 +273,7 @@ def continuation(
             count, is_closed = seen, True
         elif length:
             rows += 1
-        elif is_unreadable and not (rows or is_closed):
+        elif damaged is None and not (rows or is_closed):
             count = seen
     return count, False
 

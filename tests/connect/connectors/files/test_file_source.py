@@ -161,6 +161,12 @@ async def test_all_lines_of_a_damaged_row_are_one_dead_letter(row: str, tmp_path
     assert found == ["1", row, "3", "4"]
 
 
+async def test_a_later_inch_mark_does_not_close_the_quotes_of_a_complete_row(tmp_path: Path) -> None:
+    names = ['"Pro" kettle', 'monitor 24"', '"Pro" kettle', "kettle", 'monitor 27"', "kettle"]
+    (tmp_path / "a.csv").write_text("id,name,price\n" + "".join(f"{n},{name},5\n" for n, name in enumerate(names)))
+    assert [json.loads(value)["name"] for _, _, value in await read_source(source(tmp_path))] == names
+
+
 async def test_a_row_with_a_stray_quote_waits_for_its_other_lines(tmp_path, monkeypatch):
     path, new = tmp_path / "a.csv", Restarts(tmp_path)
     monkeypatch.setattr(text_module, "QUIET_S", 1_000.0)
