@@ -281,7 +281,7 @@ class SinkGroupInputs(SinkInputs):
                 raise TopicsChanged from error
             raise
         self._cluster.at.check()  # a successor's records need its checkpoints
-        await self._grown.check({columns.topic for columns in batch.columns if any(columns.keys)})
+        await self._grown.check(batch.columns)
         return self.held.without_paused(batch)
 
     async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:

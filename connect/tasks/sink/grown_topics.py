@@ -3,15 +3,19 @@
 Such a key has older records in one partition, and newer ones in another. So one task claims the topic (see
 ``assignor``), and merges it by timestamp (see ``timestamp_merge``). ``Commit.ordered`` then gets the new partition
 count. The metadata does not say whether a topic has grown before the sink began, so a sample of its keys must.
+
+Producers with different partitioners also put a key into two partitions. That has no end, so it is only reported.
 """
 
 import logging
 import zlib
-from collections.abc import Collection, Mapping
+from collections import defaultdict
+from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 
 from ottla.client import Client, GroupConsumer, OttlaError, murmur2
 
+from ...model import Columns
 from .positions import InputTopic, SinkPositions
 from .task import TopicsChanged
 from .timestamp_merge import UNPLACED, TimestampMerge
@@ -21,6 +25,43 @@ log = logging.getLogger("ottla.connect")
 HASHES = (lambda key: murmur2(key) & 0x7FFFFFFF, zlib.crc32)
 """The default partitioners: that of Ottla and Java, and that of librdkafka."""
 SAMPLE, SAMPLED_PARTITIONS = 1_000, 8
+STRIDE = 16
+"""One of so many keys is compared with the partitioners."""
+EVIDENCE, MINORITY = 32, 4
+"""So many different keys must fit only one partitioner, and so many only the other."""
+
+
+class MixedPartitioners:
+    """Warns once for a topic whose keys were placed by both default partitioners, and by no other one."""
+
+    def __init__(self, sink_name: str) -> None:
+        self._sink_name = sink_name
+        self._fitting: defaultdict[tuple[str, int], tuple[set[int], set[int]]] = defaultdict(lambda: (set(), set()))
+        self._decided: set[tuple[str, int]] = set()
+
+    def note(self, columns: Columns, count: int) -> None:
+        """Sample the keys of one partition of a topic that has ``count`` partitions."""
+        if count == 1 or (topic := (columns.topic, count)) in self._decided:
+            return
+        fitting = self._fitting[topic]
+        for key in columns.keys[::STRIDE]:
+            if not key or key in UNPLACED:
+                continue
+            fits = [keys for it, keys in zip(HASHES, fitting, strict=True) if it(key) % count == columns.partition]
+            if not fits:  # another partitioner, whose keys fit each of these by chance
+                self._decided.add(topic)
+                return
+            if len(fits) == 1 and len(fits[0]) < EVIDENCE:
+                fits[0].add(hash(key))
+        if max(map(len, fitting)) == EVIDENCE and min(map(len, fitting)) >= MINORITY:
+            self._decided.add(topic)
+            log.warning(
+                "%s: some keys of %s were placed by murmur2, as in Ottla and Java, and others by CRC-32, as in "
+                "librdkafka. Partitions have no common order, so a row that both kinds of producer write may keep an "
+                "older value. Set partitioner=murmur2_random in librdkafka, and send such rows again.",
+                self._sink_name,
+                columns.topic,
+            )
 
 
 class GrownTopics:
@@ -38,6 +79,7 @@ class GrownTopics:
         self._client, self._consumer, self._positions, self._merge = client, consumer, positions, merge
         self._counts: dict[str, int] = {}  # of partitions, at each topic's last assignment
         self._unfinished: set[str] = set()  # until the end of their merge is committed
+        self._mixed = MixedPartitioners(sink_name)
 
     def claimed(self) -> set[str]:
         """Return the topics of which this task needs all partitions."""
@@ -102,13 +144,16 @@ class GrownTopics:
         known = filter(None, map(self._client.cluster.known_topic, self._counts))
         return any(len(topic.partitions) > self._counts[topic.name] for topic in known)
 
-    async def check(self, topics: Collection[str]) -> None:
+    async def check(self, fetched: Iterable[Columns]) -> None:
         """Raise TopicsChanged if fetched records may be from after a growth, which producers often notice first."""
-        if topics := self._counts.keys() & topics:
+        if keyed := [columns for columns in fetched if columns.topic in self._counts and any(columns.keys)]:
             with suppress(OttlaError):  # which the commit reports, if it lasts
-                await self._client.cluster.refresh(topics)
+                await self._client.cluster.refresh({columns.topic for columns in keyed})
             if self.has_grown():
                 raise TopicsChanged
+        for columns in keyed:
+            if columns.topic not in self._unfinished:  # whose older keys were placed among fewer partitions
+                self._mixed.note(columns, self._counts[columns.topic])
 
     async def finish(self, running: Collection[tuple[str, int]]) -> None:
         """Commit which topics are merged. All records that the merge has returned must be written."""

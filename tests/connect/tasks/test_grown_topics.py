@@ -1,6 +1,7 @@
 """A sink that is behind in a grown topic writes the records of each key in their order."""
 
 import asyncio
+import zlib
 from functools import partial
 
 import pytest
@@ -69,6 +70,27 @@ async def test_a_new_sink_notices_a_growth_behind_one_busy_key(client, name):
     await put(client, name, 6)
     await drain(client, of(name, sink))
     assert {tuple(versions[-6:]) for versions in sink.versions.values()} == {(1, 2, 3, 4, 5, 6)}
+
+
+class Ignoring(Sink):
+    async def write(self, batch):
+        pass
+
+
+@pytest.mark.parametrize(
+    ("first", "second", "warnings"),
+    [(murmur2, zlib.crc32, 1), (murmur2, murmur2, 0), (zlib.crc32, zlib.crc32, 0), (int, int, 0)],
+)
+@limited
+async def test_a_sink_warns_of_producers_with_different_partitioners(client, name, caplog, first, second, warnings):
+    await client.admin.create_topic(name, partitions=4)
+    await drain(client, of(name, Ignoring()))
+    async with client.producer() as producer:
+        for key_hash, count in ((first, 5_000), (second, 500)):
+            for key in (b"%d" % number for number in range(count)):
+                producer.send_nowait(name, b"", key, partition=key_hash(key) % 4)
+    await drain(client, of(name, Ignoring()))
+    assert caplog.text.count("partitioner=murmur2_random") == warnings
 
 
 class Gated(Versions):
