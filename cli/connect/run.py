@@ -14,7 +14,7 @@ from ottla.connect.preview import preview
 from ottla.connect.run import run as run_connectors
 from ottla.connect.secrets import errors_without_secrets, hide, log_to_stderr
 from ottla.connect.settings import SettingDescription, describe_settings
-from ottla.connect.tasks.offsets_topic import is_sink_entry
+from ottla.connect.tasks.offsets_topic import check_not_deleted, is_sink_entry
 from ottla.connect.tasks.source.offset_store import (
     begin_anew,
     forget_positions,
@@ -169,6 +169,8 @@ def _stored(name: str, servers: str, group: str) -> list[tuple[Any, Any]]:
 def _found(name: str, servers: str, group: str) -> list[tuple[Any, Any]]:
     found = _stored(name, servers, group)
     if not found:
+        if group_of(group).offsets == group_of(DEFAULT_GROUP).offsets:
+            with_client(servers, lambda client: check_not_deleted(client, name))
         hint = (
             f"If it runs in another worker group, name that: {in_group(f'offsets {name}', 'GROUP')}\n"
             f"The position of a sink is in its group: ottla group show connect-{name}. To move one, which skips or "

@@ -116,6 +116,15 @@ async def test_a_deleted_offsets_topic_does_not_bring_back_the_shared_positions(
         assert [each["byte"] for each in (await ClusterOffsetStore(client, name).positions()).values()] == [4]
 
 
+async def test_the_command_offsets_names_a_deleted_offsets_topic(shared: Shared, tmp_path: Path, capsys) -> None:
+    await shared.add_user("fee", is_team=True)
+    await append_and_copy(shared, "fee", "fee.log", tmp_path / "a.log", "one")
+    async with shared.client() as admin:
+        await admin.admin.delete_topic("connect-offsets.fee.log")
+    assert await shared.command("fee", "connect offsets fee.log") != 0
+    assert "ottla topic undelete connect-offsets.fee.log" in capsys.readouterr().err
+
+
 async def test_a_move_takes_all_positions_once_and_only_the_connectors_own(
     shared: Shared, monkeypatch: pytest.MonkeyPatch
 ) -> None:
