@@ -8,7 +8,8 @@ a lost response or a second process duplicates nothing. A partition is in one of
     stopped   it has diverged from the source, or may have missed tombstones; it waits for `ottla mirror resync`
 
 Invariant: the source's leader epoch of a batch is in the stored state before the batch is appended. So every fetch can
-name the epoch at its position, and the source reports if it has lost these records (KIP-595).
+name the epoch at its position, and the source reports if it has lost these records (KIP-595). A restored
+source uses epochs again, so at first and after each failure the logs are also compared at the leader (comparison.py).
 
 If the mirror names its rack, a leader may refer a partition to a follower there (KIP-392). A follower may lag, so only
 its records are trusted: after an error or a divergence, and every REPLICA_S, the partition returns to its leader.
@@ -17,8 +18,9 @@ its records are trusted: after an error or a divergence, and every REPLICA_S, th
 import asyncio
 import logging
 import math
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from datetime import timedelta
+from functools import partial
 from typing import Any
 
 from ottla.backup.log_copier import ReadThrottle
@@ -33,8 +35,9 @@ from ottla.protocol.mirror_state import NO_EPOCH, PartitionStatus
 from ottla.protocol.mirrors import MirroredLog
 
 from .batches import Chunks, HoleFinder, fetched_batches, mirrored
+from .comparison import Comparison, compare
 from .destination import Destination, LogAppend
-from .kafka_client import refusal
+from .kafka_client import SourceUnavailable, refusal
 from .source import Key, SourceCluster, SourceTopic
 
 log = logging.getLogger("ottla.mirror")
@@ -168,12 +171,21 @@ class PartitionCopy:
         """Whether the source's compaction may have replaced records of the pending cut by records after the cut."""
         return self.pending is not None and self.pending.has_gap and self.source_end > self.pending.end
 
-    def divergence(self, epoch: int, source_end: int) -> Stopped:
-        """Return the error for a diverged log. The source has reported that ``epoch`` ends at ``source_end``."""
-        common = min(source_end, next((first for later, first in self.epochs if later > epoch), self.end), self.end)
-        return Stopped(
-            f"the source has lost its records from offset {common} on, and this may be their only copy", common
+    def comparison(self, found: Any) -> Comparison:
+        """Begin to compare the logs, as far as the leader epochs in this response to a fetch say that they agree."""
+        end, diverging = self.end, found.diverging_epoch
+        has_diverged = diverging.end_offset >= 0
+        if has_diverged:
+            end = min(end, diverging.end_offset, *(first for epoch, first in self.epochs if epoch > diverging.epoch))
+        # A new leader's high watermark may lag. An open transaction may stay, so it does not delay a reported loss.
+        readable = found.high_watermark if has_diverged else found.last_stable_offset
+        starts, stable_end = (self.start, max(0, found.log_start_offset)), min(end, found.last_stable_offset)
+        begun = Comparison(
+            self.target, starts, stable_end, has_diverged=has_diverged, is_compacted=self.tombstones_ms is not None
         )
+        if readable < end:
+            begun.fail(SourceUnavailable(f"the source's committed records do not reach offset {end}"))
+        return begun
 
 
 class Copier:
@@ -402,26 +414,63 @@ class _Fetcher:
         """Fetch once, and append the batches. Returns the number of bytes fetched."""
         work: dict[PartitionCopy, Chunks] = {}
         out_of_range: list[PartitionCopy] = []
-        size = 0
-        for topic in await self._fetch():
-            for found in topic.partitions:
-                if (copy := self._owned.get((topic.topic_id, found.partition_index))) is None or copy.is_removed:
-                    continue
-                size += len(found.records or b"")
-                if found.error_code == ErrorCode.OFFSET_OUT_OF_RANGE and not self._is_follower:
-                    out_of_range.append(copy)
-                elif (chunks := self._received(copy, found)) is not None:
-                    work[copy] = chunks
+        responses = self._by_copy(await self._fetch())
+        if not self._is_follower:
+            await self._compare(responses)
+        for copy, found in responses.items():
+            if copy.is_removed or copy not in self._topics:
+                continue
+            if found.error_code == ErrorCode.OFFSET_OUT_OF_RANGE and not self._is_follower:
+                out_of_range.append(copy)
+            elif (chunks := self._received(copy, found)) is not None:
+                work[copy] = chunks
         await self._write(work)
         if out_of_range:
             await self._find_starts(out_of_range)
-        return size
+        return sum(len(found.records or b"") for found in responses.values())
 
-    async def _fetch(self) -> Any:
-        is_full, size = not self._session_epoch, self._copier.fetch_bytes
-        named = list(self._owned.values() if is_full else self._changed)
+    def _by_copy(self, topics: Iterable[Any]) -> dict[PartitionCopy, Any]:
+        found = ((self._owned.get((t.topic_id, each.partition_index)), each) for t in topics for each in t.partitions)
+        return {copy: each for copy, each in found if copy is not None and not copy.is_removed}
+
+    async def _compare(self, responses: Mapping[PartitionCopy, Any]) -> None:
+        """Compare the unverified and the diverged partitions with the source. Only the equal ones stay owned."""
+        copies = {
+            copy.comparison(found): copy
+            for copy, found in responses.items()
+            if not found.error_code and (not copy.is_verified or found.diverging_epoch.end_offset >= 0)
+        }
+        await compare(copies, self._copier.destination.nodes, partial(self._fetch_again, copies))
+        for comparison, copy in copies.items():
+            if (error := comparison.error) is not None:
+                copy.is_end_known = False  # its leader or its start here may have changed
+                self._release(copy, str(error), is_lasting=not error.retriable)
+            elif (offset := comparison.diverged_at) is not None:
+                self._note_offsets(copy, responses[copy])
+                problem = f"the source has lost its records from offset {offset} on, and this may be their only copy"
+                self._stop(copy, Stopped(problem, offset))
+
+    async def _fetch_again(
+        self, copies: Mapping[Comparison, PartitionCopy], sizes: Mapping[Comparison, int]
+    ) -> dict[Comparison, Any] | None:
+        """Fetch copied records from the leader, outside of the session. See ``comparison.Fetch``."""
+        topics = self._named((copies[each], each.wanted.start, NO_EPOCH, size) for each, size in sizes.items())
+        response = await self._ask(
+            max_bytes=sum(sizes.values()), session_id=0, session_epoch=-1, topics=topics, forgotten_topics_data=()
+        )
+        if response.error_code:
+            raise refusal(response.error_code, "a fetch")
+        await asyncio.sleep(response.throttle_time.total_seconds())
+        found = self._by_copy(response.responses)
+        await self._copier.throttle.read(sum(len(each.records or b"") for each in found.values()))
+        if response.throttle_time and not response.responses:
+            return None
+        return {each: found[copies[each]] for each in sizes if copies[each] in found}
+
+    def _named(self, reads: Iterable[tuple[PartitionCopy, int, int, int]]) -> list[dict[str, Any]]:
+        """Return the topics of a fetch. Each partition comes with an offset, the epoch before it, and a size."""
         topics: list[dict[str, Any]] = []
-        for copy in named:
+        for copy, offset, epoch, size in reads:
             topic, number = self._topics[copy], copy.key[1]
             if not topics or topics[-1]["topic_id"] != topic.uuid:
                 topics.append({"topic_id": topic.uuid, "partitions": []})
@@ -429,23 +478,35 @@ class _Fetcher:
                 {
                     "partition": number,
                     "current_leader_epoch": topic.leader_epochs[number],
-                    "fetch_offset": copy.position,
-                    "last_fetched_epoch": copy.last_epoch,
-                    "partition_max_bytes": size // 2 + self._backlog_bytes,
+                    "fetch_offset": offset,
+                    "last_fetched_epoch": epoch,
+                    "partition_max_bytes": size,
                 }
             )
-        forgotten = [] if is_full else [{"topic_id": uuid, "partitions": (n,)} for uuid, n in self._forgotten]
-        self._changed, self._forgotten = {}, {}
-        response = await self._copier.source.kafka.ask(
+        return topics
+
+    async def _ask(self, **values: Any) -> Any:
+        return await self._copier.source.kafka.ask(
             self._broker,
             "fetch",
             13,
             purpose="follower" if self._is_follower else "fetch",
-            rack_id=self._rack(),
+            reports_loss=True,  # the broker may have been restored meanwhile
             max_wait=WAIT,
             min_bytes=1,
-            max_bytes=size + self._backlog_bytes,
             isolation_level=READ_COMMITTED,
+            **values,
+        )
+
+    async def _fetch(self) -> Any:
+        is_full, size = not self._session_epoch, self._copier.fetch_bytes
+        named = list(self._owned.values() if is_full else self._changed)
+        topics = self._named((copy, copy.position, copy.last_epoch, size // 2 + self._backlog_bytes) for copy in named)
+        forgotten = [] if is_full else [{"topic_id": uuid, "partitions": (n,)} for uuid, n in self._forgotten]
+        self._changed, self._forgotten = {}, {}
+        response = await self._ask(
+            rack_id=self._rack(),
+            max_bytes=size + self._backlog_bytes,
             session_id=self._session_id,
             session_epoch=self._session_epoch,
             topics=topics,
@@ -482,8 +543,8 @@ class _Fetcher:
         self._note_offsets(copy, found)
         aborted = ((each.first_offset, each.producer_id) for each in found.aborted_transactions or ())
         try:
-            if found.diverging_epoch.end_offset >= 0:
-                raise copy.divergence(found.diverging_epoch.epoch, found.diverging_epoch.end_offset)
+            if found.diverging_epoch.end_offset >= 0:  # only a follower's response gets here
+                raise Stopped("it has diverged")
             chunks = copy.converted(found.records or b"", aborted, self._copier.clock.now_ms())
         except Stopped as stopped:
             self._stop(copy, stopped)

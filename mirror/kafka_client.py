@@ -127,11 +127,13 @@ class _Connection:
             self._streams[1].transport.abort()
         self._streams = None
 
-    async def request(self, request: Any, timeout_s: float) -> Any:
+    async def request(self, request: Any, timeout_s: float, *, reports_loss: bool = False) -> Any:
         async with self._turn:
             try:
                 # A broker closes idle connections, and those whose login has expired.
                 is_ended = self._streams is None or self._streams[0].at_eof()
+                if is_ended and reports_loss and self._streams is not None:
+                    raise ConnectionAbortedError("the connection was closed")
                 if is_ended or asyncio.get_running_loop().time() > self._expires_s:
                     self.close()
                     await self._open()
@@ -251,12 +253,25 @@ class BrokerConnections:
             connection.close()
 
     async def ask(
-        self, broker: int, api: str, version: int, *, purpose: str = "", timeout_s: float = TIMEOUT_S, **values: Any
+        self,
+        broker: int,
+        api: str,
+        version: int,
+        *,
+        purpose: str = "",
+        reports_loss: bool = False,
+        timeout_s: float = TIMEOUT_S,
+        **values: Any,
     ) -> Any:
-        """Send a request to a broker, on a separate connection for each ``purpose``. Raises OttlaError."""
+        """Send a request to a broker, on a separate connection for each ``purpose``. Raises OttlaError.
+
+        If the broker has closed that connection since the last request, it is reopened, or with ``reports_loss`` the
+        request fails.
+        """
         if (address := self.brokers.get(broker)) is None:
             raise SourceUnavailable(f"broker {broker} of the other cluster is not available.")
-        return await self._connection(address, purpose).request(_request(api, version, values), timeout_s)
+        request = _request(api, version, values)
+        return await self._connection(address, purpose).request(request, timeout_s, reports_loss=reports_loss)
 
     async def ask_any(self, api: str, version: int, **values: Any) -> Any:
         """Send a request to one broker after another, and return the first response. Raises OttlaError."""

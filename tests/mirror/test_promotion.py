@@ -364,7 +364,7 @@ def test_a_failback_copies_only_what_came_after_the_fork(monkeypatch) -> None:
         before = traffic.bytes_out
         s.mirror(s.b)
         await s.a.next_cut()
-        assert 0 < traffic.bytes_out - before < 1_000
+        assert 0 < traffic.bytes_out - before < 2_000, "the last common batch is compared"
         assert await s.a.records("t") == await s.b.records("t")
         assert await s.a.topics() == ["t"]
 
