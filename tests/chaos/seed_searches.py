@@ -107,40 +107,40 @@ SEARCHES: dict[str, SeedSearch] = {
         "kill-all,rolling", workload="deletion", seconds=40.0, seed=1, found_by="outlived"
     ),
     "deleted_topic_stays_on_disk": SeedSearch(
-        "kill", workload="deletion", seed=0, found_by="files of removed replicas"
+        "kill", workload="deletion", seed=2, found_by="files of removed replicas"
     ),
     "ack_before_sync": SeedSearch("power-all,slowdisk", workload="flush", seed=1, found_by="leader completeness"),
     "ack_early": SeedSearch("kill,partition", seed=0, found_by="ISR completeness", median=1.0),
     "below_min_insync": SeedSearch("fall,last-one", nodes=5, seed=0, found_by="ISR completeness", median=1.0),
     "read_past_high_watermark": SeedSearch(
-        "kill,partition,frozen-view", seed=3, found_by="duplicate, inconsistent-offsets", median=2.0
+        "kill,partition,frozen-view", seed=2, found_by="duplicate, inconsistent-offsets", median=2.0
     ),
-    "no_maximal_isr": SeedSearch("stale-join", seconds=30.0, seed=4, found_by="ISR completeness", median=1.0),
-    "isr_counted_before_committed": SeedSearch("lagging-leader", seed=5, found_by="ISR completeness", median=3.0),
-    "isr_joins_behind": SeedSearch("kill-while-cut,kill,slowdisk", seed=0, found_by="ISR completeness", median=1.0),
+    "no_maximal_isr": SeedSearch("stale-join", seconds=30.0, seed=10, found_by="ISR completeness", median=1.0),
+    "isr_counted_before_committed": SeedSearch("lagging-leader", seed=2, found_by="ISR completeness", median=3.0),
+    "isr_joins_behind": SeedSearch("kill-while-cut,kill,slowdisk", seed=39, found_by="ISR completeness", median=1.0),
     "truncate_to_high_watermark": SeedSearch(
         "kill,kill-all,kill-while-cut", seed=0, found_by="leader completeness", median=1.0
     ),
     "no_divergence_check": SeedSearch(
         "partition,pause,frozen-view", seed=0, found_by="duplicate, inconsistent-offsets, equal logs", median=1.0
     ),
-    "sent_is_held": SeedSearch("kill,delay,partition", seed=1, found_by="ISR completeness", median=2.0),
+    "sent_is_held": SeedSearch("kill,delay,partition", seed=2, found_by="ISR completeness", median=2.0),
     "truncate_to_zero_epoch": SeedSearch("partition,pause,frozen-view", seed=0, found_by="whole again in time"),
     "acks_survive_epochs": SeedSearch(
-        "comeback", seconds=30.0, seed=6, found_by="inconsistent-offsets, lost-write", median=3.0
+        "comeback", seconds=30.0, seed=4, found_by="inconsistent-offsets, lost-write", median=3.0
     ),
     "no_epoch_fencing": SeedSearch("comeback", seconds=30.0, nodes=5, seed=6, found_by="a fetch counts in its epoch"),
     "deposed_leads_on": SeedSearch("pause,frozen-view", seed=0, found_by="whole again in time", median=1.0),
     "lease_not_rechecked": SeedSearch("pause,frozen-view,partition"),
     "high_watermark_unbounded": SeedSearch(
-        "kill,partition", settings=SMALL_FETCHES, seed=3, found_by="offsets in order", median=4.0
+        "kill,partition", settings=SMALL_FETCHES, seed=8, found_by="offsets in order", median=4.0
     ),
     "latest_before_epoch_start": SeedSearch("kill,pause,partition", seed=0, found_by="latest offset", median=1.0),
     "isr_no_cas": SeedSearch("lagging-leader,kill-while-cut,stale-join"),
     "isr_takes_stale_incarnation": SeedSearch(
         "stale-join", seconds=30.0, seed=4, found_by="ISR completeness", median=3.0
     ),
-    "isr_takes_fenced": SeedSearch("kill,pause,stale-join,delay", seed=18, found_by="ISR completeness", median=4.0),
+    "isr_takes_fenced": SeedSearch("kill,pause,stale-join,delay", seed=10, found_by="ISR completeness", median=4.0),
     "no_unclean_shutdown_check": SeedSearch("power,last-one", seed=8, found_by="inconsistent-offsets", median=4.0),
     "boot_id_ignored": SeedSearch("power,last-one", seed=8, found_by="inconsistent-offsets"),
     "elr_not_kept": SeedSearch(
@@ -160,9 +160,9 @@ SEARCHES: dict[str, SeedSearch] = {
     "drain_ignored": SeedSearch("member,kill", nodes=5, seed=0, found_by="a drained broker leads nothing", median=1.0),
     "epoch_kept_when_a_replica_goes": SeedSearch("member,delay,partition", nodes=5, seconds=30.0),
     "raft_counts_unsynced": SeedSearch("swap", workload="meta", seed=1, found_by="equal images"),
-    "raft_answers_before_sync": SeedSearch("swap", workload="meta", seed=0, found_by="not-linearizable"),
+    "raft_answers_before_sync": SeedSearch("swap", workload="meta", seed=47, found_by="not-linearizable"),
     "raft_sync_skipped": SeedSearch("swap", workload="meta", seed=2, found_by="not-linearizable, equal images"),
-    "raft_votes_twice": SeedSearch("slow-election", workload="meta", nodes=5, seed=0, found_by="one leader in a term"),
+    "raft_votes_twice": SeedSearch("slow-election", workload="meta", nodes=5, seed=1, found_by="one leader in a term"),
     "vote_not_persisted": SeedSearch("slow-election", workload="meta", nodes=5),
     "term_not_persisted": SeedSearch("kill-all,kill,swap", workload="meta"),
     "barrier_without_majority": SeedSearch(

@@ -89,7 +89,7 @@ def _answers_before_it_is_loaded(
 
 
 def _finished_is_fetched(
-    parts: GroupPartitions, keys: Iterable[TopicPartition]
+    parts: GroupPartitions, keys: Iterable[TopicPartition], *, is_last: bool = False
 ) -> dict[TopicPartition, OffsetAndMetadata]:
     return {
         key: OffsetAndMetadata(found.position, None, found.target.topic_id)
