@@ -10,7 +10,7 @@ Producers with different partitioners also put a key into two partitions. That h
 import logging
 import zlib
 from collections import defaultdict
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 
 from ottla.client import Client, GroupConsumer, OttlaError, murmur2
@@ -22,7 +22,7 @@ from .timestamp_merge import UNPLACED, TimestampMerge
 
 log = logging.getLogger("ottla.connect")
 
-HASHES = (lambda key: murmur2(key) & 0x7FFFFFFF, zlib.crc32)
+HASHES: tuple[Callable[[bytes], int], ...] = (lambda key: murmur2(key) & 0x7FFFFFFF, zlib.crc32)
 """The default partitioners: that of Ottla and Java, and that of librdkafka."""
 SAMPLE, SAMPLED_PARTITIONS = 1_000, 8
 STRIDE = 16
