@@ -62,7 +62,7 @@ def _record_order(batch: TopicRows) -> list[int]:
 def _have_order(batch: TopicRows, one: int, other: int) -> bool:
     """Whether it is known which of two rows is newer: they have the same partition, or the same record key.
 
-    A record key is in two partitions only if the topic has grown. Then the records' timestamps give their order.
+    A record key is in two partitions after a growth, or with two partitioners. Timestamps then give the order.
     """
     key = batch.record_keys[one]
     return batch.partitions[one] == batch.partitions[other] or (key is not None and key == batch.record_keys[other])
