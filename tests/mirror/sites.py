@@ -2,6 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from types import SimpleNamespace
 
 from ottla.cli.mirror import changes, sites as commands
@@ -43,6 +44,14 @@ class Site:
         async with self.client.producer() as producer:
             for value in values:
                 await producer.send(topic, value, partition=partition, **options)
+
+    async def transact(self, name: str, topic: str, *values: bytes, aborts: bool = False) -> None:
+        with suppress(InterruptedError):
+            async with self.client.transaction(name) as transaction:
+                for value in values:
+                    await transaction.send(topic, value, partition=0)
+                if aborts:
+                    raise InterruptedError
 
     async def records(self, topic: str) -> Records:
         """Return the committed records of each partition, with everything that a mirror must keep."""

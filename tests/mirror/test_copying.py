@@ -18,17 +18,6 @@ from ottla.protocol.mirror_state import Cut, GroupPosition, PartitionCut
 from .sites import Sites, two_sites
 
 
-async def transact(site, name: str, topic: str, *values: bytes, aborts: bool = False) -> None:
-    try:
-        async with site.client.transaction(name) as transaction:
-            for value in values:
-                await transaction.send(topic, value, partition=0)
-            if aborts:
-                raise InterruptedError
-    except InterruptedError:
-        pass
-
-
 def test_records_keep_their_offsets_and_bytes() -> None:
     async def story(s: Sites) -> None:
         await s.a.admin.create_topic("plain", 2)
@@ -41,7 +30,7 @@ def test_records_keep_their_offsets_and_bytes() -> None:
         await s.a.admin.delete_records("plain", {1: 4})
         await s.a.admin.delete_records("emptied", {0: 2})
         for number in range(4):
-            await transact(s.a, "t", "plain", b"t%d" % number, aborts=number % 2 == 1)
+            await s.a.transact("t", "plain", b"t%d" % number, aborts=number % 2 == 1)
         s.mirror()
         await s.b.next_cut()
         for topic in ("plain", "stamped", "emptied"):
@@ -288,8 +277,8 @@ def test_the_copy_of_an_undeleted_topic_continues(is_behind) -> None:
         await s.a.admin.create_topic("t", 2)
         mirror = s.mirror()
         for number in range(2):
-            await transact(s.a, "w", "t", b"committed")
-            await transact(s.a, "w", "t", b"aborted", aborts=True)
+            await s.a.transact("w", "t", b"committed")
+            await s.a.transact("w", "t", b"aborted", aborts=True)
             await s.b.next_cut()
             if is_behind:
                 mirror.kill()

@@ -13,7 +13,6 @@ from ottla.mirror.source import SourceCluster
 from ottla.mirror.transactions import abort_transactions
 
 from .sites import Site, Sites, two_sites
-from .test_copying import transact
 
 pytestmark = pytest.mark.slow
 
@@ -123,7 +122,7 @@ def test_equal_logs_do_not_stop_and_share_the_fetches(monkeypatch: pytest.Monkey
             await asyncio.gather(*(producer.send("compacted", b"old" + key, key=key) for key in (b"other", b"k")))
             for number in range(20):
                 await producer.send("t", b"plain", partition=number)
-        await transact(s.a, "w", "t", b"committed")
+        await s.a.transact("w", "t", b"committed")
         await abort(s.a, "t", bytes(range(256)) * 100)
         running = s.mirror()
         await s.b.next_cut()
