@@ -34,6 +34,7 @@ from ...replication.replica_manager import ReplicaManager
 from ..eviction import EvictionQueue
 from ..runtime import RETRY_S, SWEEP_RECORDS, BackupHold, CoordinatorContext, CoordinatorRuntime, read_records
 from ..state_machine import EncodedRecord, ResponseHandle
+from .markers import CoordinatorBehind
 from .records import (
     Kept,
     TransactionMetadata,
@@ -122,8 +123,7 @@ class TransactionCoordinatorContext(
         try:
             while self.leads:
                 try:
-                    if await self._end_transaction(name, transaction, self.epoch, lambda: self.leads):
-                        self._complete(name)
+                    await self._end_and_complete(name, transaction)
                     return
                 except ApiError as refused:
                     log.warning("transaction.not_completed", transactional_id=name, problem=str(refused))
@@ -132,6 +132,18 @@ class TransactionCoordinatorContext(
                 await asyncio.sleep(RETRY_S)
         finally:
             self._ending.pop(name, None)
+
+    async def _end_and_complete(self, name: str, transaction: TransactionMetadata) -> None:
+        try:
+            if await self._end_transaction(name, transaction, self.epoch, lambda: self.leads):
+                self._complete(name)
+        except CoordinatorBehind as behind:
+            # Those partitions would refuse the next epochs too. After an eviction, an init gets a new producer id.
+            self.apply_result(TransactionResult([TransactionRecord(name, None)]))
+            partitions = [str(each) for each in behind.partitions[:10]]
+            log.warning("transaction.coordinator_behind", transactional_id=name, partitions=partitions)
+            for waiter in self._held.pop(name, {}):
+                self._respond_concurrent(waiter)
 
     def _complete(self, name: str) -> None:
         held = self._held.pop(name, {})
@@ -415,6 +427,8 @@ def _status_of(name: str, transaction: TransactionMetadata, request: OpenInParti
         return None if timed_out else KnownTransaction(name, is_committed=False, awaits_timeout=True)
     is_open = transaction.state is TransactionState.ONGOING or transaction.state.is_decided
     if is_open and transaction.producer_id == request.producer_id:
+        if request.producer_epoch > transaction.epoch:  # this coordinator has lost it; see CoordinatorBehind
+            return None
         there = TopicPartition(request.topic, request.partition) in transaction.partitions
         return KnownTransaction(name, is_committed=False, is_decided=transaction.state.is_decided) if there else None
     # Only if each transaction has an epoch of its own, the last one is certainly the requested one.

@@ -34,6 +34,16 @@ REPORT_EVERY = 10
 Written = asyncio.Future[ErrorCode]
 
 
+class CoordinatorBehind(Exception):
+    """The transaction has ended, but ``partitions`` have a later epoch of its producer than the coordinator has.
+
+    So the coordinator's log has lost records, as after a power loss of all its replicas.
+    """
+
+    def __init__(self, partitions: Iterable[TopicPartition]) -> None:
+        self.partitions = sorted(partitions)
+
+
 class MarkerSender:
     """Sends markers to the leaders of partitions, with one message per broker and turn of the event loop.
 
@@ -56,11 +66,15 @@ class MarkerSender:
     async def end(
         self, name: str, transaction: TransactionMetadata, coordinator_epoch: int, leads: Callable[[], bool]
     ) -> bool:
-        """Write the markers of one transaction. Returns False if this broker is no longer its coordinator."""
+        """Write the markers of one transaction. Returns False if this broker is no longer its coordinator.
+
+        Raises CoordinatorBehind once all other partitions have their markers.
+        """
         commits = transaction.state is TransactionState.PREPARE_COMMIT
         marker = Marker(transaction.producer_id, ProducerEpoch(transaction.epoch), commits, coordinator_epoch)
         raises = transaction.version == RAISES_EPOCH
         left, backoff, rounds = set(transaction.partitions), Backoff(PAUSE_FIRST_S, PAUSE_MAX_S), 0
+        ahead: set[TopicPartition] = set()
         while left:
             if rounds:
                 await asyncio.sleep(backoff.next_s())
@@ -70,13 +84,17 @@ class MarkerSender:
             # A partition has a marker of a later coordinator, which has loaded this decision and completes it.
             if ErrorCode.TRANSACTION_COORDINATOR_FENCED in errors.values():
                 return False
-            left -= {partition for partition, error in errors.items() if error is ErrorCode.NONE}
+            # A later epoch has begun only after the end of this transaction there, so that needs no marker.
+            ahead |= {partition for partition, error in errors.items() if error is ErrorCode.INVALID_PRODUCER_EPOCH}
+            left -= ahead | {partition for partition, error in errors.items() if error is ErrorCode.NONE}
             # A deleted partition never confirms, and would block the producer's next transaction forever.
             left -= await self._deleted(left)
             rounds += 1
             if left and rounds % REPORT_EVERY == 0:
                 unfinished = {str(partition): errors[partition].name for partition in sorted(left)[:10]}
                 log.warning("transaction.unfinished", transactional_id=name, partitions=unfinished)
+        if ahead and leads():
+            raise CoordinatorBehind(ahead)
         return leads()
 
     async def _write(

@@ -14,6 +14,7 @@ and then writes the COMPLETE record.
 | ONGOING           | commit or abort                           | PREPARE_COMMIT or PREPARE_ABORT    |
 | ONGOING           | init, or the transaction times out        | PREPARE_ABORT, with the next epoch |
 | PREPARE_*         | all markers are committed                 | COMPLETE_COMMIT or COMPLETE_ABORT  |
+| PREPARE_*         | likewise, but a partition is ahead        | none                               |
 
 With version 2 (KIP-890), every commit and abort raises the epoch too. When the epochs are used up, the transactional id
 gets a new producer id.
