@@ -95,6 +95,10 @@ class History:
         value = op.value if value is None else value
         return self._add(Op(len(self.ops), self._now_ns(), op.process, type, op.f, value, error, rebalance_log))
 
+    def note(self, **facts: object) -> None:
+        """Note a moment of the run for the checkers. No client takes part in it."""
+        self.complete(self.invoke(-1, "debug", facts), "info")
+
     def tell(self, time_ns: int, process: int, type: OpType, f: str, value: Any = None, error: str | None = None) -> Op:
         """Note half an operation that another process saw at that time. Raises ValueError like the other methods."""
         if (type == "invoke") is (process in self._open):

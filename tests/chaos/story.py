@@ -165,6 +165,7 @@ class _Story:
         await asyncio.sleep(max(CALM_S, config.seconds + 1 - stage.now_s() if not self._acts else 0))
         await workload.stop()
         await cluster.until(cluster.in_sync, "whole again")
+        stage.history.note(final_reads=True)
         await workload.verify()
         await cluster.until(cluster.in_sync, "whole at the end")
         await cluster.until(lambda: transactions_ended(cluster), "without open transactions", TRANSACTIONS_S_MAX)
@@ -183,8 +184,7 @@ class _Story:
             await player.play([act for act in acts if act.at_s < from_s], from_s, punctual=self._punctual)
             await pass_time(cluster)
             if cluster.loop.passed_s and self._config.workload == "group":
-                history = self._stage.history
-                history.complete(history.invoke(-1, "debug", {"days_ns": int(cluster.loop.passed_at_s * 1e9)}), "info")
+                self._stage.history.note(days_ns=int(cluster.loop.passed_at_s * 1e9))
         await player.play([act for act in acts if act.at_s >= from_s], seconds, punctual=self._punctual, from_s=from_s)
 
     def judged(self, outcome: Outcome) -> Lived:

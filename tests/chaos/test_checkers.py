@@ -247,6 +247,17 @@ def test_recovery_is_measured_from_the_end_of_all_faults() -> None:
     assert (recovery.ms_max, recovery.first_ack_ms, recovery.unseen_ms) == (1000.0, 1000.0, None)
 
 
+@pytest.mark.parametrize(("polled_s", "is_late"), [(41, False), (51, True)])
+def test_the_wait_before_the_final_reads_is_no_delay_of_readers(polled_s, is_late) -> None:
+    moments = iter(SECOND * each for each in (5, 6, 40, 40, 40, polled_s))
+    history = History(lambda: next(moments))
+    history.complete(history.invoke(0, "send", [["send", 0, 1]]), "ok", [["send", 0, [0, 1]]])
+    history.note(final_reads=True)
+    history.complete(history.invoke(1, "poll", [["poll"]]), "ok", [["poll", [[0, [[0, 1]]]]]])
+    recovery, _ = check_recovery(history.ops, [], healed_ns=5 * SECOND)
+    assert (recovery.unseen_ms > 10_000) == is_late
+
+
 def test_the_same_seed_makes_the_same_history() -> None:
     family = families(OPERATIONS)[0]
     assert family.valid(5) == family.valid(5)

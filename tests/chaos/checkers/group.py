@@ -52,7 +52,7 @@ def check_group(ops: Iterable[Op], healed_ns: int | None = None, backend: str = 
     """``healed_ns`` is the time of the last mending, or None if there was no fault."""
     findings, ops = Findings(), list(ops)
     pairs = paired(op for op in ops if op.f in GROUP_F)
-    days_ns = next((op.value["days_ns"] for op in ops if op.f == "debug"), 0)
+    days_ns = next((op.value["days_ns"] for op in ops if op.f == "debug" and "days_ns" in op.value), 0)
     if not pairs:
         return findings
     story = reported(pairs, findings)

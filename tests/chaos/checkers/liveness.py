@@ -26,7 +26,7 @@ class Recovery(msgspec.Struct):
     """Times in milliseconds. None means that the event never came, or was not expected."""
 
     first_ack_ms: float | None = None  # after the last healing
-    unseen_ms: float | None = None  # from then, or the end of the last send, until everything acknowledged was polled
+    unseen_ms: float | None = None  # from then, the last send or the final reads, until all acknowledged was polled
     ms_max: float | None = None  # the longest of the times from the end of all faults to the next acknowledgement
 
 
@@ -40,6 +40,7 @@ def check_recovery(
 
     ``slow-recovery``: no acknowledgement in time, though a client was sending; ``slow-unseen``: polls came too late.
     """
+    ops = list(ops)
     deeds, findings, recovery = deeds_of(ops), Findings(), Recovery()
     acks = sorted(deed.end_ns for deed in deeds if deed.sent and deed.type == "ok" and deed.end_ns is not None)
     recovery.ms_max = _longest(faults, acks)
@@ -53,7 +54,9 @@ def check_recovery(
         late = recovery.first_ack_ms > limit_ms
     if late:
         findings.fault("slow-recovery", first_ack_ms=recovery.first_ack_ms, limit_ms=limit_ms)
-    recovery.unseen_ms = _unseen_ms(deeds, healed_ns)
+    # Nobody polls while the run waits for full ISRs, which a demoted node joins only after 30 s.
+    final_reads = (op.time_ns for op in ops if op.f == "debug" and "final_reads" in (op.value or ()))
+    recovery.unseen_ms = _unseen_ms(deeds, max([healed_ns, *final_reads]))
     limit_ms = UNSEEN_S_MAX[backend] * 1000
     if recovery.unseen_ms is None or recovery.unseen_ms > limit_ms:
         findings.fault("slow-unseen", unseen_ms=recovery.unseen_ms, limit_ms=limit_ms)
@@ -69,9 +72,9 @@ def _anybody_waited(deeds: list[Deed], from_ns: int, until_ns: int) -> bool:
     return any(deed.sent and deed.begin_ns < until_ns and (deed.end_ns or until_ns) >= from_ns for deed in deeds)
 
 
-def _unseen_ms(deeds: list[Deed], healed_ns: int) -> float | None:
+def _unseen_ms(deeds: list[Deed], earliest_ns: int) -> float | None:
     waiting = {(key, value): deed.end_ns for deed in deeds if deed.type == "ok" for key, _, value in deed.sent}
-    from_ns = max([healed_ns, *(deed.end_ns for deed in deeds if deed.sent and deed.end_ns is not None)])
+    from_ns = max([earliest_ns, *(deed.end_ns for deed in deeds if deed.sent and deed.end_ns is not None)])
     done_ns = from_ns
     for deed in deeds:
         if deed.type == "ok" and deed.end_ns is not None:

@@ -97,6 +97,7 @@ class Life:
         await asyncio.sleep(CALM_S if self._order.acts else config.seconds)
         await workload.stop()
         await arena.until_whole(WHOLE_S_MAX)
+        self._stage.history.note(final_reads=True)
         await self._read_back()
         await arena.until_whole(WHOLE_S_MAX)
         await asyncio.sleep(SETTLE_S)
