@@ -74,6 +74,8 @@ def _small_segments(kind, request, ottla, kafka):
 
 
 def _group_without_offsets(kind, request, ottla, kafka):
+    if kind == "delete in a group without offsets":
+        return ottla == {"error_code": GROUP_ID_NOT_FOUND, "topics": []} and kafka["error_code"] == 0
     if kind != "commit to a group without offsets":
         return False
     no_group = GROUP_ID_NOT_FOUND if request[1] >= 9 else ILLEGAL_GENERATION

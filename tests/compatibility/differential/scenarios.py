@@ -451,7 +451,8 @@ def commits(pair):
         pair.both("fetch offsets", ApiKey.OFFSET_FETCH, version, request, _sorted)
         if rng.random() < 0.1:
             named = [{"name": topic, "partitions": [{"partition_index": index} for index in indexes]}]
-            pair.both("delete offsets", ApiKey.OFFSET_DELETE, 0, {"group_id": group, "topics": named}, _sorted)
+            kind = "delete offsets" if _has_offsets(pair.kafka, group) else "delete in a group without offsets"
+            pair.both(kind, ApiKey.OFFSET_DELETE, 0, {"group_id": group, "topics": named}, _sorted)
 
 
 def _has_offsets(broker, group):
