@@ -184,6 +184,8 @@ class Judge:
         texts = [text for steps, kinds, text in STOPS if self._kind in kinds and steps & {*events} and not is_harmless]
         if any(log[v].is_trimmed for v in self._lacking(log, rows)):
             texts.append("deleted")
+        if "expire" in events and events.count("switch") > 1:  # only the commit has come through all copies
+            texts.append("another copy")
         assert texts, f"it stops without a cause: {cause}"
         assert re.search("|".join(texts), cause), f"it names another cause: {cause}"
 
