@@ -216,6 +216,7 @@ def _take_back_a_candidate(world: ChangingWorld) -> None:
     world.run(0.015)  # two steps: the request arrives, and the voter stands
     (candidate,) = (world.voters[i] for i in leader.core.voters if world.voters[i].core.term > term)
     world.isolate(candidate.id)
+    leader.core.set_learners({})  # the history may have left it one, for which the leader would end its term
     if (reason := world.change(leader, leader.core.voters.without(candidate.id), lambda outcome: None)) is not None:
         raise Boom(f"a voter that is cut off cannot be removed: {reason}")
     world.run(0.3, 0.03)
