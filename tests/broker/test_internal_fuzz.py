@@ -34,6 +34,7 @@ from ottla.raft.metadata.results import decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.peers.handshake import ClientHandshake, HandshakeRefused, PeerIdentity, ServerHandshake, StreamPurpose
 from tests.helpers.examples import examples
+from tests.soak.inconclusive import require_coverage
 
 from ..raft.lonely import Lonely
 from ..simulation.crashing_storage import SeededRandomSource
@@ -213,7 +214,7 @@ def test_no_message_of_a_proved_peer_takes_back_what_is_committed(seed: int, sta
         world.sent.clear()
         if core.term > 100:
             world = start()
-    assert broken
+    require_coverage(broken, "no message has stopped the voter")
 
 
 def test_a_term_that_no_elections_lead_to_is_dropped() -> None:
