@@ -18,6 +18,7 @@ from ottla.broker.server import coordinators
 from ottla.client.administration.configs import alter_group_configs
 from ottla.client.cluster import metadata, topic_cache
 from ottla.client.group.commits import fetch_group_commits
+from ottla.client.schemas import topic_formats
 from ottla.client.testing import cluster
 from ottla.common.tasks import cancel_and_wait
 from ottla.connect.configuration import check_connector
@@ -183,6 +184,7 @@ async def streams(scene):
 def short_limits(monkeypatch):
     monkeypatch.setattr(coordinators, "SHARE_SWEEP_S", 0.5)
     monkeypatch.setattr(topic_cache, "GONE_MAX", 2)
+    monkeypatch.setattr(topic_formats, "CACHED_MAX", 2)
     monkeypatch.setattr(metadata, "UNCHECKED_MIN", 1)
     logging.disable()  # pytest keeps the records, with their arguments
     yield
