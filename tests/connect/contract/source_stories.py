@@ -205,7 +205,7 @@ class SourceStory(Story):
 
     async def restore_topic(self):
         await super().restore_topic()
-        if OLDER_CLUSTER.intersection(takewhile("backup".__ne__, reversed(self.steps))):
+        if (OLDER_CLUSTER | {"fail_over"}).intersection(takewhile("backup".__ne__, reversed(self.steps))):
             for cell in self.cells:
                 cell.recent.append("restore_newer_topic")
 
