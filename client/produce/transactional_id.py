@@ -168,6 +168,8 @@ class TransactionalId:
             if response.error in (ErrorCode.NONE, ErrorCode.PRODUCER_FENCED):
                 self._accept(response)
                 return
+            if response.error is ErrorCode.INVALID_PRODUCER_ID_MAPPING and self._is_unsure:  # it may be committed
+                raise error_for(response.error, response.message)
         except OttlaError as error:
             if isinstance(error, Fenced) and not self._is_unsure:
                 raise

@@ -427,9 +427,12 @@ def _status_of(name: str, transaction: TransactionMetadata, request: OpenInParti
         return None if timed_out else KnownTransaction(name, is_committed=False, awaits_timeout=True)
     is_open = transaction.state is TransactionState.ONGOING or transaction.state.is_decided
     if is_open and transaction.producer_id == request.producer_id:
-        if request.producer_epoch > transaction.epoch:  # this coordinator has lost it; see CoordinatorBehind
-            return None
         there = TopicPartition(request.topic, request.partition) in transaction.partitions
+        if request.producer_epoch > transaction.epoch:  # this coordinator has lost it; see CoordinatorBehind
+            # After the leader's abort, a marker of the next epoch would pass as a duplicate. Its producer would then be
+            # current again, and commit the rest of its records.
+            waits = there and request.producer_epoch == transaction.epoch + 1
+            return KnownTransaction(name, is_committed=False, awaits_timeout=True) if waits else None
         return KnownTransaction(name, is_committed=False, is_decided=transaction.state.is_decided) if there else None
     # Only if each transaction has an epoch of its own, the last one is certainly the requested one.
     is_committed = transaction.state is TransactionState.COMPLETE_COMMIT and transaction.version == RAISES_EPOCH
