@@ -21,7 +21,7 @@ from ..patches import EPOCH_S
 from ..short_histories import early_restart_points
 from ..small_key_indexes import small_key_indexes
 from ..world import CLIENT, SimulatedCluster, Violation, simulate
-from .files import read_files
+from .files import KEY_RUN, choose, read_files
 
 T = TypeVar("T")
 ReadRecord = tuple[int, bytes | None, bytes | None, int | None]
@@ -262,9 +262,9 @@ async def _fill(cluster: SimulatedCluster, stop: str) -> None:
     cluster.loop.spawn(CLIENT, _leave_open(cluster, began))
     await began.wait()
     await as_client(cluster, lambda client: _write(client, range(33, 39)))
-    for number in range(39, len(TIMES_MS)):  # merges may have left only one run in each key index
+    for number in range(39, len(TIMES_MS)):  # merges may have left no key index with a middle run
         await asyncio.sleep(12)
-        if sum(name.endswith(".keys") for name in read_files(cluster.members[VICTIM].storage, ROOT)) > len(KEYS):
+        if any(choose(f"{KEY_RUN} middle", read_files(cluster.members[VICTIM].storage, ROOT)).values()):
             break
         await as_client(cluster, lambda client, number=number: _write(client, range(number, number + 1)))
     await on_node(cluster, VICTIM, lambda parts: parts.api.levels.save(SaveMetadataRequest()))
