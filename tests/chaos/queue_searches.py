@@ -14,7 +14,7 @@ QUEUE_SEARCHES: dict[str, SeedSearch] = {
         test="tests/broker/share/test_share_coordinator.py::test_a_deposed_leader_writes_nothing",
     ),
     "late_write_counts": SeedSearch("held-request@keep", workload="jobs", rate=60.0),
-    "any_taking_acks": SeedSearch("delay", workload="jobs", seed=1, found_by="count-torn, resurrected"),
+    "any_taking_acks": SeedSearch("delay", workload="jobs", seed=3, found_by="resurrected"),
     "ack_answered_early": SeedSearch("kill,partition,frozen-view", workload="jobs", seed=2, found_by="resurrected"),
     "timer_survives_ack": SeedSearch(
         "delay", workload="jobs", seed=1, found_by="count-torn, resurrected, taking-twice"

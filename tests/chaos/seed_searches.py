@@ -91,7 +91,7 @@ OPERATOR_TESTS = {
 """The directed tests for bugs that need the procedures and mistakes of tests/simulation/operator."""
 
 STORE_TESTS = {
-    "no_grace_period": "test_a_deleted_topic_is_brought_back",
+    "no_grace_period": "test_records_are_brought_back_after_tiering_was_turned_off",
     "foreign_parts_are_leftovers": "test_a_cluster_that_was_rolled_back_keeps_the_later_parts",
 }
 """The directed tests for bugs that need the operator's mistakes with a remote store."""
@@ -274,7 +274,7 @@ SEARCHES: dict[str, SeedSearch] = {
     **TXN_SEARCHES,
     **QUEUE_SEARCHES,
     "stale_leader_reads_keys": SeedSearch(
-        "replaced-leader", workload="keys", seconds=10.0, seed=1, found_by="not-linearizable"
+        "replaced-leader", workload="keys", seconds=10.0, seed=0, found_by="not-linearizable"
     ),
     "retry_conflicts_with_itself": SeedSearch(
         "kill,partition", workload="keys", seconds=10.0, seed=0, found_by="not-linearizable, refused-write, wrong-sum"
@@ -282,9 +282,11 @@ SEARCHES: dict[str, SeedSearch] = {
     "condition_sees_only_committed": SeedSearch(
         "pause", workload="keys", seconds=10.0, seed=0, found_by="condition-ignored, not-linearizable, overdrawn"
     ),
-    "key_index_survives_truncation": SeedSearch("comeback", workload="keys", seed=0, found_by="not-linearizable"),
+    "key_index_survives_truncation": SeedSearch(
+        "comeback", workload="keys", seed=3, found_by="history-differs, overdrawn"
+    ),
     "permission_is_remembered": SeedSearch(
-        "kill,rolling", workload="access", seed=0, found_by="refused-in-vain", median=1.0
+        "kill,rolling", workload="access", seed=1, found_by="refused-in-vain", median=1.0
     ),
     "removed_user_stays": SeedSearch("kill,rolling", workload="access", seed=0, found_by="no-permission", median=1.0),
 }

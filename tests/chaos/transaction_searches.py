@@ -27,12 +27,12 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
         "kill,delay", workload="txn", seed=0, found_by="G1a, G1c, G1c-process, int-poll-skip, precommitted-read"
     ),
     "lso_ignores_high_watermark": SeedSearch("kill,partition,frozen-view", workload="txn"),
-    "aborted_list_from_offset": SeedSearch("coordinator", workload="txn", seed=3, found_by="G1a, int-poll-skip"),
+    "aborted_list_from_offset": SeedSearch("coordinator", workload="txn", seed=5, found_by="G1a, int-poll-skip"),
     "aborted_list_too_long": SeedSearch("kill,delay", workload="txn"),
     "filter_hides_a_producer": SeedSearch(
         "kill,delay", workload="txn", seed=0, found_by="int-poll-skip, lost-write, poll-skip"
     ),
-    "aborted_offsets_count": SeedSearch("kill,coordinator", workload="copy", seed=1, found_by="lost-copy", median=3.0),
+    "aborted_offsets_count": SeedSearch("kill,coordinator", workload="copy", seed=0, found_by="lost-copy", median=3.0),
     "committed_offsets_dropped": SeedSearch("kill,coordinator", workload="copy", seed=0, found_by="second-copy"),
     "unstable_offsets_returned": SeedSearch("kill,coordinator", workload="copy"),
     "sdk_commits_after_failed_send": SeedSearch(
@@ -53,14 +53,16 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
         rate=60.0,
         test="tests/broker/coordinator/transaction/test_table.py::test_end",
     ),
-    "late_end_accepted": SeedSearch("held-request@end_transaction", workload="txn", rate=60.0, seed=4, found_by="G1a"),
+    "late_end_accepted": SeedSearch("held-request@end_transaction", workload="txn", rate=60.0, seed=0, found_by="G1a"),
     "next_id_not_written": SeedSearch("coordinator,last-epochs", workload="txn"),
     "no_verification": SeedSearch("delay", workload="txn", seed=0, found_by="every transaction ends"),
     "deposed_coordinator_verifies": SeedSearch("coordinator", workload="txn"),
     "marker_tears_all_tickets": SeedSearch("delay", workload="txn"),
     "unknown_topic_is_gone": SeedSearch("delay", workload="txn", rate=60.0),
     "marker_repeat_refused": SeedSearch(
-        "held-request,kill", workload="txn", seed=18, found_by="every transaction ends"
+        "held-request,kill",
+        workload="txn",
+        test="tests/simulation/test_lost_coordinator_state.py::test_a_repeated_marker_evicts_no_id",
     ),
     "marker_repeat_answered_early": SeedSearch("lagging-leader,held-request@markers", workload="txn", nodes=5),
     "marker_epoch_equal_ok": SeedSearch(
@@ -100,7 +102,7 @@ TXN_SEARCHES: dict[str, SeedSearch] = {
         workload="compact-txn",
         test="tests/log/cleaning/test_cleaned_transactions.py::test_an_open_transaction_replaces_no_record",
     ),
-    "pending_offsets_visible": SeedSearch("kill,coordinator", workload="copy", seed=1, found_by="lost-copy"),
+    "pending_offsets_visible": SeedSearch("kill,coordinator", workload="copy", seed=0, found_by="lost-copy"),
     "marker_order_wins": SeedSearch("kill,coordinator", workload="copy"),
     "sweep_takes_pending": SeedSearch("kill,coordinator", workload="copy"),
     "txn_commit_no_generation": SeedSearch(

@@ -8,6 +8,7 @@ import pytest
 
 from ottla.broker.api.transactions import TransactionsApi
 from ottla.broker.coordinator.transaction import coordinator
+from ottla.broker.coordinator.transaction.markers import MarkerSender
 from ottla.client.client import Client, connect
 from ottla.client.errors import CommitUnknown, TransactionAborted
 from ottla.log.directory import manager
@@ -56,6 +57,13 @@ def rare_syncs(monkeypatch):
     monkeypatch.setattr(manager, "FLUSH_SECONDS", 10_000.0)
 
 
+@pytest.fixture
+def warnings(monkeypatch):
+    events = []
+    monkeypatch.setattr(coordinator, "log", SimpleNamespace(warning=lambda event, **_: events.append(event)))
+    return events
+
+
 def with_one_node(story) -> None:
     async def as_client(cluster: SimulatedCluster) -> None:
         async with connect(cluster.servers) as client:
@@ -79,10 +87,7 @@ async def commit_after_the_last_sync(cluster: SimulatedCluster, client: Client) 
 
 @pytest.mark.parametrize("open_in_partition", [False, True])
 @pytest.mark.parametrize("open_at_coordinator", [False, True])
-def test_a_restarted_producer_commits_again(open_at_coordinator, open_in_partition, monkeypatch):
-    warnings = []
-    monkeypatch.setattr(coordinator, "log", SimpleNamespace(warning=lambda event, **_: warnings.append(event)))
-
+def test_a_restarted_producer_commits_again(open_at_coordinator, open_in_partition, warnings):
     async def until_power_loss(cluster: SimulatedCluster, client: Client) -> None:
         async with client.transaction("id", timeout_s=600) as transaction:
             await transaction.send("t", b"before", partition=0)
@@ -115,6 +120,22 @@ def test_a_restarted_producer_commits_again(open_at_coordinator, open_in_partiti
 
     with_one_node(story)
     assert warnings == ["transaction.coordinator_behind"]
+
+
+def test_a_repeated_marker_evicts_no_id(warnings, monkeypatch):
+    async def write_twice(*arguments, write=MarkerSender._write):
+        await write(*arguments)
+        return await write(*arguments)
+
+    async def story(cluster: SimulatedCluster, client: Client) -> None:
+        await commit(client, b"first")
+        await asyncio.sleep(1)
+        assert warnings == []
+        await commit(client, b"second")
+        assert await values(client) == [b"first", b"second"]
+
+    monkeypatch.setattr(MarkerSender, "_write", write_twice)
+    with_one_node(story)
 
 
 def test_the_timeout_of_a_former_transaction_lets_no_part_of_the_next_commit():

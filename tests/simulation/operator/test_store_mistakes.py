@@ -26,5 +26,9 @@ def test_a_deleted_topic_is_brought_back() -> None:
     play(0, ["delete_topic"])
 
 
+def test_records_are_brought_back_after_tiering_was_turned_off() -> None:
+    play(0, ["turn_off"])
+
+
 def test_a_cluster_that_was_rolled_back_keeps_the_later_parts() -> None:
     play(0, ["roll_back_cluster"])
