@@ -167,7 +167,6 @@ class SnapshotStore:
                 damaged.append(SnapshotDamaged(f"{path}: {damage.message}"))
         return RecoveredSnapshot(None, tuple(damaged))
 
-    @failpoint("raft.snapshot_save")
     def save(self, data: bytes) -> Snapshot:
         """Validate an encoded snapshot and write it durably, then delete old snapshot files.
 
@@ -193,10 +192,14 @@ class SnapshotStore:
         path = self._path(snapshot.id.index)
         temporary = path.with_name(path.name + ".tmp")
         yield from self._write(temporary, data)
+        self._install(temporary, path)
+        return snapshot
+
+    @failpoint("raft.snapshot_save")
+    def _install(self, temporary: Path, path: Path) -> None:
         self._storage.replace(temporary, path)
         self._storage.sync_directory(self._directory)
         self._prune()
-        return snapshot
 
     def _write(self, path: Path, data: bytes) -> Generator[None, None, None]:
         self._storage.remove(path)

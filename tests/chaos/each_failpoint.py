@@ -6,8 +6,9 @@ one run of each kind counts the places that it passes.
 """
 
 import argparse
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from typing import NamedTuple
+from unittest import mock
 
 import msgspec
 
@@ -17,19 +18,21 @@ from tests.simulation.world import ignore_logs
 from .failpoints import names
 from .faults.plan import AT, Act
 from .seed_searches import SNAPSHOTS
-from .story import Config, run_seed
+from .story import Config, Lived, run_seed
+from .workloads.remake import RemakeFlushWorkload
 
 SEEDS = 6
 """The number of runs of a kind that passes the place. Each other kind has one."""
 SECONDS = 10.0
 TRIES = 3
 """The number of attempts in a run to let a node die there."""
+FREQUENT_DELETIONS = {"log_retention_check_interval_ms": 500, "log_cleaner_backoff_ms": 500}
 KINDS: Mapping[str, Config] = {  # the cheaper first
     "queue": Config(nemeses=("rolling", "kill", "partition")),
     "cut off": Config(nemeses=("comeback", "frozen-view")),
     "meta": Config(workload="meta", settings=SNAPSHOTS, nemeses=("rolling", "kill", "partition", "depose")),
     "observer": Config(observers=1, nemeses=("rolling", "kill")),
-    "remake": Config(workload="remake-flush", nemeses=("rolling", "kill")),
+    "remake": Config(workload="remake-flush", settings=FREQUENT_DELETIONS, nemeses=("rolling", "kill")),
     "compact": Config(workload="compact", nemeses=("rolling", "kill")),
     "txn": Config(workload="txn", nemeses=("rolling", "kill")),
     "corrupt": Config(nemeses=("corrupt", "torn")),
@@ -48,19 +51,24 @@ class Death(NamedTuple):
     wrong: tuple[str, ...]
 
 
+def _run(kind: str, seed: int, acts: Sequence[Act] | None = None) -> Lived:
+    """Run one seed. Deleted topics bypass the trash, so that their files are deleted within the run."""
+    with mock.patch.dict(RemakeFlushWorkload.topic_config, {"file.delete.delay.ms": 0}):
+        return run_seed(seed, msgspec.structs.replace(KINDS[kind], seconds=SECONDS), acts)
+
+
 def survey(kind: str) -> dict[str, int]:
     """Return how often a run of that kind passes each place."""
-    return run_seed(1, msgspec.structs.replace(KINDS[kind], seconds=SECONDS)).passed
+    return _run(kind, 1).passed
 
 
 def die_at(place: str, kinds: Mapping[str, int]) -> Death:
     """Run until a node has died at the place. ``kinds`` has the number of runs of each kind, in this order."""
     runs, wrong = 0, []
     for kind, seeds in kinds.items():
-        config = msgspec.structs.replace(KINDS[kind], seconds=SECONDS)
         for seed in range(seeds):
             acts = [Act(0, f"failpoint{AT}{place}", seed * TRIES + n, True) for n in range(TRIES)]
-            lived = run_seed(seed, config, acts)
+            lived = _run(kind, seed, acts)
             runs += 1
             if lived.verdict.valid is False:
                 wrong.append(f"{kind} seed {seed}: {'; '.join(lived.verdict.bad_error_types)[:300]}")

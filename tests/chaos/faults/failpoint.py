@@ -26,6 +26,8 @@ async def die_at(nemesis: Nemesis, place: str) -> bool:
     likely = [await nemesis.arena.quorum_leader(), await nemesis.anybody()]
     some = await nemesis.arena.some_place(nemesis.rng)
     likely.append(some.leader if some is not None else None)
+    if place.startswith("raft.truncate") and likely[0] is not None:  # only a leader has entries that others lack
+        del likely[1:]
     host = nemesis.aim(nemesis.rng.choice([name for name in likely if name is not None]))
     if place.startswith("log.quarantine") and not await nemesis.wound(host):
         return False
@@ -44,6 +46,10 @@ async def _bring_to(nemesis: Nemesis, place: str, host: str) -> None:
     if place.startswith("log.quarantine"):
         await nemesis.arena.stop(host)
         await nemesis.arena.spoil(host, nemesis.rng, tear=True, tails=True, only_logs=True)
+    elif place.startswith("raft.truncate"):
+        await nemesis.isolate(host)
+        await nemesis.wait(2, 4)
+        await nemesis.arena.heal()
     elif dice < 0.25:
         await nemesis.arena.kill(host)
     elif dice < 0.5:
