@@ -49,7 +49,7 @@ async def test_a_voter_that_was_away_for_too_long_comes_back_by_snapshot(tmp_pat
         await away.start(endpoints(nodes))
         last = await propose(leader, 3)
         await away.q.wait_applied(last, WAIT_S)
-        assert away.q.snapshots_installed == 1
+        assert away.q.snapshots_installed >= 1  # the leader may complete another one during the transfer
         assert away.applied == leader.applied
         assert len(away.applied) == len(leader.applied) >= 128
 
