@@ -113,6 +113,7 @@ class _Leadership:
     """The tiered-storage state of a partition that this node leads, for one leader epoch."""
 
     jobs: LeaderJobs
+    retained_s: float  # when retention was last checked
     # False while the store may have parts that the pointer lacks, as after an election or a failed upload. No upload
     # starts until a sweep has looked for them.
     is_swept: bool = False
@@ -121,7 +122,6 @@ class _Leadership:
     delayed_sweeps: list[_DelayedSweep] = field(default_factory=list)  # at most two, in the order of their times
     expired: _ExpiredParts | None = None
     purged_ms: int | None = None  # of the last trim for good whose parts are deleted
-    retained_s: float = -float("inf")  # when retention was last checked
     wanted_start: Offset = field(default=Offset(0))  # the log start offset that was last sent to the quorum
     has_aligned: bool = False  # see ``_align_start``
     waiting_s: float | None = None  # since when records wait for their upload
@@ -182,6 +182,7 @@ class RemoteLogManager:
         self._delete_local = delete_local
         self._now_s = manager.clock.monotonic
         self._retention_check_s = settings.log_retention_check_interval_ms / 1000
+        self._started_s = self._now_s()
         self.store = StoreClient(environment.remote_store, manager, environment.rng)
         self._memory = memory = environment.budgets.memory
         size = min(CACHE_BYTES_MAX, memory.limit // CACHE_FRACTION)
@@ -282,7 +283,9 @@ class RemoteLogManager:
         leadership = self._leaderships.get(replica)
         if leadership is None or leadership.jobs.epoch != replica.leader_epoch:
             jobs = LeaderJobs(self._context, replica, replica.leader_epoch, self._folder(replica))
-            leadership = self._leaderships[replica] = _Leadership(jobs)
+            # As for local logs, the first check is one interval after the start. So the operator of a cluster that was
+            # stopped for longer than its retention can still raise it.
+            leadership = self._leaderships[replica] = _Leadership(jobs, retained_s=self._started_s)
         return leadership
 
     # --- passes ------------------------------------------------------------------------------------------------------

@@ -132,6 +132,21 @@ def test_retention_counts_the_whole_log() -> None:
     run_tiered(story)
 
 
+def test_after_a_long_stop_retention_waits_for_its_interval() -> None:
+    async def story(t: Tiered) -> None:
+        await t.write(2)
+        for host in t.cluster.hosts:
+            t.cluster.kill(host)
+        await asyncio.sleep(100)
+        t.cluster.start_all()
+        await t.cluster.until(t.cluster.in_sync, "in sync")
+        await asyncio.sleep(20)
+        assert await t.read() == t.written
+        await t.cluster.until(lambda: t.pointer.start_offset == 2, "expired", 100)
+
+    run_tiered(story, config={"retention.ms": 50_000}, settings={"log_retention_check_interval_ms": 60_000})
+
+
 def test_an_empty_replica_begins_at_the_remote_end_and_then_leads() -> None:
     async def story(t: Tiered) -> None:
         async with t.client.producer() as early:
