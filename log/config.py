@@ -87,8 +87,8 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
 
     @property
     def flushes_before_ack(self) -> bool:
-        """Whether records are synced before their acknowledgement: ``flush=ack``, or Kafka's ``flush.messages=1``."""
-        return self.flush == "ack" or self.flush_messages == 1
+        """Whether records are synced before their acknowledgement."""
+        return is_flush_before_ack(self.flush, self.flush_messages)
 
     @property
     def compression_level(self) -> int | None:
@@ -134,3 +134,8 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
     @property
     def deletes(self) -> bool:
         return "delete" in self.cleanup_policy
+
+
+def is_flush_before_ack(flush: str, flush_messages: int | None) -> bool:
+    """Return whether these configs are ``flush=ack``, or Kafka's ``flush.messages=1``."""
+    return flush == "ack" or flush_messages == 1

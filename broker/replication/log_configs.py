@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from ottla.log.config import LogConfig
+from ottla.log.config import LogConfig, is_flush_before_ack
 from ottla.log.model import BrokerId
 from ottla.protocol.features import TXN_CRC_LEVEL
 from ottla.protocol.keys import is_indexed
@@ -133,6 +133,12 @@ def retention_ms_of(image: MetadataImage, broker: BrokerId) -> Callable[[Topic],
         return limit if limit >= 0 and "delete" in configs.get("cleanup.policy", policy) else None
 
     return retention_ms
+
+
+def flushes_before_ack(image: MetadataImage, topic: Topic, broker: BrokerId) -> bool:
+    """Return the ``flushes_before_ack`` of a topic's logs. It is far cheaper than ``log_config``."""
+    flush, messages = (_topic_setting(image, topic, broker, name).value for name in ("flush", "flush.messages"))
+    return is_flush_before_ack(flush, int(messages))
 
 
 def _typed(name: str, text: str) -> object:

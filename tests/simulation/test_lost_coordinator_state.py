@@ -1,4 +1,4 @@
-"""A transactional id stays usable if a power loss has left its coordinator behind its partitions."""
+"""A power loss splits no transaction of topics with flush=ack. If a coordinator is not synced, its ids stay usable."""
 
 import asyncio
 from contextlib import suppress
@@ -21,6 +21,8 @@ from .world import CLIENT, SimulatedCluster
 pytestmark = pytest.mark.slow
 
 TIMEOUT_S = 30
+STATE = coordinator.TRANSACTION_TOPIC
+SYNCED = {"flush": "ack"}
 
 
 async def commit(client: Client, value: bytes) -> None:
@@ -64,10 +66,15 @@ def warnings(monkeypatch):
     return events
 
 
-def with_one_node(story) -> None:
+def with_one_node(story, config=SYNCED, flush_of_state="os") -> None:
     async def as_client(cluster: SimulatedCluster) -> None:
         async with connect(cluster.servers) as client:
-            await client.admin.create_topic("t", 1, config={"flush": "ack"})
+            await client.admin.create_topic("t", 1, config=config)
+            if flush_of_state:
+                await client.admin.create_topic("other", 1)
+                async with client.transaction("other") as transaction:
+                    await transaction.send("other", b"creates the coordinator's topic")
+                await client.admin.alter_topic_config(STATE, {"flush": flush_of_state})
             await story(cluster, client)
 
     async def run(cluster: SimulatedCluster) -> None:
@@ -179,16 +186,31 @@ def test_a_commit_without_a_response_is_not_reported_as_aborted(monkeypatch):
     with_one_node(story)
 
 
-def test_a_synced_coordinator_keeps_an_open_transaction_whole():
+@pytest.mark.parametrize("is_first", [False, True])
+@pytest.mark.parametrize("config", [SYNCED, {"flush.messages": 1}], ids=str)
+def test_an_open_transaction_of_a_synced_topic_stays_whole(config, is_first):
     async def story(cluster: SimulatedCluster, client: Client) -> None:
-        await commit(client, b"before")
-        await client.admin.alter_topic_config("__transaction_state", {"flush": "ack"})
+        await client.admin.create_topic("other", 1)
+        async with client.transaction("id") as transaction:
+            await transaction.send("other" if is_first else "t", b"before")
         await sync_all_logs(cluster)
         async with client.transaction("id") as transaction:
             await transaction.send("t", b"first", partition=0)
             await lose_power(cluster, 0)
             await asyncio.sleep(10)
             await transaction.send("t", b"second", partition=0)
-        assert await values(client) == [b"before", b"first", b"second"]
+        assert await values(client) == [b"before", b"first", b"second"][is_first:]
 
-    with_one_node(story)
+    with_one_node(story, config, flush_of_state=None)
+
+
+@pytest.mark.parametrize(
+    ("config", "chosen", "expected"), [({}, None, None), (SYNCED, None, "ack"), (SYNCED, "os", "os")], ids=str
+)
+def test_the_coordinator_is_synced_only_for_a_synced_topic_and_never_against_the_operator(config, chosen, expected):
+    async def story(cluster: SimulatedCluster, client: Client) -> None:
+        await client.admin.create_topic("without-transactions", 1, config=SYNCED)
+        await commit(client, b"first")
+        assert cluster.members["b1"].node.components.manager.image.topics[STATE].configs.get("flush") == expected
+
+    with_one_node(story, config, flush_of_state=chosen)

@@ -47,6 +47,7 @@ class Coordinating:
             end=self._end,
             new_id=self._new_id,
             confirm=self._confirm,
+            require_flush=self._require_flush,
             commit_timeout_s=5.0,
             sweep_s=600.0,
             hold=self.hold,
@@ -66,6 +67,9 @@ class Coordinating:
         if not self.is_heard:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the quorum does not answer")
         await self.broker.see()
+
+    async def _require_flush(self, topics: object) -> None:
+        pass
 
     async def ask(self, request: TransactionRequest) -> TransactionResponse:
         while (response := await self.coordinator.handle(request)).error is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS:

@@ -1,0 +1,54 @@
+"""Sets ``flush=ack`` on `__transaction_state` when a transaction first includes a topic that has it.
+
+Otherwise a power cut of all replicas could keep a transaction's records, and lose that it is open. Their leader would
+abort them as hanging, and the producer, which notices nothing, would commit the rest.
+"""
+
+from collections.abc import Awaitable, Callable, Iterable
+
+import structlog
+
+from ottla.protocol.error_codes import ErrorCode
+from ottla.raft.metadata.commands import AlterConfigs, Body, ConfigChange
+from ottla.raft.metadata.feature_levels import for_level, level_to_use
+from ottla.raft.metadata.image import Topic
+
+from ...errors import ApiError
+from ...replication.log_configs import flushes_before_ack
+from ...replication.replica_manager import ReplicaManager
+from .coordinator import TRANSACTION_TOPIC
+
+log = structlog.get_logger(__name__)
+
+
+class StateFlush:
+    """Changes the config through the quorum, so that followers of any release apply it, and operators see it.
+
+    ``decide`` returns once this node has applied a command, or raises ApiError.
+    """
+
+    def __init__(self, manager: ReplicaManager, decide: Callable[[Body], Awaitable[object]]) -> None:
+        self._manager = manager
+        self._decide = decide
+
+    async def require_for(self, topics: Iterable[str]) -> None:
+        """Return once the coordinator's log is as durable as these topics, unless it has its own ``flush``.
+
+        Raises ApiError.
+        """
+        image = self._manager.image
+        state = image.topics.get(TRANSACTION_TOPIC)
+        if state is None or "flush" in state.configs:
+            return
+        synced = next((name for name in topics if self._is_synced(image.topics.get(name))), None)
+        if synced is None or self._is_synced(state):
+            return
+        change = AlterConfigs(state.topic_id, "", (ConfigChange("flush", "set", "ack"),), replace=False)
+        try:
+            await self._decide(for_level(change, level_to_use(image)))
+        except ApiError as refused:
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(refused)) from refused
+        log.info("transactions.flush_enabled", topic=TRANSACTION_TOPIC, needed_by=synced)
+
+    def _is_synced(self, topic: Topic | None) -> bool:
+        return topic is not None and flushes_before_ack(self._manager.image, topic, self._manager.local)
