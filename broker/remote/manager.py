@@ -113,7 +113,6 @@ class _Leadership:
     """The tiered-storage state of a partition that this node leads, for one leader epoch."""
 
     jobs: LeaderJobs
-    retained_s: float  # when retention was last checked
     # False while the store may have parts that the pointer lacks, as after an election or a failed upload. No upload
     # starts until a sweep has looked for them.
     is_swept: bool = False
@@ -122,6 +121,7 @@ class _Leadership:
     delayed_sweeps: list[_DelayedSweep] = field(default_factory=list)  # at most two, in the order of their times
     expired: _ExpiredParts | None = None
     purged_ms: int | None = None  # of the last trim for good whose parts are deleted
+    retained_s: float = -float("inf")  # when retention was last checked
     wanted_start: Offset = field(default=Offset(0))  # the log start offset that was last sent to the quorum
     has_aligned: bool = False  # see ``_align_start``
     waiting_s: float | None = None  # since when records wait for their upload
@@ -283,9 +283,7 @@ class RemoteLogManager:
         leadership = self._leaderships.get(replica)
         if leadership is None or leadership.jobs.epoch != replica.leader_epoch:
             jobs = LeaderJobs(self._context, replica, replica.leader_epoch, self._folder(replica))
-            # As for local logs, the first check is one interval after the start. So the operator of a cluster that was
-            # stopped for longer than its retention can still raise it.
-            leadership = self._leaderships[replica] = _Leadership(jobs, retained_s=self._started_s)
+            leadership = self._leaderships[replica] = _Leadership(jobs)
         return leadership
 
     # --- passes ------------------------------------------------------------------------------------------------------
@@ -359,7 +357,9 @@ class RemoteLogManager:
         now_s, local = self._now_s(), replica.log
         self._note_backlog(replica, state, pointer, now_s)
         _align_start(replica, state)
-        if now_s - state.retained_s >= self._retention_check_s:
+        # As for local logs, the first check is one interval after the start. So the operator of a cluster that was
+        # stopped for longer than its retention can still raise it.
+        if now_s - max(state.retained_s, self._started_s) >= self._retention_check_s:
             self._retain(replica, state, pointer)
         # A node that starts on a snapshot of its disk begins a new epoch.
         if not state.is_swept and pointer.newest is None and not local.log_end_offset and not replica.leader_epoch:

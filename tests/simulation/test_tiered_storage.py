@@ -140,11 +140,14 @@ def test_after_a_long_stop_retention_waits_for_its_interval() -> None:
         await asyncio.sleep(100)
         t.cluster.start_all()
         await t.cluster.until(t.cluster.in_sync, "in sync")
+        await t.write(20)
         await asyncio.sleep(20)
+        assert t.pointer.has_records
         assert await t.read() == t.written
-        await t.cluster.until(lambda: t.pointer.start_offset == 2, "expired", 100)
+        await t.cluster.until(lambda: t.pointer.start_offset >= 2, "expired", 100)
 
-    run_tiered(story, config={"retention.ms": 50_000}, settings={"log_retention_check_interval_ms": 60_000})
+    config = {"retention.ms": 50_000, "segment.ms": 10_000}  # the first write rolls the segment, which is then uploaded
+    run_tiered(story, config=config, settings={"log_retention_check_interval_ms": 60_000})
 
 
 def test_an_empty_replica_begins_at_the_remote_end_and_then_leads() -> None:
