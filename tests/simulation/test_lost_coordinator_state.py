@@ -7,8 +7,9 @@ from types import SimpleNamespace
 import pytest
 
 from ottla.broker.api.transactions import TransactionsApi
-from ottla.broker.coordinator.transaction import coordinator
+from ottla.broker.coordinator.transaction import coordinator, state_flush
 from ottla.broker.coordinator.transaction.markers import MarkerSender
+from ottla.broker.security.audit import acting
 from ottla.client.client import Client, connect
 from ottla.client.errors import CommitUnknown, TransactionAborted
 from ottla.log.directory import manager
@@ -64,6 +65,11 @@ def warnings(monkeypatch):
     events = []
     monkeypatch.setattr(coordinator, "log", SimpleNamespace(warning=lambda event, **_: events.append(event)))
     return events
+
+
+def own_flush(cluster: SimulatedCluster, name: str) -> str | None:
+    topic = cluster.members["b1"].node.components.manager.image.topics.get(name)
+    return topic and topic.configs.get("flush")
 
 
 def with_one_node(story, config=SYNCED, flush_of_state="os") -> None:
@@ -211,6 +217,39 @@ def test_the_coordinator_is_synced_only_for_a_synced_topic_and_never_against_the
     async def story(cluster: SimulatedCluster, client: Client) -> None:
         await client.admin.create_topic("without-transactions", 1, config=SYNCED)
         await commit(client, b"first")
-        assert cluster.members["b1"].node.components.manager.image.topics[STATE].configs.get("flush") == expected
+        assert own_flush(cluster, STATE) == expected
 
     with_one_node(story, config, flush_of_state=chosen)
+
+
+def test_concurrent_transactions_cause_one_change_by_the_node(monkeypatch):
+    authors = []
+    monkeypatch.setattr(state_flush, "log", SimpleNamespace(info=lambda *_, **__: authors.append(acting.get())))
+
+    async def story(cluster: SimulatedCluster, client: Client) -> None:
+        async def run(name: str) -> None:
+            async with client.transaction(name) as transaction:
+                await transaction.send("t", b"value")
+
+        await asyncio.gather(*(run(f"id-{number}") for number in range(20)))
+
+    with_one_node(story, flush_of_state=None)
+    assert authors == [None]
+
+
+def test_the_temporary_flush_of_an_undelete_does_not_sync_the_coordinator():
+    async def story(cluster: SimulatedCluster, client: Client) -> None:
+        await commit(client, b"before")
+        await asyncio.sleep(1)
+        await client.admin.delete_topic("t")
+        await asyncio.sleep(1)
+        cluster.slow_syncs("b1", 0.1)
+        undelete = asyncio.create_task(client.admin.undelete_topic("t"))
+        await cluster.until(lambda: own_flush(cluster, "t") == "ack", "copying")
+        await asyncio.sleep(0.1)
+        with suppress(TransactionAborted):  # the producer knew the deleted topic
+            await commit(client, b"during")
+        await undelete
+        assert own_flush(cluster, STATE) is None
+
+    with_one_node(story, {}, flush_of_state=None)
