@@ -65,6 +65,7 @@ STOPS = (
     ({"restore_topic"}, ALL - {"postgres"}),
     (NEW_ORIGIN, {"postgres", "kafka"}),
     (OLDER_CLUSTER, {"postgres", "outbox"}),
+    ({"delete_topic_in_use"}, {"kafka"}),  # its next write may create the topic again, before it checks the topic's id
 )
 """The steps after which these sources may stop."""
 READS_AGAIN = NEW_TOPIC | NEW_ORIGIN | OLDER_CLUSTER | {"restore_topic", "grow"}
@@ -215,6 +216,9 @@ class SourceStory(Story):
 
     async def delete_topic(self):
         await self.delete(self.topics)
+        for cell in self.cells:
+            if cell.workers:
+                cell.recent.append("delete_topic_in_use")
 
     async def other_topic(self):
         await self.stop()
