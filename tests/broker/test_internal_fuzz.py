@@ -201,8 +201,9 @@ def test_no_message_of_a_proved_peer_takes_back_what_is_committed(seed: int, sta
             if rng.random() < 0.5:
                 world.sync()
         except RaftInvariantBroken as proof:
-            # Two leaders in one term, or another entry in place of a committed one. The voter must stop then.
-            if not str(proof).startswith(("two leaders in term", "asked to truncate from")):
+            # Two leaders in one term, another entry in place of a committed one, or a voter record that is none. The
+            # voter must stop then.
+            if not str(proof).startswith(("two leaders in term", "asked to truncate from", "the voters cannot be")):
                 raise
             broken += 1
             world = start()
