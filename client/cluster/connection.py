@@ -578,9 +578,10 @@ class ConnectionPool:
         """Remember for FAILURE_REMEMBERED_S that the node did not respond."""
         self._failed_s[address] = self._clock.monotonic()
 
-    def failed_lately(self, address: Address) -> bool:
-        failed_s = self._failed_s.get(address)
-        return failed_s is not None and self._clock.monotonic() - failed_s < FAILURE_REMEMBERED_S
+    def last_failure_s(self, address: Address) -> float:
+        """Return the monotonic time of a node's last remembered failure, or minus infinity."""
+        failed_s = self._failed_s.get(address, -math.inf)
+        return failed_s if self._clock.monotonic() - failed_s < FAILURE_REMEMBERED_S else -math.inf
 
     async def connect(self, address: Address, purpose: ConnectionPurpose) -> Connection:
         """Return the connection, opened if necessary. Concurrent calls share one attempt. Raises ConnectionLost."""

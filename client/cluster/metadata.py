@@ -2,6 +2,7 @@
 
 import asyncio
 import itertools
+import math
 import ssl
 import weakref
 from collections.abc import Iterable, Iterator, Mapping, Sequence
@@ -393,6 +394,8 @@ class Cluster:
 
     async def _accept(self, address: Address, response: MetadataResponse) -> None:
         first, self._last_source = self.latest is None, address
+        if response.quorum_leader is None:  # it may be cut off, and would then name the same old leaders in each retry
+            self._streams.failed(address)
         if first and response.site != NO_SITE and len(self._servers) > 1:
             await self.succession.choose({address: response})
         else:
@@ -586,7 +589,10 @@ class Cluster:
         return response
 
     def _addresses(self, avoided: Address | None = None) -> list[Address]:
-        """Return all addresses to try: open connections first, nodes that failed or are out of service last."""
+        """Return all addresses to try: open connections first, nodes that failed or are out of service last.
+
+        A hung follower delays the responses of all leaders for a while. So the latest failure comes last of all.
+        """
         candidates = _live_addresses(self.brokers.values())
         candidates += [Address(b.host, b.port) for b in self.brokers.values() if b.fenced]
         candidates += self._servers
@@ -596,7 +602,12 @@ class Cluster:
             unique[index], unique[other] = unique[other], unique[index]
         unfit = {Address(b.host, b.port) for b in self.brokers.values() if self.is_out_of_service(b.broker_id)}
         pool = self._streams
-        return sorted(unique, key=lambda it: (pool.failed_lately(it), it in unfit, it == avoided, not pool.is_open(it)))
+
+        def rank(address: Address) -> tuple[bool, bool, float, bool, bool]:
+            failed_s = pool.last_failure_s(address)
+            return failed_s > -math.inf, address in unfit, failed_s, address == avoided, not pool.is_open(address)
+
+        return sorted(unique, key=rank)
 
     # --- streams -----------------------------------------------------------------------------------------------------
 

@@ -1,6 +1,7 @@
 """Metadata never becomes older, admin requests are executed once, and dead nodes are skipped."""
 
 import asyncio
+import itertools
 from contextlib import AsyncExitStack
 from typing import Any
 
@@ -42,6 +43,33 @@ async def test_metadata_never_regresses() -> None:
         topic = await client.cluster.topic("t")
         assert topic.topic_id is not None
         assert client.cluster.leader(topic.topic_id, 0) == (2, 1)
+
+
+@pytest.mark.parametrize("cut_off", [1, 2])
+async def test_a_node_without_a_quorum_leader_is_not_asked_again(cut_off) -> None:
+    async with FakeCluster(2) as cluster, connect(cluster.servers) as client:
+        cluster.create("t")
+        topic = await client.cluster.topic("t")
+        for number in cluster.nodes:
+            await client.cluster.connection(number, "main")
+        node = cluster.nodes[cut_off]
+        node.stale = replace(node.view(MetadataRequest(("t",))), quorum_leader=None)
+        cluster.move("t", 0, 2)
+        client.cluster.suspect(3 - cut_off)  # so that the first refresh asks the stale node
+        await client.cluster.refresh()
+        assert client.cluster.leader(topic.topic_id, 0).broker == 1
+        await client.cluster.refresh()
+        assert client.cluster.leader(topic.topic_id, 0).broker == 2
+
+
+async def test_of_suspected_nodes_the_latest_is_asked_last() -> None:
+    async with FakeCluster(3) as cluster, connect(cluster.servers) as client:
+        await client.cluster.refresh()
+        for order in itertools.permutations(cluster.nodes):
+            for number in order:
+                client.cluster.suspect(number)
+            await client.cluster.refresh()
+            assert client.cluster.latest.node_id == order[0]
 
 
 async def test_another_cluster_at_a_known_address_is_not_believed() -> None:
