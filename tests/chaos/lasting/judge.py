@@ -7,9 +7,11 @@ from ottla.broker.server.components import Components
 from ottla.raft.metadata.image import MetadataImage, Partition
 from tests.simulation.world import SimulatedCluster
 
-from .probes import Probes
+from .probes import JOBS, Probes
 
 PROGRESS_S = 30.0
+JOB_LOCK_S = 30.0
+"""After an outage or a change of leaders, a job may be locked for a worker that has not received it."""
 LATENCY_RATIO_MAX = 2.0
 ISR_CHANGES_MAX = 6
 """For one partition and one fault. A few attempts to take the node back are no flapping."""
@@ -44,6 +46,7 @@ class Judge:
         self.keeps_up = False  # a degraded node never lags for long, so only its demotion can remove it from an ISR
         self.progress_from_s = 0.0  # earlier waits do not count
         self.isr_changes: Counter[str] = Counter()
+        self._locked_until_s: dict[str, float] = {}  # by probe, if its partition has changed leaders while it waited
         self._cluster = cluster
         self._probes = probes
         self._image = newest_image(cluster)
@@ -68,7 +71,8 @@ class Judge:
         """Check what must hold at every moment. Call this often."""
         self._probes.check()
         for name, timings in (self._probes.latencies | self._probes.arrivals).items():
-            waited_s = min(timings.waiting_s(), self._cluster.loop.now - self.progress_from_s)
+            from_s = max(self.progress_from_s, self._locked_until_s.get(name, 0.0))
+            waited_s = min(timings.waiting_s(), self._cluster.loop.now - from_s)
             self._note_maximum("wait_s", waited_s)
             self.require(waited_s <= PROGRESS_S, "progress", f"{name} has waited for {PROGRESS_S:g} s")
         for host, node in nodes_of(self._cluster).items():
@@ -106,10 +110,16 @@ class Judge:
         self.require(len(degraded) <= 1, "several degraded", f"{sorted(degraded)} are degraded")
         self.require(degraded <= self.suspects, "wrong node", f"{sorted(degraded - self.suspects)} is degraded")
         if demoted := degraded - degraded_hosts(before):
-            self.figures.setdefault("demoted_s", round(self._cluster.loop.now - self._began_s, 1))
+            demoted_s = self._cluster.loop.now - self._began_s
+            if "demoted_s" not in self.figures and demoted_s <= PROGRESS_S:
+                self.isr_changes.clear()  # until its fault is detected, a node's followers may leave at each timeout
+            self.figures.setdefault("demoted_s", round(demoted_s, 1))
             self.figures["demotions"] = self.figures.get("demotions", 0) + 1
         excluded = (degraded if self.keeps_up else demoted) - inactive_hosts(image)
         for name, old, new, minimum in _changed_partitions(before, image):
+            topic, _, number = name.rpartition("-")
+            if topic == JOBS and new.leader != old.leader and self._probes.latencies[f"job {number}"].waiting_s():
+                self._locked_until_s[f"job {number}"] = self._cluster.loop.now + JOB_LOCK_S
             # An ISR may have changed back since the last check, but each change raises the partition's epoch.
             unseen = new.partition_epoch - old.partition_epoch - (new.leader_epoch - old.leader_epoch)
             self.isr_changes[name] += max(unseen, set(old.isr) != set(new.isr))

@@ -24,7 +24,7 @@ from ..sim import SimulatedStage
 from ..story import SETTLE_S
 from ..workloads import WORKLOADS
 from .cases import CONTROLS, FAULTS, Case, LastingFault
-from .judge import PROGRESS_S, Judge, degraded_hosts, newest_image, nodes_of
+from .judge import JOB_LOCK_S, PROGRESS_S, Judge, degraded_hosts, newest_image, nodes_of
 from .probes import BALLAST, JOBS, TOPIC, Probes
 
 CHECK_EVERY_S = 0.25
@@ -33,8 +33,6 @@ LATENCY_FROM_S = 60.0
 SECOND_FAULT_S = 45.0
 RETURN_S_MAX = 600.0
 """This includes the backoff of a node that was demoted several times."""
-JOB_LOCK_S = 30.0
-"""After an outage, a job may be locked for a worker whose request has timed out."""
 PAUSE_S = 1.5
 
 
