@@ -284,7 +284,9 @@ class GroupConsumer(BaseConsumer[K, V]):
             return self._assigned.finished(self._fetcher.partitions)
         given = checked_offsets(offsets)
         self._assigned.parked.check(given, self._fetcher.partitions)
-        return {key: OffsetAndMetadata.at(self._partition(*key), offset) for key, offset in given.items()}
+        positions = {key: OffsetAndMetadata.at(self._partition(*key), offset) for key, offset in given.items()}
+        self._assigned.check_topic_ids(positions)
+        return positions
 
     @property
     def last_commit_error(self) -> OttlaError | None:

@@ -8,7 +8,7 @@ from contextvars import ContextVar
 
 from ottla.common.messages import some_of
 from ottla.common.tasks import TaskSet, wait_at_most
-from ottla.log.model import Offset, TopicPartition
+from ottla.log.model import Offset, TopicId, TopicPartition
 from ottla.protocol.committed_offsets import FetchedOffset, TransactionOf
 from ottla.protocol.message import PIECE, pieces
 from ottla.protocol.offsets import EARLIEST
@@ -189,6 +189,7 @@ class GroupPartitions:
         self.last_commit_error: OttlaError | None = None
         self.failure: CallbackFailed | None = None
         self._slow = False  # whether the handler exceeds max_poll_interval_s, so that all partitions are held back
+        self._lost_ids: dict[TopicPartition, TopicId] = {}  # of the partitions that were lost last
         self._in_transit: set[TopicPartition] = set()  # being assigned or revoked, and held back until that is done
 
     def find_coordinator_ahead(self) -> None:
@@ -447,8 +448,18 @@ class GroupPartitions:
     async def lose(self, keys: PartitionNames) -> None:
         if self.consumed is not None and keys:
             self.consumed.fail(CommitFailed("the group has given partitions to others before the transaction ended."))
+        self._lost_ids = {key: it.target.topic_id for key, it in self.fetcher.partitions.items() if key in keys}
         self._let_go(keys)
         await self.run_callback(self._options.on_lost, keys)
+
+    def check_topic_ids(self, offsets: dict[TopicPartition, OffsetAndMetadata]) -> None:
+        """Raise CommitFailed if the application names offsets of a deleted topic, whose successor would get them."""
+        for key, it in offsets.items() if self.unfinished.has_lost_records() and not in_callback.get() else ():
+            if self._lost_ids.get(key, it.topic_id) != it.topic_id:
+                raise CommitFailed(
+                    f"the topic {key.topic} was deleted and created again while its records were processed.",
+                    hint="Continue with the next records, which are those of the new topic.",
+                )
 
     def outlived(self, keys: PartitionNames) -> PartitionNames:
 

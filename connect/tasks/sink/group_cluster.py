@@ -45,19 +45,30 @@ class GroupCluster:
     async def topics(self, keys: Collection[TopicPartitionKey]) -> dict[str, InputTopic]:
         """Describe the topics of assigned partitions."""
         consumer, cluster, found, self._remembered = self._consumer, self._client.cluster, {}, None
+        self.at.check()  # a successor has other topic ids
         starts: Mapping[TopicPartitionKey, int] = {**await consumer.beginning_offsets()}  # type: ignore[dict-item]
         ends: Mapping[TopicPartitionKey, int] = {**await consumer.end_offsets()}  # type: ignore[dict-item]
         for topic, last in dict(sorted(keys)).items():
-            topic_id = topic_id_of(consumer, topic, last)
+            topic_id = self._topic_id((topic, last))
             origin, count = await origin_of(cluster, topic_id), len((await cluster.topic(topic)).partitions)
             commits = await fetch_topic_commits(consumer, topic, count := max(count, last + 1))
             if (await cluster.current_topic(topic)).topic_id != topic_id:  # its origin and commits went with it
-                raise TopicNotFound(f"the topic {topic} was deleted.", code="OTTLA-UNKNOWN-TOPIC-ID")
+                raise _deleted(topic)
             self._origins[topic] = topic_id, origin
             logs = {key[1]: Log(starts[key], ends[key], origin, site=self.at.site) for key in keys if key[0] == topic}
             found[topic] = InputTopic(topic_id, count, logs, {n: Commit.of(*each) for n, each in commits.items()})
         self.at.check()
         return found
+
+    def _topic_id(self, key: TopicPartitionKey) -> str:
+        """Return the topic id of an assigned partition. Raises TopicNotFound if the task began with another one.
+
+        The consumer follows a recreated topic at once, while the task may still write records of the old one.
+        """
+        topic_id = topic_id_of(self._consumer, *key)
+        if key[0] in self._origins and self._origins[key[0]][0] != topic_id:
+            raise _deleted(key[0])
+        return topic_id
 
     async def is_resynced(self, topic: str) -> bool:
         """Whether a mirror has replaced records since the assignment. Only a failback waits for the sink to stop."""
@@ -78,8 +89,11 @@ class GroupCluster:
 
     async def commit(self, commits: Mapping[TopicPartitionKey, tuple[int, str]]) -> None:
         self.at.check()
-        owned = self._consumer.assignment
-        await commit_with_metadata(self._consumer, {key: each for key, each in commits.items() if key in owned})
+        assignment = self._consumer.assignment
+        owned = {key: each for key, each in commits.items() if key in assignment}
+        for key in owned:
+            self._topic_id(key)
+        await commit_with_metadata(self._consumer, owned)
 
     async def check_is_final(self, topic: str, topic_id: str) -> None:
         await final_origin(self._client.cluster, topic, topic_id)
@@ -122,3 +136,7 @@ class GroupCluster:
                 async for it in consumer.read_to_end({key[1]: offsets.stop})
             ]
         await self._write_dead_letters(bad)
+
+
+def _deleted(topic: str) -> TopicNotFound:
+    return TopicNotFound(f"the topic {topic} was deleted.", code="OTTLA-UNKNOWN-TOPIC-ID")

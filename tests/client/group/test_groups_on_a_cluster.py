@@ -10,7 +10,7 @@ import pytest
 from ottla.client.client import Client, connect
 from ottla.client.errors import ConfigError, TopicNotFound
 from ottla.client.group import classic_membership, membership as alone
-from ottla.client.group.commits import Commits
+from ottla.client.group.commits import CommitFailed, Commits
 from ottla.client.group_consumer import GroupConsumer
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.model import TopicPartition
@@ -250,3 +250,26 @@ async def test_a_recreated_topic_is_read_from_the_start(
             read.clear()
             await asyncio.wait_for(read_all(consumer), 15)
         assert read == {b"%d" % number for number in range(RECORDS, 2 * RECORDS)}
+
+
+async def test_an_offset_of_a_deleted_topic_is_not_committed_for_its_successor(monkeypatch) -> None:
+    monkeypatch.setattr(classic_membership, "METADATA_AGE_S", 0.2)
+    async with cluster() as servers, connect(servers) as client, connect(servers) as other:
+        await other.admin.create_topic("t", 6)
+        await send(other, "t", 0)
+        assigned = []
+        async with client.consumer(
+            "t", group="g", auto_commit=False, on_assigned=assigned.append, **PROTOCOLS[1]
+        ) as consumer:
+            old = await anext(consumer)
+            with monkeypatch.context() as patch:  # a consumer that sees the topic missing waits for its handler
+                patch.setattr(client.cluster, "_apply", lambda _: None)
+                await other.admin.delete_topic("t")
+                await other.admin.create_topic("t", 6)
+                await send(other, "t", RECORDS)
+            await until(lambda: len(assigned) > 1, "the new topic is assigned")
+            with pytest.raises(CommitFailed, match="deleted and created again"):
+                await consumer.commit({old[:2]: old.offset + 1})
+            new = await anext(consumer)
+            assert int(new.value) >= RECORDS
+            await consumer.commit({new[:2]: new.offset + 1})

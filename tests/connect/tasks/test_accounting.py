@@ -13,6 +13,7 @@ import ottla.client as ottla
 from ottla.cli.main import run as command
 from ottla.client import ConfigError
 from ottla.client.capture.table_headers import TABLE, TableHeader
+from ottla.client.group import classic_membership
 from ottla.connect import Bad, Record, Source, Strategy, dead_letters
 from ottla.connect.configuration import check_connector
 from ottla.connect.run import make_task, run
@@ -61,6 +62,36 @@ async def test_a_topic_that_is_recreated_while_a_sink_runs_is_read_from_the_star
         await until(lambda: b"e" in sink.values)
     assert sink.values == [b"a", b"b", b"c", b"d", b"e"]
     assert old != sink.topic_ids[name] == (await client.admin.describe_topic(name)).topic_id
+
+
+@limited
+async def test_a_write_during_which_its_topic_is_recreated_commits_nothing_in_the_new_one(client, name, monkeypatch):
+    class Slow(Appending):
+        async def write(self, records):
+            if not self.values:
+                assigned.clear()
+                with monkeypatch.context() as patch:  # a consumer that sees the topic missing waits for the write
+                    patch.setattr(client.cluster, "_apply", lambda _: None)
+                    async with ottla.connect(list(map(str, client.cluster._servers))) as other:
+                        await recreate(other, name)
+                await assigned.wait()
+            await super().write(records)
+
+    async def noting(inputs, keys, begin=group_inputs.SinkGroupInputs._begin):
+        try:
+            await begin(inputs, keys)
+        finally:
+            assigned.set()
+
+    monkeypatch.setattr(classic_membership, "METADATA_AGE_S", 0.2)
+    monkeypatch.setattr(group_inputs.SinkGroupInputs, "_begin", noting)
+    sink, assigned = Slow(), asyncio.Event()
+    await send(client, name, b"a", b"b")
+    async with running(client, of(name, sink)) as (task, until):
+        await until(lambda: sink.values and task.is_idle)
+    await send(client, name, b"c", b"d", b"e")
+    await drain(client, of(name, sink))
+    assert sink.values == [b"a", b"b", b"c", b"d", b"e"]
 
 
 @limited
