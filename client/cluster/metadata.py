@@ -387,15 +387,12 @@ class Cluster:
                 await self._accept(address, response)
                 return
             assert isinstance(response, ErrorResponse)
-            self._streams.failed(address)  # it is behind the other nodes
             attempts.append((str(address), response.message))
         self._refresh_failed = True
         raise self._unreachable(attempts)
 
     async def _accept(self, address: Address, response: MetadataResponse) -> None:
         first, self._last_source = self.latest is None, address
-        if response.quorum_leader is None:  # it may be cut off, and would then name the same old leaders in each retry
-            self._streams.failed(address)
         if first and response.site != NO_SITE and len(self._servers) > 1:
             await self.succession.choose({address: response})
         else:
@@ -585,6 +582,8 @@ class Cluster:
                 self._streams.drop(connection)
                 raise
             self.time.note(response.time_ms, sent_s)
+        if isinstance(request, MetadataRequest) and _may_be_outdated(response):
+            self._streams.failed(address)
         self._reachability.cluster_answered()
         return response
 
@@ -698,6 +697,11 @@ class Cluster:
 
 def _live_addresses(brokers: Iterable[BrokerEndpoint]) -> list[Address]:
     return [Address(broker.host, broker.port) for broker in brokers if not broker.fenced]
+
+
+def _may_be_outdated(response: Response) -> bool:
+    """Return whether the node may be behind or cut off from the quorum. It would respond the same to each retry."""
+    return not isinstance(response, MetadataResponse) or response.quorum_leader is None
 
 
 def _login_failed(refused: LoginRefused) -> AuthenticationFailed:

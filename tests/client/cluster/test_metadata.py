@@ -62,6 +62,18 @@ async def test_a_node_without_a_quorum_leader_is_not_asked_again(cut_off) -> Non
         assert client.cluster.leader(topic.topic_id, 0).broker == 2
 
 
+async def test_a_node_without_a_quorum_leader_lists_topics_only_once() -> None:
+    async with FakeCluster(2) as cluster, connect(cluster.servers) as client:
+        await client.cluster.refresh()
+        for number in cluster.nodes:
+            await client.cluster.connection(number, "main")
+        cluster.nodes[1].stale = replace(cluster.nodes[1].view(MetadataRequest(None)), quorum_leader=None)
+        cluster.create("t")
+        client.cluster.suspect(2)
+        assert not await client.admin.list_topics()
+        assert [each.name for each in await client.admin.list_topics()] == ["t"]
+
+
 async def test_of_suspected_nodes_the_latest_is_asked_last() -> None:
     async with FakeCluster(3) as cluster, connect(cluster.servers) as client:
         await client.cluster.refresh()
