@@ -123,8 +123,13 @@ def test_programs_follow_a_failover_and_never_return(seed, tmp_path, monkeypatch
             stored = await numbers(b, name)
             assert stored == (by_partition if name == "in" else list)(sorted(set(stored))), name
             assert set(programs.done[name][moved[name] :]) <= set(stored), name
-        for name in READERS:
-            assert set(programs.done[name]) >= set(await numbers(b, "in")), name
+        sent = set(await numbers(b, "in"))
+
+        def behind():
+            return [name for name in READERS if not sent <= set(programs.done[name])]
+
+        # A job that was acquired at the last cut is delivered again when its lock expires.
+        await until(lambda: not behind(), interval_s=1, timeout_s=30, explain=lambda: str(behind()))
         await check_exactly_once(b)
         assert programs.clients["plain"].metrics().consumers[0].rewound_offsets
 

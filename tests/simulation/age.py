@@ -112,6 +112,9 @@ async def _pass_days(clusters, nodes, age):
     loop = clusters[0].loop
     for cluster in clusters:  # no request is retried for days
         await cluster.until(cluster.in_sync, "whole before the days pass")
+        # A node that distrusts its clock already refuses the producers' new timestamps until the majority has agreed.
+        for host in [host for host in cluster.hosts if cluster.members[host].skew_s]:
+            cluster.skew(host, 0)
     await asyncio.sleep(loop.backlog_s() + CHECK_S)
     stopped = [each for each in loop.running() if host_of(each) not in nodes and age.what == "stopped"]
     for process in stopped:

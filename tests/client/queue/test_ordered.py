@@ -123,6 +123,7 @@ async def test_kafkas_consumers_create_an_ordered_group_with_the_defaults_of_que
     await fill(client, name, [b"ann"], ordered=ordered or None)
     join = ShareGroupHeartbeatRequest(name, "member", 0, None, (name,))
     assert not (await send_to_coordinator(client.cluster, name, join, ShareGroupHeartbeatResponse)).error
+    await client.admin.list_topics(current=True)  # the coordinator has made the change, and other nodes may lack it
     configs = {each.name: each.value for each in await client.admin.group_config(name)}
     found = configs["share.auto.offset.reset"], configs["errors.deadletterqueue.topic.name"]
     assert found == (("earliest", f"dlq.{name}") if ordered else ("latest", ""))
