@@ -90,7 +90,7 @@ class GroupCluster:
     async def commit(self, commits: Mapping[TopicPartitionKey, tuple[int, str]]) -> None:
         self.at.check()
         assignment = self._consumer.assignment
-        owned = {key: each for key, each in commits.items() if key in assignment}
+        owned: dict[TopicPartitionKey, tuple[int, str]] = {key: it for key, it in commits.items() if key in assignment}
         for key in owned:
             self._topic_id(key)
         await commit_with_metadata(self._consumer, owned)
