@@ -214,11 +214,10 @@ class _Layout:
         crowd = Counter(self.racks[broker] for broker in replicas)
         crowded = [broker for broker in replicas if self.racks[broker] is not None and crowd[self.racks[broker]] > 1]
         fresh = [broker for broker in self.racks if self.racks[broker] is not None and not crowd[self.racks[broker]]]
-        if not crowded or not fresh:
-            return None
-        source = max(crowded, key=lambda broker: (crowd[self.racks[broker]], self.held[broker], -broker))
-        able = [broker for broker in fresh if self._may_join(replicas, source, broker)]
-        return (source, min(able, key=lambda broker: (self.held[broker], broker))) if able else None
+        for source in sorted(crowded, key=lambda broker: (-crowd[self.racks[broker]], -self.held[broker], broker)):
+            if able := [broker for broker in fresh if self._may_join(replicas, source, broker)]:
+                return source, min(able, key=lambda broker: (self.held[broker], broker))
+        return None
 
     def _balancing_move(self) -> tuple[TopicPartitionKey, BrokerId, BrokerId] | None:
         order = sorted(self.held, key=lambda broker: (self.held[broker], broker))
