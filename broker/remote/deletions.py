@@ -238,7 +238,9 @@ class DelayedDeletions:
                         backoff.reset()
                 except (StoreError, LogError) as error:
                     log.warning("remote.job_failed", job="delayed deletions", problem=str(error))
-                    self._next_read_ms, retry_s = 0, now_s() + backoff.next_s()
+                    self._next_read_ms = 0
+                    if now_s() >= retry_s:  # notes are written despite the backoff, and must not double it each second
+                        retry_s = now_s() + backoff.next_s()
             await asyncio.sleep(CHECK_S)
 
     def _is_review_due(self) -> bool:
