@@ -44,6 +44,7 @@ class Member:
 @pytest.fixture(autouse=True)
 def commit_to_member(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(group_cluster, "commit_with_metadata", Member.commit)
+    monkeypatch.setattr(group_cluster, "topic_id_of", lambda *_: "id")
 
 
 class Slow(Sink):
