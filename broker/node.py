@@ -454,6 +454,7 @@ class Node:
             self._workers.run_for_uploads,
             time.process_time,
             self._workers.run_for_history,
+            self._workers.run_for_syncs,
         )
         self.components = components = Components(
             settings=self.settings,

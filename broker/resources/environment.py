@@ -40,6 +40,7 @@ class Environment:
     run_for_remote: RunBlocking | None = None  # reads the segments that are uploaded; None: ``run_for_logs``
     cpu_s: Callable[[], float] = lambda: 0.0  # the CPU time that the process has used
     run_for_history: RunBlocking | None = None  # one call at a time; None: ``run_for_logs``
+    run_for_syncs: RunBlocking | None = None  # those that a topic's flush settings demand; None: ``run_for_logs``
 
 
 # --- Thread pools -----------------------------------------------------------------------------------------------------
@@ -48,6 +49,8 @@ class Environment:
 T = TypeVar("T")
 
 LOG_WORKERS = 2
+SYNC_WORKERS = 8
+"""Threads for the syncs that acknowledgements wait for. On a slow disk, the periodic syncs keep the log pool busy."""
 READ_WORKERS = 2
 """Threads that load what readers miss in the page cache. With a pool of their own, reads and syncs never delay each
 other."""
@@ -61,6 +64,7 @@ class Executors:
     def __init__(self) -> None:
         self._raft = ThreadPoolExecutor(1, "raft-wal")
         self._logs = ThreadPoolExecutor(LOG_WORKERS, "log")
+        self._syncs = ThreadPoolExecutor(SYNC_WORKERS, "sync")
         self._reads = ThreadPoolExecutor(READ_WORKERS, "read", initializer=lower_priority)
         self._schemas = ThreadPoolExecutor(SCHEMA_WORKERS, "schemas")
         self._uploads = ThreadPoolExecutor(UPLOAD_WORKERS, "upload", initializer=schedule_as_batch)
@@ -71,6 +75,9 @@ class Executors:
 
     def run_for_logs(self, call: Callable[[], T]) -> Awaitable[T]:
         return asyncio.get_running_loop().run_in_executor(self._logs, call)
+
+    def run_for_syncs(self, call: Callable[[], T]) -> Awaitable[T]:
+        return asyncio.get_running_loop().run_in_executor(self._syncs, call)
 
     def run_for_reads(self, call: Callable[[], T]) -> Awaitable[T]:
         return asyncio.get_running_loop().run_in_executor(self._reads, call)
@@ -92,5 +99,6 @@ class Executors:
         self._schemas.shutdown(wait=True, cancel_futures=True)
         self._uploads.shutdown(wait=True, cancel_futures=True)
         self._reads.shutdown(wait=True, cancel_futures=True)
+        self._syncs.shutdown(wait=True)
         self._logs.shutdown(wait=True)
         self._raft.shutdown(wait=True)

@@ -296,7 +296,9 @@ class Components(QuorumComponents):
             run_blocking=self._environment.run_for_logs,
             lag_s_max=self._settings.replica_lag_time_max_ms / 1000,
             run_for_reads=self._environment.run_for_reads,
-            run_for_syncs=self.disk_work.timed(self._environment.run_for_logs, "sync", is_awaited=True),
+            run_for_syncs=self.disk_work.timed(
+                self._environment.run_for_syncs or self._environment.run_for_logs, "sync", is_awaited=True
+            ),
         )
 
     async def _execute(self, body: Body) -> CommandResult:
