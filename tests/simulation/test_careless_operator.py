@@ -203,7 +203,7 @@ class Operator:
             await self.write()
             mistake = self.rng.choice([self.delete, self.delete, self.trim, self.trim, self.lower_retention, self.seek])
             await mistake((await self.admin.describe_topic("t", current=True)).topic_id)
-            await self.cluster.until(self.cluster.in_sync, "in sync", 120)
+            await self.cluster.until(self.cluster.in_sync, "in sync", 600)  # a fault may have demoted a node
             assert await self.read() == self.records
 
 

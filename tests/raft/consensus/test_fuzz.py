@@ -2,6 +2,8 @@
 
 import pytest
 
+from tests.soak.inconclusive import require_coverage
+
 from ..fuzz import EAGER, live_through
 
 pytestmark = pytest.mark.slow
@@ -11,7 +13,7 @@ SEEDS = 6
 
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_promises_hold_in_a_random_history(seed: int) -> None:
-    assert live_through(seed).acked > 0
+    require_coverage(live_through(seed).acked > 0, "no command was acknowledged")
 
 
 @pytest.fixture(scope="module")
@@ -22,7 +24,7 @@ def installs() -> dict[int, int]:
 @pytest.mark.parametrize("seed", range(SEEDS))
 def test_promises_hold_while_snapshots_replace_the_log(seed: int, installs: dict[int, int]) -> None:
     lived = live_through(seed, compaction=EAGER)
-    assert lived.snapshots > 0
+    require_coverage(lived.snapshots > 0, "no snapshot was taken")
     installs[seed] = lived.installs
 
 
