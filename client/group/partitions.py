@@ -20,7 +20,7 @@ from ..cluster.tasks import CallbackFailed
 from ..consume.fetcher import Fetcher
 from ..consume.options import PartitionState, consumer_closed
 from ..consume.start_offsets import StartOffsets
-from ..consume.unfinished_records import UnfinishedRecords
+from ..consume.unfinished_records import UnfinishedRecords, handled_delivery
 from ..errors import CommitUnknown, ConfigError, OttlaError
 from .commits import CommitFailed, Commits, MemberIdentity, NoCommits, OffsetAndMetadata, commit_in_transaction
 from .following import FollowingMembership, MakeMembership as MakeMembership
@@ -453,13 +453,19 @@ class GroupPartitions:
         await self.run_callback(self._options.on_lost, keys)
 
     def check_topic_ids(self, offsets: dict[TopicPartition, OffsetAndMetadata]) -> None:
-        """Raise CommitFailed if the application names offsets of a deleted topic, whose successor would get them."""
-        for key, it in offsets.items() if self.unfinished.has_lost_records() and not in_callback.get() else ():
-            if self._lost_ids.get(key, it.topic_id) != it.topic_id:
+        """Raise CommitFailed if the application names offsets of a topic that has been recreated since."""
+        for key, it in offsets.items():
+            if self._lost_ids.get(key, it.topic_id) != it.topic_id and self._caller_has_lost(key):
                 raise CommitFailed(
                     f"the topic {key.topic} was deleted and created again while its records were processed.",
                     hint="Continue with the next records, which are those of the new topic.",
                 )
+
+    def _caller_has_lost(self, key: TopicPartition) -> bool:
+        """Whether the calling handler still works on records from before the partition was lost."""
+        if self.unfinished.concurrency > 1:
+            return (own := handled_delivery.get()) is not None and own.withdrawn.get(key) == 0
+        return self.unfinished.has_lost_records() and not in_callback.get()
 
     def outlived(self, keys: PartitionNames) -> PartitionNames:
 

@@ -273,3 +273,34 @@ async def test_an_offset_of_a_deleted_topic_is_not_committed_for_its_successor(m
             new = await anext(consumer)
             assert int(new.value) >= RECORDS
             await consumer.commit({new[:2]: new.offset + 1})
+
+
+async def test_concurrent_handlers_commit_only_the_offsets_of_a_recreated_topic(monkeypatch) -> None:
+    async def handle(record) -> None:
+        if not outcomes:
+            outcomes.append("began")
+            with monkeypatch.context() as patch:
+                patch.setattr(client.cluster, "_apply", lambda _: None)
+                await other.admin.delete_topic("t")
+                await other.admin.create_topic("t", 1)
+            await until(lambda: len(assigned) > 1, "the new topic is assigned")
+        try:
+            await consumer.commit({record[:2]: record.offset + 1})
+            outcomes.append("committed")
+        except CommitFailed:
+            outcomes.append("refused")
+
+    monkeypatch.setattr(classic_membership, "METADATA_AGE_S", 0.2)
+    assigned, outcomes = [], []
+    options = {"group": "g", "auto_commit": False, "on_assigned": assigned.append, **PROTOCOLS[1]}
+    async with cluster() as servers, connect(servers) as client, connect(servers) as other:
+        await other.admin.create_topic("t", 1)
+        async with client.consumer("t", **options) as consumer:
+            running = asyncio.create_task(consumer.run(handle, concurrency=2, stop_on_sigterm=False))
+            for count in (2, 3):
+                async with connect(servers) as writer, writer.producer() as producer:
+                    await producer.send("t", b"x")
+                await until(lambda count=count: len(outcomes) == count, "the record is handled")
+            running.cancel()
+            await asyncio.wait([running])
+    assert outcomes == ["began", "refused", "committed"]
