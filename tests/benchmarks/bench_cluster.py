@@ -197,14 +197,16 @@ async def ottla_round(
 
 
 async def remove_topic(cluster: Cluster, topic: str, **login: Any) -> None:
-    """Delete a topic, and its files that the nodes have set aside."""
+    """Delete a topic and its files, so that neither the trash nor their deletion disturbs the next turn."""
     async with connect(cluster.servers, **login) as client:
-        await client.admin.delete_topic(topic)
-    for node in cluster:
-        while not (strays := list((node.directory / "logs").glob(f"{topic}-*-stray"))):
-            await asyncio.sleep(0.05)
-        for stray in strays:
-            shutil.rmtree(stray)
+        await client.admin.delete_topic(topic, for_good=True)
+    async with asyncio.timeout(120):
+        for node in cluster:
+            while paths := list((node.directory / "logs").glob(f"{topic}[-.]*")):
+                for path in paths:
+                    if path.name.endswith("-stray"):  # a node keeps these for a minute
+                        shutil.rmtree(path, ignore_errors=True)
+                await asyncio.sleep(0.05)
 
 
 async def nats_round(figures: Figures, client: NatsClient, servers: NatsServers, megabytes: int) -> None:
