@@ -13,7 +13,7 @@ is listed only if no checkpoint names it, as at its first file and after an upgr
 
 import logging
 from bisect import bisect_left
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from itertools import count
 from typing import NamedTuple
@@ -83,7 +83,23 @@ class FileChains:
         self._folder, self._template, self._read_range = folder, template, read_range
         self._is_contiguous = is_contiguous
         self._may_store: bool | None = None  # a login for release 0.4.0 may be unable to replace objects
+        self._has_created = False
         self._unstored: dict[str, _State] = {}
+
+    async def _check_permissions(self, partitions: Iterable[TopicPartitionKey], owner: str) -> None:
+        """Decide whether checkpoints are stored. Until a file has been created, a denial may be temporary."""
+        if self._may_store or self._has_created:
+            return
+        may_store = await self._folder.may_replace(name := checkpoint_name(self._template, "permissions"))
+        for topic, partition in () if may_store else partitions:
+            stored = checkpoint_name(self._template, Checkpoint(topic, partition, 0).key)
+            if may_store := (await self._folder.read_versioned(stored))[0] is not None:
+                break  # to ignore it would repeat records, so the writes fail until they are allowed again
+        if not may_store and self._may_store is None:
+            log.warning("%s may not read and replace %s, so it stores no checkpoints there.", owner, name)
+        elif may_store and self._may_store is False:
+            log.warning("%s has regained access to its checkpoints, and stores them again.", owner)
+        self._may_store = may_store
 
     async def _read(self, key: str) -> tuple[_State | None, object]:
         if not self._may_store:
@@ -111,10 +127,7 @@ class FileChains:
         return None
 
     async def load(self, partitions: Sequence[TopicPartitionKey], owner: str) -> list[Checkpoint]:
-        if self._may_store is None:
-            self._may_store = await self._folder.may_replace(name := checkpoint_name(self._template, "permissions"))
-            if not self._may_store:
-                log.warning("%s may not read and replace %s, so it stores no checkpoints there.", owner, name)
+        await self._check_permissions(partitions, owner)
         self._unstored.clear()
         found = []
         for topic, partition in partitions:
@@ -143,6 +156,7 @@ class FileChains:
         inputs, ends = inputs_of(batch), dict[TopicPartitionKey, int]()
         for update in updates_of(batch):
             key = update.new.topic, update.new.partition
+            await self._check_permissions([key], update.new.owner)
             ends[key] = await self._write(update, [each for each in outputs if inputs[each.records[:2]] == key])
         return ends
 
@@ -179,7 +193,9 @@ class FileChains:
                 name, planned = file_name(self._template, topic, partition, number, times_ms[begin]), covered
             state.chains[chain] = _LastFile(name, last.end, planned)
             version, end = await self._save(state, version), covered.end
-            if not await output.create(name, slice(begin, stop), replace(planned, end=end)):
+            if await output.create(name, slice(begin, stop), replace(planned, end=end)):
+                self._has_created = True
+            else:
                 end = _end(name, await self._read_range(name), planned, own, start)
                 if end <= last.end:
                     raise ConfigError(f"{name} ends at offset {end}, before its start.", hint="Restore its name.")

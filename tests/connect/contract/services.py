@@ -55,7 +55,7 @@ class WebServer(ThreadingHTTPServer):
         super().__init__(("127.0.0.1", 0), Handler)
         self.url = f"http://127.0.0.1:{self.server_port}"
         self.buckets, self.lock = defaultdict(dict), threading.Lock()
-        self.refusing = set()
+        self.refusing, self.refused_methods = set(), ("PUT", "POST")
 
 
 class Handler(BaseHTTPRequestHandler):
@@ -70,7 +70,7 @@ class Handler(BaseHTTPRequestHandler):
         if len(self.body) < size:
             return
         with self.server.lock:
-            is_refused = bucket in self.server.refusing and self.command in ("PUT", "POST")
+            is_refused = bucket in self.server.refusing and self.command in self.server.refused_methods
             method = getattr(self, self.command.lower())
             status, body, headers = (403, b"", {}) if is_refused else method(self.server.buckets[bucket])
         self.send_response_only(status)

@@ -21,6 +21,7 @@ from ottla.connect.settings import configured
 from ottla.connect.testing import check_sink
 from tests.client.time_limit import limited
 from tests.connect.connectors.objects.object_store import LOGIN, endpoint, objects, settings, store
+from tests.connect.contract.services import Services
 from tests.connect.driven import Driven
 from tests.connect.servers import AZURITE_KEY, azurite
 from tests.helpers.ports import free_ports
@@ -325,6 +326,31 @@ async def test_routed_records_are_written_once_after_two_crashes(
     assert await (await opened(named)).write(routed(0, 4)) == {("t", 0): 4}, "one name says nothing of the others"
     await (await opened(named)).write(routed(4, 14))
     assert sorted(int(line) for data in (await objects(store)).values() for line in data.split()) == list(range(14))
+
+
+@pytest.mark.parametrize("methods", ["PUT", "PUT GET HEAD"])
+@pytest.mark.parametrize("earlier", [0, 4])
+async def test_a_denial_during_the_start_does_not_end_the_checkpoints(
+    settings: dict[str, Any], methods: str, earlier: int, caplog: pytest.LogCaptureFixture
+) -> None:
+    with Services() as services:
+        server = services.web
+        settings |= {"endpoint": server.url}
+        if earlier:
+            await (await opened(settings)).write(routed(0, earlier))
+        server.refusing, server.refused_methods = {"archive"}, methods.split()
+        sink = await opened(settings)
+        is_readable = earlier and methods == "PUT"
+        assert await sink.offsets([("t", 0)]) == ({("t", 0): earlier} if is_readable else {})
+        assert ("stores no checkpoints" in caplog.text) == (not is_readable)
+        batch = routed(earlier if is_readable else 0, 8)
+        with pytest.raises(DestinationError):
+            await sink.write(batch)
+        server.refusing = set()
+        await sink.write(batch)
+        assert await (await opened(settings)).offsets([("t", 0)]) == {("t", 0): 8}
+        bodies = [body for name, (body, _) in server.buckets["archive"].items() if "/_" not in name]
+        assert sorted(int(line) for body in bodies for line in body.split()) == list(range(8))
 
 
 @pytest.mark.parametrize("status", [403, 400])
