@@ -13,7 +13,9 @@ from ottla.log.directory.manager import LogManager
 from ottla.log.errors import CorruptBatch, CorruptCheckpoint, CorruptLog
 from ottla.log.model import BrokerEpoch, LeaderEpoch
 from ottla.log.partition.checkpoint import read_epochs
+from ottla.log.partition.index_check import IndexCheck
 from ottla.log.partition.partition_log import PartitionLog
+from ottla.log.segment.index import TimedOffset
 from tests.log.builders import DATA, DIRECTORY, NOW_MS, PARTITION, TOPIC_ID, HandClock, batch, open_log, whole
 from tests.log.crash_points import check_consistent
 from tests.simulation.crashing_storage import CrashingStorage, SeededRandomSource
@@ -90,9 +92,20 @@ def check_wrong_epochs_are_found_later(log: PartitionLog) -> None:
             check_read(whole(log), 0, log.epochs)
 
 
+def has_shortened_time_index(log: PartitionLog, written: dict[int, list[TimedOffset]]) -> bool:
+    """Recovery reads only the last entry, and cannot know that later ones were written. The scrub must find that."""
+    shortened = [each for each in log.segments if each.time_index.last in written[each.base_offset][:-1]]
+    for segment in shortened:
+        check = IndexCheck(log, segment)
+        with pytest.raises(CorruptBatch, match="its time index lacks"):
+            [check.note(one) for _, one in segment.scan(0)]
+    return bool(shortened)
+
+
 @pytest.mark.parametrize("how", ["clean", "kill"])
 @pytest.mark.parametrize("seed", [0])
 def test_damage_beside_the_records_costs_no_record(how: str, seed: int) -> None:
+    times = {each.base_offset: each.time_index.entries for each in opened(stopped("clean")[0], 0, clean=True).segments}
     for each_seed in range(seed, seed + 50):
         storage, content, recovery_point = stopped(how)
         random, written = Random(each_seed), read_epochs(storage, DIRECTORY)
@@ -107,6 +120,8 @@ def test_damage_beside_the_records_costs_no_record(how: str, seed: int) -> None:
         assert whole(log) == content, each_seed
         if has_other_valid_epochs and log.epochs.entries != written:
             check_wrong_epochs_are_found_later(log)
+            continue
+        if has_shortened_time_index(log, times):
             continue
         check_consistent(log)
         log.prepare_clean_stop()
