@@ -4,7 +4,8 @@ Replication alone would show nothing of an idle or new node, or of a link that o
 coordinators' streams, and are larger than a packet, so that they also find an MTU black hole.
 
 Each second, a few peers are probed in turn; the others keep their last result. A peer whose results vary is *watched*:
-it gets several probes in each second, which makes packet loss visible.
+it gets several probes in each second, which makes packet loss visible. A peer whose last result is much worse than the
+best one in its rack is probed out of turn, or in a large cluster one pause would look like a sustained delay.
 """
 
 import asyncio
@@ -34,6 +35,10 @@ IN_TURN, WATCHED_MAX = 4, 8
 WATCHED_PROBES, WATCHED_PAUSE_S = 5, 0.17
 
 
+def _is_worse(delay_s: float, other_s: float) -> bool:
+    return delay_s >= 2 * other_s + NOTICEABLE_S
+
+
 class _Peer:
     """The results for one peer, since it or this node was last fenced."""
 
@@ -60,7 +65,7 @@ class _Peer:
     @property
     def is_watched(self) -> bool:
         samples = [each for each in self.window.samples if each]
-        has_varied = bool(samples) and max(samples) >= 2 * min(samples) + NOTICEABLE_S
+        has_varied = bool(samples) and _is_worse(max(samples), min(samples))
         mark = self.broker.degradation
         return has_varied or self.asked_s is not None or (mark is not None and mark.cause in ("network", "link_slow"))
 
@@ -113,9 +118,12 @@ class PeerProbes:
         reports = {number: peer.sample(now_s) for number, peer in self._peers.items() if peer.broker.active}
         running = (peer for peer in self._peers.values() if peer.broker.active or peer.broker.never_served)
         idle = sorted((peer for peer in running if peer.task is None), key=lambda peer: peer.probed_s)
-        watched = [peer for peer in idle if peer.is_watched][:WATCHED_MAX]
-        for peer in watched:
-            self._start(peer, WATCHED_PROBES)
+        best_s: dict[str | None, float] = {}
+        for peer in idle:
+            best_s[peer.broker.rack] = min(peer.last_s or math.inf, best_s.get(peer.broker.rack, math.inf))
+        urgent = [peer for peer in idle if peer.is_watched or _is_worse(peer.last_s, best_s[peer.broker.rack])]
+        for peer in urgent[:WATCHED_MAX]:
+            self._start(peer, WATCHED_PROBES if peer.is_watched else 1)
         for peer in [peer for peer in idle if peer.task is None][:IN_TURN]:
             self._start(peer, 1)
         return {number: report for number, report in reports.items() if report.round_trip.worst_s}

@@ -120,6 +120,7 @@ class LossReport:
     cpu_s: list[float] = field(default_factory=list)
     longest_step_s: float = 0.0
     fenced_by_mistake: list[int] = field(default_factory=list)  # at any time of the run
+    demoted: dict[int, str] = field(default_factory=dict)  # likewise, with the evidence
 
 
 async def lose_a_machine(cluster: SimulatedCluster, meter: CpuMeter, lost: int, topics: int, partitions: int):
@@ -128,11 +129,19 @@ async def lose_a_machine(cluster: SimulatedCluster, meter: CpuMeter, lost: int, 
         cluster.members[host].settings["machine"] = "lost" if host in leaving else f"m{number % MACHINES}"
     cluster.start_all()
     await cluster.until_ready()
-    registered = image_of(cluster, "b1").brokers
+    registered, report = image_of(cluster, "b1").brokers, LossReport()
+
+    async def note_demotions() -> None:
+        while True:
+            brokers = image_of(cluster, "b1").brokers
+            report.demoted |= {number: it.degradation.evidence for number, it in brokers.items() if it.degradation}
+            await asyncio.sleep(0.5)
+
+    noting = asyncio.create_task(note_demotions())
     await as_client(cluster, partial(_create, topics, partitions), ["b1"])
     await asyncio.sleep(AWAY_S)
 
-    report, first = LossReport(), image_of(cluster, "b1").index
+    first = image_of(cluster, "b1").index
     meter.cpu_s.clear()
     meter.longest_step_s.clear()
     index = cluster.members["b1"].node.components.machine.replicas
@@ -160,6 +169,7 @@ async def lose_a_machine(cluster: SimulatedCluster, meter: CpuMeter, lost: int, 
     image = image_of(cluster, "b1")
     await phase("applied by all", lambda: all(image_of(cluster, host).index >= image.index for host in cluster.hosts))
 
+    noting.cancel()
     processes = [cluster.members[host].process for host in staying]
     report.commands = image.index - first
     report.cpu_s = [meter.cpu_s[process] for process in processes]
@@ -204,6 +214,7 @@ def main() -> None:
     print(f"CPU of each other node: median {statistics.median(report.cpu_s):.1f} s, most {max(report.cpu_s):.1f} s")
     print(f"longest step: {report.longest_step_s * 1000:.0f} ms")
     print(f"fenced by mistake: {report.fenced_by_mistake or 'none'}")
+    print(f"demoted by mistake: {report.demoted or 'none'}")
 
 
 if __name__ == "__main__":

@@ -148,6 +148,7 @@ def test_every_node_coordinates_groups(observers: int, coordinators: int) -> Non
 def test_a_machine_with_several_nodes_is_lost_and_returns_in_few_commands() -> None:
     report = large_cluster.run(nodes=8, lost=2, topics=4, partitions=700, is_metered=False)
     assert not report.fenced_by_mistake
+    assert not report.demoted
     assert report.commands < 60
 
 
