@@ -126,6 +126,8 @@ def recover(
         for segment in segments:
             segment.close()
         raise
+    if segments[0].path.name not in names:  # a new file has no cut for whose sync its roll must wait
+        segments[0].cut_unsynced = False
     # Only after a successful recovery, so that a damaged log keeps these files.
     _remove_leftovers(storage, directory, names, {segment.base_offset for segment in segments})
     return recovered

@@ -440,3 +440,16 @@ def test_a_torn_epoch_file_is_rebuilt() -> None:
     storage.open(DIRECTORY / "leader-epoch-checkpoint").truncate(7)
     log = open_log(storage, clean=True)
     assert log._epochs.entries == ((1, 0), (4, 2))
+
+
+@pytest.mark.parametrize("is_new", [True, False])
+def test_the_first_roll_waits_for_a_sync_only_if_a_dead_process_may_have_cut_the_segment(is_new: bool) -> None:
+    storage, waits = CrashingStorage(), []
+    if not is_new:
+        open_log(storage)
+        storage = storage.kill()
+    log = open_log(storage, segment_bytes=400)
+    storage.on_wait = lambda operation, path: waits.append(operation)
+    while log.segment_count < 2:
+        log.append_as_leader(batch(1), LeaderEpoch(0))
+    assert waits.count("sync") == (0 if is_new else 1)
