@@ -261,14 +261,14 @@ class ControllerChannel:
         """Have the quorum commit an empty entry, and return its index. Raises ControllerUnavailable."""
         return await self._current_index(timeout_s, with_entry=True)
 
-    async def read_index(self, timeout_s: float) -> int:
+    async def read_index(self, timeout_s: float | None) -> int:
         """Return a metadata index that covers everything committed before this call. Raises ControllerUnavailable.
 
         From feature level 3 on, this writes nothing to the quorum's log.
         """
         return await self._current_index(timeout_s, with_entry=self._level() < READ_INDEX_LEVEL)
 
-    async def _current_index(self, timeout_s: float, *, with_entry: bool) -> int:
+    async def _current_index(self, timeout_s: float | None, *, with_entry: bool) -> int:
         try:
             async with asyncio.timeout(timeout_s), self._barring:
                 while True:

@@ -312,7 +312,8 @@ class Components(QuorumComponents):
         from ..remote.store_api import StoreApi
 
         async def catch_up() -> None:
-            await self.wait_applied(await self.channel.commit_index())
+            # Not the commit index: a deposed leader still reports its own, and the quorum does not fence deletions.
+            await self.wait_applied(await self.channel.read_index(None))
 
         self.remote = self.manager.remote = RemoteLogManager(
             self.manager,

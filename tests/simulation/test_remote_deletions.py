@@ -14,7 +14,7 @@ from ottla.backup.in_store import diverged_topics, own_location
 from ottla.backup.nodes import Nodes
 from ottla.backup.scheduled import back_up_and_prune
 from ottla.broker.remote import deletions
-from ottla.broker.remote.claims import CLAIM_S
+from ottla.broker.remote.claims import CLAIM_S, POLL_S
 from ottla.broker.remote.scheduled_backups import BackupFailed
 from ottla.cli.output import Output
 from ottla.cli.remote import deleted
@@ -30,6 +30,7 @@ from ottla.protocol.remote_storage import remote_problems
 from ottla.raft.metadata import remote_decisions, replay
 from ottla.raft.metadata.image_codec import decode_image, encode_image
 
+from .absent_replicas import parts as components_of
 from .remote_store import StoreFaults
 from .restoring import back_up, folder_of, lost, parts_in, restore_into, run_new, store_of, trim
 from .tiered import CONFIG, SETTINGS, Tiered, run_tiered
@@ -500,6 +501,31 @@ def test_a_copy_that_runs_beside_an_idle_original_deletes_nothing(mistake: str) 
 
     outcome = simulate(1, whole, brokers=1, settings=SETTINGS | DEFAULTS, remote=True)
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
+
+
+def test_a_deposed_leader_of_the_quorum_does_not_take_a_restarted_node_for_a_copy() -> None:
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        cluster = t.cluster
+        restarted, other, deposed = sorted(
+            cluster.hosts, key=lambda host: components_of(cluster.members[host]).quorum.is_leader
+        )
+        cluster.pause(other)  # its late responses let the leader believe in its majority when it continues
+        await asyncio.sleep(0.3)
+        cluster.pause(deposed)
+        cluster.resume(other)
+        cluster.kill(restarted)
+        cluster.start(restarted)
+        await cluster.until(lambda: t.store.without_claims() != t.store.objects.keys(), "claimed")
+        await asyncio.sleep(POLL_S)
+        cluster.isolate(deposed)
+        cluster.resume(deposed)
+        await asyncio.sleep(POLL_S)
+        cluster.heal()
+        await asyncio.sleep(2 * CLAIM_S)
+        assert not await problems(t)
+
+    run(story)
 
 
 def test_doctor_reports_a_topic_that_a_copy_has_taken_over() -> None:
