@@ -48,7 +48,7 @@ PLANTED: dict[str, tuple[Callable[[], AbstractContextManager[Any]], Run]] = {
     ),
     "indexes_not_scrubbed": (
         put(IndexCheck, "note", _only_ends_are_noted),
-        Run("clean", "logs/P/N.timeindex middle", "cut-between"),
+        Run("clean", "logs/P/N.timeindex first", "cut-between"),
     ),
     "three_copies_for_a_disk": (
         put(DamagedReplicas, "_may_set_aside", _three_for_a_disk),

@@ -116,7 +116,8 @@ def run_cells(run: Run) -> Outcome:
         return was_refused
 
     with small_key_indexes(), early_restart_points():
-        return simulate(run.seed, story, settings=SETTINGS, remote=True)
+        # With the scene's seed, 1, a node would draw its earlier incarnation id again.
+        return simulate(2 * run.seed, story, settings=SETTINGS, remote=True)
 
 
 def _apply(victim: Member, files: dict[str, bytes | None]) -> None:
