@@ -156,7 +156,8 @@ class FileChains:
         inputs, ends = inputs_of(batch), dict[TopicPartitionKey, int]()
         for update in updates_of(batch):
             key = update.new.topic, update.new.partition
-            await self._check_permissions([key], update.new.owner)
+            if self._may_store is False:
+                await self._check_permissions([key], update.new.owner)
             ends[key] = await self._write(update, [each for each in outputs if inputs[each.records[:2]] == key])
         return ends
 
