@@ -70,7 +70,9 @@ FLUSH_SECONDS = 1.0
 LOGS_PER_CALL = 16
 """The logs that one call in the executor syncs. A call costs as much CPU time as the sync of a few records."""
 RESTART_POINTS_AT_ONCE = 16
-"""The logs that get a restart point in one flush. Each costs six syncs."""
+"""The logs that get a restart point in one flush."""
+RESTART_POINT_SYNCS = 6
+"""A restart point costs so many syncs, and counts as that many more logs, or a slow disk's call would seem to hang."""
 
 
 class Flusher:
@@ -122,8 +124,9 @@ class Flusher:
         If ``checkpoint`` is false, a later call writes the recovery points. This saves writes under heavy load.
         """
         dirty = deque(log for log in self._logs() if log.unsynced_bytes)
-        if checkpoint:  # so that of a log's two restart points, the older is below the checkpointed recovery point
-            dirty.extend([log for log in self._take_restart_points() if log not in dirty])
+        # Only with a checkpoint, so that of a log's two restart points, the older is below its recovery point.
+        with_points = self._take_restart_points() if checkpoint else []
+        dirty.extend([log for log in with_points if log not in dirty])
         self._is_idle = not dirty
         self._owes_checkpoint |= bool(dirty)
         async for logs in in_turns((log for log in dirty if log.has_unsaved_epochs), EPOCH_FILES_AT_ONCE):
@@ -132,7 +135,7 @@ class Flusher:
         with suppress(StorageFailed):  # the error is in ``failed``
             try:
                 while dirty:
-                    await run_in_executor(partial(_sync_some, dirty))
+                    await run_in_executor(partial(_sync_some, dirty, with_points))
             finally:
                 dirty.clear()  # after a cancellation, the thread begins no further sync
             if checkpoint and self._owes_checkpoint:
@@ -166,13 +169,15 @@ class Flusher:
             self._checkpoint()
 
 
-def _sync_some(logs: deque[PartitionLog]) -> None:
-    for _ in range(LOGS_PER_CALL):
+def _sync_some(logs: deque[PartitionLog], with_points: Container[PartitionLog]) -> None:
+    left = LOGS_PER_CALL
+    while left > 0:
         try:
             log = logs.popleft()
         except IndexError:
             return
         log.sync()
+        left -= 1 + RESTART_POINT_SYNCS * (log in with_points)
 
 
 # --- manager ----------------------------------------------------------------------------------------------------------
