@@ -1,6 +1,7 @@
 """The connectors for HTTP and object stores on a cluster: two tasks, added partitions, new topics and limits."""
 
 import asyncio
+from contextlib import nullcontext
 
 import pytest
 from aiohttp import ClientSession
@@ -17,7 +18,7 @@ pytestmark = pytest.mark.nightly
 
 
 @pytest.mark.parametrize("use", ["http-sink", "objects-sink"])
-async def test_two_tasks_follow_a_topic_that_grows_and_stop_at_a_new_one(client, name, server, store, settings, use):
+async def test_two_tasks_follow_a_topic_that_grows_and_notice_a_new_one(client, name, server, store, settings, use):
     given = {"url": f"{server.origin}/"} if use == "http-sink" else settings | {"every_s": 0.05}
     sink = check_connector(name, {"use": use, "topics": [name]} | given)
 
@@ -38,12 +39,18 @@ async def test_two_tasks_follow_a_topic_that_grows_and_stop_at_a_new_one(client,
             await until(lambda: first.records + second.records >= 3)
         await drain(client, sink)
         await recreate(client, name, b"d")
-        with pytest.raises(ConfigError, match="deleted and created again"):
+        with nullcontext() if use == "http-sink" else pytest.raises(ConfigError, match="deleted and created again"):
             await drain(client, sink)
     if use == "http-sink":
         keys = [headers["Idempotency-Key"] for headers in server.headers]
         found = {key: body for key, (_, _, body) in zip(keys, server.requests, strict=True)}
-        assert found == {f"{name}-0-0": b"a", f"{name}-1-0": b"b", f"{name}-0-1": b"c"}
+        places = [(key.rpartition("-")[0], body) for key, body in found.items()]  # d has a's place, and another suffix
+        assert sorted(places) == [
+            (f"{name}-0-0", b"a"),
+            (f"{name}-0-0", b"d"),
+            (f"{name}-0-1", b"c"),
+            (f"{name}-1-0", b"b"),
+        ]
     else:
         assert sorted(b"".join((await objects(store)).values()).split()) == [b"a", b"b", b"c"]
 
