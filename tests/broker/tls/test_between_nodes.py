@@ -175,6 +175,7 @@ def streams(monkeypatch: pytest.MonkeyPatch) -> list[WebSocketStream]:
     return made
 
 
+@pytest.mark.interpreted
 def test_a_loaded_cluster_is_secured_without_a_restart_or_an_error(
     tmp_path: Path, streams: list[WebSocketStream], monkeypatch: pytest.MonkeyPatch
 ) -> None:
@@ -220,6 +221,7 @@ def test_a_loaded_cluster_is_secured_without_a_restart_or_an_error(
         assert second.error is None
 
 
+@pytest.mark.interpreted
 def test_a_cluster_in_mode_on_starts_again_and_takes_a_new_node_by_tls(
     tmp_path: Path, streams: list[WebSocketStream], monkeypatch: pytest.MonkeyPatch
 ) -> None:
