@@ -126,7 +126,7 @@ def recover(
         for segment in segments:
             segment.close()
         raise
-    if segments[0].path.name not in names:  # a new file has no cut for whose sync its roll must wait
+    if segments[0].path.name not in names:  # a new segment was never truncated, so its roll needs no sync
         segments[0].cut_unsynced = False
     # Only after a successful recovery, so that a damaged log keeps these files.
     _remove_leftovers(storage, directory, names, {segment.base_offset for segment in segments})

@@ -90,16 +90,21 @@ class FileChains:
         """Decide whether checkpoints are stored. Until a file has been created, a denial may be temporary."""
         if self._may_store or self._has_created:
             return
-        may_store = await self._folder.may_replace(name := checkpoint_name(self._template, "permissions"))
-        for topic, partition in () if may_store else partitions:
-            stored = checkpoint_name(self._template, Checkpoint(topic, partition, 0).key)
-            if may_store := (await self._folder.read_versioned(stored))[0] is not None:
-                break  # to ignore it would repeat records, so the writes fail until they are allowed again
+        name = checkpoint_name(self._template, "permissions")
+        # Ignoring a stored checkpoint would repeat records, so the writes must then fail until they are allowed again.
+        may_store = await self._folder.may_replace(name) or await self._has_checkpoint(partitions)
         if not may_store and self._may_store is None:
             log.warning("%s may not read and replace %s, so it stores no checkpoints there.", owner, name)
         elif may_store and self._may_store is False:
             log.warning("%s has regained access to its checkpoints, and stores them again.", owner)
         self._may_store = may_store
+
+    async def _has_checkpoint(self, partitions: Iterable[TopicPartitionKey]) -> bool:
+        for topic, partition in partitions:
+            name = checkpoint_name(self._template, Checkpoint(topic, partition, 0).key)
+            if (await self._folder.read_versioned(name))[0] is not None:
+                return True
+        return False
 
     async def _read(self, key: str) -> tuple[_State | None, object]:
         if not self._may_store:
