@@ -12,6 +12,7 @@ from .queries import HistoryQueries
 from .timeline import Timeline
 
 TIMEOUT_S = 20.0
+NO_WORKER = "No worker runs."
 
 ReadProblems = Callable[[str], Awaitable[Mapping[str, str | None] | None]]
 """Returns for each connector of a worker group why it does not work: "" if it does, and None while it starts. Returns
@@ -30,7 +31,7 @@ class ConnectorEvents:
         read: ReadProblems,
     ) -> None:
         self._local, self._timeline, self._queries, self._image, self._read = local, timeline, queries, image, read
-        self._failed: dict[str, set[str]] = {}  # the connectors, by the worker groups that this node watches
+        self._failed: dict[str, dict[str, str]] = {}  # the reported causes, by watched worker group and connector
         self._topics: object = None
         self._groups: list[str] = []
 
@@ -54,19 +55,21 @@ class ConnectorEvents:
                     self._failed[group] = await self._reported(topics[0])
                 self._compare(self._failed[group], problems, topics)
 
-    async def _reported(self, status_topic: str) -> set[str]:
-        """Return the connectors whose last event is a failure, which another node may have recorded."""
+    async def _reported(self, status_topic: str) -> dict[str, str]:
+        """Return the cause for each connector whose last event is a failure, which another node may have recorded."""
         kinds, end_ms = ("connector_failed", "connector_recovered"), self._queries.clock.now_ms() + 1
         page = await self._queries.events(ReadEventsRequest(0, end_ms, EVENTS_MAX, kinds, f"topic:{status_topic}"))
-        last = {event.resource.removeprefix("connector:"): event.kind for event in reversed(page.events)}
-        return {name for name, kind in last.items() if kind == "connector_failed"}
+        last = {event.resource.removeprefix("connector:"): event for event in reversed(page.events)}
+        return {name: event.text for name, event in last.items() if event.kind == "connector_failed"}
 
-    def _compare(self, failed: set[str], problems: Mapping[str, str | None], topics: tuple[str, ...]) -> None:
-        failed.intersection_update(problems)  # a removal is an audited change
+    def _compare(self, failed: dict[str, str], problems: Mapping[str, str | None], topics: tuple[str, ...]) -> None:
+        for name in failed.keys() - problems.keys():
+            del failed[name]  # a removal is an audited change
         for name, problem in problems.items():
-            if problem and name not in failed:
-                failed.add(name)
+            # A connector is often added before its worker starts. That event must not hide the failure of a task.
+            if problem and (name not in failed or failed[name] == NO_WORKER != problem):
+                failed[name] = problem
                 self._timeline.add("connector_failed", f"connector:{name}", problem, topics=topics)
             elif problem == "" and name in failed:
-                failed.remove(name)
+                del failed[name]
                 self._timeline.add("connector_recovered", f"connector:{name}", "It works again.", topics=topics)

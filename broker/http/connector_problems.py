@@ -8,6 +8,7 @@ from ottla.common.errors import OttlaError
 from ottla.connect import management
 from ottla.connect.management import ConnectorOverview
 
+from ..history.connector_events import NO_WORKER
 from .rest.context import FollowedTopics
 
 
@@ -17,7 +18,7 @@ def _problem(connector: ConnectorOverview, workers: int) -> str | None:
             cause = task.summary or task.failure.partition("\n")[0] or "no error was reported"
             return f"Task {number} failed on {task.worker_id}: {cause}"
     if connector.state == "UNASSIGNED" and not workers:
-        return "No worker runs."
+        return NO_WORKER
     return "" if connector.state == "RUNNING" else None
 
 

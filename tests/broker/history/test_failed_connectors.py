@@ -1,10 +1,13 @@
 """A real worker's failures enter the timeline, although nobody asks for the connectors."""
 
+from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
+from ottla.client import OttlaError, sync
 from ottla.client.testing import cluster
+from ottla.connect.workers.groups import group_of
 from tests.broker.http.rest.requests import ask
 from tests.connect.workers.beating import configuration
 from tests.connect.workers.running import workers
@@ -19,10 +22,16 @@ def test_a_failed_task_and_a_missing_worker_are_events(tmp_path: Path) -> None:
         found = ask(servers, f"/v1/history/events?kinds=connector_failed&resource=connector:{connector}")
         return [event["text"] for event in found["events"]]
 
+    def has_joined() -> bool:
+        with sync.connect(servers) as client, suppress(OttlaError):
+            return bool(client.admin.describe_group(group_of("connect").name).members)
+        return False
+
     path = configuration(tmp_path, "logs", "locked")
     path.write_text("Locked".join(path.read_text().rsplit("Beating", 1)))
     with cluster(num_partitions=1) as servers:
         with workers(servers, tmp_path, 1):
+            wait_until(has_joined)  # its REST API responds earlier
             assert command(servers, "apply", str(path), "--yes") == 0
             assert "login failed" in wait_until(lambda: failures("locked"))[0]
             assert failures("logs") == []

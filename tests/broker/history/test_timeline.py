@@ -6,7 +6,7 @@ from types import SimpleNamespace
 import pytest
 
 from ottla.broker.history import tiers
-from ottla.broker.history.connector_events import ConnectorEvents
+from ottla.broker.history.connector_events import NO_WORKER, ConnectorEvents
 from ottla.broker.history.copies import holders_of
 from ottla.broker.history.queries import HistoryQueries
 from ottla.broker.history.timeline import BURST, REFILL_S, WAITING_MAX, Timeline, merge_events, read_events, shown_to
@@ -130,7 +130,15 @@ def test_copies_go_to_other_machines() -> None:
     assert holders_of(4, nodes("abcde")) == [5, 1]
 
 
-async def test_another_node_reports_the_recovery_of_a_connector(tmp_path: Path) -> None:
+@pytest.mark.parametrize(
+    ("first_node", "second_node", "texts"),
+    [
+        (["", "refused", None, "refused"], ["refused", None, "", ""], ["refused", "It works again."]),
+        ([NO_WORKER, NO_WORKER, None, "refused", "refused again", NO_WORKER], ["refused"], [NO_WORKER, "refused"]),
+        ([NO_WORKER], [NO_WORKER, "refused", ""], [NO_WORKER, "refused", "It works again."]),
+    ],
+)
+async def test_another_node_continues_the_events_of_a_connector(tmp_path: Path, first_node, second_node, texts) -> None:
     node, clock, problems = Recording(tmp_path), clock_at(), {}
     topic = SimpleNamespace(partitions=[SimpleNamespace(leader=1)])
     image = SimpleNamespace(topic_names={}, topics=dict.fromkeys(("c-work", "c-configs", "c-status"), topic))
@@ -139,10 +147,10 @@ async def test_another_node_reports_the_recovery_of_a_connector(tmp_path: Path) 
     async def read(group: str) -> dict[str, str | None]:
         return problems
 
-    for states in (["", "refused", None, "refused"], ["refused", None, "", ""]):
+    for states in (first_node, second_node):
         watch = ConnectorEvents(1, timeline, queries_of(node, clock), lambda: image, read)
         for problems["sink"] in states:
             clock.seconds += 5
             await watch.check()
             await node.writer.flush(timeline.take())
-    assert [event.text for event in read_events(node.store, ALL)] == ["It works again.", "refused"]
+    assert [event.text for event in read_events(node.store, ALL)] == texts[::-1]
