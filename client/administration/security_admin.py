@@ -245,7 +245,7 @@ class SecurityAdmin:
         serves everybody. Mode "trial" also serves everybody, but records what mode "on" would refuse.
 
         In mode "on", clients on other machines need TLS, unless ``plain_text`` is allowed. The call waits up to 3 s
-        until all live nodes have applied the mode.
+        until all live nodes have applied the mode, and for "trial" up to 15 s until they accept TLS.
 
         Raises RequestFailed for "trial" and "on" if the nodes do not prove a secret to each other. Mode "on" also needs
         a super user and, without ``plain_text``, nodes that can accept TLS.

@@ -6,6 +6,7 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 import msgspec
+import structlog
 
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
@@ -89,6 +90,8 @@ from ...security.trial import LOG_IN, MissingPermission, Trial, TrialClient
 from ...tls.certificates import Certificates
 from ...tls.contexts import BadCertificate
 from ..controller_client import ControllerClient
+
+log = structlog.get_logger(__name__)
 
 # --- ACLs -------------------------------------------------------------------------------------------------------------
 
@@ -186,6 +189,8 @@ NO_TLS = "a node cannot answer TLS, which other machines need in mode on"
 NO_SUPER_USER = "there is no super user, who could manage the cluster in mode on"
 READY_S = 45.0
 """Time limit for the other nodes to accept TLS. On an idle machine they need a second."""
+TRIAL_READY_S = 15.0
+"""The same for mode ``trial``, which is already set by then, and works without TLS."""
 PAUSE_S = 0.1
 
 
@@ -211,7 +216,7 @@ class SecurityModeHandler:
         self._has_secret = has_secret
 
     async def set(self, request: SetModeRequest) -> ConfigsAltered:
-        """Set the cluster's security mode.
+        """Set the cluster's security mode. For ``trial``, wait up to TRIAL_READY_S until all nodes accept TLS.
 
         Raises ApiError: INVALID_REQUEST if a mode other than ``open`` is requested and the nodes have no secret. Mode
         ``on`` with TLS also needs a super user, and all nodes must accept TLS.
@@ -226,6 +231,10 @@ class SecurityModeHandler:
             await self._until_all_accept_tls(self._certificates, security.mode)
             mode = "on-tls"
         _, index = await self._controller.decide(SetMode(mode), request.change_id)
+        if mode == "trial" and self._certificates is not None:
+            problem = await self._own_tls_problem(self._certificates) or await self._others_tls_problem(TRIAL_READY_S)
+            if problem:
+                log.warning("tls.not_ready", problem=problem, hint="Run ottla doctor.")
         return ConfigsAltered(index)
 
     async def _until_all_accept_tls(self, certificates: Certificates, present: Mode) -> None:
@@ -233,17 +242,29 @@ class SecurityModeHandler:
 
         A cluster in mode ``open`` is first set to ``trial``, so that its nodes get certificates.
         """
+        problem = await self._own_tls_problem(certificates)
+        if not problem and present == "open":
+            await self._controller.decide(SetMode("trial"), "")
+        if problem := problem or await self._others_tls_problem(READY_S):
+            raise ApiError(ErrorCode.INVALID_REQUEST, f"{NO_TLS}: {problem}")
+
+    @staticmethod
+    async def _own_tls_problem(certificates: Certificates) -> str:
+        """Load this node's certificate. Return why that failed, or ""."""
         try:
             await certificates.begin()
         except BadCertificate as error:
-            raise ApiError(ErrorCode.INVALID_REQUEST, f"{NO_TLS}: {str(error.args[0]).rstrip('.')}") from error
-        if present == "open":
-            await self._controller.decide(SetMode("trial"), "")
-        deadline_s = asyncio.get_running_loop().time() + READY_S
+            return str(error.args[0]).rstrip(".")
+        return ""
+
+    async def _others_tls_problem(self, timeout_s: float) -> str:
+        """Wait until the other nodes accept TLS. Return why some do not after ``timeout_s``, or ""."""
+        deadline_s = asyncio.get_running_loop().time() + timeout_s
         while problems := await self._without_tls():
             if asyncio.get_running_loop().time() >= deadline_s:
-                raise ApiError(ErrorCode.INVALID_REQUEST, f"{NO_TLS}: {'; '.join(problems)}")
+                break
             await asyncio.sleep(PAUSE_S)
+        return "; ".join(problems)
 
 
 # --- quotas -----------------------------------------------------------------------------------------------------------

@@ -17,8 +17,9 @@ import pytest
 from ottla.broker.node import Node
 from ottla.broker.security import access, remembered_mode
 from ottla.broker.tls.authority import authority_of, client_certificate, node_certificate
+from ottla.broker.tls.issue import NotIssued
 from ottla.cli.main import run
-from ottla.cli.security.certificates import fingerprints
+from ottla.cli.security.certificates import fingerprints, shown_by
 from ottla.cli.security.login import _trusted
 from ottla.client import AuthenticationFailed, ConfigError, ConnectFailed, NotAuthorized, OttlaError, connect, sync
 from ottla.client.administration.security_admin import id_of_token
@@ -110,6 +111,26 @@ def test_a_certificate_that_nodes_refuse_is_suspected(
         assert "ottla cert client" in capsys.readouterr().err
         assert run(["topic", "ls", "--ca", str(directory / "other.pem"), "--servers", *servers]) == 1
         assert f"ottla login {next(iter(servers))}" in capsys.readouterr().err
+
+
+def test_all_nodes_accept_tls_once_mode_trial_is_set(directory: Path) -> None:
+    with cluster(3, secret_file=str(directory / "cluster.key")) as servers, sync.connect(servers) as client:
+        client.admin.set_security_mode("trial")
+        assert [shown_by(address).has_tls for address in parse_servers(servers)] == [True] * 3
+
+
+def test_mode_trial_is_set_although_a_node_gets_no_certificate(directory, monkeypatch, caplog) -> None:
+    def issue(order, mark):
+        raise NotIssued("no space left")
+
+    monkeypatch.setattr("ottla.broker.tls.certificates.issue", issue)
+    with cluster(secret_file=str(directory / "cluster.key")) as servers, sync.connect(servers) as client:
+        client.admin.set_security_mode("trial")
+        assert client.admin.security_mode() == "trial"
+        assert "tls.not_ready" in caplog.text
+        client.admin.add_user("admin", "password", is_super=True)
+        with pytest.raises(OttlaError, match=r"cannot answer TLS.*no space left"):
+            client.admin.set_security_mode("on")
 
 
 def test_a_required_certificate_is_required_of_http_clients(directory, tmp_path, capsys, monkeypatch) -> None:
