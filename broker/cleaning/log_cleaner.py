@@ -201,13 +201,26 @@ class LogCleaner:
     async def _retain_log(self, partition_log: PartitionLog) -> None:
         if _may_expire(partition_log):
             await self._load_timestamps(partition_log)
-        unwritten = None if partition_log.remote is None else partition_log.first_unwritten_snapshot
-        if unwritten is not None and unwritten <= partition_log.recovery_point:  # no other sync may be due
-            with suppress(LogError):  # the directory has failed, which the next write reports
-                await self._sync(partition_log)
+        with suppress(LogError):  # a full disk must not stop retention, and the next write reports a failed one
+            await self._write_snapshots(partition_log)
         is_full = partition_log.remote is not None and await self._is_disk_full(partition_log)
         while partition_log not in self._cleaning and self._retain_some(partition_log, is_full):  # noqa: ASYNC110
             await asyncio.sleep(0)  # let other tasks run between the steps
+
+    async def _write_snapshots(self, partition_log: PartitionLog) -> None:
+        """Write the producer snapshots without which a crash would forget the producers of the expired segments.
+
+        Raises LogError.
+        """
+        if partition_log.remote is not None:
+            unwritten = partition_log.first_unwritten_snapshot
+            if unwritten is not None and unwritten <= partition_log.recovery_point:  # no other sync may be due
+                await self._sync(partition_log)
+        elif (count := self._expired_count(partition_log)) and partition_log.producer_ids():
+            if count == partition_log.segment_count:
+                partition_log.roll()  # it takes a snapshot
+            if partition_log.first_unwritten_snapshot is not None:
+                await self._sync(partition_log)
 
     async def _is_disk_full(self, partition_log: PartitionLog) -> bool:
         if partition_log.segment_count < 2:
@@ -243,24 +256,27 @@ class LogCleaner:
         with suppress(LogError, OSError):
             await self._loader.read(partition_log.facts)
 
-    def _retain_some(self, partition_log: PartitionLog, is_disk_full: bool = False) -> bool:
-        """Delete up to SEGMENTS_AT_ONCE expired segments of a log. Returns whether more have expired."""
+    def _expired_count(self, partition_log: PartitionLog, is_disk_full: bool = False) -> int:
+        """Return how many of a log's oldest segments may be deleted now. Raises LogError."""
         high_watermark = self._high_watermark(partition_log)
         if high_watermark is None or not _may_expire(partition_log):
-            return False
+            return 0
         if self._holds_retention(partition_log) or (partition_log.config.compacts and self._is_held(partition_log)):
-            return False
+            return 0
+        if _is_tiered(partition_log):  # its leader applies the retention of the whole log
+            return self._offloaded_count(partition_log, is_disk_full)
+        return expired_count(
+            partition_log.facts(),
+            partition_log.config,
+            now_ms=expiry_ms(self._clock),
+            log_start_offset=partition_log.log_start_offset,
+            high_watermark=high_watermark,
+        )
+
+    def _retain_some(self, partition_log: PartitionLog, is_disk_full: bool = False) -> bool:
+        """Delete up to SEGMENTS_AT_ONCE expired segments of a log. Returns whether more have expired."""
         try:
-            if _is_tiered(partition_log):  # its leader applies the retention of the whole log
-                count = self._offloaded_count(partition_log, is_disk_full)
-            else:
-                count = expired_count(
-                    partition_log.facts(),
-                    partition_log.config,
-                    now_ms=expiry_ms(self._clock),
-                    log_start_offset=partition_log.log_start_offset,
-                    high_watermark=high_watermark,
-                )
+            count = self._expired_count(partition_log, is_disk_full)
             gone = self._set_aside(partition_log, min(count, SEGMENTS_AT_ONCE)) if count else []
         except LogError as error:
             log.warning("retention.failed", partition=str(partition_log.topic_partition), problem=str(error))

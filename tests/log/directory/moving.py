@@ -166,6 +166,8 @@ class Moving:
 
     def _retain(self) -> None:
         if self.log.segment_count > 1 and self.log.segments[1].base_offset <= self.synced_to:
+            if self.log.first_unwritten_snapshot is not None:
+                self.log.sync()  # as the log cleaner does
             self.log.detach_first(1)
 
     def write_flush_marker(self) -> None:
