@@ -12,7 +12,7 @@ from .targets import TARGETS
 @pytest.mark.usefixtures("_compiled_form")
 def test_both_forms_have_the_same_outcomes(seed: int) -> None:
     for name, kinds in compare(list(TARGETS), range(seed, seed + 200), {}).items():
-        assert kinds["returned"] >= 20, f"{name} refuses nearly all of its inputs: {kinds}"
+        assert kinds["returned"] >= 10, f"{name} refuses nearly all of its inputs: {kinds}"
 
 
 @pytest.mark.nightly

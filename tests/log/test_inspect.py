@@ -128,6 +128,10 @@ def test_any_changed_byte_is_found(name: str, place: int, mask: int) -> None:
     within_a_batch = name.endswith(".timeindex") and position % 12 == 11 and mask == 1
     # As in Kafka's files, one entry may stand for several batches. So the offset of another batch's end is also right.
     within_a_batch |= name.endswith(".index") and position % 8 == 3
+    if name.endswith(".index") and position % 8 >= 4:  # and so is the position of an earlier batch
+        entry = slice(position // 8 * 8 + 4, position // 8 * 8 + 8)
+        before, after = (int.from_bytes(each.read_bytes(DIRECTORY / name)[entry]) for each in (a_log(), storage))
+        within_a_batch |= after < before and after in rows_at(storage, name.replace(".index", ".log"))
     if not last_batchs_offset and not within_a_batch:  # no other file proves the first, and the second is also right
         assert verify(storage, DIRECTORY).found
 
