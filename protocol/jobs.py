@@ -35,6 +35,8 @@ KEYS_SHOWN, KEY_BYTES_SHOWN = 10, 100
 """The most blocking keys in the description of a queue, and the most bytes shown of each."""
 JOBS_MAX = 10_000
 """The most jobs that a request can take or acknowledge."""
+TAKE_TIMEOUT_S = 10.0
+"""How long a worker waits for the response to a TakeJobsRequest beyond ``max_wait_ms``. It ignores a later one."""
 Int64 = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 ACK, RETRY, REJECT, RENEW, GIVE_BACK = "ack", "retry", "reject", "renew", "give_back"
 POSTPONE = "postpone"

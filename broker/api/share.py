@@ -7,6 +7,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.features import SHARE_GROUPS_LEVEL
 from ottla.protocol.jobs import (
     KEYS_SHOWN,
+    TAKE_TIMEOUT_S,
     BlockingKey,
     DeadJob,
     DescribedJobs,
@@ -38,6 +39,8 @@ from ..share.share_partition_manager import AcknowledgementBatch, ShareFetch, Sh
 
 RESPONSE_BYTES_MAX = 4 << 20
 HELD_SHOWN = 100
+TRANSIT_S = 1.0
+"""The part of a worker's timeout that is left for its request and the response to travel."""
 
 
 class ShareApi:
@@ -80,6 +83,7 @@ class ShareApi:
             min(request.max_bytes, bytes_max, RESPONSE_BYTES_MAX),
             request.max_wait_ms / 1000,
             request.wait_id,
+            timeout_s=request.max_wait_ms / 1000 + TAKE_TIMEOUT_S - TRANSIT_S,
         )
         fetched = await self.queues.acquire(fetch, _acknowledgements(request))
         self.note_delivered(fetched, acting_client())

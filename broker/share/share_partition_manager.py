@@ -48,6 +48,7 @@ class ShareFetch(NamedTuple):
     With a ``jobs_max`` of 0, it only reports which partitions have jobs. ``wait_id`` names it for
     ``SharePartitionManager.stop_waiting``. With ``careful``, it gets fewer jobs at once after failures, for a worker
     that releases all jobs if one fails. With ``whole_batches``, it may get a few jobs more than ``jobs_max``.
+    After ``timeout_s``, its worker may no longer wait for the response, so it gets no jobs.
     """
 
     keys: tuple[SharePartitionKey, ...]
@@ -58,6 +59,7 @@ class ShareFetch(NamedTuple):
     wait_id: int = 0
     careful: bool = False
     whole_batches: bool = False
+    timeout_s: float | None = None
 
 
 class AcknowledgementBatch(NamedTuple):
@@ -230,6 +232,11 @@ async def committed(decided: Iterable[SharePartition]) -> dict[SharePartition, E
             except ApiError as refused:
                 errors[share_partition] = refused.error
     return errors
+
+
+def _give_back(acquired_records: list[AcquiredRecords]) -> None:
+    for each in acquired_records:
+        each.share_partition.give_back(each)
 
 
 def _begin_locks(
@@ -519,8 +526,10 @@ class SharePartitionManager:
     ) -> ShareFetchResult:
         """Apply acknowledgements, and return new jobs once their acquisition is committed.
 
-        If the caller is cancelled, the jobs are given back. A fetch that carries acknowledgements does not wait.
+        If the caller is cancelled, or the commit comes after the fetch's timeout, the jobs are given back. A fetch that
+        carries acknowledgements does not wait.
         """
+        began_s = asyncio.get_running_loop().time()
         results, touched = await self._decide(acknowledgements)
         partitions, refused = self._find(fetch.keys)
         acquired_records, available = acquire_now(fetch, partitions, refused)
@@ -533,9 +542,11 @@ class SharePartitionManager:
         try:
             errors = await committed(dict.fromkeys((*touched, *(each.share_partition for each in acquired_records))))
         except asyncio.CancelledError:
-            for each in acquired_records:
-                each.share_partition.give_back(each)
+            _give_back(acquired_records)
             raise
+        if fetch.timeout_s is not None and asyncio.get_running_loop().time() - began_s > fetch.timeout_s:
+            _give_back(acquired_records)
+            acquired_records = []
         sent = _begin_locks(acquired_records, errors, refused)
         is_throttled = bool(self._permits) and any(each.is_throttled for each in partitions)
         return ShareFetchResult(sent, refused, available, confirmed(acknowledgements, results, errors), is_throttled)
@@ -573,8 +584,7 @@ class SharePartitionManager:
         except TimeoutError:
             pass
         except asyncio.CancelledError:  # the worker is gone; the jobs that it just got are for others
-            for each in waiting.acquired_records:
-                each.share_partition.give_back(each)
+            _give_back(waiting.acquired_records)
             raise
         finally:
             waiting.leave()

@@ -38,6 +38,7 @@ from ottla.protocol.jobs import (
     GIVE_BACK,
     JOBS_MAX,
     RENEW,
+    TAKE_TIMEOUT_S,
     SettledJobs,
     SettleJobsRequest,
     SettleJobsResponse,
@@ -361,7 +362,7 @@ def _problem(error: ErrorCode, message: str, lock: Lock) -> OttlaError:
 # --- fetching ---------------------------------------------------------------------------------------------------------
 
 WAIT_MS, THROTTLED_WAIT_MS = 30_000, 1_000
-RESPONSE_TIMEOUT_S = 10.0
+RESPONSE_TIMEOUT_S = TAKE_TIMEOUT_S
 """How long to wait for a leader's response beyond the duration of the long poll."""
 BYTES_MAX = 4 << 20
 METADATA_AGE_S = 30.0
