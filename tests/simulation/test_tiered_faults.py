@@ -659,3 +659,35 @@ def test_idle_partitions_cause_no_request_and_a_failover_needs_no_store(partitio
         t.store.heal()
 
     run_checked(story)
+
+
+@pytest.mark.parametrize("is_confirmed", [True, False])
+def test_a_controller_whose_clock_is_ahead_keeps_trimmed_parts_longer_only_while_unconfirmed(
+    monkeypatch: pytest.MonkeyPatch, is_confirmed: bool
+) -> None:
+    ahead_s = 3 * 3600
+
+    async def story(t: Tiered) -> None:
+        invariants = StoreInvariants(t.cluster)
+        await t.write(40)
+        await t.until_offloaded()
+        nodes = {host: each.node.components for host, each in t.cluster.members.items()}
+        host = next(host for host, each in nodes.items() if each.manager.remote.deletions._leads_quorum())
+        clock = nodes[host].manager.clock
+        t.cluster.skew(host, ahead_s)
+        with monkeypatch.context() as patch:
+            if not is_confirmed:  # as after its start, until a majority has sent heartbeats
+                patch.setattr(clock, "confirm", lambda _: None)
+                patch.setattr(clock, "_origin_ms", None)
+                patch.setattr(clock, "_is_confirmed", False)
+            await t.client.admin.delete_records("t", {0: 20})
+        t.cluster.skew(host, 0)
+        await asyncio.sleep(30)
+        assert t.pointer.kept_number > 0
+        assert t.numbers()[0] == (t.pointer.kept_number if is_confirmed else 0)
+        invariants.check()
+        assert not invariants.unused()
+        t.cluster.loop.passed_s += ahead_s
+        await t.until_store_is_exact()
+
+    run_tiered(story)
