@@ -221,11 +221,17 @@ def fork_offset(own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint) -
     if terms < 2 or committed is None or (committed.topic_id, committed.history) != (stored.topic_id, stored.history):
         return fork
     # The topic remembers only its last copy. But the commit has come through all, so this is the sink's topic.
-    if log.site.failover_term <= stored.term and _generation(own) - _generation(stored) == terms:
-        return ALL  # each copy was a switch
+    if is_only_switched(own, log, stored):
+        return ALL
     if stored.history == own.history or (fork is not None and fork < max(stored.offset, stored.partial_end)):
         return fork
     return commit.offset  # no cut has a commit without the records before it
+
+
+def is_only_switched(own: Checkpoint, log: Log, stored: Checkpoint) -> bool:
+    """Whether the topic was copied since ``stored``, and each copy was a switch. A restore begins no term."""
+    copies = _generation(own) - _generation(stored)
+    return log.site.failover_term <= stored.term < own.term and copies == own.term - stored.term
 
 
 def _is_of_other_drill(own: Checkpoint, stored: Checkpoint) -> bool:

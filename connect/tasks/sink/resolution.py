@@ -15,7 +15,7 @@ from ottla.client.spi.cluster import commits_of, group_if_any, set_commits
 from ottla.client.spi.records import TopicPartitionKey
 
 from ...checkpoints import Checkpoint
-from .decision import ALL, STOPS, Commit, Decision, Log, Rule
+from .decision import ALL, STOPS, Commit, Decision, Log, Rule, is_only_switched
 
 PAUSE_S, KILLED_S, STOPPING_S = 0.2, 8.0, 60.0
 """How long the group of a killed task, and of one that finishes its write, may take to become empty."""
@@ -84,7 +84,7 @@ def explained(key: TopicPartitionKey, stop: Decision) -> tuple[str, str]:
 
 
 def _may_lack_records(own: Checkpoint, log: Log, before: Checkpoint) -> bool:
-    is_switched = log.site.failover_term <= before.term < own.term and log.origin is not None and log.origin.is_planned
+    is_switched = is_only_switched(own, log, before) and log.origin is not None and log.origin.is_planned
     return before.topic_id != own.topic_id and not is_switched
 
 

@@ -11,7 +11,7 @@ from ottla.connect import Checkpoint, Strategy
 from ottla.connect.checkpoints import LOST
 from ottla.connect.tasks.sink import decision
 from ottla.connect.tasks.sink.decision import ALL, STOPS, Commit, Decision, Log, Rule, Traits
-from ottla.connect.tasks.sink.resolution import accepting, explained
+from ottla.connect.tasks.sink.resolution import accepting, explained, warnings
 from ottla.protocol.mirrors import TopicOrigin
 from ottla.protocol.sites import Site
 
@@ -149,6 +149,15 @@ def test_record_ids_change_only_with_the_history():
     kept, new = suffixes(at(0, topic_id="old", id_suffixes=first), **RESTORED)
     assert (kept, new[0], new[1] == kept[1]) == (first[0], 60, False)
     assert suffixes(**RESTORED) == (kept, new), "also for a renamed sink"
+
+
+@pytest.mark.parametrize(("switches", "restores"), [(1, 0), (3, 0), (1, 1), (3, 1)])
+def test_switches_do_not_hide_the_warning_of_a_restore(switches, restores):
+    origin = TopicOrigin("c", "primary", forks=(90,), generation=switches + restores, is_planned=True)
+    own = replace(OWN, topic_id="standby", history=str(origin.generation), term=switches)
+    log = Log(0, 100, origin, site=Site(term=switches))
+    said = warnings(own, log, committed(50), at(50, partial_end=ALL), Decision(Rule.GROUP, 50), is_stored=False)
+    assert ["restored" in each for each in said] == [True] * restores
 
 
 def test_a_position_is_valid_in_a_copy_of_its_topic_up_to_the_fork_offset():
