@@ -31,7 +31,7 @@ import structlog
 from msgspec.structs import replace
 
 from ottla.common.clock import Clock
-from ottla.common.cluster_clock import expiry_ms
+from ottla.common.cluster_clock import ClusterClock, expiry_ms
 from ottla.common.scheduling import RunBlocking
 from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import BrokerEpoch, BrokerId
@@ -40,13 +40,17 @@ from ottla.protocol.features import AUTO_BALANCE_LEVEL, VOTER_CHANGES_LEVEL
 from ..consensus.proposals import QuorumUnavailable
 from ..metadata.commands import (
     MAX_COMMAND_BYTES,
+    AlterConfigs,
+    AlterConfigs2,
     AutomaticMove,
     Body,
     Command,
     CreatePartitions3,
     CreateTopic4,
+    DeleteTopic,
     ElectLeaders,
     FenceBroker,
+    NoteRemovals,
     RetireNode,
     UnfenceBroker,
     encode_command,
@@ -82,6 +86,8 @@ log = structlog.get_logger(__name__)
 
 _CLUSTER, _TOPICS, _RECOVERED, _DEMOTIONS = BrokerId(0), BrokerId(-1), BrokerId(-2), BrokerId(-3)
 """Keys of proposals that concern no single broker."""
+_STAMPED_FOR_TRASH = (AlterConfigs, AlterConfigs2, DeleteTopic, NoteRemovals)
+"""Commands whose time decides when the trash deletes what they remove."""
 
 
 class Controller:
@@ -198,6 +204,8 @@ class Controller:
 
     async def submit(self, command: Command) -> Submitted:
         """Propose a broker's command, stamped with the expiry time. It may be applied even if this is cancelled."""
+        if isinstance(command.body, _STAMPED_FOR_TRASH):
+            await self._until_clock_is_confirmed()
         if not self._quorum.is_active:
             return Submitted(SubmitOutcome.NOT_CONTROLLER, self._leader_id())
         if (
@@ -222,6 +230,15 @@ class Controller:
         if outcome is not SubmitOutcome.OK:
             return Submitted(outcome, self._leader_id(), reason=proposal.reason)
         return Submitted(outcome, self._leader_id(), proposal.index, proposal.result)
+
+    async def _until_clock_is_confirmed(self) -> None:
+        """Wait for the cluster time during a new controller's first session timeout. The clocks may never agree."""
+        clock = self._clock
+        since = self._active_since if self._active_term == self._quorum.term else clock.monotonic()
+        while self._quorum.is_active and isinstance(clock, ClusterClock) and not clock.is_confirmed:
+            if clock.monotonic() - since >= self._settings.session_s:
+                return
+            await self._sleep(self._settings.tick_s)
 
     async def barrier(self) -> int | None:
         """Return a Raft index that covers all commits before this call, or None if this node cannot confirm one."""

@@ -328,3 +328,24 @@ def test_a_jump_of_one_machine_deletes_nothing_in_the_remote_store(is_deleted):
 def test_a_fault_test_runs_with_an_age(workload, age):
     verdict = chaos.run_seed(1, chaos.Config(workload=workload, nemeses=("kill",), seconds=8, rate=5, age=age)).verdict
     assert verdict.valid is True, (verdict.bad_error_types, verdict.invalid_because)
+
+
+def test_a_new_controller_whose_clock_is_behind_does_not_shorten_the_time_in_the_trash():
+    async def story(t):
+        await t.client.admin.create_topic("deleted")
+        nodes = {host: each.node.components for host, each in t.cluster.members.items()}
+        host = next(host for host, each in nodes.items() if each.quorum.is_leader)
+        clock = nodes[host].manager.clock
+        t.cluster.skew(host, -YEAR_S)
+        # As after its start and its election, while the first heartbeats are on their way.
+        with mock.patch.object(clock, "confirm"):
+            clock._origin_ms, clock._is_confirmed = None, False
+            nodes[host].controller._active_since = clock.monotonic()
+            deletion = asyncio.ensure_future(t.client.admin.delete_topic("deleted"))
+            await asyncio.sleep(1)
+        await deletion
+        t.cluster.skew(host, 0)
+        await asyncio.sleep(30)
+        assert len(await t.client.admin.list_trash()) == 1
+
+    run_tiered(story, settings={"clock_jump_grace_ms": 1000})
