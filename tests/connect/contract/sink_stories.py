@@ -178,6 +178,8 @@ class SinkStory(Story):
             cell.judge.note(self.log)
             if self.steps[-1] in FORKS - {"fail_back"} and FORKS.intersection(self.steps[:-1]):
                 cell.recent.append("fork_again")
+            elif self.steps[-1] == "switch" and {"restore_topic", "restore_cluster"}.intersection(cell.recent):
+                cell.recent.append("fork_again")  # a known fault (docs/reference/not-yet.md)
 
     async def recreate(self):
         await self.delete(self.topics[:1])
