@@ -276,7 +276,7 @@ class TransactionalEngine:
     def assign(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         """Begin the tasks whose partitions all belong to this worker now."""
         self._owned.update((topic, number) for topic, number in topic_partitions)
-        for topic, number in topic_partitions:
+        for topic, number in sorted(topic_partitions):
             subtopology = self._graph.subtopology_of(topic)
             is_whole = all((other, number) in self._owned for other in self._subtopologies[subtopology])
             if is_whole and (subtopology, number) not in self.tasks:

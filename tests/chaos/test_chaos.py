@@ -42,8 +42,9 @@ def test_the_same_holds_for_tiered_topics_with_a_faulty_store(workload: str, see
 
 
 @pytest.mark.nightly
-def test_a_seed_is_the_same_run_whatever_the_order_of_sets(tmp_path: Path) -> None:
-    command = [sys.executable, "-m", "tests.chaos", "run", "--workload", "txn", "--seeds", "3", "--time", "3"]
+@pytest.mark.parametrize("workload", ["txn", "streams"])
+def test_a_seed_is_the_same_run_whatever_the_order_of_sets(tmp_path: Path, workload: str) -> None:
+    command = [sys.executable, "-m", "tests.chaos", "run", "--workload", workload, "--seeds", "3", "--time", "3"]
 
     def traces(hash_seed: str) -> list[str]:
         environment = os.environ | {"PYTHONHASHSEED": hash_seed}
