@@ -183,7 +183,9 @@ async def test_a_worker_that_starts_again_has_its_stores(
             while worker.engine is None or not worker.engine.is_idle:  # it learns of the commit after the consumer
                 await asyncio.sleep(0.01)
             await stopped(running)
-    assert missing == [0] * 12, "the files have everything up to the ends of the changelogs"
+    # The transactions of the other three tasks may each add a marker. A round writes at least 8 offsets to a partition.
+    assert len(missing) == 12
+    assert max(missing) <= 3, "the files have everything up to the ends of the changelogs"
 
 
 @limited
