@@ -329,6 +329,6 @@ async def learn_ends(cluster: Cluster, partitions: Iterable[PartitionState], com
     targets = (partition.target for partition in idle)
     responses = await list_offsets_of(cluster, targets, LATEST, timeout_s=0.0, committed=committed)
     for partition in idle:
-        response = responses[partition.target]
+        response = responses.get(partition.target)  # it has another one after a move to a successor
         if isinstance(response, OffsetResult) and not partition.fetching:
             partition.high_watermark = response.offset
