@@ -1,3 +1,3 @@
 """The version of Ottla, in a module that is cheap to import."""
 
-VERSION = "0.5.0"
+VERSION = "0.6.0"

@@ -343,7 +343,7 @@ _LEVEL_5 = _LEVEL_3.extended(
     cluster_only=(),
 )
 
-# --- the level that is not released yet: add new configs here ---------------------------------------------------------
+# --- level 6 ----------------------------------------------------------------------------------------------------------
 
 AUTO_DEMOTE = "auto.demote"
 PROTECTED, DELETE_TOPIC_ENABLE, TRASH_RETENTION = "protected", "delete.topic.enable", "trash.retention.ms"
@@ -365,13 +365,24 @@ _LEVEL_6 = _LEVEL_5.extended(
             "long", "86400000", 0, LONG_MAX, description="how long deleted topics and records can be undeleted; 0: not"
         ),
     },
-    defaults={
-        # name of the default for all topics: name of the topic config
-    },
+    defaults={},
     cluster_only=(AUTO_DEMOTE, DELETE_TOPIC_ENABLE, TLS_CLIENT_AUTH_HTTP, TRASH_RETENTION),
 )
 
-TABLES = {1: _LEVEL_1, 2: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5, 6: _LEVEL_6}
+# --- the level that is not released yet: add new configs here ---------------------------------------------------------
+
+_LEVEL_7 = _LEVEL_6.extended(
+    topic={
+        # name: rule
+    },
+    broker={},
+    defaults={
+        # name of the default for all topics: name of the topic config
+    },
+    cluster_only=(),
+)
+
+TABLES = {1: _LEVEL_1, 2: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5, 6: _LEVEL_6, 7: _LEVEL_7}
 
 
 def tables_at(level: int) -> ConfigTables:

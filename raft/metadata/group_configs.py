@@ -135,13 +135,17 @@ _LEVEL_5: Mapping[str, ConfigRule] = {
     ),
 }
 
-# The level that is not released yet: add new configs here.
 _LEVEL_6: Mapping[str, ConfigRule] = {
     **_LEVEL_5,
     AUTOMATIC: _ConfigNames("string", "", description="the configs that a node has set, and that end with the group"),
 }
 
-GROUP_TABLES = {1: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5, 6: _LEVEL_6}
+# The level that is not released yet: add new configs here.
+_LEVEL_7: Mapping[str, ConfigRule] = {
+    **_LEVEL_6,
+}
+
+GROUP_TABLES = {1: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5, 6: _LEVEL_6, 7: _LEVEL_7}
 """At level 1 groups are described with these configs, but no command changes them."""
 
 

@@ -32,5 +32,5 @@ class SupportedLevels(NamedTuple):
 
 FIRST = SupportedLevels()
 """The levels of the first release, which does not send them."""
-KNOWN = SupportedLevels(1, 6)
+KNOWN = SupportedLevels(1, 7)
 """The levels of this release."""
