@@ -13,15 +13,15 @@ Rule = Callable[[Any, Any], Iterator[str]]
 """It gets a field's value as released and as it is now, and yields a reason for each way in which programs break."""
 
 
-def broken(released: Surface, now: Surface, release: str) -> list[str]:
-    """Return a sentence for each change that breaks a program written for the release."""
+def broken(released: Surface, now: Surface) -> list[str]:
+    """Return a line for each change that breaks a program written for the release."""
     found = []
     for name, entry in released.items():
         reasons = list(_missed(entry, now[name])) if name in now else ["it is gone"]
-        found += [f"{name}: {reason}. A program written for {release} would break." for reason in reasons]
+        found += [f"{name}: {reason}" for reason in reasons]
     for name, entry in released.items():
         if entry.get("is") == "protocol" and name in now:
-            found += _unexpected(name, released, now, release)
+            found += _unexpected(name, released, now)
     return found
 
 
@@ -37,10 +37,10 @@ def _missed(entry: Entry, now: Entry) -> Iterator[str]:
             yield f"its {field} is {current!r} and was {value!r}"
 
 
-def _unexpected(protocol: str, released: Surface, now: Surface, release: str) -> list[str]:
+def _unexpected(protocol: str, released: Surface, now: Surface) -> list[str]:
     """Return reasons for new methods of a protocol. Programs implement it themselves, and their classes lack them."""
     added = [name for name in now if name.startswith(f"{protocol}.") and name not in released]
-    return [f"{name}: it is new, and a program's own {protocol} for {release} lacks it." for name in added]
+    return [f"{name}: it is new, and a program's own {protocol} lacks it" for name in added]
 
 
 # --- rules -----------------------------------------------------------------------------------------------------------

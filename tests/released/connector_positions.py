@@ -12,7 +12,6 @@ from functools import partial
 from operator import eq, ne
 
 from .connector_cases import IN_FILES, Sink, Source, Systems, ids_in, send_rows
-from .releases import HERE
 from .workspace import archive_of
 
 FILE = "connectors.toml"
@@ -21,17 +20,6 @@ DELETED_ROWS = range(RECORDED_ROUNDS * ROWS)[-2:]
 """The last recorded row of each partition."""
 MARKER = -1
 """A row that is not counted. Acknowledgements keep their order, so it shields the rows before it from a repetition."""
-
-
-def built_in(commit):
-    """Return the connectors that a release has."""
-    entries = json.loads((HERE / commit / "surface.json").read_text())["connectors"]
-    return {name for name, entry in entries.items() if entry["is"] == "connector"}
-
-
-def supported(cases, commit):
-    connectors = built_in(commit)
-    return {name: (use, case) for name, (use, case) in cases.items() if use in connectors}
 
 
 def recorded(commit):
@@ -66,7 +54,7 @@ class Connectors:
                     sink.delete_row(number)
 
     def assert_continue(self):
-        """Run a round at the recorded level, and one at the newest. No row may be lost or repeated."""
+        """Run a round before the finalization, and one after it. No row may be lost or repeated."""
         with self.workspace.node() as node:
             self._run_round(node, RECORDED_ROUNDS)
             self.workspace.finalize(node)
@@ -122,4 +110,4 @@ def _ids(node, topic):
 
 def record(workspace):
     with Systems(workspace) as systems:
-        Connectors(systems, supported(IN_FILES, workspace.release.commit)).record()
+        Connectors(systems, IN_FILES).record()

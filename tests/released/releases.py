@@ -5,8 +5,10 @@ from pathlib import Path
 
 HERE = Path(__file__).parent
 COMMITS = sorted(path.parent.name for path in HERE.glob("*/program.py"))
-LEVELS = {"6aea680": 1, "aedb104": 2, "6f1a666": 3, "ec5eefca": 4, "c749584b": 5}
+LEVELS = {"6aea680": 1, "aedb104": 2, "6f1a666": 3, "ec5eefca": 4, "c749584b": 5, "a386b790": 6}
 """The level at which each release founds a cluster."""
+LAST = list(LEVELS)[-1]
+"""The only release whose nodes and programs run beside this version. Only its data waits for a finalization."""
 WITH_RECORDINGS = [commit for commit in reversed(LEVELS) if LEVELS[commit] >= 5]
 """The releases that have the recordings of record.py, from the newest one."""
 TYPED_RECORDS = {path.parent.name: json.loads(path.read_text()) for path in sorted(HERE.glob("*/typed_records.json"))}

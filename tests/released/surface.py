@@ -1,7 +1,7 @@
 """Records the public surface of this version: SDK, Streams, Connect, commands, settings, routes and metrics.
 
 python -m tests.released.surface                     # show it
-python -m tests.released.surface --write COMMIT      # write tests/released/COMMIT/surface.json
+python -m tests.released.surface --write COMMIT      # write what its docs show to tests/released/COMMIT/surface.json
 """
 
 import argparse
@@ -12,6 +12,7 @@ from pathlib import Path
 from typing import Any
 
 from .compatible import Surface
+from .documented import restricted, shown_words
 from .node_surface import describe_node
 from .program_surface import (
     describe_broker_settings,
@@ -69,12 +70,12 @@ def main() -> int:
     if arguments.write and file.exists() and not arguments.force:
         print(f"{file} records a release, which does not change. Use --force to replace it.", file=sys.stderr)
         return 1
-    text = text_of_all({section: describe() for section, describe in SECTIONS.items()} | describe_node())
+    sections = {section: describe() for section, describe in SECTIONS.items()} | describe_node()
     if not arguments.write:
-        print(text, end="")
+        print(text_of_all(sections), end="")
         return 0
     file.parent.mkdir(exist_ok=True)
-    file.write_text(text)
+    file.write_text(text_of_all(restricted(sections, shown_words(arguments.write))))
     return 0
 
 

@@ -8,7 +8,7 @@ CALL = {"is": "call", "arguments": ["a", "b=1", "*", "c=2"]}
 
 
 def reported(released: Entry, now: Entry | None) -> str:
-    problems = broken({"thing": released}, {} if now is None else {"thing": now}, "6aea680")
+    problems = broken({"thing": released}, {} if now is None else {"thing": now})
     return "\n".join(problems)
 
 
@@ -42,9 +42,7 @@ def test_a_call_may_take_more(arguments: list[str]) -> None:
     ],
 )
 def test_a_call_may_not_take_less_or_something_else(arguments: list[str], reason: str) -> None:
-    assert f"thing: {reason}. A program written for 6aea680 would break." in reported(
-        CALL, CALL | {"arguments": arguments}
-    )
+    assert f"thing: {reason}" in reported(CALL, CALL | {"arguments": arguments})
 
 
 @pytest.mark.parametrize(
@@ -98,6 +96,6 @@ def test_additions_pass(released: Entry, now: Entry) -> None:
 
 def test_a_protocol_takes_no_more_methods() -> None:
     released = {"Codec": {"is": "protocol"}, "Codec.encode": CALL}
-    assert broken(released, released, "6aea680") == []
-    (problem,) = broken(released, released | {"Codec.size": CALL}, "6aea680")
-    assert problem == "Codec.size: it is new, and a program's own Codec for 6aea680 lacks it."
+    assert broken(released, released) == []
+    (problem,) = broken(released, released | {"Codec.size": CALL})
+    assert problem == "Codec.size: it is new, and a program's own Codec lacks it"

@@ -1,4 +1,4 @@
-"""Workers of a release and of this tree take turns, as in a rolling upgrade and its rollback.
+"""Workers of the last release and of this tree take turns, as in a rolling upgrade and its rollback.
 
 The judges of tests/connect/contract allow no gap, repeat or stop here. And both must give their outputs the same names.
 """
@@ -15,9 +15,10 @@ from tests.connect.contract.source_stories import SourceStory
 from tests.connect.contract.workers import Fault, fork_server
 from tests.upgrade.releases import Release
 
+from .releases import LAST
+
 __all__ = ["forks", "services"]  # fixtures
 
-RELEASE = "c749584b"
 NAMES = {
     "files": "{output}-{partition}.jsonl",
     "objects": "all/{output}/{partition}/{offset:019}.jsonl",
@@ -95,7 +96,7 @@ def cases(rows, histories, quick):
 
 @pytest.fixture(scope="module")
 def released_forks(tmp_path_factory):
-    with fork_server(Release(RELEASE, tmp_path_factory.mktemp("released"))) as server:
+    with fork_server(Release(LAST, tmp_path_factory.mktemp("released"))) as server:
         yield server
 
 

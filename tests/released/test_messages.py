@@ -1,31 +1,22 @@
-"""This release reads and writes the messages of earlier releases, which end a stream with any others.
+"""This version reads and writes the messages of the last release, whose nodes share a cluster with it in an upgrade.
 
-The recorded files are never edited. Only fields that those releases ignore may come in addition.
+They include every command that a Raft log of any release may have. The recorded file is never edited. Only fields that
+the release ignores may come in addition.
 """
 
 import json
-from pathlib import Path
 from typing import Any
 
+import msgspec
 import pytest
 
-from . import typed_messages
-from .messages import FOLDER, examples, without_additions
-from .typed_messages import CHANNELS, SHORT, by_name, short_messages
+from ottla.raft.peers import handshake
 
-RECORDED = sorted(Path(__file__).parent.glob(f"*/{FOLDER}/*.msgpack"))
-TYPED = {
-    path.parent.name: json.loads(path.read_text()) for path in Path(__file__).parent.glob(f"*/{typed_messages.FILE}")
-}
+from .intended_changes import assert_intended
+from .releases import HERE, LAST
+from .typed_messages import CHANNELS, FILE, SHORT, by_name, short_messages
 
-
-@pytest.mark.parametrize("path", RECORDED, ids=lambda path: f"{path.parent.parent.name}-{path.stem}")
-def test_a_message_is_written_as_the_release_before_wrote_it(path: Path) -> None:
-    assert without_additions(examples()[path.stem]) == path.read_bytes()
-
-
-def test_every_message_is_recorded() -> None:
-    assert {path.stem for path in RECORDED} == set(examples())
+RECORDED = json.loads((HERE / LAST / FILE).read_text())
 
 
 def begins_with(now: Any, released: Any) -> bool:
@@ -51,19 +42,28 @@ def refused_additions(value: Any, released: Any) -> list[str]:
 
 
 @pytest.mark.parametrize("name", CHANNELS)
-@pytest.mark.parametrize("release", sorted(TYPED))
-def test_released_messages_mean_the_same_and_are_written_the_same(release: str, name: str) -> None:
+def test_released_messages_mean_the_same_and_are_written_the_same(name: str) -> None:
     messages, encoding = CHANNELS[name]
-    recorded = {tag: entry for tag, entry in TYPED[release].items() if tag.startswith(f"{name}: ")}
+    prefix, refused = f"{name}: ", []
+    recorded = {tag.removeprefix(prefix): entry for tag, entry in RECORDED.items() if tag.startswith(prefix)}
     assert recorded
     for tag, entry in recorded.items():
         data = bytes.fromhex(entry["bytes"])
-        message = encoding.decode(data, type=messages)
+        try:
+            message = encoding.decode(data, type=messages)
+        except msgspec.ValidationError as error:
+            refused.append(f"{tag}: {error}")
+            continue
         assert begins_with(by_name(message), entry["fields"]), tag
         assert begins_with(encoding.decode(encoding.encode(message)), encoding.decode(data)), tag
         assert refused_additions(message, entry["fields"]) == [], tag
+    assert_intended(name, refused)
 
 
-@pytest.mark.parametrize("release", sorted(TYPED))
-def test_short_fetches_keep_their_layout(release: str) -> None:
-    assert short_messages() == TYPED[release][SHORT]
+def test_short_fetches_keep_their_layout() -> None:
+    assert short_messages() == RECORDED[SHORT]
+
+
+def test_a_node_proves_the_secret_as_before() -> None:
+    proof = handshake._prove(b"secret", b"introducer", b"first hello", b"second hello")
+    assert proof.hex() == "395ffb9724bbd572df60fbdd27c3eed326c3addf004a0f63f509d429375decca"

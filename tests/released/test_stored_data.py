@@ -29,7 +29,7 @@ import pytest
 from ottla.common.ports import PORTS as RESERVABLE_PORTS
 from ottla.raft.peers.feature_levels import KNOWN
 
-from .releases import COMMITS, HERE
+from .releases import COMMITS, HERE, LAST
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
 
@@ -97,15 +97,10 @@ def raise_to_the_newest_level(server: str, directory: Path) -> None:
 
 
 def cases() -> Iterator[object]:
-    """CI has few cases. The programs from 6f1a666 on take much longer than the others."""
-    marks = {
-        ("aedb104", "killed"): (),
-        ("6f1a666", "clean"): pytest.mark.nightly,
-        ("ec5eefca", "clean"): pytest.mark.nightly,
-        ("c749584b", "clean"): pytest.mark.nightly,
-    }
+    """CI has the two oldest formats and the newest. The programs from 6f1a666 on take much longer than the others."""
+    quick = {("6aea680", "clean"), ("aedb104", "killed"), (LAST, "killed")}
     for case in itertools.product(COMMITS, ("clean", "killed")):
-        yield pytest.param(*case, marks=marks.get(case, pytest.mark.slow))
+        yield pytest.param(*case, marks=() if case in quick else pytest.mark.nightly)
 
 
 @pytest.mark.parametrize(("commit", "stopped"), list(cases()))

@@ -1,10 +1,11 @@
 """This version continues the tables and joins of a release. stores.py has the application and its earlier records."""
 
+import itertools
 import shutil
 
 import pytest
 
-from .releases import WITH_RECORDINGS
+from .releases import LAST, WITH_RECORDINGS
 from .stores import OUTPUTS, process
 from .workspace import opened
 
@@ -33,11 +34,15 @@ NEW_OUTPUTS = {
     "window-join": [("prepaid", "o4+p2"), ("open", "o2+p3"), ("last", "o5+p4")],
     "unbounded-join": [("prepaid", "o4+p2"), ("open", "o2+p3"), ("unpaid", "o3+p5"), ("last", "o5+p4")],
 }
+QUICK = [(LAST, "files", "recorded"), ("c749584b", "changelogs", "newest")]
+CASES = [
+    pytest.param(*case, marks=() if case in QUICK else pytest.mark.nightly)
+    for case in itertools.product(WITH_RECORDINGS, ("files", "changelogs"), ("recorded", "newest"))
+    if case[0] == LAST or case[2] == "newest"
+]
 
 
-@pytest.mark.parametrize("level", ["recorded", "newest"])
-@pytest.mark.parametrize("state", ["files", "changelogs"])
-@pytest.mark.parametrize("commit", WITH_RECORDINGS)
+@pytest.mark.parametrize(("commit", "state", "level"), CASES)
 def test_new_records_are_joined_with_the_recorded_ones(commit, state, level):
     with opened(commit, "streams") as workspace, workspace.node() as node:
         if state == "changelogs":

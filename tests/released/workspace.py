@@ -128,9 +128,8 @@ class Workspace:
                 yield Node(http, kafka, client)
 
     def finalize(self, node):
-        """Raise a cluster to the newest level."""
+        """Raise a cluster to the newest level. One that is older than the last release has done so at its start."""
         level = json.loads(self.ottla(node, "upgrade status -o json"))["level"]
-        assert level < KNOWN.newest, "no earlier release has founded this cluster"
         for _ in range(level, KNOWN.newest):
             self.ottla(node, "upgrade finalize -y")
 
