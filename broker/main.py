@@ -12,7 +12,6 @@ import structlog
 
 from ottla.common import compiled
 from ottla.common.errors import OttlaError
-from ottla.common.kio_imports import without_hypothesis
 from ottla.common.tasks import cancel_and_wait
 
 from .metrics.logs import configure_logs, set_log_level
@@ -43,12 +42,11 @@ def run_node(
     collections.start()
     keep_freed_memory()
     main = _run(settings, version, announce, lifeline, collections)
-    with without_hypothesis():
-        try:
-            import uvloop
-        except ImportError:
-            return asyncio.run(main)
-        return uvloop.run(main)
+    try:
+        import uvloop
+    except ImportError:
+        return asyncio.run(main)
+    return uvloop.run(main)
 
 
 async def _run(

@@ -24,14 +24,6 @@ _SERVERS = frozenset({"dev", "run", "start"})
 _CANNOT_WRITE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EBADF)
 
 
-class _WithoutPandas:
-    """Hides pandas from pyarrow and DuckDB. They import it if they can, which takes longer than a small query."""
-
-    def find_spec(self, name: str, path: object = None, target: object = None) -> None:
-        if name == "pandas":
-            raise ModuleNotFoundError("ottla sql does not use pandas", name=name)
-
-
 def main(arguments: Sequence[str] | None = None) -> None:
     """Run the command line and end the process with its exit code."""
     end_early_on_ctrl_c()
@@ -39,7 +31,6 @@ def main(arguments: Sequence[str] | None = None) -> None:
     _occupy_closed_streams(needs_output=_SERVERS.isdisjoint(arguments[:2]))
     _print_utf8()
     if "sql" in arguments[:1]:
-        sys.meta_path.insert(0, _WithoutPandas())
         atexit.register(gc.freeze)  # the last collection would visit all objects of its large libraries
     code = run(arguments)
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:

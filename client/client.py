@@ -11,45 +11,41 @@ from types import TracebackType
 from typing import TYPE_CHECKING, Any, Literal, Self, overload
 from uuid import UUID
 
-from .cluster.bulk_loading import without_collector
+from ottla.common.clock import Clock
+from ottla.common.durations import Duration
+from ottla.common.randomness import RandomSource
+from ottla.protocol.addresses import Address
+from ottla.protocol.topic_patterns import BadPattern, check_pattern
+
+from .cluster.connect_options import DEFAULT_SERVERS, default_servers, parse_servers, reach
+from .cluster.late_imports import LateAttribute, late_import
 from .cluster.limits import GROUP_MAX
-
-with without_collector():
-    from ottla.common.clock import Clock
-    from ottla.common.durations import Duration
-    from ottla.common.randomness import RandomSource
-    from ottla.protocol.addresses import Address
-    from ottla.protocol.topic_patterns import BadPattern, check_pattern
-
-    from .cluster.connect_options import DEFAULT_SERVERS, default_servers, parse_servers, reach
-    from .cluster.late_imports import LateAttribute, late_import
-    from .cluster.login import Login, TokenFunction
-    from .cluster.metadata import Cluster
-    from .cluster.option_names import check_names, fields_of, only_known_arguments
-    from .cluster.tasks import CLEANUP_S, awaited, despite_cancellation, name_of, named
-    from .cluster.tls import scheme_of
-    from .consume.arguments import chosen_functions, chosen_topics
-    from .consume.options import ConsumerOptions, check_name, check_rack
-    from .consume.reader import Decoding, OnConsume, OnError
-    from .consume.starts import Start
-    from .consume.subscribed import Subscribed
-    from .consumer import Consumer
-    from .errors import ConfigError, DeliveryFailed
-    from .group.options import GroupOptions
-    from .group_consumer import GroupConsumer
-    from .keys import KeyCalls
-    from .metrics import ClientMetrics, Latencies
-    from .pattern_consumer import PatternConsumer
-    from .produce.encoding import OnSend, RecordEncoding
-    from .produce.options import ProducerOptions
-    from .produce.transactional_id import TransactionalIds, check_transactional_id
-    from .producer import CANCELLED_FLUSH_S, Producer
-    from .records import ConsumerRecord, K, V
-    from .runtime.interrupts import hide_sdk_frames
-    from .serializers import AnyCodec, Codec, NeedsCluster, codec_for
-    from .tables import require_arrow
-    from .transaction import Transaction
-    from .typed.annotations import TypeExpression
+from .cluster.login import Login, TokenFunction
+from .cluster.metadata import Cluster
+from .cluster.option_names import check_names, fields_of, only_known_arguments
+from .cluster.tasks import CLEANUP_S, awaited, despite_cancellation, name_of, named
+from .cluster.tls import scheme_of
+from .consume.arguments import chosen_functions, chosen_topics
+from .consume.options import ConsumerOptions, check_name, check_rack
+from .consume.reader import Decoding, OnConsume, OnError
+from .consume.starts import Start
+from .consume.subscribed import Subscribed
+from .consumer import Consumer
+from .errors import ConfigError, DeliveryFailed
+from .group.options import GroupOptions
+from .group_consumer import GroupConsumer
+from .keys import KeyCalls
+from .metrics import ClientMetrics, Latencies
+from .pattern_consumer import PatternConsumer
+from .produce.encoding import OnSend, RecordEncoding
+from .produce.options import ProducerOptions
+from .produce.transactional_id import TransactionalIds, check_transactional_id
+from .producer import CANCELLED_FLUSH_S, Producer
+from .records import ConsumerRecord, K, V
+from .serializers import AnyCodec, Codec, NeedsCluster, codec_for
+from .tables import require_arrow
+from .transaction import Transaction
+from .typed.annotations import TypeExpression
 
 if TYPE_CHECKING:
     from .admin import Admin
@@ -175,7 +171,6 @@ class Client:
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        hide_sdk_frames(error)
         try:
             await self.close()
         except DeliveryFailed:  # it is logged, and must not replace the block's own exception

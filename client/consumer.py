@@ -34,7 +34,6 @@ from .consume.unfinished_records import Delivery
 from .errors import ConfigError, OttlaError, TopicNotFound, no_partition
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, V
-from .runtime.interrupts import hide_sdk_frames
 
 __all__ = ["Consumer", "ConsumerOptions", "ConsumerRecord", "LogTruncated", "corrupt"]
 
@@ -113,7 +112,6 @@ class Consumer(BaseConsumer[K, V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        hide_sdk_frames(error)
         await self.close()
 
     # --- reading -----------------------------------------------------------------------------------------------------

@@ -34,7 +34,6 @@ from .group.options import GroupOptions
 from .group.partitions import Consumed, GroupPartitions, MakeMembership, in_callback
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, RecordColumns, V
-from .runtime.interrupts import hide_sdk_frames
 
 CANCELLED_COMMIT_S = 2.0
 """How long a cancelled consumer tries to commit."""
@@ -193,7 +192,6 @@ class GroupConsumer(BaseConsumer[K, V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        hide_sdk_frames(error)
         if kind is None:
             self._unfinished.acknowledge_at_close()
         interrupted = kind is not None and not issubclass(kind, Exception)

@@ -41,7 +41,6 @@ from .produce.transactional_id import CurrentTransaction
 from .produce.unflushed import warn_at_end, warn_of_unflushed
 from .produce.waiters import Waiter
 from .records import K, V
-from .runtime.interrupts import hide_sdk_frames
 from .serializers import Unframed
 from .tables import require_arrow
 
@@ -262,7 +261,6 @@ class Producer(SendsColumns[K, V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        hide_sdk_frames(error)
         if kind is None:
             await self.close()
         else:  # the block's own exception is raised, and failed records are only logged

@@ -22,7 +22,6 @@ from typing import Any, Self
 from ottla.common.ports import PortReservation
 from ottla.protocol.addresses import Address
 
-from .cluster.bulk_loading import without_collector
 from .errors import ConfigError, OttlaError
 from .test_cluster.network_partitions import SeverableLoop, check_node, sides_to_cut
 from .test_cluster.node_thread import NodeThread
@@ -82,9 +81,8 @@ class LocalCluster:
                 "a test cluster runs real nodes, which ottla-client does not include.",
                 hint="Install the full package beside it: run `pip install .` in a clone of Ottla.",
             )
-        with without_collector():
-            from ottla.broker.config import load_settings
-            from ottla.broker.node import Node  # noqa: F401 - each node's thread needs it
+        from ottla.broker.config import load_settings
+        from ottla.broker.node import Node  # noqa: F401 - each node's thread needs it
 
         self._reservation = PortReservation(2 * self._size)  # until the end, since a killed node needs its ports again
         self._runs = True

@@ -53,7 +53,6 @@ from .produce.options import ProducerOptions
 from .produce.transactional_id import ABORT_S, CurrentTransaction, TransactionalId
 from .producer import Backlog, Encoded, HandedOver, Producer, RecordFuture, RecordMetadata, SendsColumns
 from .records import K, V
-from .runtime.interrupts import hide_sdk_frames
 
 log = logging.getLogger("ottla.client")
 
@@ -154,7 +153,6 @@ class Transaction(SendsColumns[K, V]):
         assert producer is not None
         try:
             if error is not None:
-                hide_sdk_frames(error)
                 await self._abort(opened, error)
                 return
             began_s = self._cluster.clock.monotonic()

@@ -13,21 +13,19 @@ from functools import cache
 from io import BytesIO
 from typing import Any, get_args
 
+from kio.index import load_entity_schema, load_response_from_request
+from kio.serial import entity_reader, entity_writer
+from kio.serial.errors import SerialError
+from kio.static.constants import EntityType
+
 from ottla.client.cluster.login import NONCE_BYTES, ScramClient
 from ottla.client.cluster.tls import tls_problem
 from ottla.client.errors import AuthenticationFailed, ConfigError, OttlaError
-from ottla.common.kio_imports import without_hypothesis
 from ottla.common.randomness import RandomSource
 from ottla.protocol.addresses import Address
 from ottla.wire.progress import TransferProgress, stall_timeout
 
 from .settings import LoginSettings, MirrorSettings
-
-with without_hypothesis():
-    from kio.index import load_entity_schema, load_response_from_request
-    from kio.serial import entity_reader, entity_writer
-    from kio.serial.errors import SerialError
-    from kio.static.constants import EntityType
 
 CLIENT_ID = "ottla-mirror"
 CONNECT_S = 5.0

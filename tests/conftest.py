@@ -40,6 +40,8 @@ for _variable in (
 ):  # nodes and commands refuse unknown variables that begin with OTTLA_
     if f"OTTLA_{_variable}" in os.environ:
         os.environ[f"TESTS_{_variable}"] = os.environ.pop(f"OTTLA_{_variable}")
+# kio imports Hypothesis, which would build its Unicode tables again in the working directory of each node.
+os.environ.setdefault("HYPOTHESIS_STORAGE_DIRECTORY", str(Path(__file__).parent.parent / ".hypothesis"))
 # No test may reach the developer's current cluster, or use a saved login.
 os.environ.pop("OTTLA_LOGINS", None)
 if (Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config") / "ottla").exists():

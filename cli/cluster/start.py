@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
-from ottla.client.cluster.bulk_loading import without_collector
 from ottla.client.errors import ConfigError, OttlaError
 from ottla.client.version import VERSION
 from ottla.common.command_errors import UsageProblem
@@ -25,11 +24,10 @@ def start_node(flags: Mapping[str, Any], pairs: Sequence[str], config: Path | No
 
     If the setting ``processes`` is above 1, this forks, and returns in the parent and in each child.
     """
-    with without_collector():
-        from ottla.broker.config import load_settings
-        from ottla.broker.main import run_node
+    from ottla.broker.config import load_settings
+    from ottla.broker.main import run_node
 
-        from .machine_settings import check_left_behind
+    from .machine_settings import check_left_behind
 
     path = config or CONFIG_FILE
     file = read_config(path, optional=config is None)

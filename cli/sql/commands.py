@@ -85,21 +85,19 @@ def sql_command(
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     """`ottla sql`: run a query, in which topics are tables."""
-    from ottla.client.cluster.bulk_loading import without_collector
     from ottla.common.extras import missing_extra
 
     for package in ("pyarrow", "duckdb"):
         if find_spec(package) is None:
             raise missing_extra(package, "tables")
-    with without_collector():  # the imports take most of the time of a short query
-        from .arguments import TableFlags, read_query
-        from .results import ResultOptions
-        from .run import run_query
+    from .arguments import TableFlags, read_query
+    from .results import ResultOptions
+    from .run import run_query
 
-        if lake is not None:
-            from .lakes import import_reader
+    if lake is not None:
+        from .lakes import import_reader
 
-            import_reader()
+        import_reader()
 
     shown = ResultOptions(output, max_rows, raw_csv)
     shown.check()

@@ -28,7 +28,6 @@ from ..errors import LockLost, OttlaError, TopicNotFound, error_for
 from ..records import K, V
 from ..runtime.handlers import Around, describe, with_hook
 from ..runtime.holders import Holder, current_holder
-from ..runtime.interrupts import hide_sdk_frames
 from ..serializers import UndecodableRecord
 from .job import AcquiredJob, Job, QueueTopic, check_postponing
 from .job_fetcher import RENEWAL_FORBIDDEN, OnAcknowledged
@@ -187,7 +186,6 @@ class Queue(Generic[K, V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        hide_sdk_frames(error)
         if self._closed or self._fetcher is None:
             return
         self._closed = True

@@ -23,7 +23,6 @@ from ..cluster.tasks import despite_cancellation
 from ..consume.arguments import check_limit
 from ..errors import ConfigError, LockLost, OttlaError
 from ..runtime.handlers import TURN_S, HandlerThreads, Outcome, completed, describe, end_if_forked, needs_await
-from ..runtime.interrupts import without_sdk
 from .job import Job, JobInThread
 
 log = logging.getLogger("ottla.client")
@@ -360,9 +359,6 @@ class Runner:
 
     def _timeout(self, cause: BaseException | None) -> Exception:
         error = TimeoutError(f"the handler took longer than {self._options.timeout_s:g} s")
-        if isinstance(cause, TimeoutError) and isinstance(cancelled := cause.__cause__, asyncio.CancelledError):
-            trace = without_sdk(cancelled.__traceback__)  # where the user's code has waited, if there is any
-            cause = None if trace is None else cancelled.with_traceback(trace)
         error.__cause__ = cause
         return error
 

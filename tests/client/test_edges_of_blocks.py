@@ -1,9 +1,7 @@
 """What holds when a block is entered and left: the start is fixed, cleanup completes, and commits can be read."""
 
 import asyncio
-import re
 import threading
-import traceback
 from contextlib import nullcontext
 from datetime import UTC, datetime, timedelta
 
@@ -184,23 +182,6 @@ async def test_a_cleanup_that_hangs_is_cancelled_after_its_grace_period():
         await despite_cancellation(wait(), grace_s=0)
 
     await cancelled_at_each_await(block)
-
-
-@pytest.mark.parametrize("way", ["loop", "run"])
-async def test_the_cancellation_of_ctrl_c_shows_no_frames_of_the_sdk(client, topic, way):
-    async def program():
-        async with client.consumer(topic, group=topic) as consumer:
-            consumers.append(consumer)
-            await (consumer.run(print) if way == "run" else anext(consumer))
-
-    consumers = []
-    task = asyncio.create_task(program())
-    await until(lambda: consumers and consumers[0].assignment)
-    task.cancel()
-    with pytest.raises(asyncio.CancelledError) as caught:
-        await task
-    files = re.findall(r'File "(.*)", line', "".join(traceback.format_exception(caught.value)))
-    assert set(files) == {__file__}
 
 
 # --- own commits ------------------------------------------------------------------------------------------------------

@@ -257,13 +257,12 @@ def test_output_that_fails_midway_cannot_be_parsed(sql: Sql, shape: str) -> None
 # --- the process ------------------------------------------------------------------------------------------------------
 
 
-def test_a_limit_ends_the_reading_without_pandas_and_times_are_in_utc(servers: str) -> None:
+def test_a_limit_ends_the_reading_and_times_are_in_utc(servers: str) -> None:
     """A longer read would fail at the topic's undecodable record."""
     words = command(servers, "select _timestamp from long limit 1", "-o", "csv")
-    environment = os.environ | {"TZ": "Asia/Tokyo", "PYTHONPROFILEIMPORTTIME": "1"}
+    environment = os.environ | {"TZ": "Asia/Tokyo"}
     done = subprocess.run(words, capture_output=True, text=True, env=environment, timeout=60, check=False)
-    assert (done.returncode, done.stdout) == (0, "_timestamp\n1970-01-02T00:00:00Z\n")
-    assert all(line.startswith("import time:") and "pandas.core" not in line for line in done.stderr.splitlines())
+    assert (done.returncode, done.stdout, done.stderr) == (0, "_timestamp\n1970-01-02T00:00:00Z\n", "")
 
 
 @pytest.mark.parametrize(("number", "code"), [(signal.SIGINT, 130), (signal.SIGTERM, 143), (None, 0)])

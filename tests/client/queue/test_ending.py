@@ -3,7 +3,6 @@
 import asyncio
 import signal
 import sys
-import traceback
 from pathlib import Path
 
 import pytest
@@ -88,17 +87,3 @@ async def test_the_cleanup_completes_although_each_await_is_cancelled(client):
         await asyncio.sleep(0)
     found = await client.admin.describe_queue("cancelled", "cancelled")
     assert (cleaned, found.waiting, found.held, found.workers) == ([False], 1, 0, ())
-
-
-async def test_the_cancellation_that_ctrl_c_prints_has_no_frames_of_the_queue(client):
-    await put(client, "ctrl-c", b"job")
-    task = asyncio.current_task()
-
-    async def handle(job):
-        task.cancel()
-
-    with pytest.raises(asyncio.CancelledError) as cancelled:
-        async with client.queue("ctrl-c", group="ctrl-c") as queue:
-            await queue.run(handle)
-    task.uncancel()
-    assert {frame.filename for frame in traceback.extract_tb(cancelled.value.__traceback__)} == {__file__}

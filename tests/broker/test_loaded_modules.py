@@ -1,6 +1,5 @@
 """Nodes do not load the modules that are named here, so that they start fast and an idle node is small."""
 
-import gc
 import importlib.util
 import subprocess
 import sys
@@ -8,11 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from ottla.client.cluster.bulk_loading import without_collector
-
 pytestmark = pytest.mark.slow
 
-NEVER = {"cryptography", "jwt", "pydantic", "re2", "kio", "tomllib", "sqlite3", "xml"}
+NEVER = {"cryptography.x509", "jwt", "pydantic", "re2", "kio", "tomllib", "sqlite3", "xml"}
 OF_COMMANDS = {"typer", "click", "ottla.cli", "uvloop"}
 OF_PEOPLE = {f"ottla.broker.http.{name}" for name in ("records", "groups", "events")}
 OF_KAFKA = {f"ottla.broker.kafka.{name}" for name in ("server", "connection", "request_context")}
@@ -96,54 +93,3 @@ def test_a_ready_node_of_the_command_has_only_what_it_uses(tmp_path: Path) -> No
         found = set(node.communicate(timeout=60)[0].split())
     assert found >= OF_KAFKA
     assert not found & (NEVER | OF_PEOPLE | OF_COLD_REQUESTS | OF_CLIENTS | OF_OBSERVERS | OF_COMPRESSION)
-
-
-def test_kafka_schemas_load_without_hypothesis(tmp_path) -> None:
-    program = """
-import sys
-from ottla.broker import main
-from ottla.broker.settings import Settings
-
-async def load(*arguments):
-    import kio.index
-    return 0
-
-main._run = load
-main.run_node(Settings(), version="test")
-print("hypothesis" in sys.modules)
-"""
-    done = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, check=True)
-    assert done.stdout == "False\n"
-
-
-def test_a_mirror_loads_kafka_schemas_without_hypothesis(tmp_path) -> None:
-    program = "import sys, ottla.mirror.process, kio.schema.fetch.v13.request; print('hypothesis' in sys.modules)"
-    done = subprocess.run([sys.executable, "-c", program], cwd=tmp_path, capture_output=True, text=True, check=True)
-    assert done.stdout == "False\n"
-
-
-@pytest.mark.parametrize("was_on", [True, False])
-def test_the_collector_is_afterwards_as_it_was(was_on: bool) -> None:
-    (gc.enable if was_on else gc.disable)()
-    try:
-        with pytest.raises(ModuleNotFoundError), without_collector():
-            importlib.import_module("ottla.no_such_module" if not gc.isenabled() else "gc")
-        assert gc.isenabled() == was_on
-    finally:
-        gc.enable()
-
-
-FREEZING_PROGRAM = """
-import gc
-from ottla.client.cluster.bulk_loading import without_collector
-gc.freeze()
-frozen = gc.get_freeze_count()
-with without_collector():
-    pass
-assert gc.get_freeze_count() > frozen // 2  # unfreeze() makes it 0
-"""
-
-
-def test_what_a_program_has_frozen_stays_so() -> None:
-    """In this process, unfreezing would finalize the objects of all earlier tests."""
-    subprocess.run([sys.executable, "-c", FREEZING_PROGRAM], check=True)
