@@ -2,7 +2,6 @@
 
 from collections.abc import Iterable
 from datetime import UTC, datetime
-from typing import Annotated
 
 import msgspec
 
@@ -37,20 +36,6 @@ class KafkaMetricsResponse(Message, tag="kafka_metrics"):
     families: dict[str, dict[str, int]]
     progress: tuple[Progress, ...] = ()
     coverage: ProgressCoverage | None = None
-
-
-class HistoryRequest(Message, tag="history"):
-    """Request the receiving node's last ``steps`` metric samples: those of ``topic``, or the node's own if it is ""."""
-
-    topic: Name = ""
-    steps: Annotated[int, msgspec.Meta(ge=1, le=180)] = 180
-
-
-class HistoryResponse(Message, tag="history"):
-    """Response to HistoryRequest. ``series`` has each metric's samples, oldest first; an unknown sample is None."""
-
-    step_s: float
-    series: dict[str, list[float | None]]
 
 
 class PlainClient(msgspec.Struct, array_like=True, frozen=True, order=True):

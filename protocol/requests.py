@@ -43,8 +43,6 @@ from .nodes import (
     ClientMetricsResponse,
     DescribeNodeRequest,
     DescribeNodeResponse,
-    HistoryRequest,
-    HistoryResponse,
     KafkaMetricsRequest,
     KafkaMetricsResponse,
     ListClientsRequest,
@@ -106,7 +104,6 @@ Request = (
     | ListGroupConfigsRequest
     | DescribeNodeRequest
     | KafkaMetricsRequest
-    | HistoryRequest
     | ListClientsRequest
     | ClientMetricsRequest
     | TrafficRequest
@@ -149,7 +146,6 @@ Response = (
     | ListGroupConfigsResponse
     | DescribeNodeResponse
     | KafkaMetricsResponse
-    | HistoryResponse
     | ListClientsResponse
     | ClientMetricsResponse
     | TrafficResponse

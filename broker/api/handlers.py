@@ -30,7 +30,6 @@ from ottla.protocol.requests import Response
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.protocol.scrub import ScrubRequest, ScrubResponse
 
-from ..history.queries import HistoryQueries
 from ..metrics.clients import ConnectedClients
 from ..replication.replica_manager import ReplicaManager
 from ..resources.memory_budget import MemoryBudget
@@ -93,7 +92,6 @@ class Handlers:
     schemas: Callable[[SchemasRequest], Awaitable[SchemasResponse]]
     scrub: Callable[[ScrubRequest], Awaitable[ScrubResponse]]
     connect_records: Callable[[ConnectRecordsRequest], Awaitable[ConnectResponse]]
-    history: HistoryQueries
 
 
 class Call(NamedTuple):
@@ -186,11 +184,6 @@ async def connect_access(call: Call) -> Response:
     """Say whether a connector has its own offsets topic. The authorizer adds what the caller may do."""
     name = call.request.connector
     return ConnectAccess(bool(name) and await call.api.metadata.exists_now(own_offsets_topic(name)))
-
-
-async def history(call: Call) -> Response:
-    """Return the recent traffic of this node or of a topic."""
-    return await call.api.history.recent(call.request)
 
 
 async def client_metrics(call: Call) -> Response:

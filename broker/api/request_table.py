@@ -50,7 +50,7 @@ from ottla.protocol.group_admin import (
 )
 from ottla.protocol.keys import AppendIfRequest, ReadKeysRequest
 from ottla.protocol.metadata import MetadataRequest
-from ottla.protocol.nodes import DescribeNodeRequest, HistoryRequest, KafkaMetricsRequest
+from ottla.protocol.nodes import DescribeNodeRequest, KafkaMetricsRequest
 from ottla.protocol.offsets import DeleteRecordsRequest, ListOffsetsRequest
 from ottla.protocol.produce import InitProducerIdRequest, ProduceRequest
 from ottla.protocol.requests import Request, Response
@@ -336,11 +336,6 @@ _ROWS: Mapping[type, Row] = {
     # the cluster
     DescribeNodeRequest: Row(lambda it: it.api.describe(), (_DESCRIBE_CLUSTER,), READ),
     KafkaMetricsRequest: Row(lambda it: it.api.kafka_metrics(it.request.sums), (_DESCRIBE_CLUSTER,), READ),
-    HistoryRequest: Row(
-        handlers.history,
-        (PerName("describe", "cluster", names.of_node), PerName("describe", "topic", names.of_topic)),
-        READ,
-    ),
     nodes.ListClientsRequest: Row(lambda it: it.api.clients.handle(), (_DESCRIBE_CLUSTER,), READ),
     nodes.ClientMetricsRequest: Row(handlers.client_metrics, (_DESCRIBE_CLUSTER,), READ),
     TopicClientsRequest: Row(traffic.topic_clients, (PerName("describe", "topic", names.in_field("topics")),), READ),

@@ -27,7 +27,6 @@ from ottla.protocol.history import (
     ReadSeriesRequest,
     ReadSeriesResponse,
 )
-from ottla.protocol.nodes import HistoryRequest, HistoryResponse
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import Broker, MetadataImage, Operation, ResourceType, Security
 
@@ -37,7 +36,7 @@ from ..security.authorizer import Authorizer
 from .copies import members_of
 from .series import MergedSeries, merge_series, read_series
 from .store import HistoryStore
-from .tiers import STEP_S, TOPIC
+from .tiers import STEP_S
 from .timeline import SAME_MS, merge_events, read_events
 
 log = structlog.get_logger(__name__)
@@ -49,8 +48,6 @@ CALLS_MAX = 64
 """Further requests are refused while so many wait for the store."""
 SETTLE_S = 1
 """After this time, all nodes have stored the sample of a step."""
-RELEASED = (*TOPIC.columns, "requests", "produce_p99_ms", "cpu", "under_replicated", "lag")
-"""The series of HistoryResponse."""
 
 ResponseT = TypeVar("ResponseT", ReadSeriesResponse, ReadEventsResponse)
 
@@ -122,21 +119,6 @@ class HistoryQueries:
             return authorizer.decide(viewer.principal, viewer.host, operation, resource, name, viewer.roles).allowed
 
         return read_events(self._store, request, may)
-
-    async def recent(self, request: HistoryRequest) -> HistoryResponse:
-        """Return this node's last samples. A topic without traffic in them has no series."""
-        end_s = self.recorded_until_s()
-        start_s = end_s - request.steps * STEP_S
-        query = ReadSeriesRequest(
-            "topic" if request.topic else "node", request.topic, start_s, STEP_S, request.steps, self._local
-        )
-        response = await self.handle(query)
-        merged = merge_series(query, end_s, response.series if isinstance(response, ReadSeriesResponse) else ())
-        series = {name: merged.series[name] for name in RELEASED if name in merged.series}
-        if request.topic:
-            return HistoryResponse(STEP_S, series if any(map(any, series.values())) else {})
-        series["lag"] = [None if it else lag for lag, it in zip(series["lag"], merged.lag_partial, strict=True)]
-        return HistoryResponse(STEP_S, series)
 
     # --- all nodes' stores -------------------------------------------------------------------------------------------
 

@@ -229,7 +229,6 @@ class Components(QuorumComponents):
             send=send,
             sdk=self.sdk_handlers,
         )
-        self.api.history = self.history.queries
         self.history.readers = partial(history_samples, self.progress)
         self.progress.on_measured = ProgressEvents(self.timeline, self.manager.clock, self.history.queries.events).note
         self.manager.on_refused = RefusalEvents(self.timeline, self._environment.clock).note

@@ -242,7 +242,7 @@ OWN_ROUTES = rows(f"""
 GET /v1/topics/@orders | GET /v1/topics/@orders/records?from=start | GET /v1/topics/@orders/records/0/0/value
 POST /v1/topics/@orders/records {RECORD} | POST /v3/clusters/-/topics/@orders/records {RECORD}
 PUT /v1/topics/@orders/keys/k {RECORD} | GET /v1/topics/@orders/keys/k | GET /v1/topics/@orders/keys/k/history
-DELETE /v1/topics/@orders/keys/k | GET /v1/topics/@orders/search?find=e | GET /v1/history?topic=@orders
+DELETE /v1/topics/@orders/keys/k | GET /v1/topics/@orders/search?find=e
 GET /v1/history/series?topic=@orders | GET /v1/history/series?group=@readers
 GET /v1/history/series?topic=@orders&node=1
 GET /v1/topics/@orders/clients | GET /v1/topics/@orders/flow | GET /v1/topics/@orders/traffic
@@ -264,7 +264,7 @@ GET / | GET /console/v/x | GET /health/live | GET /health/ready | GET /health/se
 GET /v1/stream | GET /openapi.json | GET /v1/session | POST /v1/session | POST /v1/worker-certificates {}
 GET /v1/trash | GET /v1/trash?match=b.
 GET /v1/topics | GET /v1/groups | GET /v1/group-lags | GET /v1/transactions | POST /v1/transactions/b.txn/abort
-GET /v1/hanging-transactions | POST /v1/hanging-transactions/b.orders/0/1/abort | GET /v1/history | GET /v1/cluster
+GET /v1/hanging-transactions | POST /v1/hanging-transactions/b.orders/0/1/abort | GET /v1/cluster
 GET /v1/history/series | GET /v1/history/series?node=1 | GET /v1/nodes/1/traffic | GET /v1/history/events?limit=500
 GET /v1/history/events?resource=topic:b.orders | GET /v1/history/events?match=b.
 POST /v1/nodes/1/drain | POST /v1/nodes/1/undrain | GET /v1/mirrors | GET /v1/mirrors/main/topics | GET /v1/clients

@@ -1,10 +1,9 @@
-"""REST handlers for the cluster's state and problems, the draining of nodes, and the history of metrics."""
+"""REST handlers for the cluster's state and problems, and for the draining of nodes."""
 
 import asyncio
 from collections import Counter
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterator
 from dataclasses import replace
-from typing import Annotated
 
 import msgspec
 
@@ -12,7 +11,7 @@ from ottla.client.admin import ClusterDescription, NodeDescription
 from ottla.common.scheduling import in_turns
 from ottla.log.model import BrokerId
 from ottla.protocol.balance import REASONS, BalanceDescription
-from ottla.protocol.nodes import SECURE_REMEDY, HistoryRequest, HistoryResponse, describe_unprotected
+from ottla.protocol.nodes import SECURE_REMEDY, describe_unprotected
 from ottla.protocol.remote_storage import remote_problems
 from ottla.raft.metadata.image import REPAIRS, MetadataImage, Partition
 
@@ -20,7 +19,7 @@ from ...metrics.topic_traffic import is_user_topic
 from ..authentication import current_caller
 from ..external import external_endpoint, is_external
 from .cluster_metrics import ClusterSample
-from .context import RestContext, query_all_nodes
+from .context import RestContext
 from .documents import (
     AutomaticMoves,
     BalanceState,
@@ -242,55 +241,3 @@ def _number(text: str) -> int:
     if not digits.isascii() or not digits.isdigit() or len(digits) > 10 or not 1 <= int(digits) <= NODE_MAX:
         raise ValueError(f"{text[:20]!r} is not a node number")
     return int(digits)
-
-
-# --- Metrics history --------------------------------------------------------------------------------------------------
-# The metrics of the last 15 minutes, which each node keeps, summed over all nodes.
-
-STEPS_A_MINUTE = 12
-HIGHEST = frozenset({"produce_p99_ms", "cpu", "under_replicated"})
-"""The metrics for which the highest value of all nodes is shown. All other metrics are summed."""
-
-
-class HistoryQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """The query for the metrics history. ``topic`` or ``node`` restricts it to one topic or node."""
-
-    minutes: Annotated[int, msgspec.Meta(ge=1, le=15)] = 15
-    topic: str = ""
-    node: BrokerId | None = None
-
-
-class Figures(msgspec.Struct, kw_only=True):
-    """Time series. Each of ``series`` has a value for every ``step_s`` seconds, the newest last. Null means unknown.
-
-    bytes_in, records_in, bytes_out and requests are per second. cpu is in cores. A topic without traffic in these
-    minutes has no series. GET /v1/history/series has a week, and includes nodes that are down.
-    """
-
-    step_s: float
-    series: dict[str, list[float | None]]
-    unanswered: list[Unanswered]
-
-
-async def show_history(context: RestContext, query: HistoryQuery) -> Figures:
-    """Return the metrics of the last minutes: of the cluster, a node or a topic."""
-    request = HistoryRequest(query.topic, query.minutes * STEPS_A_MINUTE)
-    responses, silent = await query_all_nodes(context, request, HistoryResponse, query.node)
-    of_nodes = [response.series for response in responses.values()]
-    names = dict.fromkeys(name for series in of_nodes for name in series)
-    return Figures(
-        step_s=next((response.step_s for response in responses.values()), 0.0),
-        series={name: _merged(name, [series[name] for series in of_nodes if name in series]) for name in names},
-        unanswered=silent,
-    )
-
-
-def _merged(name: str, series: Iterable[list[float | None]]) -> list[float | None]:
-    merge = max if name in HIGHEST else sum
-    merged: list[float | None] = []
-    for values in zip(*series, strict=True):
-        known = [value for value in values if value is not None]
-        # A node that did not run had no traffic. One that did not measure the lag may have had all of it.
-        is_known = len(known) == len(values) if name == "lag" else bool(known)
-        merged.append(round(merge(known), 3) if is_known else None)
-    return merged

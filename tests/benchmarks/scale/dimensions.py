@@ -52,7 +52,7 @@ async def nodes(cluster: MeasuredCluster, size: int) -> None:
     await cluster.create(names(size), 10, 3)
     await cluster.restart(until_ok="/health/settled")
     await cluster.idle()
-    await cluster.pages("/metrics", "/v1/cluster", "/v1/topics", "/v1/history")
+    await cluster.pages("/metrics", "/v1/cluster", "/v1/topics", "/v1/history/series")
     await cluster.commands("status", "doctor")
     await cluster.rejoin("kill -9 of the controller", await cluster.controller())
     await cluster.rejoin("loss of a rack", *cluster.nodes[2::3])

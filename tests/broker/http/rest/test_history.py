@@ -1,4 +1,4 @@
-"""`GET /v1/history` returns the sums of all nodes' figures."""
+"""The routes under `/v1/history` return the sums of all nodes' metrics, and their events."""
 
 from collections.abc import Iterator
 
@@ -22,32 +22,36 @@ def servers() -> Iterator[LocalCluster]:
 
 
 def written(servers: LocalCluster, node: int | None = None) -> list[float]:
-    series = ask(servers, "/v1/history" if node is None else f"/v1/history?node={node}")["series"]["bytes_in"]
-    return [value or 0 for value in series]
+    path = "/v1/history/series?seconds=900" + ("" if node is None else f"&node={node}")
+    return [value or 0 for value in ask(servers, path)["series"]["bytes_in"]]
 
 
-def test_it_exists_before_the_first_request(servers: LocalCluster) -> None:
+def has_whole_step(servers: LocalCluster) -> bool:
+    found = ask(servers, "/v1/history/series?seconds=5")
+    return found["partial"] == [False] and found["series"]["cpu"] != [None]
+
+
+def test_the_traffic_of_the_cluster_is_the_sum_of_its_nodes(servers: LocalCluster) -> None:
     with sync.connect(servers) as client, client.producer() as producer:
         client.admin.create_topic("orders", partitions=4)  # so that both nodes lead some
+        until_answered(lambda: has_whole_step(servers))  # the rates of a node's first step cover less time
         for number in range(4):
             producer.send("orders", b"x" * 10_000, partition=number)
         until_answered(lambda: all(any(written(servers, node)) for node in (1, 2)))
         until_answered(
             lambda: sum(written(servers)) == pytest.approx(sum(written(servers, 1)) + sum(written(servers, 2)))
         )
-        found = ask(servers, "/v1/history?minutes=15")
+        found = ask(servers, "/v1/history/series?seconds=900")
         assert (found["unanswered"], len(found["series"]["cpu"])) == ([], 180)
-        topic = ask(servers, "/v1/history?minutes=1&topic=orders", node=1)["series"]
+        topic = ask(servers, "/v1/history/series?seconds=60&topic=orders", node=1)["series"]
         assert sorted(topic) == ["bytes_in", "bytes_out", "records_in"]
         assert len(topic["bytes_in"]) == 12
-        assert ask(servers, "/v1/history?topic=quiet")["series"] == {}
-    assert refused(servers, "/v1/history?minutes=16")[0] == 400
 
 
 def test_a_week_of_series_and_events_is_served(servers: LocalCluster) -> None:
     with sync.connect(servers) as client, client.producer() as producer:
         client.admin.create_topic("counted", partitions=4)
-        until_answered(lambda: ask(servers, "/v1/history/series?seconds=5")["partial"] == [False])
+        until_answered(lambda: has_whole_step(servers))
         for number in range(40):
             producer.send("counted", b"x", partition=number % 4)
     until_answered(lambda: any(ask(servers, "/v1/history/series?topic=counted&seconds=900")["series"]["records_in"]))
