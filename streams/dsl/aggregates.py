@@ -7,18 +7,15 @@ As in PostgreSQL, Sum, Mean, Min, Max and Top ignore None, and NaN is larger tha
 import math
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from contextlib import suppress
-from datetime import date, time, timedelta
+from datetime import timedelta
 from decimal import Decimal
 from itertools import islice
 from typing import Any
-from uuid import UUID
-
-import msgspec
 
 from ottla.client import ConfigError
 
 from ..awaitables import synchronous
+from ..legacy import plain_json
 from ..state.codecs import Bounded, ExactCodec
 from ..state.steps import Fold
 from ..state.tagged import INT_END, Tagged
@@ -27,7 +24,6 @@ from ..values import copied, copied_all, is_immutable
 NUMBER_BYTES = 32
 """An upper bound for the stored size of a number, or of the framing around an aggregate's state."""
 _NUMBERS = int, float
-_WRITTEN_AS_TEXT = Decimal, date, time, timedelta, UUID, bytes
 
 Field = str | Callable[[Any], Any] | None
 
@@ -110,13 +106,6 @@ def _rank(value: Any) -> tuple[int, Any]:
     return (2, 0) if value is None else (0, value)
 
 
-def _total(packed: Any) -> Any:
-    """Decode a stored sum. Earlier releases stored a Decimal as text."""
-    if packed is None:
-        raise ValueError("an earlier release has stored a sum of infinity or NaN as null")
-    return Decimal(packed) if type(packed) is str else packed
-
-
 class Count(Aggregate):
     """The number of values."""
 
@@ -147,7 +136,7 @@ class Sum(Aggregate):
         return _plus(state, other)
 
     def unpacked(self, packed: Any) -> Any:
-        return _total(packed)
+        return plain_json.total(packed)
 
 
 class Mean(Aggregate):
@@ -169,7 +158,7 @@ class Mean(Aggregate):
         return list(state)
 
     def unpacked(self, packed: list[Any]) -> tuple[Any, int]:
-        return _total(packed[0]), packed[1]
+        return plain_json.total(packed[0]), packed[1]
 
     def bound(self, state: tuple[Any, int]) -> int | None:
         return _both(_size(state[0]), NUMBER_BYTES) if is_immutable(state[0]) else None
@@ -191,30 +180,13 @@ class _Chosen(Aggregate):
         """Return the value that the aggregate keeps of these two, such as the smaller one for Min."""
 
 
-def _comparable(one: Any, other: Any) -> tuple[Any, Any]:
-    """Convert two values to the same type if possible, so that they can be compared.
-
-    Earlier releases stored plain JSON. So a stored date, for example, is read as a str, while new values are dates.
-    """
-    if type(one) is type(other):
-        return one, other
-    return _restored(one, other), _restored(other, one)
-
-
-def _restored(value: Any, like: Any) -> Any:
-    if (type(value) is str and isinstance(like, _WRITTEN_AS_TEXT)) or (type(value) is list and type(like) is tuple):
-        with suppress(msgspec.ValidationError):  # the comparison fails then
-            return msgspec.convert(value, type(like))
-    return value
-
-
 class Min(_Chosen):
     """The smallest value."""
 
     def choose(self, earlier: Any, later: Any) -> Any:
         if type(earlier) in _NUMBERS and type(later) in _NUMBERS:  # the fast path; only NaN differs from itself
             return later if later < earlier or earlier != earlier else earlier
-        return earlier if later is None else min(_comparable(earlier, later), key=_rank)
+        return earlier if later is None else min(plain_json.comparable(earlier, later), key=_rank)
 
 
 class Max(_Chosen):
@@ -223,7 +195,7 @@ class Max(_Chosen):
     def choose(self, earlier: Any, later: Any) -> Any:
         if type(earlier) in _NUMBERS and type(later) in _NUMBERS:  # the fast path; only NaN differs from itself
             return later if later > earlier or later != later else earlier
-        return earlier if later is None else max(_comparable(earlier, later), key=_rank)
+        return earlier if later is None else max(plain_json.comparable(earlier, later), key=_rank)
 
 
 class First(_Chosen):
@@ -276,11 +248,6 @@ def _distinct(value: Any) -> Any:
     return math.nan if type(value) is float and math.isnan(value) else value
 
 
-def _stored_distinct(value: Any) -> Any:
-    """Restore one value of Distinct's stored state. Lists become tuples, as earlier releases wrote tuples as lists."""
-    return tuple(map(_stored_distinct, value)) if type(value) is list else _distinct(value)
-
-
 class Distinct(Aggregate):
     """The number of different values."""
 
@@ -304,7 +271,7 @@ class Distinct(Aggregate):
         return sorted(state.listed(), key=repr)
 
     def unpacked(self, packed: list[Any]) -> _Prefix:
-        values = _positions(map(_stored_distinct, packed))
+        values = _positions(_distinct(plain_json.hashable(each)) for each in packed)
         return _Prefix(values, _size(list(values)))
 
     def bound(self, state: _Prefix) -> int | None:

@@ -16,6 +16,7 @@ from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX
 from ..dsl.topic_codecs import open_codecs
 from ..dsl.topology import PENDING, Topology
 from ..errors import REBUILD
+from ..legacy.lineage import store_entry
 from ..registry.entries import StoreEntry
 from ..registry.reader import WorkerRegistry
 from ..state.changelog import SAVED, TIMES
@@ -344,16 +345,11 @@ class Deployment:
         for other, meaning in sorted(self.registry.stores.items()):
             if other in self.graph.stores or self.changelog_of(other) not in self.present:
                 continue
-            entry = self.registry.lineage.get(other) or self._entry_of_old_store(other, own.depth)
+            entry = store_entry(other, self.registry, self.release.earlier, own.depth)
             has_outputs = {*entry.outputs} & {*own.outputs} or not (entry.outputs or own.outputs)
             if has_outputs and entry.depth == own.depth and _kind(other, meaning) == kind:
                 found.append(other)
         return found
-
-    def _entry_of_old_store(self, name: str, depth: int) -> StoreEntry:
-        """0.4.0 has recorded no lineage, so a store may have had any output of its program."""
-        outputs = {topic for each in self.registry.program for topic in each.outputs}
-        return StoreEntry(tuple(outputs), depth) if name in self.release.earlier else StoreEntry(depth=-1)
 
     # --- the times of tasks ------------------------------------------------------------------------------------------
 

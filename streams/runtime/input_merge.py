@@ -56,7 +56,6 @@ from .repartition import (
     ORDER_TIMES,
     WatermarkRecord,
     channel_of,
-    known_watermark,
     read_mark,
 )
 from .task import Task
@@ -191,7 +190,7 @@ class Channels:
             if subtopology in self._counts
             else -len(self._by_name) - 1
         )
-        self._by_name[name] = Channel(name, rank, known_watermark(self._saved.get(f"{self.topic} {name}", NEVER)))
+        self._by_name[name] = Channel(name, rank, self._saved.get(f"{self.topic} {name}", NEVER))
 
     def _sort(self) -> None:
         self.all = sorted(self._by_name.values(), key=attrgetter("rank"))

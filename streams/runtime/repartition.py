@@ -24,6 +24,7 @@ from typing import NamedTuple
 
 from ottla.common.streams_topics import WATERMARK_HEADER
 
+from ..legacy import idle_watermarks
 from ..rows import Headers
 from .watermarks import NEVER
 
@@ -32,8 +33,6 @@ GAP = "ottla.streams.gap"
 MARK_STATE = struct.Struct(">qqq?")
 ORDER_TIMES = struct.Struct(">qqq")
 NONE_PENDING = 1 << 62
-IDLE = 1 << 62
-"""The watermark that older releases wrote for an idle task. It says nothing about event time, so it reads as NEVER."""
 
 
 class WatermarkRecord(NamedTuple):
@@ -61,18 +60,13 @@ def read_mark(headers: Headers) -> WatermarkRecord:
     channel, _, time = (headers[0][1] or b"").decode().rpartition(" ")
     state = dict(headers).get(STATE)
     fields = MARK_STATE.unpack_from(state) if state else (NEVER, NONE_PENDING, 0, False)
-    return WatermarkRecord(channel, known_watermark(int(time)), *fields)
+    return WatermarkRecord(channel, idle_watermarks.watermark(int(time)), *fields)
 
 
 def gap_headers(channel: str, time_ms: int, topics: Collection[str] | None) -> Headers:
     """Return the headers of a watermark record that only reports missed rows."""
     gap = json.dumps([time_ms, None if topics is None else sorted(topics)])
     return (MARK, f"{channel} {NEVER}".encode()), (GAP, gap.encode())
-
-
-def known_watermark(time_ms: int) -> int:
-    """Return the watermark ``time_ms``, or NEVER if it is IDLE, which older releases wrote for an idle task."""
-    return NEVER if time_ms == IDLE else time_ms
 
 
 def channel_of(subtopology: str, number: int) -> str:

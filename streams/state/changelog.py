@@ -11,6 +11,7 @@ from ottla.client import Client
 from ottla.client.spi.cluster import partition_offset
 from ottla.client.spi.origins import TopicOrigin, origin_of
 
+from ..legacy import idle_watermarks
 from .storage import ChangelogBounds, TaskStorage
 from .store import EntryChange, StoreSpec
 
@@ -103,7 +104,8 @@ SAVED = "saved at"
 
 def merged_times(found: Iterable[Mapping[str, int]]) -> dict[str, int]:
     """Combine a task's times from several changelogs. Those of a store that a release has left out are older."""
-    return {key: value for some in sorted(found, key=lambda some: some.get(SAVED, 0)) for key, value in some.items()}
+    oldest_first = sorted(found, key=lambda some: some.get(SAVED, 0))
+    return idle_watermarks.task_times({key: value for some in oldest_first for key, value in some.items()})
 
 
 class StoreRestorer:

@@ -33,11 +33,12 @@ from ottla.client import Codec
 from ottla.client.spi.records import smallest_batch_bytes
 
 from ..errors import StateRefused, StateTooLarge, StoreUnreadable
+from ..legacy import plain_json
 from ..runtime.watermarks import NEVER
 from ..steps.savepoints import Journal
 from ..steps.topic_limits import RecordLimits
 from ..values import is_immutable, is_same
-from .codecs import BYTES, MARK, ExactCodec, are_plain_keys, bound_of, plain_key
+from .codecs import BYTES, MARK, ExactCodec, are_plain_keys, bound_of
 
 # --- committed entries ------------------------------------------------------------------------------------------------
 # The lower layer of a store: what is committed, as bytes. The upper layer, ``Store``, has the changes since then.
@@ -342,17 +343,8 @@ class Store(MutableMapping[K, V]):
         except Exception as error:  # the codec may be the program's and raise anything
             raise StateRefused(f"the store {self.spec.name} cannot have the key {key!r:.100}: {error}") from error
         if self._has_tagged_keys and MARK in raw_key and self._lookup(raw_key) is None:
-            self._adopt(raw_key)
+            plain_json.adopt_key(self, raw_key)
         return raw_key
-
-    def _adopt(self, raw_key: bytes) -> None:
-        """Move an entry that an earlier release stored under its key's plain JSON to the current key, ``raw_key``."""
-        plain = plain_key(self._key, raw_key)
-        if (held := self._lookup(plain)) is not None:
-            self._put(raw_key, held)
-            if self.expiry is not None:
-                self.expiry.move(plain, raw_key)
-            self.remove(plain)
 
     def _lookup(self, raw_key: bytes) -> Any:
         held = self._dirty.get(raw_key, _UNKNOWN)
@@ -478,6 +470,14 @@ class Store(MutableMapping[K, V]):
         """Return the value for an encoded key, ignoring its ttl. Returns None if there is no entry."""
         held = self._lookup(raw_key)
         return self.spec.read_value(raw_key, held, self._value) if type(held) is bytes else held
+
+    def move(self, old: bytes, new: bytes) -> None:
+        """Move the entry of one encoded key to another, with its time of writing. Does nothing if there is none."""
+        if (held := self._lookup(old)) is not None:
+            self._put(new, held)
+            if self.expiry is not None:
+                self.expiry.move(old, new)
+            self.remove(old)
 
     def remove(self, raw_key: bytes) -> None:
         """Delete the entry with this encoded key."""

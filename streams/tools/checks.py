@@ -6,7 +6,7 @@ The checks change nothing. A worker raises the first refusal; `ottla streams pla
 import asyncio
 import contextlib
 import logging
-from collections.abc import Container, Iterator, Mapping, Sequence
+from collections.abc import Container, Iterator, Mapping
 from typing import NamedTuple
 
 import msgspec
@@ -17,7 +17,7 @@ from ottla.common.streams_topics import REPARTITION_SUFFIX
 
 from ..dsl.topology import Topology
 from ..errors import REBUILD, START_OVER
-from ..joins.views import VERSIONS
+from ..legacy.lineage import field_searches
 from ..registry.announcer import create_registry
 from ..registry.entries import LINEAGE, STORE, SUFFIX
 from ..registry.formats import WRITE_S
@@ -28,7 +28,7 @@ from ..releases.handover import count_in_flight, in_flight
 from ..runtime.app_definition import AppDefinition
 from ..runtime.internal_topics import internal_configs, layout_of
 from ..state.changelog import TIMES
-from ..state.store import JOIN, StoreSpec
+from ..state.store import StoreSpec
 from ..state.task_file import TOMBSTONES_MS
 from ..steps.topic_limits import broker_settings
 from .lost_offsets import LostOffsetsCheck
@@ -454,7 +454,7 @@ class StartChecks:
     async def _check_values(self, spec: StoreSpec) -> None:
         """Refuse the start if a store's codecs cannot decode a changelog entry that no later record replaces."""
         count, failures = 0, dict[tuple[int, bytes], tuple[int, str]]()
-        keys, values = map(_FieldSearch, _unrecorded_fields(self._graph, spec, self.registry))
+        keys, values = field_searches(self._graph, spec, self.registry)
         async with self._client.consumer(spec.changelog, start="latest") as consumer:
             starts, ends = await consumer.beginning_offsets(), await consumer.end_offsets()
         for number, end in ends.items():
@@ -486,34 +486,6 @@ class StartChecks:
                 hint=f"{REBUILD} Or keep the types of its keys and fields, and give new fields a default.",
             )
             self._require_rebuild("store", spec.name, error)
-
-
-class _FieldSearch:
-    """Finds new fields by the names in a store's entries, since 0.4.0 has not recorded the fields of its classes."""
-
-    def __init__(self, fields: Sequence[str]) -> None:
-        self._fields = fields
-        self._unseen = {field: b'"%b"' % self._plain(field.rpartition(".")[2].encode()) for field in fields}
-
-    @staticmethod
-    def _plain(text: bytes) -> bytes:
-        return text.lower().translate(None, b"_-")  # a class may write its names in camel case
-
-    def note(self, data: bytes) -> None:
-        if self._unseen:
-            text = self._plain(data)
-            self._unseen = {field: name for field, name in self._unseen.items() if name not in text}
-
-    @property
-    def absent(self) -> list[str]:
-        """The fields that no entry has, although some have other fields of their class."""
-        parents = {field.rpartition(".")[0] for field in self._fields if field not in self._unseen}
-        return [field for field in self._unseen if field.rpartition(".")[0] in parents]
-
-
-def _unrecorded_fields(graph: Topology, spec: StoreSpec, registry: WorkerRegistry) -> tuple[Sequence[str], ...]:
-    keys, values = ((), ()) if spec.name in registry.lineage else graph.fields[spec.name]
-    return keys, values if spec.lossy_fields or spec.meaning in ("table", VERSIONS, JOIN) else ()
 
 
 def _decode_error(spec: StoreSpec, key: bytes, value: bytes) -> str | None:

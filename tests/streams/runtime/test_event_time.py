@@ -1,6 +1,7 @@
 """When the watermark moves, in which order records meet, and what is counted as dropped."""
 
 import asyncio
+import json
 import logging
 from collections.abc import Iterator
 from typing import Any
@@ -9,10 +10,11 @@ import pytest
 
 from ottla.client import ConfigError, TransactionAborted
 from ottla.streams import App, Collect, Last, Record, StepFailed, Store, tumbling
+from ottla.streams.legacy.idle_watermarks import IDLE
 from ottla.streams.rows import InputBatch
 from ottla.streams.runtime import input_merge
 from ottla.streams.runtime.http_server import StreamsMetrics
-from ottla.streams.runtime.repartition import IDLE, MARK, NONE_PENDING, ORDER, ORDER_TIMES, WatermarkRecord
+from ottla.streams.runtime.repartition import MARK, NONE_PENDING, ORDER, ORDER_TIMES, WatermarkRecord
 from ottla.streams.runtime.watermarks import NEVER, IdlePolicy, InputProgress, PartitionWatermark, TimeContext
 from ottla.streams.simulation.memory import MemoryInputs, MemoryTransactionalIO
 from ottla.streams.state.store import StoreSpec
@@ -294,6 +296,21 @@ def test_records_and_watermarks_of_an_older_release_are_handled_and_move_no_cloc
         world.send("in", 2, key="a", timestamp_ms=YESTERDAY + 1)
         world.send("in", 4, key="a", timestamp_ms=YESTERDAY + MINUTE)
         assert values(world) == [3]
+
+
+def test_an_idle_watermark_that_an_older_release_has_saved_closes_no_window() -> None:
+    with minutes(rekeyed=True).test() as world:
+        world.send("in", 1, key="a", timestamp_ms=YESTERDAY)
+        assert values(world) == []
+        saved = [(log, n) for log in world._topics.logs.values() for n, it in enumerate(log) if it.key == b"times"]
+        channel = "minutes-counts-repartition in 0"
+        for log, n in saved:
+            log[n] = log[n]._replace(value=json.dumps(json.loads(log[n].value) | {channel: IDLE}).encode())
+        assert saved
+        world.crash()
+        world.send("in", 1, key="a", timestamp_ms=YESTERDAY + 1)
+        world.send("in", 1, key="a", timestamp_ms=YESTERDAY + MINUTE)
+        assert values(world) == [2]
 
 
 @pytest.mark.parametrize("rekeyed", [False, True])
