@@ -77,7 +77,6 @@ def connect(
     key: str | Path | None = None,
     clock: Clock | None = None,
     random_source: RandomSource | None = None,
-    chance: RandomSource | None = None,
 ) -> "Client":
     """Create a client for a cluster. ``servers`` has some of its nodes, as ``"host:port,host:port"`` or a list.
 
@@ -94,7 +93,7 @@ def connect(
     certificate; one file may have both. If none of the three is given, OTTLA_CA, OTTLA_CERT and OTTLA_CERT_KEY apply.
     Without these arguments and variables, the client uses the login that `ottla login` has saved.
 
-    Tests may replace the time with ``clock``, and the random numbers with ``random_source`` (formerly ``chance``).
+    Tests may replace the time with ``clock``, and the random numbers with ``random_source``.
 
     The client opens no connection before it is used or entered. Raises ConfigError.
 
@@ -103,8 +102,6 @@ def connect(
         async with ottla.connect("127.0.0.1:7080") as client:
             await client.admin.create_topic("invoices", partitions=3)
     """
-    if random_source is not None and chance is not None:
-        raise ConfigError("chance is the former name of random_source.", hint="Give only random_source.")
     addresses = parse_servers(default_servers() if servers is DEFAULT_SERVERS else servers)
     credentials, tls = reach(addresses, user=user, password=password, token=token, ca=ca, cert=cert, key=key)
     rack = check_rack(os.environ.get("OTTLA_CLIENT_RACK", ""))
@@ -114,7 +111,7 @@ def connect(
         return Cluster(known, clock=clock, rng=rng, login=login, tls=tls)
 
     def create(known: Iterable[Address]) -> Client:
-        client = Client(cluster(known, clock, chance if random_source is None else random_source))
+        client = Client(cluster(known, clock, random_source))
         succession = client.cluster.succession
         client.cluster.rack = rack
         client._another_cluster = lambda: cluster(succession.servers)

@@ -4,7 +4,4 @@ from ottla.log.model import TopicPartitionKey
 
 from .administration.rebalancing import DoesNotFit, Machines, Move, Racks, Replicas, plan, vacate
 
-Place = TopicPartitionKey
-"""The former name of TopicPartitionKey, kept for compatibility."""
-
-__all__ = ["DoesNotFit", "Machines", "Move", "Place", "Racks", "Replicas", "TopicPartitionKey", "plan", "vacate"]
+__all__ = ["DoesNotFit", "Machines", "Move", "Racks", "Replicas", "TopicPartitionKey", "plan", "vacate"]

@@ -141,7 +141,6 @@ def connect(
     key: str | Path | None = None,
     clock: Clock | None = None,
     random_source: RandomSource | None = None,
-    chance: RandomSource | None = None,
 ) -> "Client":
     """Create a blocking client for a cluster. The arguments are those of ``ottla.client.connect``.
 
@@ -162,7 +161,6 @@ def connect(
         key=key,
         clock=clock or SteadyClock(),
         random_source=random_source,
-        chance=chance,
     )
     return Client(inner)
 

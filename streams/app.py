@@ -132,11 +132,6 @@ class App(Queries):
         return application_topic(self.name)
 
     @property
-    def old_records(self) -> TopicLimits:
-        """An alias of ``limits``, kept for compatibility."""
-        return self.limits
-
-    @property
     def written_topics(self) -> list[str]:
         """All topics that the workers write records to."""
         return [*self.graph.outputs, *self.graph.repartition_topics, *self.graph.changelogs, self.dead_letters]
@@ -185,21 +180,18 @@ class App(Queries):
         history: Duration | None = None,
         global_table: bool = False,
         ttl: Duration | None = None,
-        everywhere: bool = False,
     ) -> Table[K, V]:
         """Read a topic as a table: the newest value of each key. Raises ConfigError.
 
         With ``history``, such as "1d", the table is versioned: a join finds the value as of each stream record's time.
         With ``global_table``, each worker reads all partitions, as for a GlobalKTable, so that a record can be joined
-        by any key. ``everywhere`` is an alias of ``global_table``. With ``ttl``, a key is removed once that much event
-        time has passed since its last record.
+        by any key. With ``ttl``, a key is removed once that much event time has passed since its last record.
 
         Example:
 
             prices = app.table("prices", key=str, value=int)
             prices.filter(lambda price: price < 5).to("bargains")
         """
-        global_table = global_table or everywhere
         check_name("topic", topic)
         if global_table and history is not None:
             raise ConfigError("a global table has no history.", hint="Leave out one of the two options.")

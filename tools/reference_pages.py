@@ -29,7 +29,7 @@ RETURNED = {"ottla.streams": ("ottla.streams.dsl.stream", ("GroupedTable", "Resu
 """By public module, the classes that its methods return but that it does not export, and the module that has them."""
 INTERNAL = {
     "Aggregate": "initial add merge result packed unpacked bound of choose largest",
-    "App": "is_transactional old_records written_topics",
+    "App": "is_transactional written_topics",
     "Avro Json Protobuf": "bound",
     "Batch RecordColumns": "of by_partition",
     "Consumer": (
@@ -42,7 +42,7 @@ INTERNAL = {
     "Queue": "settle entered interrupted",
     "Store": (
         "fold framed unframed raw_keys stored remove committed prefetch load changes changed_bytes commit roll_back "
-        "encoded put_raw discard_raw time_index unwritten_keys has_log rewind end_log"
+        "encoded move put_raw discard_raw time_index unwritten_keys has_log rewind end_log"
     ),
     "Table": "converter chunks rows_of log_warnings",
 }

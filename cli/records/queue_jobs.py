@@ -189,7 +189,6 @@ def _environment(job: "Job[Any, Any]") -> Mapping[str, str]:
         "OTTLA_ATTEMPT": str(job.attempt),
         "OTTLA_LAST_ATTEMPT": "1" if job.last_attempt else "",
         "OTTLA_ACQUISITION": str(job.acquisition),
-        "OTTLA_TAKING": str(job.acquisition),  # its former name
     }
 
 

@@ -1,6 +1,5 @@
 """The Iceberg tables that ``--lake`` adds to a query. They are read with pyiceberg, so DuckDB needs no extension."""
 
-import re
 from collections.abc import Iterator, Sequence
 from contextlib import ExitStack, closing, contextmanager
 from difflib import get_close_matches
@@ -19,7 +18,7 @@ from ottla.connect.configuration import BUILT_IN, read_tables
 from ottla.connect.connectors.iceberg.settings import require_iceberg
 
 from .arguments import time_ms
-from .names import QueryTables, TableName, check_case, quoted
+from .names import QueryTables, TableName, check_case
 from .scans import ScannedTable
 
 if TYPE_CHECKING:
@@ -43,20 +42,6 @@ class LakeTable(ds.Dataset):  # type: ignore[misc]
         """Return a scanner that reads on demand. Arrow's own would read ahead of DuckDB without a limit."""
         schema = self.schema if columns is None else pa.schema(map(self.schema.field, columns))
         return SimpleNamespace(to_reader=lambda: self.scans.reader(schema, self._snapshot.batches(columns, filter)))
-
-    def selection(self, query: str) -> str:
-        """Return the select list of the table's view: ``*``, and aliases for renamed columns.
-
-        A column that had another name in release 0.3.0 is also found under that name, if ``query`` mentions it.
-        """
-        from ottla.connect.connectors.iceberg.schemas import UNRESERVED
-
-        words, present = set(re.findall(r"\w+", query.lower())), self.schema.names
-        former = {new: old for old, new in UNRESERVED.items() if old in words and old not in present}
-        former = {new: old for new, old in former.items() if new in present and self._snapshot.is_of_sink}
-        renamed = ", ".join(f"{quoted(new)} as {quoted(old)}" for new, old in former.items() if new not in words)
-        added = "".join(f", {quoted(new)} as {quoted(old)}" for new, old in former.items() if new in words)
-        return (f"* rename ({renamed})" if renamed else "*") + added
 
 
 @contextmanager

@@ -143,7 +143,7 @@ class _QueryRun:
                 self._lake_tables.append(table.scans)
                 database.register(source := f"ottla table {len(self._lake_tables)}", table)
                 view = name if len(name) > 2 else (catalog, "main", name[1])
-                _create_view(database, view, source, ".".join(name), table.selection(self._query))
+                _create_view(database, view, source, ".".join(name))
         return tables
 
     def _add_topics(self, client: sync.Client, database: duckdb.DuckDBPyConnection, tables: QueryTables) -> None:
@@ -200,9 +200,7 @@ def _check_permission(client: sync.Client, error: duckdb.Error) -> None:
             pass
 
 
-def _create_view(
-    database: duckdb.DuckDBPyConnection, name: TableName, source: str, topic: str, selection: str = "*"
-) -> None:
+def _create_view(database: duckdb.DuckDBPyConnection, name: TableName, source: str, topic: str) -> None:
     """Create a view of the registered table ``source``, and the catalog and schema that a dotted ``name`` implies."""
     parts = [quoted(each) for each in name]
     try:
@@ -210,7 +208,7 @@ def _create_view(
             database.execute(f"attach if not exists ':memory:' as {parts[0]}")
         for count in range(2 if len(parts) > 2 else 1, len(parts)):
             database.execute(f"create schema if not exists {'.'.join(parts[:count])}")
-        database.execute(f"create view {'.'.join(parts)} as select {selection} from temp.main.{quoted(source)}")
+        database.execute(f"create view {'.'.join(parts)} as select * from temp.main.{quoted(source)}")
     except (duckdb.CatalogException, duckdb.ParserException, duckdb.BinderException) as error:
         if len(parts) == 1:
             raise

@@ -26,14 +26,9 @@ Machines = Mapping[BrokerId, str]
 class Move(NamedTuple):
     """A planned move: the partition's current and future replicas, the preferred leader first."""
 
-    place: TopicPartitionKey  # the former name of ``topic_partition``, which keywords and ``_asdict`` still use
+    topic_partition: TopicPartitionKey
     before: Replicas
     after: Replicas
-
-    @property
-    def topic_partition(self) -> TopicPartitionKey:
-        """The topic and the partition."""
-        return self.place
 
     @property
     def adds(self) -> Replicas:

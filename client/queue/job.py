@@ -59,18 +59,13 @@ class Retry(Exception):
     """Raise this in a worker to get the job again after ``delay_s``. Without a delay, the group's back-off applies.
 
     The attempt counts as failed, so after the last one the job is a dead letter. With ``counts=False`` it uses no
-    attempt, as suits a job that only waits for a rate limit. The first argument is the ``reason``, whose former name is
-    ``why``.
+    attempt, as suits a job that only waits for a rate limit.
     """
 
     counts = True  # also for a subclass that does not call this constructor
 
-    def __init__(
-        self, why: str = "", *, reason: str = "", delay_s: Duration | None = None, counts: bool = True
-    ) -> None:
-        if why and reason:
-            raise TypeError("Retry got two reasons: why is the former name of reason.")
-        super().__init__(reason or why)
+    def __init__(self, reason: str = "", *, delay_s: Duration | None = None, counts: bool = True) -> None:
+        super().__init__(reason)
         self.delay_s = delay_s
         self.counts = counts
 
@@ -144,11 +139,6 @@ class JobFields(Generic[K, V]):
     @property
     def acquisition(self) -> int:
         """The number of times that a worker has acquired the job, this time included."""
-        return self.locked.acquisition
-
-    @property
-    def taking(self) -> int:
-        """The former name of ``acquisition``."""
         return self.locked.acquisition
 
     @property

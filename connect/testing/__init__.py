@@ -6,9 +6,7 @@ await check_sink(People, [Record("people", b'{"id": 1}', b"1")], read_table)
 
 from .sinks import check_sink
 from .sources import (
-    MemoryLedger,
     MemoryOffsetStore,
-    MemoryOutputs,
     MemorySourceOutputs,
     Seen,
     check_source,
@@ -16,9 +14,7 @@ from .sources import (
 )
 
 __all__ = [
-    "MemoryLedger",
     "MemoryOffsetStore",
-    "MemoryOutputs",
     "MemorySourceOutputs",
     "Seen",
     "check_sink",

@@ -159,18 +159,12 @@ class MemorySourceOutputs:
     async def drain(self) -> None: ...
 
 
-MemoryLedger, MemoryOutputs = MemoryOffsetStore, MemorySourceOutputs
-"""The names that these classes had in earlier releases."""
-
-
-async def read_source(
-    source: Source, ledger: MemoryOffsetStore | None = None, *, offset_store: MemoryOffsetStore | None = None
-) -> list[Seen]:
+async def read_source(source: Source, offset_store: MemoryOffsetStore | None = None) -> list[Seen]:
     """Run a source until it is idle, and return all records in its offset store. Raises what the source raises.
 
-    The source resumes from the positions in ``offset_store``. ``ledger`` is an earlier name of that argument.
+    The source resumes from the positions in ``offset_store``.
     """
-    offset_store = offset_store or ledger or MemoryOffsetStore()
+    offset_store = offset_store or MemoryOffsetStore()
     await _until_idle(_source_task(source, offset_store))
     return offset_store.seen
 

@@ -68,11 +68,11 @@ async def _do(admin: Admin, kind: str, rng: Random) -> bool:
                 moves = vacate(_layout(topics), rest, BrokerId(node))
             except DoesNotFit:
                 return True
-            await admin.move_partitions({move.place: move.after for move in moves})
+            await admin.move_partitions({move.topic_partition: move.after for move in moves})
         case "rebalance":
             there = dict.fromkeys(brokers)
             moves = plan(_layout(topics), there)
-            return (await admin.move_partitions({move.place: move.after for move in moves})).changed > 0
+            return (await admin.move_partitions({move.topic_partition: move.after for move in moves})).changed > 0
     return True
 
 

@@ -12,10 +12,10 @@ from ottla.streams.testing import World
 DOCS = Path(__file__).parents[2] / "docs"
 PAGES = ("guides/streams", "guides/windows", "guides/joins", "reference/streams", "reference/event-time")
 OF_THE_ENGINE = {
-    "App": {"is_transactional", "old_records", "written_topics"},
+    "App": {"is_transactional", "written_topics"},
     "Retry": {"pauses_s"},
     "Store": {"changed_bytes", "changes", "commit", "committed", "fold", "framed", "load", "prefetch"}
-    | {"raw_keys", "remove", "roll_back", "stored", "unframed"}
+    | {"move", "raw_keys", "remove", "roll_back", "stored", "unframed"}
     | {"encoded", "put_raw", "discard_raw", "time_index", "unwritten_keys", "has_log", "rewind", "end_log"},
 }
 """Methods that only steps and workers call. The same holds for all methods of aggregates."""

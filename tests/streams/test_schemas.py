@@ -27,9 +27,9 @@ class Bill:
     cents: int
 
 
-def billing(everywhere: bool) -> App:
+def billing(global_table: bool) -> App:
     app = App("billing")
-    names = app.table("names", key=str, value=ottla.Avro(Order), everywhere=everywhere)
+    names = app.table("names", key=str, value=ottla.Avro(Order), global_table=global_table)
     orders = app.stream("orders", key=str, value=ottla.Avro(Order))
     joined = orders.join(names, lambda order, known: Bill(known.customer, order.cents))
     joined.to("bills", value=ottla.Json(Bill))
@@ -37,9 +37,9 @@ def billing(everywhere: bool) -> App:
     return app
 
 
-@pytest.mark.parametrize("everywhere", [False, True])
-def test_in_a_test_without_a_cluster(everywhere):
-    with billing(everywhere).test() as world:
+@pytest.mark.parametrize("global_table", [False, True])
+def test_in_a_test_without_a_cluster(global_table):
+    with billing(global_table).test() as world:
         world.send("names", Order("Ann", 0), key="a")
         world.advance("1s")
         world.send("orders", Order("a", 5), key="a")

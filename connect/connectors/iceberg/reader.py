@@ -31,7 +31,7 @@ from .manifests import live_entries
 from .position_deletes import PositionDeletes, rows_of
 from .settings import DEFAULT_NAMESPACE
 from .sink import IcebergWriter
-from .state import DEFINITION, ancestors, name_of
+from .state import ancestors, name_of
 
 _BOUNDED = (
     *(iceberg.IntegerType, iceberg.LongType, iceberg.DecimalType, iceberg.StringType),
@@ -87,7 +87,6 @@ class TableSnapshot:
     def __init__(self, table: Table) -> None:
         self._table, self._problem = table, f"the table {name_of(table)} cannot be read"
         self.schema = schema_to_pyarrow(table.schema(), include_field_ids=False)
-        self.is_of_sink = DEFINITION in table.properties
         with destination_errors(self._problem):
             self._entries = live_entries(table, ManifestContent.DATA)
             self._deletes = PositionDeletes(table, live_entries(table, ManifestContent.DELETES))

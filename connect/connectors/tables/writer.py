@@ -28,8 +28,6 @@ from .staging import STAGED, AwaitedCopy, ReadRecords, StagedBatches, split_at
 from .state import OFFSETS, OFFSETS_COLUMNS, PENDING, Fact, PendingChanges, tables_with_pending
 from .table_write import NeedsLockError, TableWrite, no_table
 
-__all__ = ["PLACEHOLDER", "DatabaseWriter", "StagedCopy", "TableSink", "no_table"]  # 0.4.0 defined all of them here
-
 log = logging.getLogger("ottla.connect")
 
 

@@ -138,7 +138,7 @@ class JobsWorkload:
         except BaseException as error:
             history.complete(op, "info", error=f"{type(error).__name__}: {error}"[:200])
             raise
-        about = {"group": group, "partition": job.partition, "offset": job.offset, "taking": job.taking}
+        about = {"group": group, "partition": job.partition, "offset": job.offset, "taking": job.acquisition}
         about |= {"key": job.key.decode()} if job.key else {}
         history.complete(
             op, "ok", {**about, "attempt": job.attempt, "value": int(job.value), "left_s": job.until_s - _now_s(queue)}

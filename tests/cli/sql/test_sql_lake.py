@@ -136,11 +136,3 @@ async def test_a_table_is_read_as_of_a_time_or_a_tag(lake, sql):
     assert "It has main, first" in query("frist")
     assert "later" in query("first", "select later from lake.t")
     assert "is for Iceberg tables" in query("first", "select 1")
-
-
-def test_queries_with_the_released_names_of_columns_still_work(warehouse, sql):
-    for query in (
-        "select _partition from lake.lake.items where not _deleted",
-        "select _partition + _topic_partition from lake.lake.items",
-    ):
-        assert sql(query, "--lake", warehouse, "-o", "csv").out.splitlines()[1:] == ["0"]

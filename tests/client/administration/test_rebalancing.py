@@ -37,7 +37,7 @@ def spread(counts: Collection[int]) -> int:
 
 
 def carried_out(partitions: dict[TopicPartitionKey, Replicas], moves: list[Move]) -> dict[TopicPartitionKey, Replicas]:
-    return {**partitions, **{move.place: move.after for move in moves}}
+    return {**partitions, **{move.topic_partition: move.after for move in moves}}
 
 
 def held(partitions: dict[TopicPartitionKey, Replicas], racks: Racks) -> dict[BrokerId, int]:

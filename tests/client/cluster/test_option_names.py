@@ -4,16 +4,10 @@ from typing import Any
 
 import pytest
 
-from ottla.cli.records.queue_jobs import _environment
-from ottla.client import Retry, UndecodableRecord, connect, sync
+from ottla.client import connect, sync
 from ottla.client.cluster.option_names import OURS, SERVERS
 from ottla.client.errors import ConfigError
-from ottla.client.queue.job import JobFields, Lock
-from ottla.client.rebalancing import Move
-from ottla.client.records import ConsumerRecord
 from ottla.common.randomness import SystemRandomSource
-from ottla.connect import testing
-from ottla.connect.testing import MemoryLedger, MemoryOffsetStore
 from tests.helpers.nobody import NOBODY
 
 
@@ -83,30 +77,11 @@ def test_the_hints_name_options_that_exist() -> None:
         assert "there is no option" not in str(refused.value)
 
 
-@pytest.mark.parametrize("name", ["random_source", "chance"])
-def test_connect_takes_a_random_source_by_both_names(name: str) -> None:
-    given: dict[str, Any] = {name: SystemRandomSource()}
-    assert connect(NOBODY, **given).cluster.rng is given[name]
-    blocking = sync.connect(NOBODY, **given)
+def test_connect_takes_a_random_source() -> None:
+    given = SystemRandomSource()
+    assert connect(NOBODY, random_source=given).cluster.rng is given
+    blocking = sync.connect(NOBODY, random_source=given)
     try:
-        assert blocking._inner.cluster.rng is given[name]
+        assert blocking._inner.cluster.rng is given
     finally:
         blocking.close()
-    for function in (connect, sync.connect):
-        with pytest.raises(ConfigError, match="former name"):
-            function(NOBODY, random_source=given[name], chance=given[name])
-
-
-def test_former_names_have_the_values_of_the_current_ones() -> None:
-    record = ConsumerRecord(topic="jobs", partition=0, offset=7, timestamp_ms=0, key=None, value=b"", headers=())
-    job: Any = JobFields(record, Lock(0, 7, 3, 0), attempt=2, last_attempt=False)
-    assert job.acquisition == job.taking == 3
-    assert _environment(job)["OTTLA_ACQUISITION"] == _environment(job)["OTTLA_TAKING"] == "3"
-    move = Move(("orders", 1), (), ())
-    assert move.topic_partition == move.place == ("orders", 1)
-    assert str(Retry(reason="busy")) == str(Retry(why="busy")) == str(Retry("busy")) == "busy"
-    assert "broken" in str(UndecodableRecord("orders", 0, 7, "value", why=ValueError("broken")))
-    assert MemoryLedger is MemoryOffsetStore
-    assert testing.MemoryOutputs is testing.MemorySourceOutputs
-    with pytest.raises(TypeError, match="two reasons"):
-        Retry("busy", reason="late")

@@ -192,11 +192,9 @@ def test_mistakes_in_joins_are_named() -> None:
             make()
 
 
-@pytest.mark.parametrize("option", ["global_table", "everywhere"])
-def test_a_global_table_is_joined_by_any_key_under_both_names_of_the_option(option: str) -> None:
+def test_a_global_table_is_joined_by_any_key() -> None:
     app = App("routing")
-    options: dict[str, Any] = {option: True}
-    regions = app.table("regions", key=str, value=int, **options)
+    regions = app.table("regions", key=str, value=int, global_table=True)
     app.stream("parcels", key=str, value=str).join(regions, lambda _, zone: zone, on=str).to("zones")
     with app.test(partitions=3, workers=2) as world:
         for zone in range(6):
@@ -207,4 +205,4 @@ def test_a_global_table_is_joined_by_any_key_under_both_names_of_the_option(opti
         assert world.read("zones") == [("ann", zone) for zone in range(6)]
     for other in ("history", "ttl"):
         with pytest.raises(ConfigError, match=f"a global table has no {other}"):
-            app.table("other", key=str, value=int, **options | {other: "1d"})
+            app.table("other", key=str, value=int, global_table=True, **{other: "1d"})

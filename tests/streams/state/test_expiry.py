@@ -171,6 +171,6 @@ def test_options() -> None:
     with app.test() as world:
         world.send("in", 1, key="a")
         assert values(world) == [{"ttl": 1}]
-    for options in ({"ttl": "soon"}, {"ttl": 0}, {"ttl": "1d", "history": "1d"}, {"ttl": "1d", "everywhere": True}):
+    for options in ({"ttl": "soon"}, {"ttl": 0}, {"ttl": "1d", "history": "1d"}, {"ttl": "1d", "global_table": True}):
         with pytest.raises(ConfigError, match="ttl"):
             App("wrong").table("t", key=str, value=int, **options)

@@ -109,7 +109,7 @@ def test_branches_and_the_results_of_one_call_share_nothing() -> None:
         assert values(world, "twice") == [1, 1]
 
 
-@pytest.mark.parametrize("options", [{}, {"history": "1h"}, {"everywhere": True}], ids=str)
+@pytest.mark.parametrize("options", [{}, {"history": "1h"}, {"global_table": True}], ids=str)
 def test_a_join_function_changes_no_table(options: dict[str, Any]) -> None:
     app = App("tables")
     table = app.table("table", key=str, value=list, **options)
