@@ -20,6 +20,7 @@ from prometheus_client.parser import text_string_to_metric_families
 import ottla.client.sync as ottla
 from ottla.client import TopicExists
 from ottla.client.testing import cluster
+from ottla.raft.controller.controller import Controller
 
 from .compatible import Entry, Surface
 
@@ -65,10 +66,14 @@ COMMANDS = (
 
 def describe_node() -> dict[str, Surface]:
     """Return the surface of one node, which is started for this, by section."""
-    with noting_routers() as routers, cluster(kafka=True) as servers:
+    # A new controller pauses automatic moves for some seconds, and only during a pause do documents have its fields.
+    paused = mock.patch.object(Controller, "_pause_reason", return_value="quorum")
+    with paused, noting_routers() as routers, cluster(kafka=True) as servers:
         address = servers.servers[0]
         path = f"/v3/clusters/-/topics/{TOPIC}/records"
         responses = {f"POST {path}": _handle(f"http://{address}{path}", json.dumps(RECORD).encode())}
+        # The group leaves this second old record unread, so its retention risk has a sample, which shows the labels.
+        _handle(f"http://{address}{path}", json.dumps(RECORD).encode())
         with _member(address):
             responses |= {f"GET {path}": _handle(f"http://{address}{path}") for path in REQUESTS}
             responses |= {f"ottla {command} -o json": _shown_by(command, address) for command in COMMANDS}
