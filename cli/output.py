@@ -37,9 +37,9 @@ def show_rows(rows: Sequence[Row], columns: Sequence[str], output: Output, spare
 def show_document(document: Any, output: Output) -> None:
     """Print a document as JSON or YAML."""
     if output is Output.yaml:
-        from .yaml_emitter import emit_yaml
+        from .yaml_text import yaml_text
 
-        sys.stdout.write(emit_yaml(document))
+        sys.stdout.write(yaml_text(document))
         return
     import msgspec
 

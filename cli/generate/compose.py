@@ -4,7 +4,7 @@ from ottla.broker.config import is_machine_name
 from ottla.client.version import VERSION
 from ottla.common.command_errors import UsageProblem
 
-from ..yaml_emitter import scalar
+from ..yaml_text import scalar
 from .nodes import HTTP_PORT, addresses
 
 KAFKA_PORT = 9092

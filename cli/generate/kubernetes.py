@@ -1,8 +1,9 @@
 """The Kubernetes manifest. A test keeps it equal to the defaults of the Helm chart in charts/ottla."""
 
+import json
+
 from ottla.client.version import VERSION
 
-from ..yaml_emitter import scalar
 from .nodes import addresses
 
 FOUNDERS = 3
@@ -157,5 +158,5 @@ def manifest(count: int, image: str | None) -> str:
     """Return the manifest for ``count`` pods. Without ``image``, they use the image that the Compose file builds."""
     pods = tuple(f"ottla-{number}.ottla-nodes.$(POD_NAMESPACE).svc" for number in range(min(count, FOUNDERS)))
     return MANIFEST.format(
-        count=count, image=scalar(image or f"ottla:{VERSION}"), join=addresses(pods), tls_names=",".join(TLS_NAMES)
+        count=count, image=json.dumps(image or f"ottla:{VERSION}"), join=addresses(pods), tls_names=",".join(TLS_NAMES)
     )

@@ -1,10 +1,11 @@
 import json
 
 import pytest
+import yaml
 
 from ottla.cli.cluster.status import NODE_COLUMNS, SPARE_COLUMNS
 from ottla.cli.output import Output, plain, show_rows, show_table
-from ottla.cli.yaml_emitter import emit_yaml
+from ottla.cli.yaml_text import yaml_text
 from ottla.common.messages import counted, eprint, show_bytes
 
 ROWS = [
@@ -28,25 +29,20 @@ def test_json_holds_every_field(capsys: pytest.CaptureFixture[str]) -> None:
 
 def test_yaml(capsys: pytest.CaptureFixture[str]) -> None:
     show_rows(ROWS[:1], ("name",), Output.yaml)
-    assert capsys.readouterr().out == "- name: a\n  isr:\n    - 1\n    - 2\n  size: 3\n  extra: null\n"
+    assert capsys.readouterr().out == "- name: a\n  isr:\n  - 1\n  - 2\n  size: 3\n  extra: null\n"
 
 
-@pytest.mark.parametrize(
-    ("document", "expected"),
-    [
-        ({}, "{}\n"),
-        ([], "[]\n"),
-        ({"a": {}, "b": []}, "a: {}\nb: []\n"),
-        ([[1, 2], [3]], "- - 1\n  - 2\n- - 3\n"),
-        ({"a": [{"b": {"c": 1}}]}, "a:\n  - b:\n      c: 1\n"),
-        (["no", "True", "null", "1", "1.5", "", " x", "a: b", "#c", "-", "x\ny", "ö", "127.0.0.1:7080"],
-         '- "no"\n- "True"\n- "null"\n- "1"\n- "1.5"\n- ""\n- " x"\n- "a: b"\n- "#c"\n- "-"\n- "x\\ny"\n'
-         '- "\\u00f6"\n- "127.0.0.1:7080"\n'),
-        ({"retention.ms": "5", "on": True}, 'retention.ms: "5"\n"on": true\n'),
-    ],
-)  # fmt: skip
-def test_yaml_quotes_whatever_could_be_mistaken(document: object, expected: str) -> None:
-    assert emit_yaml(document) == expected
+def test_yaml_has_the_values_of_json_without_aliases() -> None:
+    shared = {"on": (), "retention.ms": "5", "output": Output.yaml, "sizes": (1e-7, 2**63, None)}
+    document = [shared, shared, "", " x", "a: b", "#c", "-", "x\ny", "ö", "\x1b[0m", "127.0.0.1:7080"]
+    text = yaml_text(document)
+    assert yaml.safe_load(text) == json.loads(json.dumps(document))
+    assert not {"&", "\x1b"} & set(text)
+
+
+@pytest.mark.parametrize("text", ["no", "True", "null", "1", "1.5", "1:30", "2026-01-01", "n", "12e3", "089", "0o17"])
+def test_yaml_quotes_what_a_parser_of_any_version_could_mistake(text: str) -> None:
+    assert yaml_text({text: text}) == f"'{text}': '{text}'\n"
 
 
 def test_cells() -> None:
