@@ -3,6 +3,7 @@
 The code behind a command is imported when the command runs, so that `--help` stays quick.
 """
 
+import os
 import re
 import sys
 from collections.abc import Sequence
@@ -17,7 +18,7 @@ from .backup.commands import backup_app
 from .cluster.dev_commands import dev_app
 from .cluster.upgrade_commands import upgrade_app
 from .connect.commands import connect_app
-from .generate.commands import generate_app
+from .generate.commands import COMPLETE_VARIABLE, generate_app
 from .help import use_help_layout
 from .logins import add_login_options
 from .manage.config_commands import config_app
@@ -70,10 +71,13 @@ def make_app(arguments: Sequence[str] = ()) -> typer.Typer:
     _add_topics(app)
     _add_security(app)
     _add_records(app)
-    if "completion" not in arguments[:2]:  # its script lists all commands
-        _keep_only(app, arguments)
+    _keep_only(app, arguments)
     add_login_options(app)
     use_help_layout(app)
+    if COMPLETE_VARIABLE in os.environ:  # ``add_completion`` would do this too, but would add two options
+        from typer.completion import completion_init  # type: ignore[attr-defined]
+
+        completion_init()
     return app
 
 

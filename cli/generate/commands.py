@@ -11,6 +11,9 @@ from ottla.common.command_errors import UsageProblem
 from ..help import command_group
 from ..options import examples
 
+COMPLETE_VARIABLE = "_OTTLA_COMPLETE"
+"""A completion script runs `ottla` with this variable, and typer then prints the candidates."""
+
 
 class Shell(StrEnum):
     """The shells that can complete commands."""
@@ -68,13 +71,13 @@ def generate_app() -> typer.Typer:
 
 
 def _completion(
-    context: typer.Context,
     shell: Annotated[Shell, typer.Argument(metavar="bash|zsh|fish", help="The shell that will read the script.")],
 ) -> None:
-    from .completion import SCRIPTS
-    from .grammar import read_command
+    from typer.completion import get_completion_script  # type: ignore[attr-defined]
 
-    print(SCRIPTS[shell](read_command(context.find_root().command)), end="")
+    if shell is Shell.zsh:  # the script needs compdef, which not every ~/.zshrc loads
+        print("(( $+functions[compdef] )) || { autoload -Uz compinit && compinit -i }")
+    print(get_completion_script(prog_name="ottla", complete_var=COMPLETE_VARIABLE, shell=shell.value))
 
 
 def _systemd(
