@@ -1,20 +1,7 @@
-"""Reads text as editors and spreadsheets save it: with a byte-order mark, in UTF-16, with other line ends.
+"""Decodes the UTF-8 text that people write, and recognizes the binary formats that are mistaken for text."""
 
-Everything that reads text written by people uses this module, so that one file means the same everywhere.
-"""
-
-import codecs
 import re
 
-MARKS = (
-    (codecs.BOM_UTF32_LE, "utf-32-le"),  # before UTF-16, whose mark it begins with
-    (codecs.BOM_UTF32_BE, "utf-32-be"),
-    (codecs.BOM_UTF16_LE, "utf-16-le"),
-    (codecs.BOM_UTF16_BE, "utf-16-be"),
-    (codecs.BOM_UTF8, "utf-8"),
-)
-"""Byte-order marks, each with its encoding."""
-_NAMES = {"utf-32-le": "UTF-32", "utf-32-be": "UTF-32", "utf-16-le": "UTF-16", "utf-16-be": "UTF-16"}
 MAGIC_BYTES = 16
 """This many bytes at the beginning of a file identify its format."""
 TABLE_FORMATS = {
@@ -50,64 +37,25 @@ def binary_refusal(name: str) -> str:
 
 
 class NotText(ValueError):
-    """The bytes are not valid text in the expected encoding. The message has the reason."""
+    """The bytes are not UTF-8 text. ``line`` is the first invalid line, counted from 1."""
 
-
-class MarkedText:
-    """Converts chunks of text that begins with a byte-order mark to UTF-8 without one.
-
-    Bytes that do not begin with a mark stay as they are.
-    """
-
-    def __init__(self) -> None:
-        self._begun = b""
-        self._is_open = False
-        self._decoder: codecs.IncrementalDecoder | None = None
-        self._name = ""
-
-    def receive(self, chunk: bytes, *, is_last: bool = False) -> bytes:
-        """Return ``chunk`` converted to UTF-8. An incomplete character waits for the next call. Raises NotText."""
-        if not self._is_open:
-            chunk = self._begun + chunk
-            if not is_last and any(mark != chunk and mark.startswith(chunk) for mark, _ in MARKS):
-                self._begun = chunk
-                return b""
-            chunk = self._open(chunk)
-        if self._decoder is None:
-            return chunk
-        try:
-            return self._decoder.decode(chunk, is_last).encode()
-        except UnicodeDecodeError as error:
-            raise NotText(f"the text begins as {self._name}, and is damaged: {error.reason}") from error
-
-    def _open(self, begin: bytes) -> bytes:
-        self._is_open = True
-        for mark, encoding in MARKS:
-            if begin.startswith(mark):
-                if encoding != "utf-8":
-                    self._decoder = codecs.getincrementaldecoder(encoding)()
-                    self._name = _NAMES[encoding]
-                return begin[len(mark) :]
-        return begin
+    def __init__(self, line: int, fault: str) -> None:
+        self.line, self.reason = line, f"{fault}; save the text as UTF-8"
+        super().__init__(f"line {line} {self.reason}")
 
 
 def read_text(data: bytes) -> str:
-    """Decode a file as its byte-order mark says, or else as UTF-8. Keeps the line endings. Raises NotText."""
-    plain = MarkedText().receive(data, is_last=True)
+    """Decode UTF-8, with or without a byte-order mark. Keeps the line endings. Raises NotText."""
+    before, zero, _ = data.partition(b"\0")
     try:
-        text = plain.decode()
+        text = before.decode("utf-8-sig")
     except UnicodeDecodeError as error:
-        raise NotText(f"line {_line(plain, error.start)} is not UTF-8; save the text as UTF-8") from error
-    if "\0" in text:
-        where = f"line {_line(plain, plain.index(0))}"
-        raise NotText(f"{where} has a zero byte, as UTF-16 without a byte-order mark does; save the text as UTF-8")
+        raise NotText(error.object.count(b"\n", 0, error.start) + 1, "is not UTF-8") from error
+    if zero:  # UTF-16 without a byte-order mark is often valid UTF-8
+        raise NotText(text.count("\n") + 1, "has a zero byte, as UTF-16 does")
     return text
 
 
 def one_line_end(text: str) -> str:
     r"""Return the text with ``\n`` at the end of each line, in place of ``\r\n`` or ``\r``."""
     return text.replace("\r\n", "\n").replace("\r", "\n")
-
-
-def _line(text: bytes, position: int) -> int:
-    return one_line_end(text[:position].decode("latin-1")).count("\n") + 1

@@ -18,7 +18,7 @@ import msgspec
 from ottla.client.records import to_timestamp_ms
 from ottla.common.command_errors import NotFound
 from ottla.common.system import path_of
-from ottla.common.text_files import MAGIC_BYTES, MarkedText, NotText, binary_format, binary_refusal
+from ottla.common.text_files import MAGIC_BYTES, NotText, binary_format, binary_refusal, read_text
 from ottla.protocol.json_text import (
     compact,
     decode_base64,
@@ -39,6 +39,7 @@ if TYPE_CHECKING:
 FIELDS = ("headers", "key", "offset", "partition", "timestamp", "topic", "value")
 HINT = f"Write an object with any of {', '.join(FIELDS)}."
 ONE_LINE = "Write each record on one line."
+WHOLE_FILE = "--file sends a whole file as one record."
 QUOTED = 60
 NULL = msgspec.Raw(b"null")
 
@@ -71,11 +72,8 @@ _PAIRS = msgspec.json.Decoder(list[tuple[str, msgspec.Raw]])
 
 
 def parse_json_record(line: bytes) -> TextRecord:
-    """Parse a record in the JSON format of ``show_json``. Topic and offset are ignored. Raises BadInputRecord."""
-    if b"\0" in line:
-        raise BadInputRecord("the text has zero bytes, as UTF-16 does.", hint="Save it as UTF-8.")
+    """Parse UTF-8 text in the JSON format of ``show_json``. Topic and offset are ignored. Raises BadInputRecord."""
     try:
-        line.decode()  # the parser does not look into the text that it passes on
         fields = _FIELDS.decode(line)
         return TextRecord(
             value=_read_bytes(bytes(fields.value), "value"),
@@ -86,12 +84,10 @@ def parse_json_record(line: bytes) -> TextRecord:
             key_schema=None if fields.key_schema is None else _choice(fields.key_schema),
             value_schema=None if fields.value_schema is None else _choice(fields.value_schema),
         )
-    except UnicodeDecodeError as error:
-        raise BadInputRecord(f"{_quote(line)} is not UTF-8.", hint="Save the text as UTF-8.") from error
     except msgspec.ValidationError as error:  # JSON, but no record
         raise BadInputRecord(f"{_quote(line)} is not a record: {describe_decode_error(error)}.", hint=HINT) from error
     except (msgspec.MsgspecError, RecursionError) as error:
-        raise BadInputRecord(f"{_quote(line)} is not JSON: {_json_error(line, error)}.", hint=ONE_LINE) from error
+        raise BadInputRecord(f"{_quote(line)} is not JSON: {error}.", hint=ONE_LINE) from error
     except ValueError as error:
         raise BadInputRecord(f"{error}.") from error
 
@@ -100,15 +96,6 @@ def _choice(given: _Schema) -> "SchemaChoice | None":
     from ottla.client.schemas.topic_encoder import SchemaChoice
 
     return None if given.id is None else SchemaChoice(given.id, given.message)
-
-
-def _json_error(line: bytes, error: Exception) -> str:
-    """Explain why a line is not JSON. It is parsed again with ``documents``, whose errors quote the bad text."""
-    try:
-        list(documents(line.decode()))
-    except ValueError as better:
-        return str(better).partition("not JSON: ")[2] or str(error)
-    return str(error)
 
 
 def _read_key(raw: bytes) -> bytes | None:
@@ -217,64 +204,59 @@ class RecordParser(Protocol):
 
 
 class LineSplitter:
-    r"""Splits chunks of text into lines, accepting all common line endings and byte-order marks.
+    r"""Splits chunks of bytes into lines.
 
-    A line ends with ``\n`` or ``\r\n``, or with ``\r`` in a text without any ``\n``. The last line needs no line end. A
-    byte-order mark is no part of the first line, and text that it marks as UTF-16 becomes UTF-8.
+    A line ends with ``\n`` or ``\r\n``, or with ``\r`` in a text without any ``\n``. The last line needs no line end.
     """
 
     def __init__(self) -> None:
-        self._text = MarkedText()
         self._rest: list[bytes] = []
         self._has_lines = False
-        self._head = b""
 
     def receive(self, chunk: bytes) -> list[bytes]:
-        """Return the lines that ``chunk`` completes. Raises NotText."""
-        if len(self._head) < MAGIC_BYTES:
-            self._head += chunk[:MAGIC_BYTES]
-            if name := binary_format(self._head):
-                raise NotText(f"{binary_refusal(name)}. --file sends a whole file as one record")
-        return self._split(self._text.receive(chunk))
-
-    def _split(self, text: bytes) -> list[bytes]:
-        if b"\n" not in text:
-            self._rest.append(text)
+        """Return the lines that ``chunk`` completes."""
+        self._rest.append(chunk)
+        if b"\n" not in chunk:
             return []
-        text = b"".join((*self._rest, text))
+        text = b"".join(self._rest)
         lines = text.split(b"\n")
-        self._rest = [lines.pop()]
-        self._has_lines = True
+        self._rest, self._has_lines = [lines.pop()], True
         return [line.removesuffix(b"\r") for line in lines] if b"\r" in text else lines
 
     def end(self) -> list[bytes]:
-        """Return the lines that are left at the end of the input. Raises NotText."""
-        lines = self._split(self._text.receive(b"", is_last=True))
+        """Return the lines that are left at the end of the input."""
         rest, self._rest = b"".join(self._rest), []
-        if not self._has_lines and b"\r" in rest:
-            return rest.removesuffix(b"\r").split(b"\r")
-        return [*lines, rest] if rest else lines
+        return [rest] if rest and self._has_lines else rest.splitlines()
 
 
 class LineReader(ABC):
-    """Reads each line as a record."""
+    """Reads each line of UTF-8 text as a record."""
 
     def __init__(self, name: str = "") -> None:
         self._splitter = LineSplitter()
         self._name = name
         self._line = 0
+        self._head = b""
 
     def receive(self, chunk: bytes) -> Iterable[InputRecord]:
-        return self._read(lambda: self._splitter.receive(chunk))
+        if len(self._head) < MAGIC_BYTES:
+            self._head += chunk[:MAGIC_BYTES]
+            if name := binary_format(self._head):
+                raise BadInputRecord(f"{self.location(1)}: {binary_refusal(name)}. {WHOLE_FILE}")
+        return self._read(self._splitter.receive(chunk))
 
     def end(self) -> Iterable[InputRecord]:
-        return self._read(self._splitter.end)
+        return self._read(self._splitter.end())
 
-    def _read(self, split: Callable[[], list[bytes]]) -> Iterable[InputRecord]:
+    def _read(self, lines: list[bytes]) -> Iterable[InputRecord]:
+        if lines and not self._line:
+            lines[0] = lines[0].removeprefix(codecs.BOM_UTF8)
         try:
-            return self._parsed(split())
+            read_text(b"\n".join(lines))  # only a check, since records are bytes
         except NotText as error:
-            raise BadInputRecord(f"{self.location(self._line + 1)}: {error}.") from error
+            refusal = BadInputRecord(f"{self.location(self._line + error.line)} {error.reason}.", hint=WHOLE_FILE)
+            raise BadPart(refusal, list(self._parsed(lines[: error.line - 1]))) from error
+        return self._parsed(lines)
 
     @abstractmethod
     def _parsed(self, lines: list[bytes]) -> Iterable[InputRecord]:
@@ -362,10 +344,6 @@ class JsonReader(LineReader):
         try:
             text = b"\n".join(lines).decode()
             found = list(documents("\n" * before + text))
-        except UnicodeDecodeError as error:
-            raise BadInputRecord(
-                f"{self.location(self._first)}: the text is not UTF-8.", hint="Save it as UTF-8."
-            ) from error
         except ValueError as error:
             raise BadInputRecord(f"{self._name}{error}.") from error
         for line, document in found:
@@ -474,13 +452,6 @@ def file_parts(descriptor: int, reader: RecordParser) -> Iterator[Callable[[], I
         position += len(chunk)
         yield partial(reader.receive, chunk)
     yield reader.end
-
-
-def is_utf16(descriptor: int) -> bool:
-    """Return whether the input is a regular file that begins with a UTF-16 byte-order mark."""
-    if not stat.S_ISREG(os.fstat(descriptor).st_mode):
-        return False
-    return os.pread(descriptor, 2, os.lseek(descriptor, 0, os.SEEK_CUR)) in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
 
 
 def name_of(descriptor: int) -> str:

@@ -21,7 +21,6 @@ from ottla.protocol.error_codes import ErrorCode
 
 from ..sdk import with_client
 from .input_records import (
-    STANDARD_INPUT,
     BadPart,
     FileReader,
     InputLines,
@@ -31,7 +30,6 @@ from .input_records import (
     TextReader,
     check_file,
     file_parts,
-    is_utf16,
     name_of,
     open_inputs,
     read_chunks,
@@ -306,7 +304,7 @@ def produce(servers: str, options: ProduceOptions) -> None:
     fixed = tuple(parse_header(header) for header in options.headers)
     with open_inputs(options.files) as descriptors:
         inputs = [ProduceInput(descriptor, _reader_for(options, name_of(descriptor))) for descriptor in descriptors]
-        if options.as_json or (not options.files and is_utf16(STANDARD_INPUT)):
+        if options.as_json:
             for each in inputs:
                 check_file(each.descriptor, each.make_reader())
 

@@ -67,12 +67,13 @@ _decode = msgspec.json.Decoder(float_hook=JsonFraction).decode
 
 
 def parse_json(data: bytes | str) -> Any:
-    """Decode whatever ``json.loads`` accepts, which includes NaN, byte-order marks and UTF-16. Raises ValueError."""
+    """Decode JSON in UTF-8 as ``json.loads`` does, which accepts NaN and lone surrogates. Raises ValueError."""
     try:
         try:
             return _decode(data)
         except (msgspec.MsgspecError, UnicodeError):
-            return json.loads(data, parse_float=JsonFraction)
+            text = data if isinstance(data, str) else data.decode("utf-8-sig", "surrogatepass")
+            return json.loads(text, parse_float=JsonFraction)
     except RecursionError:
         raise ValueError("it is nested too deeply") from None
 

@@ -12,7 +12,6 @@ pytestmark = pytest.mark.slow
 CLEAN = '# süß\nnum.partitions = 12\nrack = "größe"\nlog.retention.check.interval.ms = 5000\n'
 FORMS = {
     "byte-order mark": CLEAN.encode("utf-8-sig"),
-    "UTF-16": CLEAN.encode("utf-16"),
     "CRLF": CLEAN.replace("\n", "\r\n").encode(),
     "CR": CLEAN.replace("\n", "\r").encode(),
     "no newline at the end": CLEAN.rstrip().encode("utf-8-sig"),
@@ -40,7 +39,8 @@ def test_settings_do_not_depend_on_the_form_of_the_file(
     ("content", "message"),
     [
         (CLEAN.encode("latin-1"), "line 1 is not UTF-8; save the text as UTF-8."),
-        (CLEAN.encode("utf-16-le"), "UTF-8"),
+        (CLEAN.encode("utf-16"), "line 1 is not UTF-8; save the text as UTF-8."),
+        (CLEAN.encode("utf-16-le"), "line 1 has a zero byte"),
         (b"rack = 'a'\nnum.partitions = \xe2\x80\x9c12\xe2\x80\x9d\n", "line 2"),
     ],
 )

@@ -76,11 +76,11 @@ class FileParser:
     def _text(self, begin: int) -> TextLines:
         return TextLines(self.file, self.encoding, begin, self.is_complete)
 
-    def _line(self, text: str) -> Record | Bad:
+    def _line(self, text: str, end: int) -> Record | Bad:
         if self.encoding.name == "utf-8":
             return self._record(self.encoding.encode(text))
         if UNDECODED.search(text):
-            return self._bad(self.encoding.encode(text), f"the line {self.encoding.refusal}")
+            return self._bad(self.encoding.encode(text), f"the line {self.encoding.refusal(end)}")
         return self._record(text.encode())
 
     def rest_of_line(self, begin: int) -> ParsedRecords | None:
@@ -101,23 +101,25 @@ class FileParser:
             elif not UNDECODED.search(text := self.encoding.decode(chunk)):
                 values = lines(text.encode())
             else:
-                records = [self._line(each.removesuffix("\r")) for each in text.removesuffix("\n").split("\n")]
+                records = [self._line(each.removesuffix("\r"), end) for each in text.removesuffix("\n").split("\n")]
                 if is_json:
                     filled = (each for each in records if isinstance(each, Bad) or each.value.strip())
-                    records = [each if isinstance(each, Bad) else self._json(each.value) for each in filled]
+                    records = [each if isinstance(each, Bad) else self._json(each.value, end) for each in filled]
                 yield records, end
                 continue
             if is_json:
-                yield [self._json(value) for value in values if value.strip()], end
+                yield [self._json(value, end) for value in values if value.strip()], end
             else:
                 keys: list[Any] = [None] * len(values)
                 yield Lines(self.topic, keys, values, headers=self.headers), end
 
-    def _json(self, line: bytes) -> Record | Bad:
+    def _json(self, line: bytes, end: int) -> Record | Bad:
         try:
             value = _decoded(line, self.key)
         except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
-            return self._bad(line, f"the line is not JSON: {error}")
+            is_undecoded = UNDECODED.search(line.decode(errors="surrogateescape"))
+            fault = self.encoding.refusal(end) if is_undecoded else f"is not JSON: {error}"
+            return self._bad(line, f"the line {fault}")
         return self._record(line, value.get(self.key) if self.key and isinstance(value, dict) else None)
 
     def groups(self, begin: int, start: re.Pattern[str], is_quiet: Callable[[], bool]) -> Iterator[ParsedRecords]:
@@ -128,7 +130,7 @@ class FileParser:
         begin = end = text.end
         for line in text:
             if group and (start.match(line) or end - begin > LINE_BYTES_MAX):
-                records.append(self._line("".join(group).removesuffix("\n").removesuffix("\r")))
+                records.append(self._line("".join(group).removesuffix("\n").removesuffix("\r"), end))
                 group, begin = [], end
                 if len(records) >= RECORDS_AT_ONCE:
                     yield records, begin
@@ -136,7 +138,7 @@ class FileParser:
             group.append(line)
             end = text.end
         if group and end == size_of(self.file) and is_quiet():
-            records.append(self._line("".join(group).removesuffix("\n").removesuffix("\r")))
+            records.append(self._line("".join(group).removesuffix("\n").removesuffix("\r"), end))
             begin = end
         if records:
             yield records, begin
@@ -158,10 +160,12 @@ class FileParser:
         if size > DOCUMENT_BYTES_MAX:
             raise Unreadable(f"it is one JSON document of more than {DOCUMENT_BYTES_MAX >> 20} MiB. Use JSON lines")
         end = self.encoding.start
-        data = os.pread(self.file.fileno(), size, end).decode(self.encoding.name).encode()
         try:
+            data = os.pread(self.file.fileno(), size, end).decode(self.encoding.name).encode()
             is_array = data.lstrip().startswith(b"[")
             elements = msgspec.json.decode(data if is_array else b"[%b]" % data, type=list[msgspec.Raw])
+        except UnicodeDecodeError as error:
+            raise Unreadable(f"it {self.encoding.refusal(end + error.end)}") from error
         except (msgspec.DecodeError, RecursionError) as error:
             raise Unreadable(f"it is not a complete JSON document: {error}") from error
         records: list[Record | Bad] = []
@@ -171,7 +175,7 @@ class FileParser:
             offset += len(element)
             end += len(self.encoding.encode(data[before:offset].decode()))
             if count > done:
-                records.append(self._json(msgspec.json.format(element, indent=-1)))
+                records.append(self._json(msgspec.json.format(element, indent=-1), end))
                 if len(records) >= RECORDS_AT_ONCE or count == len(elements):
                     self.state["elements"] = count
                     yield records, end
@@ -183,11 +187,11 @@ class FileParser:
         if detected is None:
             return None
         layout, count = detected
-        if any(map(UNDECODED.search, layout.columns)) or any("\0" in name for name in layout.columns):
-            raise Unreadable(f"its header {self.encoding.refusal}")
         text = self._text(0)
         for _ in range(count):
             next(text)
+        if any(map(UNDECODED.search, layout.columns)) or any("\0" in name for name in layout.columns):
+            raise Unreadable(f"its header {self.encoding.refusal(text.end)}")
         self.state |= layout._asdict()
         guesses = [] if dialect.separator else [f"the separator {layout.separator!r}"]
         if dialect.header_line is None and not dialect.columns:
@@ -236,7 +240,7 @@ class FileParser:
                         break
                     cells, end = [cell.strip() for cell in parsed] if trim else parsed, text.end
                     is_row = any(cells) if trim else bool(cells)
-                    yield self._row(layout, cells, decimal_comma) if is_row else None, end
+                    yield self._row(layout, cells, decimal_comma, end) if is_row else None, end
                 else:
                     return
                 reason = "a cell with a stray quote may continue in the next lines"
@@ -271,10 +275,10 @@ class FileParser:
         count, is_open = continuation(ahead, layout.separator, is_trimmed, widths, damaged)
         return None if is_open and not (is_quiet and ahead.end == size_of(self.file)) else count
 
-    def _row(self, layout: CsvLayout, cells: list[str], decimal_comma: list[str]) -> dict[str, str] | Bad:
+    def _row(self, layout: CsvLayout, cells: list[str], decimal_comma: list[str], end: int) -> dict[str, str] | Bad:
         joined = layout.separator.join(cells)
         if not joined.isascii() and UNDECODED.search(joined):
-            return self._bad(self.encoding.encode(joined), f"the row {self.encoding.refusal}")
+            return self._bad(self.encoding.encode(joined), f"the row {self.encoding.refusal(end)}")
         try:
             row = layout.row(cells)
             for name in decimal_comma:

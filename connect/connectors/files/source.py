@@ -38,7 +38,7 @@ from .finder import (
 from .formats import FileParser, NoColumn, ParsedRecords
 from .layout import Dialect
 from .positions import StoredPosition
-from .text import Unreadable, encoding_of, has_writer
+from .text import Unreadable, checked_encoding, has_writer
 
 log = logging.getLogger("ottla.connect")
 
@@ -74,7 +74,7 @@ class FileSource(TransientSource):
     key: str = ""
     """The field or column that becomes the key of a record."""
     encoding: str = ""
-    """The encoding of files without a byte-order mark. By default UTF-8."""
+    """The encoding of the files. By default UTF-8."""
     separator: str = ""
     """The character between the cells of a table. By default the comma, semicolon, tab or bar that the file uses."""
     header_line: int | None = None
@@ -375,7 +375,7 @@ class FileSource(TransientSource):
 
         headers = ((self.name_header, os.fsencode(position["path"])),) if self.name_header else ()
         state = {name: position[name] for name in STATE if name in position}
-        name, encoding = os.path.basename(path), encoding_of(file, self.encoding)
+        name, encoding = os.path.basename(path), checked_encoding(file, self.encoding)
         reader = FileParser(file, name, encoding, is_complete, self.topic, self.key, headers, self._cell_types, state)
         if file_offset.byte and position != own:  # store the position under this unit, and in the current format
             file_offset = file_offset.moved(file, file_offset.byte)

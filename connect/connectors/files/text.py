@@ -7,12 +7,16 @@ from collections.abc import Callable, Iterator
 from typing import BinaryIO, NamedTuple
 
 from ottla.common.system import is_open_for_writing, path_of
-from ottla.common.text_files import MARKS
 
 CHUNK_BYTES = 1 << 18
 LINE_BYTES_MAX = 64 << 20
 HOLE_BYTES_MIN = 4
 """A file begins with a hole if it has this many NULs. Fewer may be part of a character in UTF-16 or UTF-32."""
+HEAD_BYTES = 4096
+STRAY_ZERO = re.compile(rb"(?<!\0)\0{1,3}(?!\0)")
+"""Fewer NULs than a hole has."""
+UNICODE = ("utf-8", "utf-32-le", "utf-32-be", "utf-16-le", "utf-16-be")
+"""The encodings with a byte-order mark. That of UTF-32 begins with that of UTF-16, so it comes first."""
 QUIET_S, GROWING_FACTOR = 5.0, 60
 """The default of ``last_line_s``, and its factor for a file that has grown since it was first read."""
 UNDECODED = re.compile("[\ud800-\udfff]")
@@ -34,10 +38,10 @@ class FileEncoding(NamedTuple):
         """The error handler that keeps invalid bytes, as surrogates."""
         return "surrogateescape" if len(self.newline) == 1 else "surrogatepass"
 
-    @property
-    def refusal(self) -> str:
-        """The end of an error message about text that is invalid in this encoding, with the remedy."""
-        return f'is not {self.name}. Save the file as UTF-8, or set its encoding, such as encoding = "windows-1252"'
+    def refusal(self, end: int) -> str:
+        """Return the end of an error message about invalid text before the byte ``end``, with the remedy."""
+        remedy = 'Save the file as UTF-8, or set its encoding, such as encoding = "windows-1252"'
+        return f"is not {self.name} (before byte {end}). {remedy}"
 
     def decode(self, data: bytes) -> str:
         """Decode bytes. Invalid bytes become lone surrogates, which the pattern UNDECODED finds."""
@@ -55,17 +59,25 @@ class TooLong(Unreadable):
     """A line is longer than LINE_BYTES_MAX."""
 
 
-def encoding_of(file: BinaryIO, setting: str = "") -> FileEncoding:
-    """Return the encoding of a file: that of its byte-order mark, else the setting, else UTF-8. Raises Unreadable."""
-    head = os.pread(file.fileno(), 4, 0)
-    for bom, name in MARKS:
-        if head.startswith(bom):
-            return FileEncoding(name, len(bom))
+def checked_encoding(file: BinaryIO, setting: str) -> FileEncoding:
+    """Return the encoding that ``setting`` names, by default UTF-8. Raises Unreadable if the file contradicts it.
+
+    A file is read from stored offsets, so its byte order and the length of its mark cannot be left to the codec.
+    """
     name = codecs.lookup(setting or "utf-8").name.removesuffix("-sig")
+    head = os.pread(file.fileno(), HEAD_BYTES, 0)
+    for marked in UNICODE:
+        if head.startswith(mark := "\ufeff".encode(marked)):
+            if name not in (marked, family := marked.removesuffix("-le").removesuffix("-be")):
+                raise Unreadable(f'byte 0 begins the byte-order mark of {family}. Set encoding = "{family}"')
+            return FileEncoding(marked, len(mark))
     if name in ("utf-16", "utf-32"):
-        if len(head) < 4 or (head[0] == 0) == (head[1 if name == "utf-16" else 3] == 0):
-            raise Unreadable(f'it has no byte-order mark. Set encoding = "{name}-le" or "{name}-be"')
-        name += "-le" if head[0] else "-be"
+        raise Unreadable(f'it has no byte-order mark. Set encoding = "{name}-le" or "{name}-be"')
+    if not (setting and name in UNICODE) and (zero := STRAY_ZERO.search(head)) and zero.end() < HEAD_BYTES:
+        raise Unreadable(
+            f'byte {zero.start()} is zero, as in UTF-16. Set encoding = "utf-16-le" or "utf-16-be", or "utf-8" if the '
+            "zero belongs to the text"
+        )
     return FileEncoding(name, 0)
 
 

@@ -22,6 +22,7 @@ import msgspec
 from ottla.client import ConfigError
 from ottla.client.capture.captured_tables import CapturedTable
 from ottla.client.capture.table_headers import TableHeader
+from ottla.common.text_files import NotText, read_text
 
 from ...capture.retention import SHARED
 from ...connector import Sink, Source
@@ -126,9 +127,11 @@ def settings_of(config: str) -> Any:
     text = config or "{}"
     if not text.lstrip().startswith("{"):
         try:
-            text = Path(text).read_text(encoding="utf-8-sig")
+            text = read_text(Path(text).read_bytes())
         except OSError as error:
             raise ConfigError(f"config: {text} cannot be read: {error.strerror}.") from None
+        except NotText as error:
+            raise ConfigError(f"config: {text}: {error}.") from None
     try:
         return json.loads(text, parse_float=exact_number)
     except ValueError:  # its message may have a part of a password

@@ -44,6 +44,7 @@ def test_confluents_client_may_send_several_records_and_times_as_text(topic: Loc
         (b'{"value": {"data": 1}}\n\n{"value": 2}', "line 3: "),
         (b'[{"value": {"data": 1}}', "line 1: the array has no comma or ]"),
         ('{"value": {"data": "süß"}}'.encode("latin-1"), "line 1 is not UTF-8; save the text as UTF-8"),
+        (TWO.encode("utf-16"), "line 1 is not UTF-8"),
         (TWO.encode("utf-16-le"), "UTF-8"),
         (b"[]", "the body is empty"),
         (b"{}" * 10_001, "more than 10000 records; send several requests"),
@@ -71,7 +72,6 @@ def test_a_body_with_a_mistake_is_refused_as_a_whole(topic: LocalCluster, body: 
 def test_several_records_in_one_request(topic: LocalCluster) -> None:
     forms = [
         TWO.encode("utf-8-sig"),
-        TWO.encode("utf-16"),
         TWO.replace("\n", "\r\n\r\n").encode(),
         TWO.replace("\n", "\r").encode(),
         f"[{TWO.strip().replace(chr(10), ',')}]".encode(),

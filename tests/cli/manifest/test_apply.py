@@ -133,7 +133,7 @@ def test_an_export_recreates_the_setup_in_an_empty_cluster(options):
         assert (await ottla.apply(files[-1])).out == planned.out
         files.append(await ottla.export(options))
         await ottla.apply(WHOLE, "--check --prune pay.")
-        save("saved.toml", files[-1], encoding="utf-16", newline="\r\n")
+        save("saved.toml", files[-1], encoding="utf-8-sig", newline="\r\n")
         await ottla("apply saved.toml --check --prune pay.")
         assert (await client.admin.describe_topic("pay.orders", current=True)).configs["retention.ms"] == "2592000000"
         assert (await client.admin.test_acl("pay.api", "read", "topic:dlq.pay.x")).allowed

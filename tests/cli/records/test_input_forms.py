@@ -21,12 +21,10 @@ RECORDS = [(b"k", "süß".encode()), (b"l", b"1.10")]
 FORMS = {
     "clean": lambda text: text.encode(),
     "byte-order mark": lambda text: text.encode("utf-8-sig"),
-    "UTF-16": lambda text: text.encode("utf-16"),
-    "UTF-16, big-endian": lambda text: ("\ufeff" + text).encode("utf-16-be"),
     "CRLF": lambda text: text.replace("\n", "\r\n").encode(),
     "CR": lambda text: text.replace("\n", "\r").encode(),
     "no newline at the end": lambda text: text.rstrip().encode(),
-    "all at once": lambda text: text.rstrip().replace("\n", "\r\n").encode("utf-16"),
+    "all at once": lambda text: text.rstrip().replace("\n", "\r\n").encode("utf-8-sig"),
 }
 JSON_FORMS = FORMS | {
     "empty lines": lambda text: text.replace("\n", "\n\n \n").encode(),
@@ -54,9 +52,9 @@ def test_text_in_any_form_is_the_same_records(servers: LocalCluster, form: str) 
     ("content", "said"),
     [
         (JSON.encode() + b"{'value': 1}\n", "records.jsonl, line 3: \"{'value': 1}\" is not JSON"),
-        (JSON.encode("latin-1"), "records.jsonl, line 1: "),
-        (JSON.encode("utf-16-le"), "line 1: the text has zero bytes, as UTF-16 does. Save it as UTF-8."),
-        (JSON.encode("utf-16")[:-1], "records.jsonl, line 2: the text begins as UTF-16, and is damaged"),
+        (JSON.encode("latin-1"), "records.jsonl, line 1 is not UTF-8; save the text as UTF-8."),
+        (JSON.encode("utf-16-le"), "line 1 has a zero byte, as UTF-16 does; save the text as UTF-8."),
+        (JSON.encode("utf-16"), "records.jsonl, line 1 is not UTF-8"),
         (b'[{"value": 1},\n {"value": 2}\n', "records.jsonl, line 2: the array has no"),
         (b'[{"value": 1},\n {"vlaue": 2}]', "records.jsonl, line 2: "),
         (b'{"value": 1, "timestamp": 1765432100}', "line 1: timestamp is 1765432100, which is in seconds"),

@@ -3,7 +3,7 @@ import json
 import pytest
 from hypothesis import given, strategies as st
 
-from ottla.cli.records.input_records import LineSplitter, parse_json_record
+from ottla.cli.records.input_records import BadPart, LineSplitter, TextReader, parse_json_record
 from ottla.cli.records.record_text import (
     BadInputRecord,
     TextRecord,
@@ -54,6 +54,22 @@ def test_an_empty_line_is_a_record_and_the_last_line_needs_no_newline() -> None:
     assert splitter.receive(b"a\n\nb") == [b"a", b""]
     assert splitter.end() == [b"b"]
     assert splitter.end() == []
+
+
+@pytest.mark.parametrize("encoding", ["utf-16", "utf-16-le", "utf-16-be", "utf-32", "cp1252"])
+def test_text_in_another_encoding_is_refused(encoding: str) -> None:
+    text = "süß\n" if encoding == "cp1252" else "tea\n"
+    with pytest.raises(BadPart, match=r"line 1 .*; save the text as UTF-8") as refused:
+        TextReader(None).receive(text.encode(encoding))
+    assert refused.value.before == []
+
+
+def test_the_lines_before_an_invalid_one_are_kept_wherever_chunks_end() -> None:
+    reader = TextReader(None)
+    found = [each for byte in "é\r\n".encode("utf-8-sig") for each in reader.receive(bytes([byte]))]
+    with pytest.raises(BadPart, match="line 3 is not UTF-8") as refused:
+        reader.receive(b"b\n\xe9\nd\n")
+    assert [each.record.value for each in (*found, *refused.value.before)] == ["é".encode(), b"b"]
 
 
 def test_key_and_value_part_at_the_first_separator() -> None:
@@ -139,17 +155,15 @@ def test_numbers_as_spreadsheets_and_data_frames_write_them(line: bytes) -> None
 @pytest.mark.parametrize(
     ("line", "said"),
     [
-        (b'{"value": "\xff"}', "not UTF-8"),
         (b'{"timestamp": "now"}', 'timestamp is "now", not a whole number of milliseconds since 1970'),
         (b'{"value": ' + b"[" * 100_000, "not JSON"),
         (b'{"value": "\\ud800 x"}', "not JSON"),
-        ('{"value": "x"}'.encode("utf-16-le"), "UTF-16"),
         (b'{"value": "x", "vlaue": 1}', "unknown field `vlaue`"),
         (b'{"timestamp": 1765432100}', "timestamp is 1765432100, which is in seconds"),
         (b'{"timestamp": "1765432100"}', 'timestamp is "1765432100", which is in seconds'),
         (b'{"partition": "first"}', "partition is 'first', not a whole number from 0"),
-        (b'{"key": "%s", "value": NaN}' % (b"k" * 99), "is not JSON: NaN is not JSON"),
-        (b'{"value": 1, "key": \'a\'}', "Expecting value at column 21: \"'a'}\""),
+        (b'{"key": "%s", "value": NaN}' % (b"k" * 99), r"is not JSON: .*byte 120"),
+        (b'{"value": 1, "key": \'a\'}', r"is not JSON: .*byte 20"),
         (b'{"value": {"base64": "?"}}', "value: '.' is not base64"),
     ],
 )

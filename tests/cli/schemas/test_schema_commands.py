@@ -21,7 +21,7 @@ ORDER = {"type": "record", "name": "Order", "fields": [{"name": "number", "type"
 @pytest.mark.slow
 def test_a_schema_is_checked_registered_shown_and_deleted(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     file, other, none = tmp_path / "order.avsc", tmp_path / "new.avsc", tmp_path / "none.avsc"
-    file.write_bytes(json.dumps(ORDER, indent=2).replace("\n", "\r\n").encode("utf-16"))
+    file.write_bytes(json.dumps(ORDER, indent=2).replace("\n", "\r\n").encode("utf-8-sig"))
     other.write_text(json.dumps(ORDER | {"fields": [{"name": "price", "type": "double"}]}))
     none.write_text("{")
     with cluster() as running:

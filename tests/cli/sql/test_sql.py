@@ -140,7 +140,7 @@ def test_skipped_and_unfit_records_are_counted_once(sql: Sql) -> None:
     assert all(part in unfit for part in (": 1 (", "_rest", "--sample all", "local_timestamp"))
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 def test_the_query_comes_from_a_file_or_standard_input(sql: Sql, monkeypatch: Any, encoding: str) -> None:
     data = "-- note\r\nselect 'é\r\n', id\r\nfrom twin;\r\n".encode(encoding)
     Path("q.sql").write_bytes(data)

@@ -192,7 +192,7 @@ async def test_the_token_of_a_key_file_is_sent(server):
     assert server.last_login() == ("first-id", "of-file")
 
 
-@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16"])
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig"])
 @pytest.mark.parametrize("head", ["", "[default]\r\n", "# generated\n", "# generated\n[other]\nx=1\n[default]\n"])
 def test_all_forms_of_a_key_file_are_read(head, encoding, tmp_path):
     (file := tmp_path / "keys").write_text(f"{head}aws_access_key_id=a\r\naws_secret_access_key = b", encoding)

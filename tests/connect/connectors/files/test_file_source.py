@@ -58,8 +58,6 @@ def other_separator(text: str, separator: str) -> str:
     [
         TABLE.encode(),
         TABLE.encode("utf-8-sig"),
-        TABLE.encode("utf-16"),
-        b"\xfe\xff" + TABLE.encode("utf-16-be"),
         TABLE.replace("\n", "\r\n").replace("Jr.\r\n", "Jr.\n").encode(),
         TABLE.replace("\n", "\r").replace("Jr.\r", "Jr.\n").encode(),
         TABLE.rstrip("\n").encode(),
@@ -68,7 +66,7 @@ def other_separator(text: str, separator: str) -> str:
         ("Accounts of 2026,,\n,,\n" + TABLE).encode(),
         other_separator(TABLE, ";").encode(),
         ("sep=;\n" + other_separator(TABLE, ";")).encode("utf-8-sig"),
-        other_separator(TABLE, "\t").encode("utf-16"),
+        other_separator(TABLE, "\t").encode(),
         TABLE.replace("id,name", " id , name ").encode(),
     ],
 )
@@ -313,6 +311,51 @@ async def test_a_byte_order_mark_is_counted_once(written, setting, tmp_path):
     assert await new() == []
 
 
+@pytest.mark.parametrize("wrong", ["", "cp1252"])
+@pytest.mark.parametrize("name", ["a.csv", "a.log", "a.jsonl"])
+@pytest.mark.parametrize(
+    ("mark", "written", "setting"),
+    [
+        ("\ufeff", "utf-16-le", "utf-16"),
+        ("\ufeff", "utf-16-be", "utf-16"),
+        ("\ufeff", "utf-32-le", "utf-32"),
+        ("", "utf-16-le", "utf-16-le"),
+        ("", "utf-16-be", "utf-16-be"),
+    ],
+)
+async def test_a_begun_file_waits_for_its_encoding_and_then_continues(mark, written, setting, name, wrong, tmp_path):
+    path, new = tmp_path / name, Restarts(tmp_path, encoding=setting)
+    path.write_bytes(f'{mark}"a"\r\n"b"\r\n'.encode(written))
+    assert (await new())[-1] in ('"b"', '{"a":"b"}')
+    append(path, '"é"\r\n'.encode(written))
+    strict = source(tmp_path, encoding=wrong)
+    strict.errors_tolerance = "none"
+    with pytest.raises(ConfigError, match=rf'byte [01] .*Set encoding = .*"{setting}"'):
+        await read_source(strict, new.offset_store)
+    assert await new() == ['{"a":"é"}' if name == "a.csv" else '"é"']
+
+
+async def test_the_mark_of_utf8_contradicts_another_encoding(tmp_path, caplog):
+    (tmp_path / "a.log").write_text("é\n", "utf-8-sig")
+    assert await Restarts(tmp_path, encoding="cp1252")() == []
+    assert 'Set encoding = "utf-8"' in caplog.text
+
+
+async def test_lines_may_have_zero_bytes_if_the_encoding_is_set(tmp_path):
+    (tmp_path / "a.log").write_bytes(b"a\0b\n")
+    assert await Restarts(tmp_path)() == []
+    assert await Restarts(tmp_path, encoding="utf-8")() == ["a\0b"]
+
+
+@pytest.mark.parametrize("name", ["a.jsonl", "a.json"])
+async def test_json_in_another_encoding_names_the_setting(name, tmp_path, caplog):
+    (tmp_path / name).write_bytes('["é"]\n'.encode("cp1252"))
+    dead = await read_source(source(tmp_path))
+    said = caplog.text + repr(dead)
+    assert "is not utf-8 (before byte" in said
+    assert 'encoding = "windows-1252"' in said
+
+
 async def test_a_half_written_line_is_awaited(tmp_path, monkeypatch):
     monkeypatch.setattr(text_module, "QUIET_S", 100.0)
     path, new = tmp_path / "a.log", Restarts(tmp_path)
@@ -460,7 +503,7 @@ async def test_positions_of_the_first_release_continue(tmp_path):
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16"])
 async def test_a_json_array_may_grow(encoding, tmp_path):
-    path, new = tmp_path / "a.json", Restarts(tmp_path)
+    path, new = tmp_path / "a.json", Restarts(tmp_path, encoding=encoding)
     text = '[\n {\n  "n": 1234567890123456.78,\n  "s": "é"\n },\n [1]'
     path.write_text(text + "\n]", encoding)
     assert await new() == ['{"n":1234567890123456.78,"s":"é"}', "[1]"]
@@ -502,7 +545,9 @@ def random_table(rng, writer, separator):
 async def test_random_tables_in_pieces_equal_what_csv_reads(seed, writer, tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(text_module, "QUIET_S", 1_000.0)
     rng, path = random.Random(f"{writer}{seed}"), tmp_path / "t.csv"
-    new, expected, found = Restarts(tmp_path, rng.choice(["*.csv", "t.csv*"]), infer_types=False), [], []
+    encodings = rng.choice([("utf-8", "utf-8-sig"), ("utf-16",)])
+    new = Restarts(tmp_path, rng.choice(["*.csv", "t.csv*"]), infer_types=False, encoding=encodings[0])
+    expected, found = [], []
     for generation in range(3):
         if generation:
             rotate(path, rng.choice(ROTATIONS))
@@ -510,7 +555,7 @@ async def test_random_tables_in_pieces_equal_what_csv_reads(seed, writer, tmp_pa
         text = random_table(rng, writer, separator)
         names, *table = csv.reader(io.StringIO(text, newline=""), delimiter=separator)
         expected.append([dict(zip([name or "column 1" for name in names], row, strict=True)) for row in table])
-        data = text.encode(rng.choice(["utf-8", "utf-8-sig", "utf-16"]))
+        data = text.encode(rng.choice(encodings))
         cuts = [0, *sorted(rng.sample(range(len(data)), 3)), len(data)]
         for begin, end in pairwise(cuts):
             append(path, data[begin:end])
