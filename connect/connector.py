@@ -10,7 +10,7 @@ from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequen
 from types import MappingProxyType
 from typing import Any, Literal, cast
 
-from ottla.client import Client
+from ottla.client import Client, ConfigError
 from ottla.client.capture.captured_tables import CapturedTable
 
 from .capture.topics import CaptureTopics
@@ -220,19 +220,9 @@ class Sink(Connector):
     """The id of each topic by its name. It is set before the sink is called for the topic."""
 
     checkpoint_strategy = cast("Strategy | None", None)
-    """How the sink avoids repeated records. Without one, ``offsets`` and the flags of release 0.4.0 apply."""
+    """How the sink avoids repeated records. Without one, it resumes at the offsets of its group."""
     follows_recreated_topics = False
     """Whether a sink with stored checkpoints adds a recreated topic to its destination. Otherwise it stops."""
-
-    # The flags of release 0.4.0. Only ``tasks/sink/released.py`` reads them.
-    checks_topic_ids = False
-    """Without a strategy: whether ``offsets`` leaves out what was stored for another topic id."""
-    identifies_by_offset = False
-    """Without a strategy: whether the destination recognizes repeated records by their offsets."""
-    refills_destination = False
-    """Without a strategy: whether a partition starts from its beginning if ``offsets`` no longer has it."""
-    merges_partitions = True
-    """Without a strategy: whether transforms may route several partitions into one. Otherwise that stops the sink."""
 
     # What records mean to the destination. These decide what ``write`` gets, and how dead letters are retried.
     applies_truncate = False
@@ -288,10 +278,18 @@ class Sink(Connector):
         ``dead`` has the records that an earlier call has refused, and whose dead letters are now stored.
         """
 
-    async def offsets(self, partitions: Iterable[tuple[str, int]]) -> Mapping[tuple[str, int], int]:
-        """Without a strategy: return the offsets that the sink has stored from ``Batch.ends``."""
-        return {}
-
     def describe(self, batch: Batch) -> Iterable[str]:
         """Return what ``write`` would do, in lines for `ottla connect try`."""
         return [f"{each.topic}:{each.partition}:{each.offset} {each.key!r} {each.value!r}" for each in batch]
+
+
+def strategy_of(sink: Sink) -> Strategy:
+    """Return ``checkpoint_strategy``, or its default. Raises ConfigError if that would repeat or lose records."""
+    if sink.checkpoint_strategy is not None:
+        return Strategy(sink.checkpoint_strategy)
+    if callable(getattr(sink, "offsets", None)) or getattr(sink, "identifies_by_offset", False):
+        raise ConfigError(
+            f"{type(sink).__name__} relies on offsets() or identifies_by_offset, which Connect no longer supports.",
+            hint="Declare its checkpoint_strategy. Then pass its last offsets to: ottla connect resolve NAME --to",
+        )
+    return Strategy.GROUP_OFFSETS

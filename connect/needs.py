@@ -10,12 +10,12 @@ from ottla.client import Client, NotAuthorized, OttlaError
 from ottla.client.spi.cluster import Need, require_all
 
 from .capture.topics import topic_advice
+from .checkpoints import Strategy
 from .configuration import Configured
-from .connector import Sink, Source
+from .connector import Sink, Source, strategy_of
 from .secrets import REFERENCE
 from .tasks.dead_letters import dead_letter_topic
 from .tasks.offsets_topic import topic_to_write
-from .tasks.sink.released import uses_offsets_topic
 from .tasks.source.offset_store import ClusterOffsetStore
 from .topic_selection import is_pattern
 from .workers.groups import WorkerGroup
@@ -66,7 +66,7 @@ def connector_needs(each: Configured, offsets: str, transactional_id: str) -> It
     else:
         yield from _topics_of_sink(each)
         yield Need("read", "group", f"connect-{each.name}")
-    if not isinstance(connector, Sink) or uses_offsets_topic(connector):
+    if not isinstance(connector, Sink) or strategy_of(connector) is Strategy.RECORD_IDS:
         for operation in ("read", "write", "create"):
             yield Need(operation, "topic", offsets, is_optional=isinstance(connector, Sink))
         yield Need("describe-configs", "topic", offsets, is_optional=True)

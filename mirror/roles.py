@@ -175,10 +175,6 @@ class RoleFollower:
         if state.drill is not None or (here.is_successor and here.peer_id == state.source_id):
             await self._stored.update(self._idle)
             return False
-        if state.ended_ms and here.role in ("standby", "drill") and here.mirror == state.name:  # by a command of 0.4.0
-            here = self.here = await store_site(
-                self._destination.client, replace(here, role="primary", is_provisional=True)
-            )
         self.there = await read_site(self._source)
         there = self.there or NO_SITE
         if state.source_site != self.there:

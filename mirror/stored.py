@@ -58,7 +58,7 @@ class OwnedState:
     def _checked(self, state: MirrorState) -> MirrorState:
         if state.owner != self.owner:
             raise Replaced(f"another process has taken over the mirror {state.name}, so this one ends.")
-        if state.restarts != self._restarts or not state.knows_roles:  # a command of 0.4.0 drops the newer fields
+        if state.restarts != self._restarts:
             raise Outdated(f"the mirror {state.name} begins again.")
         return state
 

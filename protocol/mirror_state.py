@@ -223,8 +223,8 @@ class MirrorState(msgspec.Struct, frozen=True):
     promoted: frozenset[str] = frozenset()
     ended_ms: int = 0  # when the last topic was promoted
     returns: dict[str, KafkaReturn] = {}
-    # Roles. A process of 0.4.0 drops these fields.
-    knows_roles: bool = False
+    # Roles
+    knows_roles: bool = False  # each process sets it, because the commands of 0.5.0 require it
     is_partial: bool = False  # it has the setting `topics`, so the cluster is no standby
     is_reversed: bool = False  # its process was started for the other direction
     source_site: Site | None = None  # as last seen; None for Kafka, and below feature level 6

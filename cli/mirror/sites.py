@@ -90,8 +90,6 @@ def _require_ready(standby: _Standby) -> None:
         raise wrong_role(standby.site if state.drill is None else replace(standby.site, role="drill"))
     if state.promotion is not None:
         raise NotReady("a promotion has begun.", hint="See: ottla mirror show")
-    if not state.knows_roles:
-        raise NotReady("the mirror's process is of an earlier release.", hint="Upgrade and restart it.")
     if state.cut is None:
         raise NotReady("the mirror has no cut yet.", hint="See: ottla mirror show")
 

@@ -19,7 +19,6 @@ from ottla.client.capture.captured_tables import (
     inherited_id,
     parse_captured,
 )
-from ottla.client.capture.table_headers import KEY, TABLE, header, parse_names, parse_table
 from ottla.client.spi.connect_topics import connect_access, descriptions_through_node, store_through_node
 
 log = logging.getLogger("ottla.connect")
@@ -149,16 +148,3 @@ async def partition_ends(client: Client, topic: str) -> tuple[int, ...]:
     await client.cluster.refresh([topic])
     async with client.consumer(topic, start="latest", isolation="read_uncommitted") as consumer:
         return tuple(end for _, end in sorted((await consumer.end_offsets()).items()))
-
-
-async def sampled_tables(client: Client, topic: str) -> list[CapturedTable]:
-    """Infer a topic's source table from the headers of its first record. Returns a list of one table or none.
-
-    Sources of 0.2.0 do not write to ``connect-tables``, so only their records show which table a topic contains.
-    """
-    with suppress(NotAuthorized, msgspec.MsgspecError, UnicodeError):
-        async with client.consumer(topic) as consumer:
-            async for record in consumer.read_to_end():
-                key = parse_names(header(record.headers, KEY) or b"[]")
-                return [CapturedTable(topic, "", parse_table(header(record.headers, TABLE) or b""), key)]
-    return []

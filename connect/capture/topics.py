@@ -21,7 +21,8 @@ from ottla.client.capture.captured_tables import TABLES_TOPIC, CapturedTable, Co
 from ottla.client.spi.cluster import Need, require_all
 
 from ..model import Record
-from .registry import TableRegistry, partition_ends, sampled_tables
+from .legacy import sampled_tables
+from .registry import TableRegistry, partition_ends
 from .retention import SHARED, TopicConfig, is_compacted, keeping_config, retention_problem
 
 log = logging.getLogger("ottla.connect")

@@ -12,11 +12,10 @@ from ottla.client.spi.origins import TopicOrigin
 
 from ..checkpoints import Strategy
 from ..connector import Sink
-from ..model import Batch, Origin, Record
+from ..model import Origin, Record
 from ..tasks.calls import call
 from ..tasks.encoding import encoded
 from ..tasks.sink.decision import Commit
-from ..tasks.sink.released import uses_offsets_topic
 from ..tasks.sink.resolution import accepting
 from .memory_cluster import MemoryCluster, MemoryInputs
 from .sources import INTERRUPTIONS_MAX, STEP_S
@@ -53,8 +52,7 @@ async def check_sink(
     * ``dead_letters``: those of ``records`` that must become dead letters. No other may.
     * ``fault``: a context in which the destination refuses all writes. That must cause no dead letter, and lose
       nothing.
-    * ``recreated``: the records of the topics after they were created again. All must be written, unless the framework
-      stops this kind of sink. A sink with ``checks_topic_ids`` must report no old offsets, even without ``recreated``.
+    * ``recreated``: the records of the topics after they were created again. All must be written.
     """
     check = _Check(make, _numbered(records), read, batch, {each.coordinates for each in dead_letters}, expected)
     if expected is None:
@@ -68,7 +66,8 @@ async def check_sink(
                 with suppress(Exception):  # the sink is held
                     await check.inputs(cluster).run()
         await check.finish(cluster, "while the destination refused")
-    await _check_recreated(check, recreated)
+    if recreated:
+        await _check_recreated(check, recreated)
     if expected is None:
         await _check_effects(check)
     if (strategy := make().checkpoint_strategy) is not None:
@@ -243,28 +242,15 @@ async def _check_histories(check: _Check) -> None:
 
 
 async def _check_recreated(check: _Check, new: Sequence[Record]) -> None:
-    sink = check.make()
-    if (sink.checkpoint_strategy is None and uses_offsets_topic(sink)) or not (new or sink.checks_topic_ids):
-        return
     await check.inputs(cluster := MemoryCluster(check.records)).run()
-    partitions = list(Batch(check.records).ends)
-    sink.connector_name, sink.topic_ids = sink.connector_name or "sink", {topic: NEW_ID for topic, _ in partitions}
-    try:
-        await call(sink.open)
-        stale = {partition: offset for partition, offset in (await call(sink.offsets, partitions)).items() if offset}
-    finally:
-        await call(sink.close)
     cluster.records, cluster.commits, cluster.topic_id = _numbered([replace(each) for each in new]), {}, NEW_ID
-    if not stale:
-        await check.resolving(cluster)
+    await check.resolving(cluster)
     actual = await check.read()
-    assert not stale, f"the topic was created again, and offsets returns those of the old one: {stale}"
-    if new:
-        expected = await check.content(_numbered([replace(each) for each in (*check.records, *new)]))
-        assert actual == expected, (
-            f"the topic was created again: {actual!r:.500} instead of {expected!r:.500}. If the destination recognizes "
-            "records by their offsets, use Batch.record_id, or set identifies_by_offset."
-        )
+    expected = await check.content(_numbered([replace(each) for each in (*check.records, *new)]))
+    assert actual == expected, (
+        f"the topic was created again: {actual!r:.500} instead of {expected!r:.500}. If the destination recognizes "
+        "records by their offsets, use Batch.record_id."
+    )
 
 
 def _numbered(records: Sequence[Record]) -> list[Record]:

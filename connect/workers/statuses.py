@@ -28,7 +28,7 @@ class Status(NamedTuple):
     failure: str = ""
 
     def without_secrets(self, settings: Mapping[str, str]) -> "Status":
-        """Return this status with the literal secrets in ``settings`` masked. Older workers report them unmasked."""
+        """Return this status with the literal secrets in ``settings`` masked. Old stored statuses may show them."""
         if not (self.trace or self.waiting or self.failure):
             return self
         secrets = [secret for name, value in settings.items() for secret in written_secrets(name, value)]

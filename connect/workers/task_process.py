@@ -47,15 +47,14 @@ class OtherPython:
     def start(self) -> None:
         """Start the process. Raises OSError."""
         command = [self._python, "-m", "ottla.connect.workers.task_program", str(self._channel)]
-        command += self._spec.group_topics  # an earlier version ignores further arguments, but refuses further fields
+        command += self._spec.group_topics  # release 0.5.0 passes and expects them here
         self._process = subprocess.Popen(
             command, stdin=subprocess.PIPE, pass_fds=(self._channel,), start_new_session=True
         )
         self.sentinel = exit_descriptor(self._process)
         assert self._process.stdin is not None
         with self._process.stdin as stdin:
-            # A version that has reported pauses knows all fields. Otherwise group_topics and pauses are left out.
-            stdin.write(msgspec.json.encode(self._spec if self._spec.pauses else self._spec[:-2]))
+            stdin.write(msgspec.json.encode(self._spec))
 
     @property
     def pid(self) -> int:
@@ -199,8 +198,6 @@ class TaskProcess:
     def _handle_report(self, report: Report) -> None:
         if report.lag_s is not None:
             self._behind_since_s = time.monotonic() - report.lag_s
-        elif self.report.is_idle:  # an earlier version, in another Python environment
-            self._behind_since_s = time.monotonic()
         has_changed = report.topics != self.report.topics or report.waiting != self.waiting
         is_new = has_changed or self.state is not ConnectorStatus.RUNNING
         if self.failure is not None and has_recovered(report.records, report.is_idle):

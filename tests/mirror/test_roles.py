@@ -9,7 +9,7 @@ from ottla.cli.mirror.promotions import opened
 from ottla.client import Conflict, OttlaError
 from ottla.client.administration.schemas import ask_registry
 from ottla.mirror import promotion, switch
-from ottla.mirror.destination import Destination, StateStore
+from ottla.mirror.destination import Destination
 from ottla.mirror.registries import own_versions
 from ottla.mirror.roles import read_site, store_site
 from ottla.mirror.topics import TopicFollower
@@ -330,21 +330,6 @@ def test_a_resync_during_an_unfinished_failback_changes_nothing():
         await a.next_cut()
         await b.send("t", b"3")
         assert await b.values("t") == [b"0", b"1", b"2", b"3"]
-
-    two_sites(story)
-
-
-def test_the_process_repairs_what_a_command_of_the_last_release_leaves(monkeypatch):
-    async def story(sites: Sites):
-        await standby(sites)
-        with monkeypatch.context() as patch:
-            patch.setattr("ottla.mirror.promotion._store_role", lambda *_: asyncio.sleep(0))
-            await sites.b.promote(force=True)
-        await sites.b.until_role("primary", 0)
-        await (destination := Destination(sites.b.client)).refresh()
-        await StateStore(destination, "main").update(lambda state: replace(state, knows_roles=False))
-        await sites.b.resync(promoted=True)
-        await sites.b.switch()
 
     two_sites(story)
 

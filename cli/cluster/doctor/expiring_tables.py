@@ -4,7 +4,8 @@ import asyncio
 from collections.abc import Sequence
 
 from ottla.client import Client, OttlaError
-from ottla.connect.capture.registry import TableRegistry, sampled_tables
+from ottla.connect.capture.legacy import sampled_tables
+from ottla.connect.capture.registry import TableRegistry
 from ottla.connect.capture.retention import growth_problem, retention_problem
 from ottla.connect.topic_selection import RESERVED
 from ottla.protocol.metadata import TopicMetadata

@@ -7,7 +7,6 @@ same UUID. A sink that wrote to the copy would fork the table's history, and del
 import json
 import re
 from contextlib import suppress
-from pathlib import Path
 from typing import NamedTuple
 
 from pyarrow.fs import FileInfo, FileSelector, FileSystem
@@ -22,9 +21,10 @@ from sqlalchemy.orm import Session
 
 from ottla.client import ConfigError
 
-from .catalog import CATALOG_FILE, address_of, destination_errors
+from .catalog import address_of, destination_errors
 from .commits import send
-from .state import CATALOG, CREATED, name_of
+from .legacy import owning_catalog
+from .state import CATALOG, name_of
 
 _DENIED = re.compile(r"(ACCESS|PERMISSION)_DENIED|\b403\b")  # pyarrow gives a store's refusal only as text
 _METADATA_FILE = re.compile(r"v?(\d+)(-[0-9a-f-]{36})?(\.gz)?\.metadata\.json")
@@ -73,26 +73,13 @@ def _is_of(table: Table, file: MetadataFile) -> bool:
 def check_catalog(table: Table, moved_from: str) -> None:
     """Raise ConfigError if the sink last wrote the table through another catalog than this one or ``moved_from``."""
     here, name, location = address_of(table.catalog), name_of(table), table.location()
-    there = table.properties.get(CATALOG) or _released_owner(table) or here
+    there = table.properties.get(CATALOG) or owning_catalog(table) or here
     if there not in (here, moved_from):
         raise ConfigError(
             f"the table {name} in {location} belongs to the catalog {there}, and {here} seems to be a copy of that.",
             hint=f"{OWN_WAREHOUSE} If that catalog has moved here and is out of use, set moved_from = "
             f"{json.dumps(there)}.",
         )
-
-
-def _released_owner(table: Table) -> str | None:
-    """Infer the catalog that owns a table created by Ottla 0.3.0, which did not store the owner.
-
-    That is possible only with the default catalog of a directory: the owner is the nearest ``catalog.db`` above the
-    table's files. Returns None in all other cases.
-    """
-    warehouse = table.catalog.properties.get("warehouse")
-    if CREATED not in table.properties or f"file://{address_of(table.catalog)}" != f"{warehouse}/{CATALOG_FILE}":
-        return None
-    candidates = (parent / CATALOG_FILE for parent in Path(table.location().removeprefix("file://")).parents)
-    return next((str(path.resolve()) for path in candidates if path.exists()), None)
 
 
 def check_is_newest(table: Table) -> None:

@@ -1,7 +1,6 @@
 """What a relay writes into the columns ``batch`` and ``relay``, and its positions. These are stored formats.
 
 ``relay`` has a transactional id. Once the cluster has had a standby, it has a JSON array of that id and a ``Stamp``.
-A relay of release 0.4.0 takes this for another relay's unfinished batch, so it waits instead of repeating kept rows.
 """
 
 import secrets

@@ -24,6 +24,7 @@ from ottla.client.capture.table_headers import KEY, OBSOLETE, TABLE, TRUNCATE, T
 from ...model import Item, Record, Records
 from .catalog import TypeInfo, TypesByOid
 from .deleted_keys import DeletedKeys, free_numbers
+from .legacy import record_count
 from .messages import (
     BeginMessage,
     CommitMessage,
@@ -361,7 +362,7 @@ class ChangeDecoder:
 
     def _change(self, message: RowMessage | TruncateMessage) -> None:
         if self._records_done > 0:
-            self._records_done -= self._released_count(message)
+            self._records_done -= record_count(message, self._relations, self._key_columns)
         elif self._count >= self._changes_done:
             if isinstance(message, TruncateMessage):
                 self._truncate(message.relations)
@@ -373,14 +374,8 @@ class ChangeDecoder:
                     before = None
         self._count += 1
 
-    def _released_count(self, message: RowMessage | TruncateMessage) -> int:
-        """Return how many records an older release wrote for a message. That release's positions count records."""
-        if isinstance(message, TruncateMessage):
-            return len(message.relations)
-        old, new, relation = message.old, message.new, self._relations[message.relation]
-        keys = {column for name in self.names_of(relation.number) for column in self.states[name].key}
-        indexes = [index for index, column in enumerate(relation.columns) if column.name in keys]
-        return 1 if old is None or new is None or all(old[index] == new[index] for index in indexes) else 2
+    def _key_columns(self, relation: int) -> set[str]:
+        return {column for name in self.names_of(relation) for column in self.states[name].key}
 
     def _truncate(self, relations: Sequence[int]) -> None:
         assert self._begun is not None

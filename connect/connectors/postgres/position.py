@@ -193,14 +193,9 @@ def origin_of(position: Mapping[str, Any], slot: str) -> SlotIdentity:
     return SlotIdentity(slot, slot, upgraded=True)
 
 
-def checkpoint_of(position: Mapping[str, Any], tables: Mapping[str, SourceTable]) -> Checkpoint:
-    """Decode a stored position. If an earlier release stored it without table states, they come from ``tables``."""
-    if "tables" in position:
-        states = msgspec.convert(position["tables"], dict[str, TableState], str_keys=True)
-    else:
-        states = {name: state_of(table) for name, table in tables.items() if table.entry.member is not None}
-        for name in (name for name in states if tables[name].entry.kind == "p"):
-            states[name] = replace(states[name], member=0)  # its changes have gone to the topics of its partitions
+def checkpoint_of(position: Mapping[str, Any]) -> Checkpoint:
+    """Decode a stored position."""
+    states = msgspec.convert(position["tables"], dict[str, TableState], str_keys=True)
     copied = position.get("copied", dict.fromkeys(states, True))
     for name, state in states.items():
         if state.oid and copied.get(name) is not True:

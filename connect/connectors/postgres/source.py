@@ -29,6 +29,7 @@ from .catalog import NamePattern, TypeCache, any_of, read_tables
 from .changes import ChangeDecoder, OutputSettings, TableWriter
 from .connection import DATABASE_IDENTITY, OPTIONS, Blocked, SourceConnection, connected
 from .envelope import Envelope
+from .legacy import with_table_states
 from .messages import position_of
 from .position import (
     NEW_COPY,
@@ -203,7 +204,7 @@ class PostgresSource(Source):
         origin, stored_publication = await self._configured_origin(position)
         context = await self._context(origin)
         catalog_snapshot = await context.read_catalog()
-        start = None if position is None else checkpoint_of(position, catalog_snapshot.tables)
+        start = None if position is None else checkpoint_of(with_table_states(position, catalog_snapshot.tables))
         adopts = position is not None and "slot" not in position and origin.publication == stored_publication
         if adopts and catalog_snapshot.publication.comment is None:
             catalog_snapshot = await context.read_catalog(

@@ -10,7 +10,7 @@ STICKY = CooperativeStickyAssignor()
 class SinkAssignor:
     """Kafka's cooperative sticky assignor, except for the topics that a member claims in its subscription.
 
-    It keeps that assignor's name, so that tasks of earlier releases can share the group.
+    It keeps that assignor's name, so that tasks of release 0.5.0 can share the group.
     """
 
     name, cooperative = STICKY.name, True

@@ -69,7 +69,7 @@ class Decision(msgspec.Struct, frozen=True):
 
 
 class Commit(msgspec.Struct, frozen=True, omit_defaults=True):
-    """A commit of a sink's group. All fields but ``offset`` are its metadata; earlier releases read the next three."""
+    """A commit of a sink's group. All fields but ``offset`` are its metadata."""
 
     offset: int | None = None
     written: int | None = None  # while the destination has this offset, it lacks no record before the committed one
@@ -121,12 +121,10 @@ class Log(NamedTuple):
 
 
 class Traits(NamedTuple):
-    """What a sink declares. Only sinks of release 0.4.0 change the last two fields."""
+    """What a sink declares."""
 
     strategy: Strategy
     follows_recreated_topics: bool = False
-    refills: bool = True
-    identifies_by_offset: bool = False
 
 
 def digest(*parts: object) -> str:
@@ -167,39 +165,6 @@ def free_slot(found: Sequence[Checkpoint]) -> int:
     """Return the slot for a sink that has no checkpoint among ``found``. One derived from output occupies none."""
     taken = {each.slot for each in found if each.owner or each.transforms is None}
     return next(slot for slot in count() if slot not in taken)
-
-
-def with_history(
-    traits: Traits, own: Checkpoint, log: Log, commit: Commit, loaded: Checkpoint | None, known: Sequence[Checkpoint]
-) -> Checkpoint | None:
-    """Complete a position that names no topic id, from the offsets topic (``known``) or else from the commit.
-
-    A destination that cannot be read back may have any offset of its history, so its ``partial_end`` is ALL.
-    """
-    if loaded.topic_id if loaded else not (traits.identifies_by_offset or traits.strategy is Strategy.RECORD_IDS):
-        return loaded
-    has_ids = traits.strategy is Strategy.RECORD_IDS
-    evidence = [
-        own if loaded and commit.adopt == own.topic_id else None,
-        commit.checkpoint if has_ids else None,
-        choose(own, log, commit, [each for each in known if each.partition == own.partition]),
-        *(each for each in known if (each.owner, each.partition) == (own.owner, -1)),
-    ]
-    if loaded or has_ids:  # any other sink accepts its topic once its entries were reset
-        is_confirmed = commit.is_released or (loaded is not None and loaded.offset == commit.offset)
-        evidence += commit.checkpoint, replace(own, history="") if is_confirmed else None, _of_released_sinks(known)
-    if (found := next(filter(None, evidence), None)) is None:
-        return loaded
-    if loaded is None:
-        return replace(found, partition=own.partition, offset=commit.offset or 0, partial_end=ALL)
-    return replace(loaded, topic_id=found.topic_id, history=found.history)
-
-
-def _of_released_sinks(known: Sequence[Checkpoint]) -> Checkpoint | None:
-    """Return the entry on which all sinks agree that have not run since the upgrade. One may have been renamed."""
-    upgraded = {each.owner for each in known if each.partition >= 0}
-    released = [each for each in known if each.owner not in upgraded]
-    return released[0] if len({each.topic_id for each in released}) == 1 else None
 
 
 def _replaced(log: Log, partition: int) -> range:
@@ -284,7 +249,7 @@ def _is_accepted(found: Decision, commit: Commit, replaced: range) -> bool:
         return found.offset <= commit.stop.offset
     # Earlier releases asked for a seek to the fork offset. In a failback, the mirror itself makes that seek.
     is_sought = commit.is_seek and commit.offset == found.offset and not replaced
-    return found.rule is Rule.FORKED and is_sought and found.reached != ALL
+    return found.rule is Rule.FORKED and is_sought
 
 
 def _kept(stored: Checkpoint) -> int:
@@ -333,7 +298,7 @@ def _by_group(traits: Traits, log: Log, commit: Commit) -> Decision:
     if commit.offset is None:
         return Decision(Rule.NEW, 0 if log.is_added else log.start)
     if commit.written is not None and traits.strategy is Strategy.STORED_CHECKPOINT:
-        return Decision(Rule.LOST, log.start if traits.refills else commit.offset, commit.written)
+        return Decision(Rule.LOST, log.start, commit.written)
     return Decision(Rule.GROUP, commit.offset)
 
 

@@ -17,7 +17,8 @@ from ..encoding import unit_key
 from ..offsets_topic import move_positions, note_move, read_sink_entries
 from ..sites import TaskSite
 from ..source.offset_store import prepare_offsets
-from .decision import Commit, Log, history_of
+from .decision import Commit, Log
+from .legacy import topic_entry
 from .positions import InputTopic
 
 log = logging.getLogger("ottla.connect")
@@ -103,9 +104,8 @@ class GroupCluster:
             found = []
             with self._ignoring_denial(), suppress(TopicNotFound):
                 for name, unit, value in await read_sink_entries(self._client, self._name, self._offsets):
-                    history = history_of(*value["replaced"]) if "replaced" in value else ""
-                    released = Checkpoint(unit["topic"], -1, 0, value["topic_id"], history, name)
-                    found.append(msgspec.convert(value, Checkpoint) if "owner" in value else released)
+                    is_current = "owner" in value
+                    found.append(msgspec.convert(value, Checkpoint) if is_current else topic_entry(name, unit, value))
             self._remembered = found
         return [each for each in self._remembered if each.topic == topic]
 

@@ -17,13 +17,12 @@ from ottla.client import ConfigError
 from ottla.client.spi.records import TopicPartitionKey
 
 from ...checkpoints import LOST, Checkpoint, CheckpointUpdate, Strategy
-from ...connector import Sink
+from ...connector import Sink, strategy_of
 from ...model import Batch, Record, blaming
 from ...settings import settings_of
 from ..calls import call
-from . import decision as rules
-from .decision import STOPS, Commit, Decision, Log, Rule, digest
-from .released import ReleasedSink, traits_of, uses_offsets_topic
+from . import decision as rules, legacy
+from .decision import ALL, STOPS, Commit, Decision, Log, Rule, Traits, digest
 from .resolution import explained, warnings
 
 log = logging.getLogger("ottla.connect")
@@ -85,14 +84,28 @@ def _ordered(topic: InputTopic, offsets: Mapping[int, int]) -> int:
     return 1 if topic.partitions == 1 else min((each or 0 for each in counts), default=0)
 
 
+def _checkpoint_of_ids(own: Checkpoint, log: Log, commit: Commit, known: Sequence[Checkpoint]) -> Checkpoint | None:
+    """Return the checkpoint of a sink with record ids, from its commit or else from the offsets topic (``known``).
+
+    Its destination cannot be read back, and may have any offset of that history. So its ``partial_end`` is ALL.
+    """
+    found = (
+        commit.checkpoint
+        or rules.choose(own, log, commit, [each for each in known if each.partition == own.partition])
+        or legacy.history_of_ids(own, commit, known)
+    )
+    return found and replace(found, partition=own.partition, offset=commit.offset or 0, partial_end=ALL)
+
+
 class SinkPositions:
     """The positions of one task of a sink. ``transforms`` has the settings of its transforms."""
 
     def __init__(
         self, sink: Sink, cluster: SinkCluster, transforms: object = None, completed_hint: Callable[[str], str] = str
     ) -> None:
-        self._sink, self._cluster, self._traits = sink, cluster, traits_of(sink)
-        self._store = sink if sink.checkpoint_strategy else ReleasedSink(sink)
+        self._sink, self._cluster = sink, cluster
+        self._traits = Traits(strategy_of(sink), sink.follows_recreated_topics)
+        self._has_ids = self._traits.strategy is Strategy.RECORD_IDS
         self.is_stored = self._traits.strategy is Strategy.STORED_CHECKPOINT
         self._completed_hint, identity = completed_hint, sink.destination_identity()
         self._names_outputs = identity is not None  # so that a second sink may start without a confirmation
@@ -115,7 +128,7 @@ class SinkPositions:
         counts = (commit.partitions for commit in topic.commits.values() if commit.partitions)
         self.first_counts[name] = min([topic.partitions, *counts])
         found = await self._load([(name, number) for number in topic.logs]) if self.is_stored else {}
-        remembers = uses_offsets_topic(sink) or any(not each.topic_id for some in found.values() for each in some)
+        remembers = self._has_ids or any(not each.topic_id for some in found.values() for each in some)
         known = await self._cluster.remembered(name) if remembers else ()
         history = rules.history_of(origin.generation, *sum(origin.replaced, ())) if origin else "0"
         begun: dict[TopicPartitionKey, _Position] = {}
@@ -144,15 +157,18 @@ class SinkPositions:
 
     async def _load(self, keys: Sequence[TopicPartitionKey]) -> dict[TopicPartitionKey, list[Checkpoint]]:
         found: dict[TopicPartitionKey, list[Checkpoint]] = {key: [] for key in keys}
-        for each in await call(self._store.load_checkpoints, keys):
+        for each in await call(self._sink.load_checkpoints, keys):
             found.get((each.topic, each.partition), []).append(each)
         return found
 
     async def _decide(
         self, own: Checkpoint, partition: Log, commit: Commit, found: Sequence[Checkpoint], known: Sequence[Checkpoint]
     ) -> _Position:
-        traits, loaded = self._traits, rules.choose(own, partition, commit, found)
-        stored = rules.with_history(traits, own, partition, commit, loaded, known)
+        stored = loaded = rules.choose(own, partition, commit, found)
+        if self._has_ids:
+            stored = _checkpoint_of_ids(own, partition, commit, known)
+        elif loaded is not None and not loaded.topic_id:
+            stored = legacy.with_topic_id(loaded, own, partition, commit, known)
         if stored is not None and stored.topic_id != own.topic_id:
             with blaming(own.topic, ConfigError):
                 await self._cluster.check_is_final(own.topic, own.topic_id)
@@ -209,12 +225,7 @@ class SinkPositions:
             if stored and commit.suspects_end and commit.offset is not None and current.offset > commit.offset:
                 first = max(commit.offset, topic.logs[key[1]].start)
                 await self._cluster.dead_letter(key, range(first, min(commit.suspects_end, current.offset)))
-            if self._store is not self._sink:
-                has_changed = stored is not None and stored.offset > current.offset
-            else:
-                has_changed = (
-                    replace(stored, partial_end=0, output_end=None) != current if stored else current.epoch > 0
-                )
+            has_changed = replace(stored, partial_end=0, output_end=None) != current if stored else current.epoch > 0
             # An empty topic may only stand in for a deleted one until its restore, in which the checkpoint is valid.
             if has_changed and not (is_empty and position.decision.rule is Rule.RECREATED):
                 changed[key] = current.offset
@@ -232,7 +243,7 @@ class SinkPositions:
             CheckpointUpdate(it.stored, replace(it.current, offset=max(ends[key], it.current.offset)))
             for key, it in positions.items()
         ]
-        ahead: Mapping[TopicPartitionKey, int] = await call(self._store.write, batch) or {}
+        ahead: Mapping[TopicPartitionKey, int] = await call(self._sink.write, batch) or {}
         for key, it in positions.items() if self.is_stored else ():
             it.current = replace(it.current, offset=max(ends[key], it.current.offset, ahead.get(key, 0)))
             it.stored = None if ahead.get(key) == LOST else it.current
@@ -240,7 +251,7 @@ class SinkPositions:
 
     async def verify(self, keys: Collection[TopicPartitionKey]) -> None:
         """Raise CheckpointConflict if the destination no longer has the checkpoints of these partitions of a topic."""
-        stored = {key: it for key in keys if self._store is self._sink and (it := self._positions[key].stored)}
+        stored = {key: it for key in keys if (it := self._positions[key].stored)}
         for key, found in (await self._load(list(stored))).items() if stored else ():
             same = (each for each in found if (each.slot, each.topic_id) == (stored[key].slot, stored[key].topic_id))
             CheckpointUpdate(stored[key], stored[key]).check(next(same, None))

@@ -45,7 +45,7 @@ _TEXTS = {
         f"different ones, and repeats later ones that both have. {_STAYS}",
     ),
     Rule.FORKED: (
-        "the destination {has} the offsets {range} of {where}, which were written before a restore, promotion or "
+        "the destination has the offsets {range} of {where}, which were written before a restore, promotion or "
         "failback. The topic now lacks records among them, or has others at their offsets.",
         "The sink writes {where} from offset {offset}, and skips {skipped}. The records that the topic has lost stay "
         "in the destination. Any at the offsets {range} that it has kept are repeated, and so are lost ones that "
@@ -75,11 +75,8 @@ def explained(key: TopicPartitionKey, stop: Decision) -> tuple[str, str]:
     first = stop.offset - stop.deleted if stop.rule in (Rule.FORKED, Rule.DRILL) else 0  # that the destination lacks
     low, high = (first, stop.reached) if stop.rule is Rule.FORKED else sorted((stop.offset, stop.reached))
     skipped = f"the offsets {first} to {stop.offset - 1}" if first < stop.offset else "nothing"
-    has, offsets = ("may have", f"from {low} on") if high == ALL else ("has", f"{low} to {high - 1}")
-    values = {"where": f"{key[0]}-{key[1]}", "has": has, "range": offsets, "reached": stop.reached}
+    values = {"where": f"{key[0]}-{key[1]}", "range": f"{low} to {high - 1}", "reached": stop.reached}
     cause, effect = (text.format(offset=stop.offset, skipped=skipped, **values) for text in _TEXTS[stop.rule])
-    if high == ALL:
-        effect += " Remove those that it recognizes by these offsets first, or new records count as written."
     return cause, effect
 
 

@@ -21,7 +21,7 @@ POLLS, POLL_S = 2_000, 0.05
 METADATA_AGE_MS = 300_000
 """Kafka's producers may use the former partition count for this long."""
 ASSIGNMENT_S = 60.0
-"""How long other tasks may take to give up their partitions. Those of earlier releases never do."""
+"""How long other tasks may take to give up their partitions."""
 QUEUE_BYTES, RECORD_BYTES = 2 << 20, 200
 """A partition that is this far ahead of the others is paused. A record counts with this overhead."""
 CUTS_MAX = 100

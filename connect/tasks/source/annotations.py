@@ -5,8 +5,8 @@ An annotation is an entry of the connector in its offsets topic, and is written 
     ["logs", {"ottla": "output", "of": "errors"}]  ->  {"position": {"topic_id": ...}, "position": null}
 
 The repeated field is deliberate. JSON parsers keep the last one, and Connect skips null positions, so neither a source
-nor the REST API sees an annotation, also in a worker of 0.4.0. Yet that worker deletes it in a reset, and moves it to
-the connector's own offsets topic, which it would not do for a header or for the key of another connector.
+nor the REST API sees an annotation. Yet a reset deletes it, and it moves with the positions to the connector's own
+offsets topic.
 """
 
 import zlib

@@ -12,11 +12,10 @@ from ottla.client.spi.cluster import group_if_any
 
 from ...checkpoints import Strategy
 from ...configuration import BUILT_IN, find_connector
-from ...connector import Sink
+from ...connector import Sink, strategy_of
 from ...tasks.audit import ConnectorChange, report
 from ...tasks.encoding import position_of, position_value, unit_key
 from ...tasks.offsets_topic import topic_to_write
-from ...tasks.sink.released import traits_of
 from ...tasks.source.offset_store import change_positions, positions_if_any
 from ..configs import TargetState
 from ..properties import OF_KAFKA, full_class, is_sink, use_of
@@ -33,7 +32,7 @@ TRIES, PAUSE_S = 50, 0.1
 def keeps_offsets(use: str) -> bool:
     """Whether the sink class ``use`` resumes from its destination. ``objects-sink`` takes a change as a seek."""
     sink = cast(Sink, find_connector(OF_KAFKA.get(use, use))())
-    return traits_of(sink).strategy is Strategy.STORED_CHECKPOINT and use not in (
+    return strategy_of(sink) is Strategy.STORED_CHECKPOINT and use not in (
         "objects-sink",
         BUILT_IN["objects-sink"],
     )

@@ -375,7 +375,6 @@ SINKS = {
     "singer": SinkRow("singer-target", SingerTarget, GROUP, BATCHES),
     "file_stream": SinkRow("ottla.connect.workers.file_stream:FileStreamSink", File, GROUP),
     "plain": SinkRow(f"{__package__}.released_connectors:Plain", Directory, GROUP),
-    "exact": SinkRow(f"{__package__}.released_connectors:Exact", SqliteLines, STORED),
     "by_group": SinkRow(f"{__package__}.custom_sinks:ByGroup", SqliteLines, GROUP),
     "by_id": SinkRow(f"{__package__}.custom_sinks:ById", SqliteLines, IDENTITY),
     "by_checkpoint": SinkRow(f"{__package__}.custom_sinks:ByCheckpoint", SqliteLines, STORED),

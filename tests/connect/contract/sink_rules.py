@@ -58,18 +58,6 @@ UNDETECTABLE = (
         "repeats",
         "A topic remembers one origin, so the ids of earlier copies are lost with the commits that had them.",
     ),
-    Undetectable(
-        {"exact"},
-        LOST_DESTINATION,
-        "only warns of its gap",
-        "A sink of 0.4.0 refills its destination only if it declares `refills_destination`.",
-    ),
-    Undetectable(
-        {"exact"},
-        {"pause_in_write", "kill_one"},
-        "repeats",
-        "A sink of 0.4.0 does not compare its offsets in its transaction, so a write that has begun is not fenced.",
-    ),
 )
 STOPS = (
     (NEW_HISTORY, ALL - UNREADABLE - {"files", "postgres", "sqlite"}, "created again|earlier topic"),
@@ -77,7 +65,7 @@ STOPS = (
 )
 """The steps after which these sinks may stop, and what they must say. Any sink may stop if it lacks deleted records."""
 NEVER_STOP = {("postgres", "restore_cluster", "rename"), ("sqlite", "restore_cluster", "rename")}
-"""The exceptions, in which 0.4.0 is right without a stop. Nor may one event stop a sink that has no lost record."""
+"""The exceptions, in which a sink is right without a stop. Nor may one event stop a sink that has no lost record."""
 REFUSALS = (
     ({"iceberg", "upsert"}, {"route", "second_sink"}, "transform"),
     ({"objects", "parquet", "parquet_objects", "redis"}, {"add_topic", "other_topic"}, "Route each topic"),
@@ -122,7 +110,6 @@ class Judge:
         self._had = Counter()  # how often the destination had each v when it was last judged or replaced
         self._excused = set()  # may be missing
         self._sought = set()  # passed by a seek, of which a sink must warn if it has a checkpoint in that partition
-        self._gone = set()  # may be missing after a warning of the lost destination
         self._skipped = set()  # must be missing, as announced
         self._repeated = Counter()  # must be there so often, as announced
 
@@ -161,8 +148,6 @@ class Judge:
         written = (log.keys() - self._lacking(log, before)) | {v for _, v in before}
         if self._cannot_detect("keeps its gap"):
             self._excused |= written
-        elif self._cannot_detect("only warns of its gap"):
-            self._gone |= written
 
     def announce(self, log, rows, output):
         """Take what ``ottla connect resolve`` has printed as the rule for the next run."""
@@ -194,8 +179,6 @@ class Judge:
         lacking = {v for v in self._lacking(log, rows) - self._excused if not log[v].is_compacted}
         said, begun = " ".join(warnings), {log[v][:2] for v in self._had if v in log}
         lacking -= {v for v in self._sought & lacking if "it skips" in said or log[v][:2] not in begun}
-        if "has lost its position" in said:
-            lacking -= self._gone
         if "may go back to an older value" in said and self._row.upserts and "rename" in self._recent:
             lacking -= self._reverted(log, rows)
         if "first records were deleted" in said:  # that suffices in a topic of which the destination has nothing
@@ -227,7 +210,6 @@ class Judge:
         assert not described(faults, log), described(faults, log)
         self._excused = (self._excused - log.keys()) | self._lacking(log, rows)
         self._had, self._sought, self._skipped, self._repeated = found, set(), set(), Counter()
-        self._gone.clear()
         self._recent.clear()
 
 

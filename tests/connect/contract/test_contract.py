@@ -22,7 +22,7 @@ QUICK = (
     ("sinks", "files objects redis", "second_sink yesterday renamed idle:emptied"),
     ("sinks", "parquet postgres http", "failback grown_behind+killed overtaken_expired"),
     ("sinks", "upsert by_id plain", "cluster_restored poison+transactions"),
-    ("sinks", "iceberg parquet_objects exact", "zombie recreated_renamed"),
+    ("sinks", "iceberg parquet_objects by_checkpoint", "zombie recreated_renamed"),
     ("sinks", "sqlite by_checkpoint by_group", "rewound skipped two_tasks cluster_new"),
     ("sinks", "objects sqlite", "cluster_restored+overtaken moved_back outage grown idle:restart"),
     ("sinks", "singer file_stream", "recreated+killed"),

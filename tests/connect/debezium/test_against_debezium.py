@@ -261,7 +261,6 @@ async def write(sink, records):
     sink.connector_name = sink.table
     try:
         await call(sink.open)
-        await call(sink.offsets, list({(each.topic, 0) for each in records}))
         await call(sink.write, Batch(replace(each, partition=0, offset=at) for at, each in enumerate(records)))
     finally:
         await call(sink.close)

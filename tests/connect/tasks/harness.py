@@ -11,7 +11,7 @@ import pytest
 import ottla.client as ottla
 from ottla.client.administration.schemas import ask_registry
 from ottla.client.testing import cluster
-from ottla.connect import Bad, Record, Sink, Source, dead_letters
+from ottla.connect import Bad, Record, Sink, Source, Strategy, dead_letters
 from ottla.connect.configuration import Configured
 from ottla.connect.run import make_task
 from ottla.connect.tasks.dead_letters import write_dead_letters
@@ -56,19 +56,27 @@ class Appending(Sink):
         self.values += [record.value for record in batch]
 
 
-class Exact(Appending):
-    """Stores its offsets with the values."""
+class StoringCheckpoints(Sink):
+    """Makes the sink that follows it among the base classes store checkpoints with its records."""
 
-    def __init__(self):
-        super().__init__()
-        self.ends = {}
+    checkpoint_strategy = Strategy.STORED_CHECKPOINT
 
-    async def offsets(self, partitions):
-        return {place: self.ends[place] for place in partitions if place in self.ends}
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self.checkpoints = {}
+
+    async def load_checkpoints(self, partitions):
+        return list(self.checkpoints.values())
 
     async def write(self, batch):
+        for update in batch.checkpoints:
+            update.check(self.checkpoints.get(update.new.key))
         await super().write(batch)
-        self.ends |= batch.ends
+        self.checkpoints |= {new.key: new for _, new in batch.checkpoints}
+
+
+class Exact(StoringCheckpoints, Appending):
+    pass
 
 
 def of(name, connector, topics=None):

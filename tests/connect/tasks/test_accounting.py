@@ -3,7 +3,6 @@
 import asyncio
 import sqlite3
 from contextlib import closing
-from functools import partial
 
 import aiohttp
 import msgspec
@@ -14,15 +13,12 @@ from ottla.cli.main import run as command
 from ottla.client import ConfigError
 from ottla.client.capture.table_headers import TABLE, TableHeader
 from ottla.client.group import classic_membership
-from ottla.connect import Bad, Record, Source, Strategy, dead_letters
+from ottla.connect import Bad, Checkpoint, Record, Source, dead_letters
 from ottla.connect.configuration import check_connector
 from ottla.connect.run import make_task, run
 from ottla.connect.tasks.dead_letters import write_dead_letters
 from ottla.connect.tasks.sink import group_inputs
-from ottla.connect.tasks.sink.subscription import SinkSubscription
-from ottla.connect.tasks.sink.task import SinkTask
-from ottla.connect.tasks.source.offset_store import ClusterOffsetStore, forget_positions
-from ottla.connect.topic_selection import TopicSelection
+from ottla.connect.tasks.source.offset_store import ClusterOffsetStore
 from tests.client.time_limit import limited
 from tests.connect.tasks.harness import (
     Appending,
@@ -95,30 +91,16 @@ async def test_a_write_during_which_its_topic_is_recreated_commits_nothing_in_th
 
 
 @limited
-async def test_a_sink_with_offsets_stops_at_a_recreated_topic_until_they_are_removed(client, name):
+async def test_a_sink_with_checkpoints_stops_at_a_recreated_topic_until_they_are_removed(client, name):
     sink = Exact()
     await send(client, name, b"a", b"b")
     await drain(client, of(name, sink))
     await recreate(client, name, b"c", b"d", b"e")
     with pytest.raises(ConfigError, match="deleted and created again"):
         await drain(client, of(name, sink))
-    sink.ends.clear()
+    sink.checkpoints.clear()
     await drain(client, of(name, sink))
     assert sink.values == [b"a", b"b", b"c", b"d", b"e"]
-
-
-@limited
-async def test_a_sink_that_identifies_records_by_offset_stops_until_it_is_reset(client, name):
-    sink = Appending()
-    sink.identifies_by_offset = True
-    await send(client, name, b"a")
-    await drain(client, of(name, sink))
-    await recreate(client, name, b"b")
-    with pytest.raises(ConfigError, match="deleted and created again"):
-        await drain(client, of(name, sink))
-    await forget_positions(client, name)
-    await drain(client, of(name, sink))
-    assert sink.values == [b"a", b"b"]
 
 
 @limited
@@ -134,7 +116,7 @@ async def test_the_files_sink_appends_a_recreated_topic(client, name, tmp_path):
 @limited
 async def test_an_offset_without_an_id_or_a_commit_stops_the_sink(client, name):
     sink = Exact()
-    sink.ends[name, 0] = 5
+    sink.checkpoints[f"{name}/0/0"] = Checkpoint(name, 0, 5)
     await send(client, name, b"a")
     with pytest.raises(ConfigError, match=f"offset 5 of {name}-0, but that may be"):
         await drain(client, of(name, sink))
@@ -174,30 +156,6 @@ async def test_a_new_destination_is_written_from_the_beginning_or_from_a_seek(cl
 
 
 @limited
-async def test_a_routed_partition_is_not_taken_for_a_new_destination(client, name):
-    class Streams(Appending):
-        refills_destination, merges_partitions = True, False
-
-        async def offsets(self, partitions):
-            return {}  # it has them under the routed name
-
-    def route(record):
-        return [Record("routed", record.value)]
-
-    sink = Streams()
-    await send(client, name, b"a")
-    for _ in range(2):
-        topics = SinkSubscription(client, name, TopicSelection(name, [name]))
-        task = SinkTask(sink, partial(group_inputs.group_inputs, client, name, topics), None, route)
-        work = asyncio.create_task(task.run())
-        while not (task.is_idle or work.done()):
-            await asyncio.sleep(0.01)
-        work.cancel()
-        await asyncio.wait([work])
-    assert sink.values == [b"a"]
-
-
-@limited
 async def test_a_sink_is_moved_before_its_first_start_and_keeps_a_skip(client, servers, name, tmp_path):
     async def skip_and_write(value, renamed=name):
         await send(client, name, b"skipped")
@@ -216,18 +174,10 @@ async def test_a_sink_is_moved_before_its_first_start_and_keeps_a_skip(client, s
 @pytest.mark.parametrize(("option", "values"), [("--adopt", [b"a"]), ("", [b"a", b"a"])])
 @limited
 async def test_a_sink_with_another_name_and_other_settings_stops_once(client, servers, name, option, values):
-    class Tuned(Appending):
+    class Tuned(Exact):
         timeout_s: int = 1
-        checkpoint_strategy = Strategy.STORED_CHECKPOINT
 
-        async def load_checkpoints(self, partitions):
-            return checkpoints.values()
-
-        async def write(self, batch):
-            await super().write(batch)
-            checkpoints.update({new.key: new for _, new in batch.checkpoints})
-
-    sink, checkpoints = Tuned(), {}
+    sink = Tuned()
     await send(client, name, b"a")
     await drain(client, of(f"{name}-former", sink, [name]))
     sink.timeout_s = 2
@@ -236,7 +186,7 @@ async def test_a_sink_with_another_name_and_other_settings_stops_once(client, se
     words = f"connect resolve {name} {option} -y --servers {','.join(servers)}"
     assert await asyncio.to_thread(command, words.split()) == 0
     await drain(client, of(name, sink))
-    assert (sink.values, len(checkpoints)) == (values, len(values))
+    assert (sink.values, len(sink.checkpoints)) == (values, len(values))
 
 
 @pytest.mark.parametrize("renamed", ["", "-renamed"])
@@ -298,7 +248,7 @@ async def test_a_record_that_the_destination_passed_before_a_crash_is_a_dead_let
         task._write_dead_letters = crash
         with pytest.raises(SystemError):
             await until(lambda: False)
-    assert (sink.ends, await dead(client, name)) == ({(name, 0): 3}, [])
+    assert (sink.checkpoints[f"{name}/0/0"].offset, await dead(client, name)) == (3, [])
     for _ in range(2):
         await drain(client, of(name, sink))
     assert (sink.values, await dead(client, name)) == ([b"a", b"b"], [b"poison"])

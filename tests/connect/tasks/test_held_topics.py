@@ -1,10 +1,11 @@
 """A fault of one table holds only its topic, and a sink checks its destination without new records."""
 
 import pytest
+from msgspec.structs import replace
 
 from ottla.client import ConfigError
 from ottla.client.spi.cluster import fetch_group_commits
-from ottla.connect import Bad, DestinationError, Sink
+from ottla.connect import Bad, DestinationError, Sink, Strategy
 from ottla.connect.model import blaming
 from ottla.connect.tasks.sink import held_topics, task as sink_task
 from ottla.connect.typed_sink import BadRecords, TypedSink
@@ -23,13 +24,14 @@ def short_pauses(monkeypatch):
 
 
 class Tables(Sink):
-    """Has a list for each topic, with its offset. ``faults`` has the error of a method for a topic."""
+    """Has a list for each topic, with its checkpoint. ``faults`` has the error of a method for a topic."""
 
+    checkpoint_strategy = Strategy.STORED_CHECKPOINT
     batch_s = check_every_s = 0.01
 
     def __init__(self, *topics):
         self.rows = {topic: [] for topic in topics}
-        self.ends, self.seen, self.faults, self.failures = {}, {}, {}, 0
+        self.checkpoints, self.faults, self.failures = {}, {}, 0
 
     def _use(self, method, topic):
         with blaming(topic):
@@ -37,27 +39,17 @@ class Tables(Sink):
                 self.failures += 1
                 raise self.faults[method, topic]
 
-    async def offsets(self, partitions):
+    async def load_checkpoints(self, partitions):
         for topic, _ in partitions:
-            self._use("offsets", topic)
-        found = {key: self.ends[key] for key in partitions if key in self.ends}
-        self.seen |= found
-        return found
+            self._use("load", topic)
+        return list(self.checkpoints.values())
 
     async def write(self, batch):
         for record in batch:
             self._use("write", record.topic)
         for record in batch:
             self.rows[record.topic].append(record.value)
-        self.ends |= batch.ends
-        self.seen |= batch.ends
-
-    async def check_destination(self):
-        for key, end in list(self.seen.items()):
-            with blaming(key[0]):
-                if self.ends[key] < end:
-                    del self.seen[key]
-                    raise DestinationError("rolled back")
+        self.checkpoints |= {new.topic: new for _, new in batch.checkpoints}
 
 
 class TypedTables(Tables, TypedSink):
@@ -80,7 +72,7 @@ async def topics(client, name):
 
 @pytest.mark.parametrize(
     ("kind", "method", "error"),
-    [(Tables, "write", DestinationError), (TypedTables, "write", ConfigError), (Tables, "offsets", ConfigError)],
+    [(Tables, "write", DestinationError), (TypedTables, "write", ConfigError), (Tables, "load", ConfigError)],
 )
 async def test_a_held_topic_loses_nothing_and_the_others_are_written(client, name, topics, kind, method, error):
     (a, b), sink = topics, kind(*topics)
@@ -112,6 +104,6 @@ async def test_an_idle_topic_is_written_again_after_a_rollback(client, name, top
     (a, b), sink = topics, Tables(*topics)
     async with running(client, of(name, sink, topics)) as (task, until):
         await until(lambda: task.records == 2)
-        sink.rows[a], sink.ends[a, 0] = [], 0
+        sink.rows[a], sink.checkpoints[a] = [], replace(sink.checkpoints[a], offset=0)
         await until(lambda: sink.rows[a] and task.is_idle)
     assert sink.rows == {a: [b"1"], b: [b"1"]}

@@ -22,7 +22,7 @@ from tests.client.time_limit import limited
 from tests.connect import servers as real
 from tests.connect.lake import lake
 
-from .harness import Appending, client, drain, name, of, recreate, running, send, servers
+from .harness import client, drain, name, recreate, running, servers
 from .restores import back_up, bring_back, follow, id_of, origin, set_origin
 
 pytestmark = pytest.mark.slow
@@ -234,26 +234,6 @@ async def test_redis_continues_once_its_streams_end_at_the_fork(client, name, tm
         server.execute_command("XSETID", stream, "3-0")
         await drain(client, configured)
         assert ids_in(fields[b"value"] for _, fields in server.xrange(stream)) == [0, 1, 2, 13, 14, 15]
-
-
-@pytest.mark.parametrize("is_planned", [False, True])
-@limited
-async def test_a_sink_that_cannot_look_into_its_destination_stops_unless_nothing_was_lost(
-    client, servers, name, tmp_path, is_planned
-):
-    blind = Appending()
-    blind.identifies_by_offset = True
-    await send(client, name, b"a")
-    await drain(client, of(name, blind))
-    await back_up(client, tmp_path, name)
-    await bring_back(client, tmp_path, name)
-    await send(client, name, b"b")
-    if is_planned:
-        await set_origin(client, name, is_planned=True)
-    else:
-        await follow(await refused(client, of(name, blind), f"offsets from 1 on of {name}-0"), servers)
-    await drain(client, of(name, blind))
-    assert blind.values == [b"a", b"b"]
 
 
 @limited

@@ -10,7 +10,19 @@ import pytest
 
 from ottla.client import ConfigError
 from ottla.client.capture.table_headers import KEY, NULLS, TABLE, TRUNCATE, TableHeader, parse_table
-from ottla.connect import Bad, Batch, CaughtUp, DestinationError, Position, Record, Sink, Source, Waiting, testing
+from ottla.connect import (
+    Bad,
+    Batch,
+    CaughtUp,
+    DestinationError,
+    Position,
+    Record,
+    Sink,
+    Source,
+    Strategy,
+    Waiting,
+    testing,
+)
 from ottla.connect.configuration import check_connector, read_file
 from ottla.connect.connectors.search.sink import _check
 from ottla.connect.connectors.singer.protocol import run_target
@@ -26,6 +38,7 @@ from ottla.connect.testing import MemoryOffsetStore, check_sink, check_source
 from ottla.connect.testing.memory_cluster import MemoryCluster, MemoryInputs
 from tests.client.time_limit import limited
 from tests.connect.tasks.background import running
+from tests.connect.tasks.harness import StoringCheckpoints
 from tests.helpers.polling import until
 from tests.simulation.loop import SimulatedLoop
 
@@ -129,23 +142,9 @@ class Listing(Sink):
         self.events += [record.value for record in batch]
 
 
-class Exact(Listing):
-    """Stores its offsets with the values."""
-
-    def __init__(self):
-        super().__init__()
-        self.ends = {}
-
-    async def offsets(self, partitions):
-        return self.ends
-
-    async def write(self, batch):
-        await super().write(batch)
-        self.ends |= batch.ends
-        await asyncio.sleep(0)
-
+class Exact(StoringCheckpoints, Listing):
     async def take(self):
-        found, self.events, self.ends = self.events, [], {}
+        found, self.events, self.checkpoints = self.events, [], {}
         return found
 
 
@@ -431,11 +430,8 @@ async def test_check_sink_finds_dead_letters_for_a_fault_of_the_destination(blam
         assert await checking == [b"a", b"b"]
 
 
-async def test_check_sink_finds_offsets_that_outlive_their_topic():
-    sink, rows = Exact(), {}
-    sink.checks_topic_ids = True
-    with pytest.raises(AssertionError, match="returns those of the old one"):
-        await check_sink(lambda: sink, list(batch(b"a")), sink.take, every=20)
+async def test_check_sink_finds_a_sink_that_identifies_records_by_their_offsets():
+    rows = {}
 
     class ByOffset(Sink):
         async def write(self, batch):
@@ -445,7 +441,7 @@ async def test_check_sink_finds_offsets_that_outlive_their_topic():
     async def take():
         return [rows.pop(offset) for offset in sorted(rows)]
 
-    with pytest.raises(AssertionError, match="set identifies_by_offset"):
+    with pytest.raises(AssertionError, match="recognizes records by their offsets"):
         await check_sink(ByOffset, list(batch(b"a")), take, every=20, recreated=list(batch(b"b")))
 
 
@@ -499,8 +495,10 @@ async def test_the_parts_of_a_record_have_positions_of_their_own():
     assert await events_of(Placing(), batch(b"a", b"b,c"), split) == ["t-0-0", "t-0-1", "t-0-1.1", 2]
 
 
-async def test_partitions_whose_offsets_would_collide_stop_the_sink():
-    sink = Listing()
-    sink.merges_partitions = False
-    with pytest.raises(ConfigError, match="t-0 and u-0 would both be written to all-0"):
-        await events_of(sink, Batch([*batch(b"a"), *batch(b"b", topic="u")]), chain([lambda each: Record("all", b"")]))
+@pytest.mark.parametrize("attribute", [{"offsets": lambda self, partitions: {}}, {"identifies_by_offset": True}])
+async def test_a_sink_that_relies_on_bare_offsets_is_refused_until_it_declares_a_strategy(attribute):
+    sink = type("Old", (Listing,), attribute)()
+    with pytest.raises(ConfigError, match="Old relies on offsets"):
+        await events_of(sink, batch(b"a"))
+    sink.checkpoint_strategy = Strategy.GROUP_OFFSETS
+    assert await events_of(sink, batch(b"a")) == [b"a", 1]

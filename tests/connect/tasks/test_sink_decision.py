@@ -76,7 +76,6 @@ CASES = [
     (Rule.NEW, 10, facts()),
     (Rule.LOST, 10, facts(None, committed(50, 50))),
     (Rule.LOST, 10, facts(at(LOST), committed(50, 50))),
-    (Rule.LOST, 50, facts(None, committed(50, 50), traits=STORES._replace(refills=False))),
     (Rule.GROUP, 50, facts(None, Commit(50))),
     (Rule.GROUP, 50, facts(at(50, topic_id="old", partial_end=ALL), committed(50), traits=IDS, **RESTORED)),
     (Rule.SKIPPED, 70, facts(at(50), Commit(70))),
