@@ -42,7 +42,8 @@ class TaskSample(NamedTuple):
 class TaskProgress:
     """Tracks how far a task lags behind and what it is waiting for. ``watch`` logs both."""
 
-    def __init__(self, name: str = "", now_s: Callable[[], float] = time.monotonic) -> None:
+    def __init__(self, name: str = "", now_s: Callable[[], float] | None = None) -> None:
+        now_s = now_s or time.monotonic  # a default argument would keep the real clock in a simulation
         self.completed_hint: Callable[[str], str] = str  # adds the worker group to the commands in a message
         self.name = name
         self.now_s = now_s

@@ -43,8 +43,8 @@ class _AssumedEnd(NamedTuple):
 class CopyEnds:
     """Decides whether the sink ``name`` has written all records of the table snapshots for which it waits."""
 
-    def __init__(self, client: Client, name: str, now_s: Callable[[], float] = time.monotonic) -> None:
-        self._client, self._name, self._now_s = client, name, now_s
+    def __init__(self, client: Client, name: str, now_s: Callable[[], float] | None = None) -> None:
+        self._client, self._name, self._now_s = client, name, now_s or time.monotonic
         self._registry = TableRegistry(client, f"{name} cannot know when a new copy of a table is complete")
         self._assumed: dict[str, _AssumedEnd] = {}
 
