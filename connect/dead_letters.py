@@ -25,8 +25,9 @@ from ottla.client.spi.dead_letters import error_headers, retried_offsets, waitin
 from ottla.common.dead_letters import retry_group
 
 from .configuration import Configured
+from .legacy import is_truncated, ranks_by_time
 from .model import Bad, Headers, Record
-from .tasks.dead_letters import IDENTITY, ORDER, OWN_TIME, PENDING, PREFIX, SIZE, TIME, TYPES, dead_letter_topic
+from .tasks.dead_letters import IDENTITY, ORDER, OWN_TIME, PENDING, PREFIX, TIME, TYPES, dead_letter_topic
 from .tasks.encoding import NoSchema, SchemaForm, encoded, field_values
 from .tasks.sink.grown_topics import HASHES
 from .tasks.transforms import chain
@@ -64,11 +65,6 @@ class DeadLetter(NamedTuple):
     record: ConsumerRecord[bytes, bytes]
     topic: str
     error: str
-
-    @property
-    def is_whole(self) -> bool:
-        """Whether the dead letter has its record's whole value. Earlier releases truncated large values."""
-        return all(name != SIZE for name, _ in self.record.headers)
 
     def number(self, name: str) -> int | None:
         """Return the original record's ``partition`` or ``offset``, or its topic's number of ``partitions``.
@@ -545,12 +541,9 @@ def _requeued_headers(kept: StoredDeadLetter) -> Headers:
 
 
 def _in_order(dead_letters: Sequence[DeadLetter]) -> list[DeadLetter]:
-    """Return dead letters from the oldest to the newest.
-
-    Earlier releases spread a source's dead letters over partitions. Those come first, merged by their timestamps.
-    """
+    """Return dead letters from the oldest to the newest. Those that do not record their order come first."""
     ranked: list[tuple[tuple[int, int, int], DeadLetter]] = []
-    times_ms: dict[int, int] = {}  # the highest of each partition so far
+    old: list[DeadLetter] = []
     for dead_letter in sorted(dead_letters, key=lambda each: each.record.offset):
         stored = dead_letter.record
         if (offset := dead_letter.number("offset")) is not None:
@@ -558,8 +551,8 @@ def _in_order(dead_letters: Sequence[DeadLetter]) -> list[DeadLetter]:
         elif (first := header(stored.headers, ORDER)) is not None:
             ranked.append(((1, int(first) if first.isdigit() else stored.offset, 0), dead_letter))
         else:
-            times_ms[stored.partition] = max(stored.timestamp_ms, times_ms.get(stored.partition, 0))
-            ranked.append(((0, times_ms[stored.partition], stored.partition), dead_letter))
+            old.append(dead_letter)
+    ranked += (((0, *rank), each) for rank, each in zip(ranks_by_time(it.record for it in old), old, strict=True))
     return [dead_letter for _, dead_letter in sorted(ranked, key=lambda each: each[0])]
 
 
@@ -594,7 +587,7 @@ def _choose(
                 reason = NO_DEAD_LETTER_ORDER
             elif is_other and is_same_partition:
                 reason = NEWER_DEAD_LETTER
-        if reason is None and not dead_letter.is_whole and histories[dead_letter.topic].original(dead_letter) is None:
+        if reason is None and is_truncated(record) and histories[dead_letter.topic].original(dead_letter) is None:
             reason = CUT
         if reason is None and (offset := dead_letter.number("offset")) is not None:
             stored = histories[dead_letter.topic].original(dead_letter) or dead_letter.record

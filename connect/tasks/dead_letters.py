@@ -17,8 +17,6 @@ from .source.offset_store import SourceOutputs
 dead_letter_topic = connector_topic
 PREFIX = CONNECT_HEADER
 """The prefix of the headers that describe the error."""
-SIZE = f"{PREFIX}value.bytes"
-"""The header with the full size of a value that an earlier release has truncated in the dead letter."""
 OWN_TIME = f"{PREFIX}source.timestamp"
 """The header of a dead letter whose source has set the record's timestamp.
 

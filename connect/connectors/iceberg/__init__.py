@@ -5,7 +5,7 @@
 ``settings``          the settings, and the names of tables
 ``catalog``           opens a catalog and its warehouse
 ``locations``         gives a table its own directory, and recognizes a copied catalog
-``legacy``            infers the catalog of a table that release 0.3.0 has created
+``legacy``            infers what the releases 0.2.0 and 0.3.0 did not store
 ``time_columns``      the dates and timestamps that ``partition_by`` implies for text
 ``idle_tables``       finds captured tables whose columns have changed without a record
 ``state``             what the sink stores in a table: its offsets, and the definition of the columns

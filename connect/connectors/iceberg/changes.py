@@ -46,6 +46,7 @@ from ..tables.records import (
     text_of,
 )
 from ..tables.state import Fact, Facts, advance_generations, current, unordered_deletion
+from .legacy import has_undeclared_fields
 from .migrations import by_declared_columns, digest, is_outdated, migrated
 from .schemas import conformed, keeps_files
 from .settings import IcebergSettings
@@ -471,14 +472,11 @@ def _row_schema(state: ColumnState) -> pa.Schema:
 
 
 def _is_transformed(run: RecordRun) -> bool:
-    """Whether a transform has changed the run's columns, so that the header ``ottla.table`` lists only some.
-
-    Release 0.2.0 did not flag that, so the first value is also checked for undeclared fields.
-    """
+    """Whether a transform has changed the run's columns, so that the header ``ottla.table`` lists only some."""
     table, value = run.shape.table, next(filter(None, run.records.values), None)
     if table is None or value is None or not table.columns:
         return False
-    return table.is_partial or not named_key(value).keys() <= table.columns.keys()
+    return table.is_partial or has_undeclared_fields(value, table.columns)
 
 
 def _as_partial(run: RecordRun) -> RecordRun:

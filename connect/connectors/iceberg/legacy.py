@@ -1,11 +1,18 @@
-"""Iceberg tables that release 0.3.0 has created."""
+"""Iceberg tables that release 0.3.0 has created, and captured records of release 0.2.0."""
 
+from collections.abc import Collection
 from pathlib import Path
 
 from pyiceberg.table import Table
 
+from ..tables.records import named_key
 from .catalog import CATALOG_FILE, address_of
 from .state import CREATED
+
+
+def has_undeclared_fields(value: bytes, columns: Collection[str]) -> bool:
+    """Recognize a transformed record of release 0.2.0, which did not flag it in the header ``ottla.table``."""
+    return any(name not in columns for name in named_key(value))
 
 
 def owning_catalog(table: Table) -> str | None:

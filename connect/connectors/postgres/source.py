@@ -29,7 +29,7 @@ from .catalog import NamePattern, TypeCache, any_of, read_tables
 from .changes import ChangeDecoder, OutputSettings, TableWriter
 from .connection import DATABASE_IDENTITY, OPTIONS, Blocked, SourceConnection, connected
 from .envelope import Envelope
-from .legacy import with_table_states
+from .legacy import adopt_publication, lacks_names, with_own_publication, with_table_states
 from .messages import position_of
 from .position import (
     NEW_COPY,
@@ -205,11 +205,9 @@ class PostgresSource(Source):
         context = await self._context(origin)
         catalog_snapshot = await context.read_catalog()
         start = None if position is None else checkpoint_of(with_table_states(position, catalog_snapshot.tables))
-        adopts = position is not None and "slot" not in position and origin.publication == stored_publication
-        if adopts and catalog_snapshot.publication.comment is None:
-            catalog_snapshot = await context.read_catalog(
-                catalog_snapshot.publication._replace(is_ours=True, has_generated=context.session.version >= 180_000)
-            )
+        adopts = lacks_names(position) and origin.publication == stored_publication
+        if adopts:
+            catalog_snapshot = await with_own_publication(context, catalog_snapshot)
         self._check(context, catalog_snapshot, start)
         replication = await self._replicate()
         identity = await replication.identify()
@@ -229,7 +227,7 @@ class PostgresSource(Source):
             start, records = await _first_checkpoint(context, origin, is_reset=is_reset)
             yield up_to(records, codec.encode(start))
         elif adopts:
-            await self._adopt_publication(context, catalog_snapshot, origin)
+            await adopt_publication(context, catalog_snapshot, origin.publication, self._comment)
         if origin.publication != stored_publication:
             start = start._replace(changes=0)  # another publication sends other changes
         await self._ensure_failover(replication, origin, slot, position)
@@ -268,13 +266,6 @@ class PostgresSource(Source):
             elif not self._given_slot and not is_abandoned:
                 raise PositionStop(cause, NEW_COPY)
         return None if is_abandoned else joined(position, self.stored_positions)
-
-    async def _adopt_publication(
-        self, context: SourceContext, catalog_snapshot: CatalogSnapshot, origin: SlotIdentity
-    ) -> None:
-        """Mark an existing publication as the source's own with a comment, which earlier releases did not set."""
-        if catalog_snapshot.publication.is_ours and catalog_snapshot.publication.exists:
-            await server.mark_publication(context.session, origin.publication, self._comment, creates=False)
 
     async def _configured_origin(self, position: Any) -> tuple[SlotIdentity, str]:
         """Return the slot and publication to use, and the name of the publication that is stored in ``position``.

@@ -24,9 +24,9 @@ from ...model import Bad, Headers, Position, Record
 from ..rows import key_of
 from ..tables.destination import folded, quoted
 from .database import columns_of, open_database, primary_key
+from .legacy import with_anchors
 
 log = logging.getLogger("ottla.connect")
-
 
 # --- new rows ---------------------------------------------------------------------------------------------------------
 # Finds the new rows of a table, by their rowids or by a column that grows.
@@ -35,8 +35,6 @@ log = logging.getLogger("ottla.connect")
 # table may be replaced. So a position also has *anchors*, the digests of the last rows and of a few earlier ones, and
 # the number of rows before it. If the table contradicts them, it is read again from a point that is still valid: rows
 # may then come twice, but are not missed.
-#
-# Positions of earlier releases, a rowid or ``{"value", "seen"}``, get their anchors from the table as it is.
 
 ROWS_AT_ONCE, BYTES_AT_ONCE = 1_000, 1 << 20
 SAME_MAX = 10_000
@@ -105,10 +103,13 @@ class NewRows:
             if is_kept(number)
         ]
 
-    def _adopt(self, last: Any) -> None:
-        """Upgrade a position of an earlier release: compute its anchors (row digests) from the rows up to ``last``."""
+    def _anchors_up_to(self, last: Any) -> list[Anchor]:
         found = self._rows(f"{self._cursor_sql} <= ? ORDER BY {self._cursor_sql} DESC LIMIT {RECENT}", last)
         self._add_anchors([(cursor, row) for cursor, _, row in found][::-1])
+        return self._anchors
+
+    def _has_reached(self, rowid: int) -> bool:
+        return self._sequence() >= rowid or bool(self._value("count(*) > 0", f"{self._cursor_sql} >= ?", rowid))
 
     def _has_grown(self, count: int) -> bool:
         has_grown = self._count is not None and count > self._count
@@ -122,10 +123,10 @@ class NewRows:
 
         With ``counts``, it also counts the rows before the position, which is slow, to notice rows inserted there.
         """
-        last = position
-        if isinstance(position, dict):
+        last, position = None, with_anchors(position, self._anchors_up_to, self._has_reached)
+        if position is not None:
             last, self._anchors, self._count = position["rowid"], list(position["anchors"]), position["count"]
-        valid = None if last is None else self._valid_rowid(last, is_released=isinstance(position, int))
+        valid = None if last is None else self._valid_rowid(last)
         if valid != last:
             self._count = None
             if self._value("count(*)", f"{self._cursor_sql} BETWEEN ? AND ?", _after(valid), last):
@@ -151,18 +152,13 @@ class NewRows:
         after = {"rowid": rows[-1][0] if rows else valid, "anchors": self._anchors, "count": count}
         return [row for _, row in rows], after
 
-    def _valid_rowid(self, last: int, *, is_released: bool) -> int | None:
+    def _valid_rowid(self, last: int) -> int | None:
         """Return the rowid up to which the table still has the rows that were read, or None to read it all again.
 
         An anchor is the digest of a row that was read. SQLite never reuses a rowid below that of an existing row, so
-        the rows up to the last intact anchor are still those that were read. ``is_released`` means that an earlier
-        release wrote the position, which then has no anchors.
+        the rows up to the last intact anchor are still those that were read.
         """
-        is_reserved = self._sequence() >= last
-        if is_released:
-            self._adopt(last)
-            return last if is_reserved or self._value("count(*) > 0", f"{self._cursor_sql} >= ?", last) else None
-        is_changed = not is_reserved
+        is_changed = self._sequence() < last
         while self._anchors and not self._is_intact(self._anchors[-1]):
             is_changed |= self._value("count(*) > 0", f"{self._cursor_sql} = ?", self._anchors.pop()[1])
         if not self._anchors:  # AUTOINCREMENT begins again in a table that was dropped and created
@@ -184,6 +180,7 @@ class NewRows:
 
         The position has the last cursor value, and the digests of the rows with that value.
         """
+        position = with_anchors(position, self._anchors_up_to, self._has_reached)
         value, seen = self._resume_point(position, counts=counts)
         since = f"{self._cursor_sql} IS NOT NULL AND ? IS NULL" if value is None else f"{self._cursor_sql} >= ?"
         rows: list[tuple[Any, SqliteRow]] = []
@@ -238,11 +235,9 @@ class NewRows:
         Returns ``(None, set())`` if the table contradicts the position, and must be read from its start.
         """
         value, seen, before = position["value"], set(position["seen"]), f"{self._cursor_sql} < ?"
-        self._anchors, self._count = list(position.get("anchors", ())), position.get("count")
+        self._anchors, self._count = list(position["anchors"]), position.get("count")
         if value is None:
             return None, set()
-        if "anchors" not in position:
-            self._adopt(value)
         if self._anchors and not any(map(self._is_intact, reversed(self._anchors))):
             if self._value("count(*) > 0", before, value):
                 self._warn(f"{self._table} has none of the rows that were read, so it is read again from its first row")

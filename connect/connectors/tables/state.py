@@ -4,7 +4,7 @@ The columns of ``ottla_connect_offsets (sink, topic, number, next)`` never chang
 right to alter it or to create another table. It has three kinds of rows:
 
 * **Positions.** ``sink`` is a JSON list of the connector's name, its setting ``table`` and the topic's id, ``number`` a
-  partition, and ``next`` an offset. In rows of earlier releases ``sink`` is the setting alone; the sink adopts them.
+  partition, and ``next`` an offset. ``legacy`` converts the rows of earlier releases.
 * **The rest of each checkpoint,** as JSON in ``topic``. ``number`` is CHECKPOINT, and ``next`` the partition.
 * **Facts about a table.** ``sink`` is a JSON list with the table's name, and ``number`` a negative ``Fact``.
 
@@ -27,6 +27,7 @@ from ...checkpoints import Checkpoint, CheckpointUpdate
 from ...errors import CheckpointConflict
 from ..notations import Notation, notation_of
 from .destination import Database, KeyChange, TableError, TableName
+from .legacy import adopt_offsets
 from .records import RecordRun, named_key, text_of
 
 OFFSETS, PENDING = "ottla_connect_offsets", "ottla_connect_pending"
@@ -177,8 +178,7 @@ class StoredOffsets:
         select = f"SELECT number, next FROM {OFFSETS} WHERE sink = ? AND topic = ?"
         if found := await database.query(select, self._sink(topic_id), topic):
             return dict(found)
-        adopt = f"UPDATE {OFFSETS} SET sink = ? WHERE sink = ? AND topic = ?"
-        await database.query(adopt, self._sink(topic_id), self.owner[1], topic)
+        await adopt_offsets(database, self.owner[1], topic, self._sink(topic_id))
         return dict(await database.query(select, self._sink(topic_id), topic))
 
     async def checkpoints(self, database: Database, topic: str) -> list[Checkpoint]:
@@ -191,8 +191,8 @@ class StoredOffsets:
             f"SELECT sink, number, next FROM {OFFSETS} WHERE topic = ?", topic
         ):
             if sink.startswith(prefix):
-                released = Checkpoint(topic, number, end, msgspec.json.decode(sink)[-1], owner=self.owner[0])
-                found.append(replace(known.get((released.topic_id, number), released), offset=end))
+                bare = Checkpoint(topic, number, end, msgspec.json.decode(sink)[-1], owner=self.owner[0])
+                found.append(replace(known.get((bare.topic_id, number), bare), offset=end))
         return found
 
     def _about(self, topic: str) -> str:
@@ -230,12 +230,6 @@ class StoredOffsets:
         select = f"SELECT DISTINCT sink FROM {OFFSETS} WHERE number IN (?, ?) AND topic = ?"
         rows = await database.query(select, int(Fact.TABLE_ID), int(Fact.HAS_STAGED), _listed(topic, *self.owner))
         return sorted(TableName(*msgspec.json.decode(name)) for (name,) in rows)
-
-    async def released_topics(self, database: Database) -> set[str]:
-        """Return the topics whose offsets for this table are still stored in the format of an earlier release."""
-        return {
-            topic for (topic,) in await database.query(f"SELECT topic FROM {OFFSETS} WHERE sink = ?", self.owner[1])
-        }
 
 
 class PendingChanges:

@@ -18,6 +18,7 @@ from ...model import DestinationError, blaming
 from .access import TableAccess
 from .column_types import affinity
 from .destination import DestinationTable, KeyChange, TableError, TableName
+from .legacy import unadopted_topics
 from .records import RecordError, RecordRun, is_envelope, unwrapped
 from .routes import first_topic, input_topics
 from .row_writer import RowWriter
@@ -267,7 +268,7 @@ class TableWrite:
             return
         if not self._row_writer.left and await self._database.is_empty(table):
             return
-        topics = earlier | await self._access.positions.released_topics(self._database)
+        topics = earlier | await unadopted_topics(self._database, self._sink.table)
         own = {about[3] for about in self._facts.all(Fact.ORIGIN) if about[:3] == run.shape.origin}
         if topics and not topics & own:  # all rows are those of other origins
             return

@@ -12,7 +12,6 @@ Invariants:
 
 import inspect
 import logging
-import re
 from collections.abc import Collection, Iterable, Mapping
 from contextlib import suppress
 from itertools import islice, zip_longest
@@ -22,11 +21,11 @@ import msgspec
 from msgspec.structs import replace
 
 from ottla.client import OttlaError
-from ottla.client.spi.outbox import topic_error
 
 from ...connector import Source, TransientSource, recovery_of, topic_setting
 from .annotations import AnnotationChanges, Output, Recopies, UnitOrigin, annotation_unit, checksum, of_kind
-from .decision import Action, Change, TopicState, decide, is_same_cut, lost_offsets, topic_change
+from .decision import Action, Change, TopicState, decide, lost_offsets, topic_change
+from .legacy import adopted_outputs, named_topics
 from .offset_store import OffsetStore, Written
 from .resolution import PositionStop
 
@@ -69,7 +68,10 @@ class OutputTopics:
             capture.recopies.update({topic: each.count for topic, each in of_kind(annotations, Recopies).items()})
         self._offsets = (await self._store.lookup.states([self._store.offsets])).get(self._store.offsets, TopicState())
         if positions and not self._outputs:
-            await self._adopt(positions)
+            named = {} if self._has_transforms else named_topics(self._setting, positions)
+            adopted = adopted_outputs(self._source, self._store, self._offsets, named, self._new, self._warn)
+            async for topic, output in adopted:
+                self._put(topic, output)
         lost = await self._review(list(self._outputs))
         self._source.inherited_topic_ids = {each for it in self._outputs.values() for each in it.former_ids}
         if not lost:
@@ -204,37 +206,6 @@ class OutputTopics:
             routing=self._routing,
             lead=state.copies - self._offsets.copies,
         )
-
-    # --- positions without annotations --------------------------------------------------------------------------------
-
-    async def _adopt(self, positions: Mapping[bytes, Any]) -> None:
-        """Take the topics as they are for positions of an earlier release. Others are added at their next record."""
-        capture = self._source.capture_topics
-        tables = {} if capture is None or not self._source.captures_tables else await capture.copied_partitions()
-        named = self._named_topics(positions)
-        for topic, state in (await self._store.lookup.states({*named, *tables})).items():
-            if not state.topic_id:
-                if topic in named and not self._source.tracks_topic_ids:
-                    self._warn(f"{topic} does not exist, and lacks any records before that position")
-                continue
-            if state.origin is not None and not is_same_cut(state, self._offsets):
-                self._warn(f"{topic} was restored or promoted without that position, and may lack records before it")
-            ends = await self._store.lookup.ends(topic) or (0,) * state.partitions
-            output = self._new(state, ends, named.get(topic))
-            if topic in tables:
-                output = replace(output, ends=ends[: tables[topic] or None], tables=frozenset([topic]))
-            self._put(topic, output)
-
-    def _named_topics(self, positions: Mapping[bytes, Any]) -> dict[str, frozenset[str] | None]:
-        """Return the topics that follow from the setting ``topic``, with their units."""
-        if self._has_transforms or not self._setting:
-            return {}
-        named: dict[str, frozenset[str] | None] = {self._setting: None}
-        parts = re.split(r"\{\w+\}", self._setting)
-        for key in positions if len(parts) == 2 else ():
-            if (unit := msgspec.json.decode(key)[1].get("unit")) and isinstance(unit, str):
-                named[unit.join(parts)] = frozenset([key.decode()])
-        return {topic: units for topic, units in named.items() if topic_error(topic) is None}
 
     # --- transactions -------------------------------------------------------------------------------------------------
 
