@@ -5,7 +5,8 @@
 It needs root, util-linux, iproute2, nftables and gcc. Three nodes and the client each have a network namespace, and all
 are equally far apart. Ottla uses TLS and SCRAM, and Kafka neither. A count is a time divided by the round-trip time, so
 it includes the CPU's time. The rates are those of connected clients with default settings, idempotence and records of
-1,000 bytes. The producer sends all records, and then flushes. Each figure is a median, after one run as a warm-up.
+1,000 bytes. The producer sends all records, and then flushes. Each figure is a median, after one run that is not
+counted. Kafka is warmed up before the delays begin.
 """
 
 import argparse
@@ -143,6 +144,7 @@ async def measure_kafka(options: argparse.Namespace, directory: Path) -> Figures
     config = {"bootstrap.servers": f"{address_of(1)}:{KAFKA_PORT}", "log_level": 0}
     admin, producer = AdminClient(config), Producer(config | {"enable.idempotence": True})
     await until(lambda: len(admin.list_topics(timeout=120).brokers) == 3)
+    await kafka.warm_up()
     created = admin.create_topics([NewTopic(topic, partitions, 3) for topic, partitions in TOPICS.items()])
     await asyncio.gather(*map(asyncio.wrap_future, created.values()))
     spread_out(kafka.machines, options)

@@ -5,7 +5,8 @@
     python -m tests.benchmarks.bench_lasting_faults --faults overload,rolling-restart [--minutes 20]
 
 It needs root, util-linux, iproute2, nftables and gcc. Each row has a new cluster with default timeouts, in network
-namespaces of its own, and takes about two minutes. Each node leads one partition and coordinates two transactional ids.
+namespaces of its own, and takes about two minutes, after the warm-up of Kafka. Each node leads one partition and
+coordinates two transactional ids.
 confluent-kafka writes records of 2 kB to each partition and commits transactions over all three, one at a time, beside
 300 kB/s to another topic. The faulty node is the controller only with ``--controller``.
 
@@ -32,6 +33,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+from tests.benchmarks.warm_up import LIMIT_S
 from tests.chaos.lasting.real import FAULTS, Kafka, Ottla, System, run_and_exit
 from tests.chaos.proc import machines, sandbox
 
@@ -97,7 +99,7 @@ def run_row(options: argparse.Namespace, name: str, fault: str) -> int:
         if options.directory is None:
             stack.callback(shutil.rmtree, directory)
         arguments = [*sys.argv[1:], "--row", name, fault, str(directory)]
-        if code := sandbox.run_inside(__spec__.name, arguments, limit_s=900 + 60 * options.minutes):
+        if code := sandbox.run_inside(__spec__.name, arguments, limit_s=900 + LIMIT_S + 60 * options.minutes):
             print(f"{fault} with {name} has failed with the exit code {code}", flush=True)
         return code
 

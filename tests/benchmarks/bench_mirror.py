@@ -2,7 +2,7 @@
 
 cpu      The CPU time per record of the copying process plus the destination's node: of the mirror, of `kafka-source`
          and of MirrorMaker 2. Each follows its own topic of one Kafka broker into a node of its own, in turns. Records
-         are JSON of 1 KB in lz4 batches. Each first copies ``--warm`` records, since a JVM becomes fast by working.
+         are JSON of 1 KB in lz4 batches. Each first copies one round, and MirrorMaker as many as it needs to be warm.
 lag      The greatest age of the last cut while the source gets records that cannot be compressed. A proxy adds the
          round-trip time between the mirror and the source. It does not limit TCP's window, as a real network would.
 promote  The time of `ottla mirror promote -y`, including its start. All offsets have changed just before it.
@@ -38,6 +38,7 @@ from confluent_kafka.admin import AdminClient, NewTopic
 from ottla.client import Client, TopicNotFound, connect
 from ottla.client.reports.mirrors import mirror_names, read_state
 from ottla.protocol.mirror_state import Cut
+from tests.benchmarks.warm_up import warm_up
 from tests.compatibility.__main__ import CACHE
 from tests.compatibility.oracle import ApacheKafka
 from tests.connect.connectors.kafka.foreign_cluster import ALONE
@@ -299,14 +300,21 @@ async def cpu(options: argparse.Namespace, directory: Path) -> None:
         for name in names:
             command = partial(copier, name, source, options, directory / f"{name}.settings")
             copies[name] = await stack.enter_async_context(copying(directory / name, command))
-            await follow(source, copies[name], name, options.warm, values)
+            await follow(source, copies[name], name, options.records, values)
+
+        async def step() -> float:
+            process_s, _ = await follow(source, copies["MirrorMaker"], "MirrorMaker", options.records, values)
+            return process_s / options.records * 1e6
+
+        if "MirrorMaker" in copies:
+            await warm_up("MirrorMaker", [copies["MirrorMaker"].process.pid], step)
         rounds: dict[str, list[tuple[float, float]]] = {name: [] for name in names}
         for _ in range(options.rounds):
             for name, copy in copies.items():
                 rounds[name].append(await follow(source, copy, name, options.records, values))
         for name, copy in copies.items():
             partitions = (await copy.client.admin.describe_topic(name)).partitions
-            assert sum(each.end_offset for each in partitions) > options.warm + options.rounds * options.records
+            assert sum(each.end_offset for each in partitions) > (1 + options.rounds) * options.records
             process_us, node_us = (median(each) / options.records * 1e6 for each in zip(*rounds[name], strict=True))
             stored = sum(each.size_bytes for each in partitions) / 1e6
             print(f"cpu: {name} {process_us:.2f} us per record, its node {node_us:.2f} us; {stored:,.0f} MB stored")
@@ -420,7 +428,6 @@ def main() -> None:
     parser.add_argument("--jars", type=Path, default=CACHE / "kafka" / "jars")
     parser.add_argument("--mirror-maker", type=Path, default=CACHE / "mirror-maker" / "jars", metavar="DIR")
     parser.add_argument("--records", type=int, default=300_000, help="cpu: in each round")
-    parser.add_argument("--warm", type=int, default=600_000, help="cpu: records before the first round")
     parser.add_argument("--rounds", type=int, default=3, help="cpu")
     parser.add_argument("--rate", type=float, default=10, help="lag: MB/s")
     parser.add_argument("--seconds", type=float, default=65, help="lag, memory: settings are followed every 30 s")

@@ -28,6 +28,7 @@ import confluent_kafka as ck
 
 from ottla.client.client import Client, connect
 from ottla.client.errors import OttlaError
+from tests.benchmarks.warm_up import warm_up_brokers
 from tests.compatibility.oracle import ApacheKafka
 from tests.processes.harness import Cluster
 
@@ -206,6 +207,7 @@ async def run(options: argparse.Namespace, directory: Path) -> None:
             kafka = ApacheKafka(directory / "kafka", Path(options.jars), 1, ONE_BROKER)
             stack.push_async_exit(kafka.__aexit__)
             await kafka.start()
+            await warm_up_brokers(kafka.kafka_servers, kafka.pids)
             cases += (theirs := cases_of("kafka", "librdkafka", works, kafka.kafka_servers, []))
             fill(kafka.kafka_servers, theirs, size)
             rates = f"producer_byte_rate={options.quota},consumer_byte_rate={options.quota}"

@@ -1,10 +1,12 @@
 """Load in the shapes that services have, against Ottla and, in turns, another installation and Apache Kafka.
 
     python -m tests.benchmarks.bench_shapes [--shapes quiet,wide] [--rounds 3] [--seconds 8]
-        [--beside OTTLA] [--beside-set NAME=VALUE] [--jars DIR] [--profile FILE]
+        [--beside OTTLA] [--beside-set NAME=VALUE] [--jars DIR] [--results FILE] [--profile FILE]
 
 | shape           | load, with franz-go unless another client is named        | latency                |
 |-----------------|-----------------------------------------------------------|------------------------|
+| bulk-1000       | confluent-kafka writes records of 1,000 B, and reads them |                        |
+| bulk-100        | the same with 100 B                                       |                        |
 | quiet           | 100 records/s in 2,000 partitions, 5 consumers            | producer to consumer   |
 | quiet-6         | the same in 6 partitions                                  |                        |
 | quiet-java      | quiet, consumed with the Java client                      |                        |
@@ -22,11 +24,12 @@
 Each cluster has three nodes, and each topic three replicas. Clusters that wait for their turn are paused with SIGSTOP;
 their session timeouts are raised for that. A figure is the median of the rounds, with the lowest and the highest. A
 ratio is the median of the rounds' ratios. CPU is that of all nodes, for each delivered record or completed request.
-Nothing is asserted.
+The "limit" of a bulk shape is the rate with librdkafka's mock cluster, and that of the disk. Nothing is asserted.
 
-It needs Go. ``--jars`` names Apache Kafka's (``python -m tests.compatibility`` fetches them), which gets an unmeasured
-round of ``--warm`` seconds, since a JVM becomes fast by working. quiet-java needs them, too, or ``--client-jars``.
-``--beside`` and ``--beside-set`` are those of bench_kafka. ``--profile`` samples one node of this installation with
+It needs Go. ``--jars`` names Apache Kafka's (``python -m tests.compatibility`` fetches them), which repeats each shape
+until it is warm (warm_up.py). quiet-java needs them, too, or ``--client-jars``. ``--beside`` names the `ottla` program
+of another installation. ``--beside-set`` gives that cluster a setting, or else a second cluster of this installation.
+``--results`` adds each shape to a file for kafka_tables. ``--profile`` samples one node of this installation with
 py-spy, prints the functions with the most samples, and writes the collapsed stacks that flame graph tools read.
 """
 
@@ -42,23 +45,23 @@ import sys
 import tempfile
 import time
 from collections import Counter, defaultdict
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AsyncExitStack, asynccontextmanager
 from functools import partial
 from itertools import count, islice
 from pathlib import Path
-from typing import Any
 
 from confluent_kafka import KafkaException
-from confluent_kafka.admin import AdminClient
-from confluent_kafka.cimpl import NewTopic
 
 from ottla.broker.coordinator.runtime import partition_of
-from tests.compatibility.oracle import ApacheKafka
+from tests.benchmarks.shapes.bulk import Bulk
+from tests.benchmarks.shapes.targets import TIMEOUT_S, Sample, Samples, Target, median_ratio, start_targets
+from tests.benchmarks.warm_up import LIMIT_S, warm_up
 from tests.compatibility.registry import HERE as CLIENTS
-from tests.processes.harness import Cluster, cpu_seconds_of
+from tests.processes.harness import cpu_seconds_of
 
 PROGRAMS = Path(__file__).parent / "shapes"
+BULK = {"bulk-1000": 1000, "bulk-100": 100}
 PARTITIONS = {
     "quiet": 2000,
     "quiet-6": 6,
@@ -76,81 +79,6 @@ PARTITIONS = {
 ONLY_OTTLA = ("quiet-sdk", "offsets")  # with these settings, a stopped broker of Kafka does not start again
 READERS = 4
 OFFSETS_TOPIC, OFFSETS_PARTITIONS, GROUPS = "__consumer_offsets", 6, 20
-PAUSE_MS = 3_600_000
-SETTINGS = (
-    f"broker.session.timeout.ms={PAUSE_MS}",
-    f"replica.lag.time.max.ms={PAUSE_MS}",
-    "auto.leader.rebalance.enable=false",
-)
-"""With these, no leader changes because of a pause, or during a measurement."""
-SETTLED_CORES = 0.35
-"""A cluster that uses less CPU has opened its logs and caught up."""
-TIMEOUT_S = 600
-
-Sample = dict[str, float]
-
-
-class Target:
-    """A cluster under test: an Ottla ``Cluster`` or ``ApacheKafka``."""
-
-    def __init__(self, name: str, cluster: Any, directory: Path) -> None:
-        self.name = name
-        self.cluster = cluster
-        self.directory = directory
-        self.bootstrap: str = cluster.kafka_servers
-
-    @property
-    def pids(self) -> list[int]:
-        return [node._process.pid for node in self.cluster.nodes if node.running]
-
-    def cpu_seconds(self) -> float:
-        return sum(map(cpu_seconds_of, self.pids))
-
-    def signal(self, number: signal.Signals) -> None:
-        for pid in self.pids:
-            os.kill(pid, number)
-
-    @contextlib.contextmanager
-    def resumed(self) -> Iterator[None]:
-        self.signal(signal.SIGCONT)
-        yield
-        self.signal(signal.SIGSTOP)
-
-    def admin(self) -> AdminClient:
-        return AdminClient({"bootstrap.servers": self.bootstrap, "log_level": 0})
-
-    async def create(self, topics: list[str], partitions: int) -> None:
-        admin = self.admin()
-        wanted = [NewTopic(topic, partitions, 3, config={"min.insync.replicas": "2"}) for topic in topics]
-        for created in admin.create_topics(wanted, request_timeout=TIMEOUT_S).values():
-            await asyncio.wrap_future(created)
-        await self.settle()
-
-    async def delete(self, topics: list[str]) -> None:
-        admin = self.admin()
-        for deleted in admin.delete_topics(topics, request_timeout=TIMEOUT_S).values():
-            await asyncio.wrap_future(deleted)
-
-    async def settle(self) -> None:
-        """Wait until the nodes are nearly idle, and all replicas are in sync."""
-        admin = self.admin()
-        async with asyncio.timeout(TIMEOUT_S):
-            while True:
-                before_s = self.cpu_seconds()
-                await asyncio.sleep(0.5)
-                if self.cpu_seconds() - before_s < SETTLED_CORES * 0.5:
-                    topics = (await asyncio.to_thread(admin.list_topics, timeout=TIMEOUT_S)).topics.values()
-                    if all(len(each.isrs) == 3 for topic in topics for each in topic.partitions.values()):
-                        return
-
-    def evict(self, topics: list[str]) -> None:
-        """Remove the topics' segments from the page cache."""
-        paths = [path for topic in topics for path in self.directory.rglob(f"*{topic}-*/*.log")]
-        assert paths, f"no segments of {topics} in {self.directory}"
-        for path in paths:
-            with path.open("rb") as file:
-                os.fsync(file.fileno())
-                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
 @asynccontextmanager
@@ -179,30 +107,48 @@ class Benchmark:
         self.directory = directory
         self.load = directory / "load"
         self.stacks: Counter[str] = Counter()
+        self.warm_up_left_s: float = options.warm_limit
         # The module of the compatibility tests pins the versions.
         subprocess.run(("go", "build", "-o", self.load, PROGRAMS / "load.go"), cwd=CLIENTS / "go", check=True)
 
     async def compare(self, shape: str, targets: list[Target], *, last: bool) -> None:
         targets = [target for target in targets if target.name != "kafka" or shape not in ONLY_OTTLA]
-        topics = [shape, *(history_topics() if shape == "replay" else ())]
-        samples: dict[str, dict[str, list[Sample]]] = defaultdict(lambda: defaultdict(list))
+        topics = [] if shape in BULK else [shape, *(history_topics() if shape == "replay" else ())]
+        samples: dict[str, Samples] = defaultdict(lambda: defaultdict(list))
+        is_warm = False
         for target in targets:
             with target.resumed():
-                await target.create(topics, PARTITIONS[shape])
+                await (target.create(topics, PARTITIONS[shape]) if topics else target.settle())
                 await self.prepare(shape, target)
                 if target.name == "kafka":
-                    await self.turn(shape, target, self.options.warm)
-        for number in range(self.options.rounds):
+                    is_warm = await self.warm_up(shape, target)
+        for number in range(self.options.bulk_rounds if shape in BULK else self.options.rounds):
             for target in reversed(targets) if number % 2 else targets:
                 with target.resumed():
                     await target.settle()
                     for case, sample in (await self.turn(shape, target, self.options.seconds)).items():
                         samples[case][target.name].append(sample)
+        for name, sample in (await self.bulk(shape).limits(self.directory)).items() if shape in BULK else ():
+            samples[f"{shape}: limit"][name].append(sample)
         for case, by_target in samples.items():
             report(case, by_target)
-        for target in () if last else targets:
+        if self.options.results:
+            store(self.options.results, shape, {"is_warm": is_warm, "cases": samples})
+        for target in targets if topics and not last else ():
             with target.resumed():
                 await target.delete(topics)
+
+    async def warm_up(self, shape: str, kafka: Target) -> bool:
+        async def step() -> float:
+            return sum(sample["CPU us"] for sample in (await self.turn(shape, kafka, self.options.seconds)).values())
+
+        began_s = time.monotonic()
+        is_warm = await warm_up(f"Kafka for {shape}", kafka.pids, step, self.warm_up_left_s)
+        self.warm_up_left_s -= time.monotonic() - began_s
+        return is_warm
+
+    def bulk(self, shape: str) -> Bulk:
+        return Bulk(BULK[shape], self.options.bulk_megabytes, self.options.compression)
 
     async def prepare(self, shape: str, target: Target) -> None:
         if shape == "replay":
@@ -219,6 +165,9 @@ class Benchmark:
     async def turn(self, shape: str, target: Target, seconds: float) -> dict[str, Sample]:
         """Return a sample of each case of the shape."""
         wait = partial(asyncio.sleep, seconds)
+        if shape in BULK:
+            async with self.profiled(target):
+                return {f"{shape}: {case}": sample for case, sample in (await self.bulk(shape).turn(target)).items()}
         if shape == "offsets":
             return {shape: await self.failover(target)}
         if shape == "replay":
@@ -332,22 +281,26 @@ def groups() -> list[str]:
     return list(islice((name for name in names if partition_of(name, OFFSETS_PARTITIONS) == 0), GROUPS))
 
 
-def report(case: str, samples: dict[str, list[Sample]]) -> None:
+def store(path: Path, shape: str, result: object) -> None:
+    """Keep the file's other shapes, so that one shape can be measured again."""
+    path.write_text(json.dumps((json.loads(path.read_text()) if path.exists() else {}) | {shape: result}))
+
+
+def report(case: str, samples: Samples) -> None:
     def text(value: float) -> str:
         return f"{value:,.{0 if value >= 100 else 1 if value >= 10 else 2}f}"
 
-    for figure in samples["ottla"][0]:
+    for figure in next(iter(samples.values()))[0]:
         values = {name: [sample[figure] for sample in rounds] for name, rounds in samples.items()}
         if figure == "failures" and not any(map(any, values.values())):
             continue
-        line = f"{case:16} {figure:9}"
+        line = f"{case:18} {figure:9}"
         for name, each in values.items():
             spread = f"({text(min(each))}-{text(max(each))})"
             line += f"  {name} {text(statistics.median(each)):>7} {spread:15}"
         for name, each in values.items():
-            if name != "ottla" and all(each):
-                ratios = (ours / theirs for ours, theirs in zip(values["ottla"], each, strict=True))
-                line += f"  {statistics.median(ratios):.2f} x {name}"
+            if name != "ottla" and "ottla" in values and all(each):
+                line += f"  {median_ratio(samples, name, figure):.2f} x {name}"
         print(line.rstrip(), flush=True)
 
 
@@ -363,29 +316,6 @@ def report_profile(stacks: Counter[str], path: Path) -> None:
         print(f"{title} share of {stacks.total()} samples")
         for function, samples in counter.most_common(30):
             print(f"{samples / stacks.total():7.1%}  {function}")
-
-
-async def start_targets(options: argparse.Namespace, directory: Path, stack: AsyncExitStack) -> list[Target]:
-    """Start the clusters one after the other, and pause each."""
-    targets = []
-    for name in ("ottla", "beside") if options.beside or options.beside_set else ("ottla",):
-        (directory / name).mkdir()
-        settings = (*SETTINGS, *((options.beside_set,) if options.beside_set and name == "beside" else ()))
-        cluster = Cluster(directory / name, 3, *(word for each in settings for word in ("--set", each)), kafka=True)
-        for node in cluster if options.beside and name == "beside" else ():
-            node.command = (str(Path(options.beside).absolute()), "start")
-        targets.append(Target(name, await stack.enter_async_context(cluster), directory / name))
-        targets[-1].signal(signal.SIGSTOP)
-    if options.jars:
-        kafka = ApacheKafka(directory / "kafka", Path(options.jars), more="\n".join(SETTINGS))
-        for broker in kafka.nodes:
-            broker._java = ("java", "-Xmx1g", "-cp", f"{options.jars}/*")  # all of Java's compilers, as in production
-        stack.push_async_exit(kafka.__aexit__)
-        await kafka.start()
-        targets.append(Target("kafka", kafka, directory / "kafka"))
-        await targets[-1].settle()
-        targets[-1].signal(signal.SIGSTOP)
-    return targets
 
 
 async def run(options: argparse.Namespace, shapes: list[str]) -> None:
@@ -407,7 +337,11 @@ def main() -> None:
     parser.add_argument("--shapes", default="", help="separated by commas; by default all that can run")
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--seconds", type=float, default=8)
-    parser.add_argument("--warm", type=float, default=60, help="seconds of each shape that warm up Apache Kafka")
+    parser.add_argument("--bulk-rounds", type=int, default=5)
+    parser.add_argument("--bulk-megabytes", type=int, default=500, help="of a turn, up to a million records")
+    parser.add_argument("--compression", default="none", help="of the bulk shapes")
+    parser.add_argument("--warm-limit", type=float, default=LIMIT_S, help="seconds for all warm-ups together")
+    parser.add_argument("--results", type=Path, metavar="FILE")
     parser.add_argument("--megabytes", type=int, default=400, help="of history for each consumer of replay")
     parser.add_argument("--offsets", type=int, default=1_000_000, help="records that the coordinator loads")
     parser.add_argument("--jars", default="")
@@ -416,7 +350,8 @@ def main() -> None:
     parser.add_argument("--beside-set", default="")
     parser.add_argument("--profile", default="", metavar="FILE")
     options = parser.parse_args()
-    possible = [shape for shape in PARTITIONS if shape != "quiet-java" or options.jars or options.client_jars]
+    has_jars = options.jars or options.client_jars
+    possible = [shape for shape in BULK | PARTITIONS if shape != "quiet-java" or has_jars]
     shapes = list(dict.fromkeys(options.shapes.split(","))) if options.shapes else possible
     if unknown := [shape for shape in shapes if shape not in possible]:
         parser.error(f"cannot run {', '.join(unknown)}; with these options, the shapes are {', '.join(possible)}")

@@ -9,7 +9,7 @@ One worker reads orders, JSON of 100 bytes with 1,000 keys, from six partitions 
 
 The last two run exactly once, beside Quix Streams and Kafka Streams: from a backlog, and then at a live rate. Shown are
 orders per second of the worker's CPU time, which changes less with the load of the machine than wall time, and the
-ratio of ottla.streams to the others.
+ratio of ottla.streams to the others. Kafka Streams first repeats each of the two loads until it is warm.
 
 Kafka Streams needs a JDK, and its jars and Jackson's in ``--jars``. Each of the others needs an environment of its own
 in the directory that ``--environments`` names:
@@ -36,6 +36,7 @@ from statistics import median
 
 from ottla.client import Client, Producer, connect
 from tests.benchmarks.stream_programs.job import JOINS, PER_WINDOW, WINDOW_S, Job
+from tests.benchmarks.warm_up import warm_up
 from tests.processes.harness import Cluster, cpu_seconds_of
 
 PROGRAMS = Path(__file__).parent / "stream_programs"
@@ -50,6 +51,8 @@ LIMIT_S = 30.0
 JOIN_LIMIT_S = 600.0
 SENDS_PER_S = 100
 WINDOW_ORDERS = KEYS * PER_WINDOW
+HISTORY_ORDERS = 400_000_000
+"""More than any warm-up sends. Their times span less than the retention of a week."""
 
 
 def order(number: int) -> bytes:
@@ -98,6 +101,11 @@ class Worker:
         if self._process.returncode is None:
             self._process.kill()
         await self._process.wait()
+
+    @property
+    def jvm_pid(self) -> int | None:
+        assert self._process is not None
+        return self._process.pid if self._command[0] == "java" else None
 
     @contextmanager
     def paused(self) -> Iterator[None]:
@@ -168,13 +176,11 @@ async def send_orders(producer: Producer[bytes, bytes], job: Job, numbers: range
 async def run_join(client: Client, worker: Worker, job: Job, options: argparse.Namespace) -> dict[str, float]:
     """Return the orders per CPU second from a backlog and at a live rate, each until all results are committed."""
     # Each phase ends with the orders that close a window for all keys.
-    warm_up = range(WARM_UP + KEYS)
-    backlog = range(warm_up.stop, warm_up.stop + max(1, options.records // WINDOW_ORDERS) * WINDOW_ORDERS)
-    live = range(backlog.stop, backlog.stop + WINDOW_ORDERS)
-    first_ms, results = first_time_ms(live.stop + 6 * WINDOW_ORDERS), 0  # the clock closes no window of such history
+    orders, results = range(WARM_UP + KEYS), 0
+    first_ms = first_time_ms(HISTORY_ORDERS)  # the clock closes no window of such history
     async with client.producer() as producer, client.consumer(job.target, isolation="read_committed") as outputs:
 
-        async def cpu_seconds_after(orders: range) -> float:
+        async def cpu_seconds_when_done() -> float:
             nonlocal results
             async with asyncio.timeout(JOIN_LIMIT_S):
                 while results < (orders.stop if job.what == "join" else orders.stop // WINDOW_ORDERS * KEYS):
@@ -182,22 +188,36 @@ async def run_join(client: Client, worker: Worker, job: Job, options: argparse.N
                     worker.cpu_seconds()
             return worker.cpu_seconds()
 
+        async def backlog_us() -> float:
+            nonlocal orders
+            orders = range(orders.stop, orders.stop + max(1, options.records // WINDOW_ORDERS) * WINDOW_ORDERS)
+            before_s = worker.cpu_seconds()
+            with worker.paused():
+                await send_orders(producer, job, orders, first_ms)
+            return (await cpu_seconds_when_done() - before_s) / len(orders) * 1e6
+
+        async def live_us() -> float:
+            nonlocal orders
+            orders, before_s = range(orders.stop, orders.stop + WINDOW_ORDERS), worker.cpu_seconds()
+            began_s, at_once = time.monotonic(), max(1, options.rate // SENDS_PER_S)
+            for sent in range(0, len(orders), at_once):
+                await asyncio.sleep(began_s + sent / options.rate - time.monotonic())
+                await send_orders(producer, job, orders[sent : sent + at_once], first_ms)
+            return (await cpu_seconds_when_done() - before_s) / len(orders) * 1e6
+
         if job.what == "lookup":
             users = [b"user-%d" % number for number in range(KEYS)]
             rows = [b'{"name": "%b", "share": 0.75}' % user for user in users]
             await producer.send_columns(job.other, rows, users, timestamps_ms=[first_ms - 1] * KEYS)
-        await send_orders(producer, job, warm_up, first_ms)
+        await send_orders(producer, job, orders, first_ms)
+        rates = {}
         async with worker:
-            warm_s = await cpu_seconds_after(warm_up)
-            with worker.paused():
-                await send_orders(producer, job, backlog, first_ms)
-            backlog_s = await cpu_seconds_after(backlog)
-            began_s, at_once = time.monotonic(), max(1, options.rate // SENDS_PER_S)
-            for sent in range(0, len(live), at_once):
-                await asyncio.sleep(began_s + sent / options.rate - time.monotonic())
-                await send_orders(producer, job, live[sent : sent + at_once], first_ms)
-            live_s = await cpu_seconds_after(live)
-    return {job.what: len(backlog) / (backlog_s - warm_s), f"{job.what}, live": len(live) / (live_s - backlog_s)}
+            await cpu_seconds_when_done()
+            for load, step in ((job.what, backlog_us), (f"{job.what}, live", live_us)):
+                if worker.jvm_pid is not None:
+                    await warm_up(f"Kafka Streams for {load}", [worker.jvm_pid], step)
+                rates[load] = 1e6 / await step()
+    return rates
 
 
 def commands(options: argparse.Namespace) -> dict[str, Sequence[str]]:

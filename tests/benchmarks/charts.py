@@ -9,6 +9,7 @@ from pathlib import Path
 
 PAGE = Path(__file__).parents[2] / "docs/reference/performance.md"
 WIDTH, LABEL_WIDTH, BAR_WIDTH, BAR_HEIGHT, ROW_HEIGHT = 680, 230, 320, 17, 46
+UNKNOWN = "?"
 COLOURS = "#2a6fb8", "#b4bac4"
 
 
@@ -21,7 +22,7 @@ def chart(table):
     yield f'<text x="10" y="24" font-weight="bold">{title[0].upper()}{title[1:]}</text>'
     yield f'<text x="{WIDTH - 10}" y="24" text-anchor="end" fill="#556">each row has its own scale</text>'
     for number, (label, *cells) in enumerate(rows, 1):
-        values, top = [float(cell.replace(",", "")) for cell in cells], number * ROW_HEIGHT
+        values, top = [float(cell.replace(",", "")) for cell in cells if cell != UNKNOWN], number * ROW_HEIGHT
         yield f'<text x="{LABEL_WIDTH - 10}" y="{top + 21}" text-anchor="end">{label}</text>'
         for index, value in enumerate(values):
             y, width = top + index * BAR_HEIGHT, round(BAR_WIDTH * value / max(values))
@@ -36,6 +37,10 @@ def charts():
     return {PAGE.parent / name: "\n".join(chart(table)) for name, table in found}
 
 
-if __name__ == "__main__":
+def draw() -> None:
     for path, text in charts().items():
         path.write_text(text)
+
+
+if __name__ == "__main__":
+    draw()

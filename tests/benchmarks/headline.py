@@ -19,9 +19,7 @@ from tests.compatibility.__main__ import CACHE
 
 COMMANDS = (
     "tests.benchmarks.bench_defaults",
-    "tests.benchmarks.bench_kafka --rounds 9 --warm 3000000 --jars {jars}",
-    "tests.benchmarks.bench_kafka --rounds 7 --warm 15000000 --size 100 --count 1000000 --jars {jars}",
-    "tests.benchmarks.bench_shapes --shapes requests,commits,fanout,wide --seconds 4 --jars {jars}",
+    "tests.benchmarks.bench_shapes --shapes bulk-1000,bulk-100,requests,commits,fanout,wide --seconds 4 --jars {jars}",
     "tests.benchmarks.bench_cluster --rounds 7",
     "tests.processes.failover",
 )

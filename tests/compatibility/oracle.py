@@ -112,6 +112,10 @@ class ApacheKafka:
     def kafka_servers(self) -> str:
         return ",".join(f"127.0.0.1:{node.port}" for node in self.nodes)
 
+    @property
+    def pids(self) -> list[int]:
+        return [node._process.pid for node in self.nodes if node._process is not None and node.running]
+
     def node(self, number: int) -> Broker:
         return self.nodes[number - 1]
 

@@ -1,1 +1,1 @@
-"""The load programs of bench_shapes."""
+"""The clusters and load programs of bench_shapes."""

@@ -19,6 +19,7 @@ from typing import Any, NoReturn
 from confluent_kafka.admin import AdminClient, NewTopic
 
 from ottla.client.client import connect
+from tests.benchmarks.warm_up import warm_up_brokers
 from tests.chaos.proc.machines import Machines, address_of
 from tests.compatibility.oracle import CLUSTER_ID
 from tests.helpers.polling import until
@@ -88,11 +89,15 @@ class System:
         """Return the nodes that have ever been called outliers, demoted or not."""
         return []
 
+    async def warm_up(self) -> None:
+        """Bring the nodes to their steady speed, which only a JVM lacks at first."""
+
     async def start(self, *, flushes: bool = False, sdk: bool = False) -> None:
         """Start nodes and probes. With ``flushes``, each write of a probe waits for the disks."""
         for number in self.machines.numbers:
             self.start_node(number)
         await self.until_ready()
+        await self.warm_up()
         admin = AdminClient(self._admin_config)
         configs = {
             TOPIC: {"flush.messages": "1"} if flushes else {},
@@ -175,10 +180,14 @@ class Ottla(System):
 class Kafka(System):
     def __init__(self, directory: Path, jars: Path) -> None:
         super().__init__(directory)
-        # At these rates the optimizing compiler would never pay for its CPU time. The sandbox has no name server.
+        # The sandbox has no name server.
         (hosts := directory / "hosts").write_text(f"127.0.0.1 localhost {socket.gethostname()}\n")
-        options = ("-Xmx512m", "-XX:TieredStopAtLevel=1", "-XX:-UsePerfData", f"-Djdk.net.hosts.file={hosts}")
+        options = ("-Xmx1g", "-XX:-UsePerfData", f"-Djdk.net.hosts.file={hosts}")
         self._java = ("java", *options, "-cp", f"{jars}/*")
+
+    async def warm_up(self) -> None:
+        pids = [each.pid for each in self.machines.servers.values()]
+        await warm_up_brokers(self._admin_config["bootstrap.servers"], pids)
 
     def start_node(self, number: int) -> None:
         data, settings = self.machines.data_of(number), self.machines.directory / f"{number}.properties"

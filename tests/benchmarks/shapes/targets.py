@@ -1,0 +1,140 @@
+"""The clusters that bench_shapes compares. Each is paused until its turn."""
+
+import argparse
+import asyncio
+import contextlib
+import os
+import signal
+from collections.abc import Iterator
+from contextlib import AsyncExitStack
+from pathlib import Path
+from statistics import median
+from typing import Any
+
+from confluent_kafka.admin import AdminClient
+from confluent_kafka.cimpl import NewTopic
+
+from tests.benchmarks.bench_cluster import remove_topic
+from tests.compatibility.oracle import ApacheKafka
+from tests.helpers.polling import until
+from tests.processes.harness import Cluster, cpu_seconds_of, rss_bytes_of
+
+REPLICAS = 3
+PAUSE_MS = 3_600_000
+SETTINGS = (
+    f"broker.session.timeout.ms={PAUSE_MS}",
+    f"replica.lag.time.max.ms={PAUSE_MS}",
+    "auto.leader.rebalance.enable=false",
+)
+"""With these, no leader changes because of a pause, or during a measurement."""
+SETTLED_CORES = 0.35
+"""A cluster that uses less CPU has opened its logs and caught up."""
+TIMEOUT_S = 600
+
+Sample = dict[str, float]
+Samples = dict[str, list[Sample]]
+"""The rounds of one case, by the name of the cluster."""
+
+
+def median_ratio(samples: Samples, other: str, figure: str) -> float:
+    return median(ours[figure] / theirs[figure] for ours, theirs in zip(samples["ottla"], samples[other], strict=True))
+
+
+class Target:
+    """A cluster under test: an Ottla ``Cluster`` or ``ApacheKafka``."""
+
+    def __init__(self, name: str, cluster: Any, directory: Path) -> None:
+        self.name = name
+        self.cluster = cluster
+        self.directory = directory
+        self.bootstrap: str = cluster.kafka_servers
+
+    @property
+    def pids(self) -> list[int]:
+        return [node._process.pid for node in self.cluster.nodes if node.running]
+
+    def cpu_seconds(self) -> float:
+        return sum(map(cpu_seconds_of, self.pids))
+
+    def rss_bytes(self) -> int:
+        return sum(map(rss_bytes_of, self.pids))
+
+    def signal(self, number: signal.Signals) -> None:
+        for pid in self.pids:
+            os.kill(pid, number)
+
+    @contextlib.contextmanager
+    def resumed(self) -> Iterator[None]:
+        self.signal(signal.SIGCONT)
+        yield
+        self.signal(signal.SIGSTOP)
+
+    def admin(self) -> AdminClient:
+        return AdminClient({"bootstrap.servers": self.bootstrap, "log_level": 0})
+
+    async def create(self, topics: list[str], partitions: int) -> None:
+        admin = self.admin()
+        wanted = [NewTopic(topic, partitions, REPLICAS, config={"min.insync.replicas": "2"}) for topic in topics]
+        for created in admin.create_topics(wanted, request_timeout=TIMEOUT_S).values():
+            await asyncio.wrap_future(created)
+        await self.settle()
+
+    async def delete(self, topics: list[str]) -> None:
+        """Return when the files are gone too."""
+        if self.name != "kafka":
+            for topic in topics:
+                await remove_topic(self.cluster, topic)
+            return
+        admin = self.admin()
+        for deleted in admin.delete_topics(topics, request_timeout=TIMEOUT_S).values():
+            await asyncio.wrap_future(deleted)
+
+        def is_deleted() -> bool:
+            return not any(path for topic in topics for path in self.directory.glob(f"*/data/{topic}-*"))
+
+        await until(is_deleted, "Kafka has deleted the logs", interval_s=0.1, timeout_s=TIMEOUT_S)
+
+    async def settle(self) -> None:
+        """Wait until the nodes are nearly idle, and all replicas are in sync."""
+        admin = self.admin()
+        async with asyncio.timeout(TIMEOUT_S):
+            while True:
+                before_s = self.cpu_seconds()
+                await asyncio.sleep(0.5)
+                if self.cpu_seconds() - before_s < SETTLED_CORES * 0.5:
+                    topics = (await asyncio.to_thread(admin.list_topics, timeout=TIMEOUT_S)).topics.values()
+                    if all(len(each.isrs) == REPLICAS for topic in topics for each in topic.partitions.values()):
+                        return
+
+    def evict(self, topics: list[str]) -> None:
+        """Remove the topics' segments from the page cache."""
+        paths = [path for topic in topics for path in self.directory.rglob(f"*{topic}-*/*.log")]
+        assert paths, f"no segments of {topics} in {self.directory}"
+        for path in paths:
+            with path.open("rb") as file:
+                os.fsync(file.fileno())
+                os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
+async def start_targets(options: argparse.Namespace, directory: Path, stack: AsyncExitStack) -> list[Target]:
+    """Start the clusters one after the other, and pause each."""
+    targets = []
+    for name in ("ottla", "beside") if options.beside or options.beside_set else ("ottla",):
+        (directory / name).mkdir()
+        settings = (*SETTINGS, *((options.beside_set,) if options.beside_set and name == "beside" else ()))
+        cluster = Cluster(directory / name, 3, *(word for each in settings for word in ("--set", each)), kafka=True)
+        for node in cluster if options.beside and name == "beside" else ():
+            node.command = (str(Path(options.beside).absolute()), "start")
+        targets.append(Target(name, await stack.enter_async_context(cluster), directory / name))
+        targets[-1].signal(signal.SIGSTOP)
+    if options.jars:
+        settings = (*SETTINGS, "log.segment.delete.delay.ms=500")
+        kafka = ApacheKafka(directory / "kafka", Path(options.jars), more="\n".join(settings))
+        for broker in kafka.nodes:
+            broker._java = ("java", "-Xmx1g", "-cp", f"{options.jars}/*")  # all of Java's compilers, as in production
+        stack.push_async_exit(kafka.__aexit__)
+        await kafka.start()
+        targets.append(Target("kafka", kafka, directory / "kafka"))
+        await targets[-1].settle()
+        targets[-1].signal(signal.SIGSTOP)
+    return targets
