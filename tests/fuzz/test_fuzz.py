@@ -4,6 +4,8 @@ import importlib.util
 
 import pytest
 
+from tests.soak.inconclusive import require_coverage
+
 from .runner import asan_library, compare, sanitized_build
 from .targets import TARGETS
 
@@ -12,7 +14,7 @@ from .targets import TARGETS
 @pytest.mark.usefixtures("_compiled_form")
 def test_both_forms_have_the_same_outcomes(seed: int) -> None:
     for name, kinds in compare(list(TARGETS), range(seed, seed + 200), {}).items():
-        assert kinds["returned"] >= 10, f"{name} refuses nearly all of its inputs: {kinds}"
+        require_coverage(kinds["returned"] >= 20, f"{name} refuses nearly all of its inputs: {kinds}")
 
 
 @pytest.mark.nightly

@@ -9,9 +9,11 @@ from random import Random
 
 import pytest
 
+from ottla.client import connect
 from ottla.connect.configuration import check_connector
 from ottla.connect.connectors.outbox import batches, source
 from ottla.connect.run import _Run
+from ottla.connect.tasks.sink.group_inputs import VERIFY_S
 from ottla.connect.tasks.source import offset_store
 from ottla.connect.tasks.source.resolution import accept_stops
 from ottla.mirror import roles
@@ -19,6 +21,7 @@ from ottla.protocol import sites as protocol
 from tests.helpers.polling import until
 from tests.mirror.outbox import Shop
 from tests.mirror.sites import two_sites
+from tests.soak.known_faults import expected_failure, known_fault
 
 pytestmark = pytest.mark.slow
 
@@ -67,11 +70,11 @@ def play(tmp_path, monkeypatch, caplog):
     monkeypatch.setattr(roles, "STANDBY_MS", 5_000)
     monkeypatch.setattr(logging.getLogger("ottla.connect"), "handlers", [caplog.handler])  # the simulator has its own
 
-    def play(steps, seed=1):
+    def play(steps, seed=1, *, begins=True):
         async def whole(sites):
-            for path in tmp_path.glob("*.db*"):  # a failed simulation is repeated
-                path.unlink()
-            await (story := Story(sites, Shop(tmp_path / "shop.db"), caplog)).begin()
+            story = Story(sites, Shop(tmp_path / "shop.db"), caplog)
+            if begins:
+                await story.begin()
             await steps(story)
 
         two_sites(whole, seed, seconds=900)
@@ -128,6 +131,31 @@ def test_it_stops_if_lost_rows_are_gone(play, monkeypatch):
     play(steps)
 
 
+@known_fault("A source that follows an early failover creates connect-offsets itself. Seed 568271845 has found this.")
+def test_a_relay_follows_a_failover_that_comes_before_its_offsets_topic_is_copied(play):
+    async def steps(it):
+        async def knowing_both_sites(_):
+            async with connect([*it.a.cluster.servers, *it.b.cluster.servers]) as client:
+                return await it.shop.relay(client)
+
+        await it.a.admin.create_topic("orders", partitions=1)
+        mirror = it.sites.mirror()
+        await it.b.next_cut()
+        mirror.kill()
+        relay = it.sites.spawn(it.a, "relay", knowing_both_sites)
+        await it.order(it.a)
+        it.a.kill()
+        await it.order()
+        await asyncio.sleep(1)  # the relay's transaction waits for the primary, and continues at the successor
+        await it.b.failover(force=True)
+        await asyncio.sleep(40)
+        assert not relay.task.done(), f"it has stopped: {relay.task.result()}"
+        await it.order(it.b)
+
+    with expected_failure("it has stopped: connect-offsets has cleanup.policy=delete"):
+        play(steps, begins=False)
+
+
 def test_a_drill_works_with_a_copy_of_the_database_and_leaves_the_original_alone(play):
     async def steps(it):
         await it.b.drill()
@@ -176,7 +204,8 @@ def test_a_sink_stops_once_a_drill_has_written_to_its_destination(play, tmp_path
         await it.b.send("orders", b"777")
         it.sites.spawn(it.b, "sink", sink)
         await has_written(b"777")
-        assert "a sink in a drill has written orders-0" in str(await production.task)
+        stop = await asyncio.wait_for(production.task, 2 * VERIFY_S)
+        assert "a sink in a drill has written orders-0" in str(stop)
 
     play(steps)
 

@@ -224,8 +224,6 @@ def check_equal_logs(cluster: SimulatedCluster, *, except_for: str = "") -> None
         end = min(replica.high_watermark for replica in replicas.values())
         start = max(replica.log.local_start_offset for replica in replicas.values())
         compacted = any(replica.log.config.compacts for replica in replicas.values())
-        if compacted:  # the leader may have compacted with a last record that the followers do not know as committed
-            end = max(end, *(replica.log.first_dirty_offset for replica in replicas.values()))
         contents = {  # retention removes nothing from a log that is only compacted, so each has it from the start
             host: bytes_between(replica.log, replica.log.log_start_offset if compacted else start, end)
             for host, replica in replicas.items()

@@ -1,6 +1,5 @@
 """Invariants of tiered storage: the store, the pointers and the logs agree. They read all three from outside."""
 
-import math
 from collections.abc import Iterator
 from itertools import pairwise
 from typing import Any
@@ -49,27 +48,11 @@ class StoreInvariants:
                 self._hold(log.log_end_offset >= own.end_offset, f"{where} leads, and ends below the remote end")
 
     def unused(self) -> list[str]:
-        """Return the objects that no pointer has, and that the trash does not keep by a time from the future."""
+        """Return the objects that no pointer has."""
         used = {"store-id", *(name for kept in self._kept.values() for name in kept)}
         for key, pointer in self._pointers.items():  # a trim does not always pass it at once
             used |= {self._name(key, pointer.oldest)} if pointer.oldest and pointer.has_records else set()
-        return sorted(self._store.without_claims() - used - set(self._trimmed_in_future()))
-
-    def _trimmed_in_future(self) -> Iterator[str]:
-        """Yield the parts that stay in the trash because their removal has a time that is still to come.
-
-        A controller that has seen no majority agree since its start stamps by its own clock (docs/reference/expiry.md).
-        """
-        now_ms = max((manager.clock.now_ms() for _, manager in self._managers()), default=math.inf)
-        for (topic_id, number), pointer in self._pointers.items():
-            assert self._image is not None
-            entry = self._image.trash.get(topic_id)
-            folder = partition_folder(self._image.cluster_id or "", topic_id, number)
-            for removal in entry.removals if entry else ():
-                if removal.time_ms > now_ms and number in removal.ranges:
-                    kept = range(removal.ranges[number].first_part, pointer.kept_number)
-                    parts = {name: PartName.parse(name) for name in self._store.objects if name.startswith(folder)}
-                    yield from (name for name, part in parts.items() if part and part.number in kept)
+        return sorted(self._store.without_claims() - used)
 
     async def check_at_rest(self, seconds: float = 60) -> None:
         """Wait until no object is unused. Then compare each replica with the store."""

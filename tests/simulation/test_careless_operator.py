@@ -13,6 +13,7 @@ from random import Random
 import pytest
 
 from ottla.client.errors import OttlaError, TopicNotFound
+from tests.chaos.lasting.judge import degraded_hosts, newest_image
 
 from .signals import as_client, check
 
@@ -197,13 +198,19 @@ class Operator:
             await self.undelete(topic_id, "old", self.removed)
             await retried(lambda: self.admin.delete_topic("old"))
 
+    async def until_in_sync(self):
+        """A demoted node stays out of its ISRs for minutes, as docs/reference/degraded-nodes.md says."""
+        cluster = self.cluster
+        await cluster.until(lambda: cluster.in_sync() or degraded_hosts(newest_image(cluster)), "in sync", 120)
+        await cluster.until(cluster.in_sync, "in sync after a demotion", 480)
+
     async def run(self):
         await self.admin.create_topic("t", PARTITIONS, 3, {"segment.bytes": 1_500, "retention.ms": -1})
         for _ in range(ROUNDS):
             await self.write()
             mistake = self.rng.choice([self.delete, self.delete, self.trim, self.trim, self.lower_retention, self.seek])
             await mistake((await self.admin.describe_topic("t", current=True)).topic_id)
-            await self.cluster.until(self.cluster.in_sync, "in sync", 600)  # a fault may have demoted a node
+            await self.until_in_sync()
             assert await self.read() == self.records
 
 

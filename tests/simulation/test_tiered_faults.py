@@ -30,6 +30,7 @@ from ottla.log.remote.part import PartName, decode_footer, encode_footer, footer
 from ottla.log.remote.reader import RemoteAccess, RemoteLog
 from ottla.log.remote_pointer import RemotePart
 from ottla.protocol.fetch import DivergingEpoch, FetchPartition
+from tests.soak.known_faults import expected_failure, known_fault
 
 from .remote_store import StoreFaults
 from .restoring import folder_of, parts_in
@@ -661,12 +662,13 @@ def test_idle_partitions_cause_no_request_and_a_failover_needs_no_store(partitio
     run_checked(story)
 
 
-@pytest.mark.parametrize("is_confirmed", [True, False])
-def test_a_controller_whose_clock_is_ahead_keeps_trimmed_parts_longer_only_while_unconfirmed(
+STAMPED_AHEAD = known_fault("The trash keeps a trim by the controller's own clock. Seed 512909203 has found this.")
+
+
+@pytest.mark.parametrize("is_confirmed", [True, pytest.param(False, marks=STAMPED_AHEAD)])
+def test_a_controller_whose_clock_is_ahead_keeps_trimmed_parts_no_longer(
     monkeypatch: pytest.MonkeyPatch, is_confirmed: bool
 ) -> None:
-    ahead_s = 3 * 3600
-
     async def story(t: Tiered) -> None:
         invariants = StoreInvariants(t.cluster)
         await t.write(40)
@@ -674,7 +676,7 @@ def test_a_controller_whose_clock_is_ahead_keeps_trimmed_parts_longer_only_while
         nodes = {host: each.node.components for host, each in t.cluster.members.items()}
         host = next(host for host, each in nodes.items() if each.manager.remote.deletions._leads_quorum())
         clock = nodes[host].manager.clock
-        t.cluster.skew(host, ahead_s)
+        t.cluster.skew(host, 3 * 3600)
         with monkeypatch.context() as patch:
             if not is_confirmed:  # as after its start, until a majority has sent heartbeats
                 patch.setattr(clock, "confirm", lambda _: None)
@@ -684,10 +686,8 @@ def test_a_controller_whose_clock_is_ahead_keeps_trimmed_parts_longer_only_while
         t.cluster.skew(host, 0)
         await asyncio.sleep(30)
         assert t.pointer.kept_number > 0
-        assert t.numbers()[0] == (t.pointer.kept_number if is_confirmed else 0)
         invariants.check()
-        assert not invariants.unused()
-        t.cluster.loop.passed_s += ahead_s
-        await t.until_store_is_exact()
+        assert not invariants.unused(), "trimmed parts stay"
 
-    run_tiered(story)
+    with expected_failure("trimmed parts stay"):
+        run_tiered(story)

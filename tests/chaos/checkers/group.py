@@ -223,7 +223,7 @@ def _check_settled(story: Story, healed_ns: int | None, slack_ns: int, findings:
         if healed_ns is not None and begin_ns < healed_ns + FIRST_ACK_NS:
             continue
         due_ns = max(begin_ns, pair.begin.value["due_ns"]) + SETTLE_NS + slack_ns
-        if any(begin_ns <= each <= due_ns for each in moves_ns):
+        if pair.begin.value.get("protocol") == "classic" and any(begin_ns <= each <= due_ns for each in moves_ns):
             due_ns += SESSION_NS  # as in Kafka, a new coordinator has a classic group's last complete generation
         if end_ns > due_ns:
             findings.fault("slow-settle", late_ms=(end_ns - due_ns) // 1_000_000, **pair.begin.value)

@@ -255,7 +255,7 @@ class GroupWorkload:
         began_ns = max(self._now_ns(), self._home_ns) if grace_s else self._now_ns()
         due_ns = began_ns + int(grace_s * 1e9)
         due_ns = max(due_ns, self._event.get("due_ns", 0) if not self._event.get("over") else 0)
-        self._event = {"what": what, "members": len(self._members), "due_ns": due_ns}
+        self._event = {"what": what, "members": len(self._members), "protocol": self._protocol, "due_ns": due_ns}
         self._changed.set()
 
     async def _settle(self) -> None:

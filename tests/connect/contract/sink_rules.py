@@ -52,12 +52,6 @@ UNDETECTABLE = (
         "only warns of deleted records in a partition that it has never written",
         "Such a partition has no checkpoint, so only the group knew whether they were deleted before the sink began.",
     ),
-    Undetectable(
-        UNREADABLE - AT_LEAST_ONCE,
-        {"fork_again"},
-        "repeats",
-        "A topic remembers one origin, so the ids of earlier copies are lost with the commits that had them.",
-    ),
 )
 STOPS = (
     (NEW_HISTORY, ALL - UNREADABLE - {"files", "postgres", "sqlite"}, "created again|earlier topic"),
@@ -123,16 +117,6 @@ class Judge:
             return {v for v, entry in log.items() if newest.get(entry.key, 0) < v}
         return log.keys() - {v for _, v in rows}
 
-    def _reverted(self, log, rows):
-        """Return the written and since deleted records whose row has the last remaining one, of another partition.
-
-        This is a known fault (docs/reference/not-yet.md): a renamed sink writes what is left of a grown topic again.
-        """
-        left = {entry.key: v for v, entry in sorted(log.items()) if not entry.is_trimmed}
-        had = {self._keys[v]: v for v in sorted(self._had) if v in log}
-        now = {key: v for key, v in rows if v == left.get(key) and key in had and log[v][:2] != log[had[key]][:2]}
-        return {v for v, entry in log.items() if entry.key in now and now[entry.key] < v <= had[entry.key]}
-
     # --- what has happened --------------------------------------------------------------------------------------------
 
     def note(self, log):
@@ -169,8 +153,6 @@ class Judge:
         texts = [text for steps, kinds, text in STOPS if self._kind in kinds and steps & {*events} and not is_harmless]
         if any(log[v].is_trimmed for v in self._lacking(log, rows)):
             texts.append("deleted")
-        if "expire" in events and events.count("switch") > 1:  # only the commit has come through all copies
-            texts.append("another copy")
         assert texts, f"it stops without a cause: {cause}"
         assert re.search("|".join(texts), cause), f"it names another cause: {cause}"
 
@@ -179,8 +161,6 @@ class Judge:
         lacking = {v for v in self._lacking(log, rows) - self._excused if not log[v].is_compacted}
         said, begun = " ".join(warnings), {log[v][:2] for v in self._had if v in log}
         lacking -= {v for v in self._sought & lacking if "it skips" in said or log[v][:2] not in begun}
-        if "may go back to an older value" in said and self._row.upserts and "rename" in self._recent:
-            lacking -= self._reverted(log, rows)
         if "first records were deleted" in said:  # that suffices in a topic of which the destination has nothing
             topics = () if self._cannot_detect("only warns of deleted records") else dict(begun)
             lacking = {v for v in lacking if not log[v].is_trimmed or log[v].topic in topics}

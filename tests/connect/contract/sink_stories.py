@@ -15,7 +15,8 @@ from ottla.protocol.classic_groups import LeaveGroupRequest, LeaveGroupResponse,
 from tests.helpers.polling import freeze, until
 
 from .destinations import SINKS, STORED, Directory
-from .sink_rules import FORKS, Entry, Judge, is_refusal
+from .sink_faults import SINK_FAULTS
+from .sink_rules import Entry, Judge, is_refusal
 from .stories import ROUTER, Cell, Refused, Story
 
 
@@ -176,10 +177,6 @@ class SinkStory(Story):
         await self._create()
         for cell in self.cells:
             cell.judge.note(self.log)
-            if self.steps[-1] in FORKS - {"fail_back"} and FORKS.intersection(self.steps[:-1]):
-                cell.recent.append("fork_again")
-            elif self.steps[-1] == "switch" and {"restore_topic", "restore_cluster"}.intersection(cell.recent):
-                cell.recent.append("fork_again")  # a known fault (docs/reference/not-yet.md)
 
     async def recreate(self):
         await self.delete(self.topics[:1])
@@ -342,3 +339,14 @@ class SinkStory(Story):
         await self._restore({cell.system: cell.saved for cell in self.cells if cell.saved})
         for cell in self.cells:
             cell.recent += self.steps[self._saved_at :]  # its checkpoint has seen none of them
+
+
+class RandomSinkStory(SinkStory):
+    """A story that a sink leaves at a step that could cause one of its known faults."""
+
+    async def after_step(self):
+        await super().after_step()
+        for cell in list(self.cells):
+            if any(cell.kind in it.kinds and it.is_possible(self.steps, cell.recent) for it in SINK_FAULTS.values()):
+                self.cells.remove(cell)
+                await cell.kill()

@@ -12,8 +12,10 @@ from tests.connect.contract.destinations import SINKS
 from tests.connect.contract.fixtures import case, families, forks, services
 from tests.connect.contract.histories import SINK_EVENTS, SOURCE_EVENTS, directed, generated
 from tests.connect.contract.origins import SOURCES
-from tests.connect.contract.sink_stories import SinkStory
+from tests.connect.contract.sink_faults import SINK_FAULTS
+from tests.connect.contract.sink_stories import RandomSinkStory, SinkStory
 from tests.connect.contract.source_stories import SourceStory
+from tests.soak.known_faults import expected_failure, known_fault
 
 __all__ = ["forks", "services"]  # fixtures
 
@@ -77,8 +79,6 @@ def directed_cases():
         yield case(kinds.split(), story, directed(events, *names.split()), id=f"{side}-{kinds.replace(' ', '-')}")
     history = "send run rename run mirror promote send run fail_back rename send run"
     yield case(["by_id"], SinkStory, history, id="sinks-found-renamed_twice", nightly=True)
-    history = "send send run grow update run trim_written rename run update run"
-    yield case(["sqlite"], SinkStory, history, id="sinks-found-renamed_after_growth")
     history = "add_topic send run outage send_one run"
     yield case(["upsert"], SinkStory, history, id="sinks-found-outage_of_two_topics", nightly=True)
     for name, (kinds, history) in FOUND_IN_SOURCES.items():
@@ -99,6 +99,15 @@ async def test_an_event_leaves_a_connector_right_or_stops_it(services, forks, tm
     await story(services, forks, tmp_path).play(kinds, history)
 
 
+@pytest.mark.slow
+@pytest.mark.parametrize(
+    "fault", [pytest.param(each, id=name, marks=known_fault(each.reason)) for name, each in SINK_FAULTS.items()]
+)
+async def test_a_known_fault(services, forks, tmp_path, fault):
+    with expected_failure(fault.failure):
+        await SinkStory(services, forks, tmp_path).play([fault.kind], fault.history)
+
+
 @pytest.mark.parametrize(
     ("kinds", "side", "workload"),
     [
@@ -109,6 +118,6 @@ async def test_an_event_leaves_a_connector_right_or_stops_it(services, forks, tm
     ],
 )
 async def test_a_history_leaves_a_connector_right_or_stops_it(services, forks, tmp_path, kinds, side, workload, seed):
-    story, _, events = SIDES[side]
+    story, events = (RandomSinkStory, SINK_EVENTS) if side == "sinks" else (SourceStory, SOURCE_EVENTS)
     history = generated(events, seed, length=2 if kinds == ["dlt"] else 6)  # each run of dlt takes seconds
     await story(services, forks, tmp_path, seed).play(Random(seed).sample(kinds, min(len(kinds), 6)), history)

@@ -161,11 +161,14 @@ async def test_a_worker_that_starts_again_has_its_stores(
     app.stream("again-in", key=str, value=int).count("counts").to("again-out")
     read, missing = ClusterChangelogs.read, list[int]()
 
-    def noted(
+    async def noted(
         self: ClusterChangelogs, topic: str, partition: int, begin: int, end: int
     ) -> AsyncIterator[tuple[int, Sequence[EntryChange]]]:
-        missing.append(end - begin)
-        return read(self, topic, partition, begin, end)
+        entries = 0  # transaction markers may follow a store's position, but have none
+        async for offset, changes in read(self, topic, partition, begin, end):
+            entries += len(changes)
+            yield offset, changes
+        missing.append(entries)
 
     monkeypatch.setattr(ClusterChangelogs, "read", noted)
     async with ottla.connect(servers) as client:
@@ -183,9 +186,7 @@ async def test_a_worker_that_starts_again_has_its_stores(
             while worker.engine is None or not worker.engine.is_idle:  # it learns of the commit after the consumer
                 await asyncio.sleep(0.01)
             await stopped(running)
-    # The transactions of the other three tasks may each add a marker. A round writes at least 8 offsets to a partition.
-    assert len(missing) == 12
-    assert max(missing) <= 3, "the files have everything up to the ends of the changelogs"
+    assert missing == [0] * 12, "the files have everything up to the ends of the changelogs"
 
 
 @limited

@@ -29,9 +29,8 @@ async def write(url: str, records: list[Record], table: str = "copies") -> Any:
     assert isinstance(sink, PostgresSink)
     try:
         await sink.open()
-        start = max((await sink.offsets([("things", 0)])).values(), default=0)
         batch = Batch(
-            Record(each.topic, encoded(each.value), encoded(each.key), partition=0, offset=start + number)
+            Record(each.topic, encoded(each.value), encoded(each.key), partition=0, offset=number)
             for number, each in enumerate(records)
         )
         return await write_bisecting(sink.write, batch)  # type: ignore[arg-type]
