@@ -1,7 +1,7 @@
 """The event loop of a blocking client: asyncio's, with a shorter path from an idle loop to a socket's reader.
 
 A ``send`` wakes the loop twice, for its record and for the response, and each time the processor's caches are cold.
-asyncio's general iteration then takes a fifth of the call's CPU time. uvloop would avoid that too, but it is no
+asyncio's general iteration then adds about 15 % to its CPU time. uvloop would avoid that too, but it is no
 dependency of the SDK, and this loop must keep running in a daemon thread while the interpreter shuts down.
 
 The shorter path uses private attributes of asyncio, so only the versions of Python that are known to have them get it.
