@@ -105,7 +105,7 @@ class Nodes:
         connection = await self._client.cluster.connection(node, "fetch")
         message, body = await connection.request(request, timeout_s=TIMEOUT_S + throttle_s)
         if isinstance(message, ErrorResponse):
-            raise _refusal(message)
+            raise error_for(message.error, message.message)
         if not isinstance(message, kind):
             raise RequestFailed(ErrorCode.UNKNOWN_SERVER_ERROR, f"n{node} sent an unexpected response.")
         return message, body
@@ -116,7 +116,7 @@ class Nodes:
         """Return the response of any node. Raises OttlaError."""
         message = (await self._client.cluster.ask_any(request, attempt_s=TIMEOUT_S)).response
         if isinstance(message, ErrorResponse):
-            raise _refusal(message)
+            raise error_for(message.error, message.message)
         assert isinstance(message, kind)
         return message
 
@@ -228,10 +228,3 @@ class Nodes:
                 DescribedLog(*topic_partition, ErrorCode.BROKER_NOT_AVAILABLE, str(lost))
                 for topic_partition in topic_partitions
             )
-
-
-def _refusal(response: ErrorResponse) -> OttlaError:
-    error = error_for(response.error, response.message)
-    if response.error is ErrorCode.INVALID_REQUEST:  # an older release cannot read the request
-        error.hint = "Backups need this release on all nodes: ottla upgrade status"
-    return error

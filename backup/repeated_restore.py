@@ -28,7 +28,6 @@ from ottla.log.batch.records import batches_in
 from ottla.log.model import Offset, TopicId, TopicIdPartition
 from ottla.log.remote.part import partition_folder
 from ottla.protocol.backups import DescribedLog, LogRead, ReadLogRequest
-from ottla.protocol.features import REPEATED_RESTORE_LEVEL
 from ottla.protocol.mirrors import TopicOrigin
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
@@ -101,11 +100,6 @@ async def add_later_parts(
     names = [each.name for each in topics]
     try:
         _refuse_written(gaining, unchanged)
-        if gaining and cluster.open_level < REPEATED_RESTORE_LEVEL:
-            raise TopicExists(
-                f"nothing was restored, because repeating a restore needs level {REPEATED_RESTORE_LEVEL}.",
-                hint=f"Type: ottla upgrade finalize. Or: {BESIDE}",
-            )
         await pause_topics(client, backup + REPEATED, sorted({each.topic for each in gaining}))
         await _advance(nodes, location, image, topics, gaining)
     except OttlaError:

@@ -7,9 +7,7 @@ topic of a finished restore has one.
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 
 from ottla.client.client import Client
-from ottla.client.cluster.origins import lacks_origins
 from ottla.client.errors import OttlaError, error_for
-from ottla.common.messages import eprint
 from ottla.log.model import TopicId
 from ottla.protocol.message import PIECE
 from ottla.protocol.mirrors import AlterOriginsRequest, OriginChange, OriginsAltered, TopicOrigin
@@ -21,10 +19,6 @@ from .nodes import TIMEOUT_S, within_limits
 
 COMMAND_PARTITIONS = 20_000
 """The most partitions whose fork offsets go into one command of the quorum."""
-WITHOUT_ORIGINS = (
-    "Warning: below feature level 5, restored topics do not remember their origin. Sinks take them for new topics: "
-    "they write all records again, or stop. To avoid that, run `ottla upgrade finalize` before a restore."
-)
 
 
 def fork_offset(log: LogManifest) -> int:
@@ -56,14 +50,11 @@ def origin_in_backup(image: MetadataImage, topic_id: TopicId, logs: Iterable[Log
 
 
 async def store_origins(client: Client, origins: Mapping[TopicId, TopicOrigin]) -> None:
-    """Store the topics' origins in the metadata, or warn if the feature level is too low. Raises OttlaError."""
+    """Store the topics' origins in the metadata. Raises OttlaError."""
     for changes in _commands(origins):
         response = (await client.cluster.ask_any(AlterOriginsRequest(changes), attempt_s=TIMEOUT_S)).response
         if isinstance(response, ErrorResponse):
-            if not lacks_origins(response):
-                raise error_for(response.error, response.message)
-            eprint(WITHOUT_ORIGINS)
-            return
+            raise error_for(response.error, response.message)
         assert isinstance(response, OriginsAltered)
         if response.refused:
             raise OttlaError("a topic was deleted, or has got a mirror, while it was restored.")

@@ -15,8 +15,3 @@ class ApiError(Exception):
         super().__init__(message)
         self.error = error
         self.record_errors = record_errors
-
-
-def level_too_low(what_needs: str, level: int) -> ApiError:
-    """Return the error that asks for an upgrade to ``level``. ``what_needs`` is text such as "queues need"."""
-    return ApiError(ErrorCode.UNSUPPORTED_VERSION, f"{what_needs} a cluster of level {level}: ottla upgrade finalize")

@@ -47,6 +47,7 @@ from .security.issuer.tokens import issued_tokens
 from .security.remembered_mode import RememberedMode
 from .server.components import Components
 from .server.installation import InstallationWatch
+from .server.legacy import raise_level, seal_directory
 from .server.metadata_catch_up import catch_up
 from .server.node_certificate import NodeCertificate
 from .server.node_report import NodeReporter
@@ -208,6 +209,7 @@ class Node:
         self.state = "forming"
         formed = await self._form(handler, self._session)
         structlog.contextvars.bind_contextvars(node=formed.node_id)
+        await seal_directory(handler, self._session, self.settings.log_directories, self._workers.run_for_raft)
         await secured.formed(self._workers.run_for_logs, requires_login=handler.others_require_login)
         if self._certificate is not None:
             await self._certificate.begin(directory.identity, mode.security())
@@ -232,6 +234,7 @@ class Node:
         self._spawn(components.watch_membership(), "quorum-seat")  # the quorum may have removed this node meanwhile
         self._watch_for_original(handler, components, self._session, is_new)
         await catch_up(components, self._report)
+        await raise_level(components, handler, self._session, partial(catch_up, components, self._report))
         components.clock_watch.begin()
         self._spawn(components.clock_watch.run(), "clock")
         await secured.add_admin(components, self.rng, self._workers.run_for_logs)

@@ -127,19 +127,6 @@ async def missing_permission(client: "Client", operation: "Operation", resource:
     return None
 
 
-@contextmanager
-def validating() -> Iterator[None]:
-    """Wrap the requests of a dry run. If an older node does not support them, print a warning instead of failing."""
-    from ottla.client.administration.permissions import is_unknown_request
-
-    try:
-        yield
-    except OttlaError as error:
-        if not is_unknown_request(error) and error.code != "OTTLA-UNSUPPORTED-VERSION":
-            raise
-        eprint("Warning: the cluster cannot validate this change before its upgrade is finished. It may refuse it.")
-
-
 def read_secret(secret_file: Path) -> bytes:
     """Return the cluster's secret from its file, without surrounding white space. Raises OttlaError."""
     try:

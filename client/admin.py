@@ -147,7 +147,7 @@ class ClusterDescription:
 
     @property
     def balance(self) -> BalanceDescription | None:
-        """The state of automatic partition moves, preferably from the quorum's leader. None below feature level 3."""
+        """The state of automatic partition moves, preferably from the quorum's leader."""
         nodes = sorted(self.nodes, key=lambda node: node.endpoint.broker_id != self.quorum_leader)
         return next((node.details.balance for node in nodes if node.details is not None), None)
 
@@ -435,7 +435,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
 
         None cancels a move. Returns a result for each replica in order; **a refused one has an ``error``**. The node
         then copies in the background, and ``log_directories`` shows its progress. ``validate_only`` only checks the
-        moves. Raises ConfigError, ConnectionLost, and RequestFailed, also if the cluster is at feature level 1.
+        moves. Raises ConfigError, ConnectionLost, RequestFailed.
         """
         check_integer("node", node)
         return await move_to_directories(self._cluster, BrokerId(node), moves, validate_only=validate_only)
@@ -492,7 +492,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
     async def retire_node(self, node: int) -> None:
         """Remove a stopped node without replicas from the cluster. Its data directory cannot join again.
 
-        Raises RequestFailed, also if the cluster is at feature level 1.
+        Raises RequestFailed.
         """
         await change(self._cluster, RetireNodeRequest(BrokerId(node), self._change_id()), ConfigsAltered)
 

@@ -35,7 +35,6 @@ from .administration.configs import describe_configs
 from .administration.group_admin import GroupAdmin
 from .administration.permissions import Need, require_all
 from .administration.queues import (
-    ORDERED,
     RETENTION_GROUPS,
     DeadLetterDescription,
     RetriedJobs,
@@ -274,8 +273,7 @@ class QueueDeadJobs:
         jobs = [
             DeadJob(each.partition or 0, each.offset or 0, each.acquisition) for each in newest_of_each_job(letters)
         ]
-        # Nodes of 0.2.0, which have no ordered queues, refuse the dead jobs that follow a revived one.
-        jobs.sort(key=lambda job: job.offset, reverse=(await self._configs()).get(ORDERED) != "true")
+        jobs.sort(key=lambda job: job.offset)
         results: JobResults = {}
         compacted = await _removed_by_compaction(self._cluster, self._topic, jobs)
         for some in pieces([it for it in jobs if (it.partition, it.offset) not in compacted], JOBS_PER_REQUEST):

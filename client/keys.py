@@ -42,7 +42,7 @@ from .capture.table_headers import ENVELOPE_TRUNCATE_KEY, TRUNCATE_KEY, TableHea
 from .cluster.connection import ConnectionLost
 from .cluster.deadline import Deadline
 from .cluster.leader_requests import ask_leader
-from .cluster.metadata import Cluster, ClusterReplaced, Leader, is_unknown_request
+from .cluster.metadata import Cluster, ClusterReplaced, Leader
 from .cluster.tasks import TaskSupervisor
 from .consume.arguments import check_limit
 from .consume.reader import Decoding, decoded
@@ -452,8 +452,6 @@ class KeyCalls:
             timeout_s=RESPONSE_TIMEOUT_S,
         )
         if isinstance(response, ErrorResponse):
-            if is_unknown_request(response):
-                raise error_for(ErrorCode.UNSUPPORTED_VERSION, "key indexes need nodes of release 0.4.0 or later")
             raise _error_of(response.error, response.message)
         if not isinstance(response, KeysResponse) or len(response.results) != len(items):
             raise ConnectionLost("the broker's response does not match the request.")

@@ -61,8 +61,6 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
     local_retention_ms: int | None = None  # these limit the uploaded segments of a tiered log
     local_retention_bytes: int | None = None
 
-    has_txn_crcs: bool = False  # the cluster's feature level allows files with the CRCs of transaction indexes
-
     restore_backup: str = ""  # the backup that is, or was, restored into the topic
     mirror_writer: str = ""  # the only writer of a mirrored topic
     site_refusal: str = ""  # why the cluster's role forbids writes

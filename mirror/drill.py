@@ -215,7 +215,7 @@ class DrillEnd:
             raise promotion.NotReady("another command is ending the drill.", hint="See: ottla mirror show")
         site = await read_site(self._client)
         await self._running()
-        if site is not None and site.role == "drill":
+        if site.role == "drill":
             await store_site(self._client, replace(site, role="standby"))
         await self._store.update(self._restored)
         await self._destination.refresh()

@@ -29,8 +29,6 @@ from .source import BROKER, ResourceConfigs, SourceCluster
 
 log = logging.getLogger("ottla.mirror")
 
-BELOW_LEVEL = frozenset({"OTTLA-UNSUPPORTED-VERSION", "OTTLA-INVALID-REQUEST"})
-
 
 class NotHeld(OttlaError):
     """The source did not reliably pause its transaction commits, so the cut may have part of a transaction."""
@@ -45,23 +43,12 @@ class OttlaSource:
         self.client = client
         self.nodes = Nodes(client)
         self.dormant = DormantOffsets(client.cluster, self.nodes)
-        self.knows_mirrors = True  # it is at feature level 5, as far as ``check_level`` found
         self._holder = self.nodes.new_id()
         self._failures = 0  # of holds, in a row
 
-    async def check_level(self) -> None:
-        """Set ``knows_mirrors``: whether the source is at feature level 5, and so reports origins and queue states."""
-        try:
-            await origins_of(self.client, map(TopicId, [*self.nodes.topics][:1]))
-            self.knows_mirrors = True
-        except OttlaError as error:
-            if error.code not in BELOW_LEVEL:
-                raise
-            self.knows_mirrors = False
-
     async def origins(self, topic_ids: Iterable[str]) -> dict[str, tuple[TopicOrigin, bool]]:
         """Return the origins of those topics that have one, each with whether the topic is still mirrored."""
-        if not self.knows_mirrors or not (wanted := [TopicId(each) for each in topic_ids]):
+        if not (wanted := [TopicId(each) for each in topic_ids]):
             return {}
         await self.nodes.refresh()  # first, so that the origin of a promoted topic is the final one
         topics = self.nodes.topics
@@ -74,9 +61,9 @@ class OttlaSource:
         states = [(await read_state(self.client, name)).state for name in names]
         return [state for state in states if state.source_id == cluster_id]
 
-    async def queues(self) -> dict[str, list[GroupPosition]] | None:
-        """Return the exact progress of all share groups, or None if the source's release cannot give it."""
-        return await queue_states(self.nodes) if self.knows_mirrors else None
+    async def queues(self) -> dict[str, list[GroupPosition]]:
+        """Return the exact progress of all share groups."""
+        return await queue_states(self.nodes)
 
     @asynccontextmanager
     async def without_commits(self) -> AsyncIterator[None]:
@@ -145,7 +132,6 @@ async def _check(found: OttlaSource, cluster_id: str) -> None:
         raise OttlaError(f"in the source: {error}", code=error.code, hint="Log in there as a super user.") from error
     if found.client.cluster.latest is None or found.client.cluster.latest.cluster_id != cluster_id:
         raise OttlaError("another cluster than the source responds at its HTTP ports.", hint="Check the setting http.")
-    await found.check_level()
 
 
 async def _http_addresses(source: SourceCluster) -> tuple[Address, ...]:

@@ -19,7 +19,6 @@ from ottla.client.client import Client
 from ottla.client.errors import OttlaError
 from ottla.common.messages import counted, some_of
 from ottla.common.tasks import cancel_and_wait
-from ottla.protocol.features import TRASH_LEVEL
 from ottla.protocol.mirror_state import Check, Cut, MirrorState, Notice
 from ottla.protocol.mirrors import STATE_PREFIX, OriginChange, Truncation
 from ottla.raft.metadata.config_tables import NEWEST_TABLES
@@ -28,7 +27,7 @@ from . import promotion
 from .access import AccessFollower
 from .copier import Copier, PartitionCopy
 from .cuts import CutTaker, SourceView, cut_of, deleted_progress
-from .destination import Destination, LogAppend, StateStore, id_of, origins_of, writer_of
+from .destination import Destination, LogAppend, StateStore, id_of, writer_of
 from .groups import GroupWriter, Unwritten
 from .implicit_access import GRANT_WARNING
 from .ottla_source import OttlaSource, ottla_source
@@ -65,7 +64,6 @@ async def run(client: Client, settings: MirrorSettings) -> None:
         opened.callback(source.close)
         await check_permission(client.cluster, "cluster-action", "cluster", "*")
         await destination.refresh()
-        await origins_of(client, map(id_of, [*destination.topics.values()][:1]))  # it is refused below level 5
         ottla = await _connect(source, settings, destination)
         if ottla is None:
             await _run_one(settings, source, None, destination)
@@ -318,10 +316,9 @@ class MirrorProcess:
         _, here = await self._destination.nodes.read_metadata()
         entries = {each.name: each.value for each in await self._destination.client.admin.broker_config(None)}
         topics.defaults = {name: entries[each] for each, name in NEWEST_TABLES.defaults.items() if each in entries}
-        topics.has_store, topics.has_trash = bool(here.remote.store_id), here.open_level >= TRASH_LEVEL
+        topics.has_store = bool(here.remote.store_id)
         if self._ottla is not None:
             await self._ottla.nodes.refresh()
-            await self._ottla.check_level()
         await topics.follow(with_configs=True)
         if not self._stored.state.ended_ms:
             await self._schemas.follow(is_due=True)
@@ -359,9 +356,6 @@ class MirrorProcess:
         if not sees_groups:
             problem = "The source lists only the groups that the mirror's user may describe. Others stay behind."
             notices.append(Notice(problem, "Allow Describe on the cluster in the source."))
-        if self._ottla is not None and not self._ottla.knows_mirrors:
-            problem = "The source is below feature level 5, so queues repeat all jobs after their first unfinished one."
-            notices.append(Notice(problem, "Upgrade the source, and run there: ottla upgrade finalize"))
         return notices
 
     # --- cuts --------------------------------------------------------------------------------------------------------

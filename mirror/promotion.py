@@ -327,7 +327,7 @@ async def finish(destination: Destination, store: StateStore) -> Promoted | None
     if await _includes(store, promotion, others):
         return await finish(destination, store)
     importing = await release_registry(destination, state) if is_last and state.has_schemas else []
-    await _separate_histories(destination, state, writer, cuts, ends, has_site=site is not None)
+    await _separate_histories(destination, state, writer, cuts, ends)
     await _open(destination, state, writer, cuts, ends)
     if is_last:
         await destination.retrying(partial(_store_role, destination, store, promotion))
@@ -339,8 +339,8 @@ async def finish(destination: Destination, store: StateStore) -> Promoted | None
     )
 
 
-async def _enter_drill(destination: Destination, site: Site | None, state: MirrorState) -> None:
-    if site is not None and state.drill is not None and site.role != "drill":
+async def _enter_drill(destination: Destination, site: Site, state: MirrorState) -> None:
+    if state.drill is not None and site.role != "drill":
         await store_site(destination.client, replace(site, role="drill"))
 
 
@@ -359,16 +359,13 @@ async def _separate_histories(
     writer: str,
     cuts: Mapping[str, Mapping[int, PartitionCut]],
     ends: Mapping[tuple[str, int], int],
-    *,
-    has_site: bool,
 ) -> None:
     """Ensure that no leader epoch of the source is used again, nor after a cut an offset of an indexed topic."""
     assert state.promotion is not None
     topics, removal = [destination.topics[name] for name in cuts], Removal(destination, writer, state.promotion.stamp)
     highest = max([state.source_epoch, *(each.leader_epoch for topic in topics for each in topic.partitions)])
     steps = highest // EPOCH_STEP + 1  # it rises with each promotion, so none repeats the offsets of a discarded one
-    if has_site:
-        await destination.raise_epochs(writer, cuts, steps * EPOCH_STEP)
+    await destination.raise_epochs(writer, cuts, steps * EPOCH_STEP)
     indexed = (topic.name for topic in topics if is_indexed(topic.configs))
     if targets := {key: each for key, each in destination.partitions(indexed).items() if key[1] in cuts[key[0]]}:
         skipped = {key: ends[key] + steps * SKIPPED_OFFSETS for key in targets}
@@ -379,7 +376,7 @@ async def _separate_histories(
 
 async def _store_role(destination: Destination, store: StateStore, promotion: Promotion) -> None:
     site, state = await read_site(destination.client), await store.refresh()
-    if site is None or state.promotion is None or state.promotion.stamp != promotion.stamp:
+    if state.promotion is None or state.promotion.stamp != promotion.stamp:
         return
     if promotion.term > site.term:
         is_forced = promotion.is_forced or state.switch is None  # only a switch has fenced the source

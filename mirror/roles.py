@@ -43,7 +43,6 @@ from ottla.protocol.sites import (
 )
 
 from .destination import Destination, writer_of
-from .ottla_source import BELOW_LEVEL
 from .removal import is_saved
 from .source import READING_PROTOCOLS
 from .stored import OwnedState
@@ -61,14 +60,9 @@ def cached(client: Client) -> MetadataResponse:
     return client.cluster.latest
 
 
-async def read_site(client: Client) -> Site | None:
-    """Return a cluster's newest Site, or None below feature level 6. Raises OttlaError."""
-    try:
-        return (await send_change(client, DescribeSiteRequest(), SiteDescribed)).site
-    except OttlaError as error:
-        if error.code not in BELOW_LEVEL:
-            raise
-        return None
+async def read_site(client: Client) -> Site:
+    """Return a cluster's newest Site. Raises OttlaError."""
+    return (await send_change(client, DescribeSiteRequest(), SiteDescribed)).site
 
 
 async def store_site(client: Client, changed: Site) -> Site:
@@ -143,8 +137,8 @@ class RoleFollower:
     """Keeps the roles of both clusters in step with a running mirror. Methods raise OttlaError."""
 
     def __init__(self, destination: Destination, source: Client, stored: OwnedState) -> None:
-        self.here: Site | None = None  # these two are as ``may_copy`` found them
-        self.there: Site | None = None
+        self.here = NO_SITE  # these two are as ``may_copy`` found them
+        self.there = NO_SITE
         self._destination = destination
         self._source = source
         self._stored = stored
@@ -158,25 +152,25 @@ class RoleFollower:
     @property
     def is_fenced(self) -> bool:
         """Whether this cluster has no programs of its own, so that it follows the source without a command."""
-        here = self.here or NO_SITE
+        here = self.here
         return here.has_successor and here.peer_id == self._stored.state.source_id
 
     @property
     def granted_term(self) -> int:
         """The term that a switch has granted this cluster by deposing the source, if it has yet to begin. Or 0."""
-        here, there = self.here or NO_SITE, self.there or NO_SITE
+        here, there = self.here, self.there
         is_granted = there.role == "deposed" and there.peer_id == self._destination.cluster_id
         return there.term if is_granted and there.term > here.term else 0
 
     async def may_copy(self) -> bool:
         """Read both roles, and return whether the mirror has work. Raises OttlaError while it must wait."""
         self.here = await read_site(self._destination.client)
-        here, state = self.here or NO_SITE, await self._stored.refresh()
+        here, state = self.here, await self._stored.refresh()
         if state.drill is not None or (here.is_successor and here.peer_id == state.source_id):
             await self._stored.update(self._idle)
             return False
         self.there = await read_site(self._source)
-        there = self.there or NO_SITE
+        there = self.there
         if state.source_site != self.there:
             await self._stored.update(lambda state: replace(state, source_site=self.there))
         await self._check_direction(here, there, state)
@@ -207,7 +201,7 @@ class RoleFollower:
             raise OttlaError("a transaction of this cluster is still ending.", retriable=True)
 
     def _idle(self, state: MirrorState) -> MirrorState:
-        here, there = self.here or NO_SITE, cached(self._source).site
+        here, there = self.here, cached(self._source).site
         if state.promotion is not None or not here.is_successor:
             return state
         return replace(
@@ -233,13 +227,13 @@ class RoleFollower:
 
     async def register(self) -> None:
         """Make this cluster the standby of a primary that it copies as a whole, and tell that one its progress."""
-        here, there, state = self.here or NO_SITE, self.there or NO_SITE, self._stored.state
+        here, there, state = self.here, self.there, self._stored.state
         if there.role != "primary" or not self._is_whole_copy(here, state):
             return
-        if self.there is not None and not there.switch and (told := self._told(there)) != there:
+        if not there.switch and (told := self._told(there)) != there:
             there = self.there = await store_site(self._source, told)
         wanted = replace(as_standby(here, state, there), peer_servers=servers_of(cached(self._source)))
-        if self.here is not None and wanted != here and (here.role != "deposed" or state.cut is not None):
+        if wanted != here and (here.role != "deposed" or state.cut is not None):
             self.here = await store_site(self._destination.client, wanted)
             log.info("This cluster is the standby of %s in term %d.", wanted.peer, wanted.term)
 

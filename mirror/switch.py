@@ -185,8 +185,6 @@ class Switcher:
 
     async def _depose_source(self) -> None:
         site, self._aborted = await read_site(self._source), []
-        if site is None:
-            raise NotReady("the source is below feature level 6.", hint="Run there: ottla upgrade finalize")
         if site.role != "primary" or site.switch_to not in ("", self._destination.cluster_id):
             raise NotReady("the source is not the primary, or is switching to another standby.")
         await self._stored.update(self._begun)

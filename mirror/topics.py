@@ -125,7 +125,7 @@ class TopicFollower:
     def __init__(self, settings: MirrorSettings, copier: Copier, ottla: OttlaSource | None, stored: OwnedState) -> None:
         self.notices: list[Notice] = []
         self.defaults: dict[str, str] = {}  # what topics inherit here
-        self.has_store = self.has_trash = False
+        self.has_store = False
         self.is_fenced = False  # the source has succeeded this cluster
         self.is_in_use = False  # a topic waits for its failback, so this cluster is no standby yet
         self.copied: dict[str, TopicOrigin] = {}  # the topics whose partitions the copier has
@@ -210,8 +210,6 @@ class TopicFollower:
     async def _move_to_trash(self, topic: TopicMetadata, cause: str) -> bool:
         """Delete an outdated copy. If that is refused, add a notice, and return False."""
         try:
-            if not self.has_trash:
-                raise OttlaError("it needs the trash of feature level 6", hint="Run: ottla upgrade finalize")
             await self._stored.update(partial(_without_topic, topic))
             await self._destination.delete_topic(topic.name)
         except OttlaError as error:

@@ -92,8 +92,8 @@ class AlterPartitionReassignmentsRequest(Message, tag="alter_partition_reassignm
     The response comes when the moves are decided, not when they are complete; metadata lists the replicas that are
     being added and removed.
 
-    From level 3 on, ``placement`` "pin" exempts the partitions from automatic moves, and "keep" changes no exemption.
-    "unpin" ends the exemption and moves nothing; its moves have no replicas, so that an older node refuses them.
+    ``placement`` "pin" exempts the partitions from automatic moves, and "keep" changes no exemption.
+    "unpin" ends the exemption and moves nothing; its moves have no replicas.
     """
 
     moves: Annotated[tuple[PartitionMove, ...], _PartitionEntries]

@@ -207,7 +207,7 @@ class RestorePointersRequest(Message, tag="restore_pointers"):
 
 
 class AdvancePointersRequest(RestorePointersRequest, tag="advance_pointers"):
-    """Like RestorePointersRequest, but for a repeated restore. It needs feature level 4.
+    """Like RestorePointersRequest, but for a repeated restore.
 
     An existing pointer that ends before the new one is replaced, together with the partition's local log.
     """

@@ -174,7 +174,7 @@ def request_batches(request: Request, body: memoryview) -> list[memoryview]:
 # in the order in which they were first named (``PartitionNumbers``). All other messages are frames, which begin with a
 # smaller number, their length.
 #
-# Integers are big-endian. Clusters at feature level 1 do not use these encodings.
+# Integers are big-endian.
 
 SHORT = 0x80
 """The first byte of a short message is at least this."""

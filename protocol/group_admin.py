@@ -94,7 +94,6 @@ class ListGroupsRequest(Message, tag="list_groups"):
     """Request the groups that the receiving broker coordinates. An empty filter matches all groups.
 
     For all groups of a cluster, query every broker. With ``progress``, it returns the progress instead of the groups.
-    Releases before 0.5.0 ignore that, and return no ``coverage``.
     """
 
     states: Annotated[tuple[str, ...], FEW] = ()

@@ -1,4 +1,4 @@
-"""The events of the timeline, and the messages with which nodes copy and query history, from feature level 6 on."""
+"""The events of the timeline, and the messages with which nodes copy and query history."""
 
 from typing import Annotated, Literal
 

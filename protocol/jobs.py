@@ -26,7 +26,7 @@ INCOMPLETE_HEADER = "ottla-incomplete"
 PATH_HEADER = "ottla-dead-letter-path"
 """A header of a dead letter: the dead-letter topics that the job has reached, separated by commas, this one last."""
 REASON_LOST = "the reason was lost when the partition's leader changed"
-"""The message of a dead letter that a later leader writes, if the cluster's level is too low to store reasons."""
+"""The message of a dead letter for a job that a release before 0.4.0 has stored without its reason."""
 BLOCKED_MAX = 20_000
 """The most jobs of a partition in an ordered queue that wait for earlier ones with their keys. Later records stall."""
 DELAYED_MAX = 20_000
@@ -48,8 +48,7 @@ class SettledJobs(Message):
 
     ``how`` is "ack", "retry" (after ``delay_ms``, or the group's default delay), "reject" (to the dead letters, with a
     reason), "renew" (the lock's timeout restarts), "give_back" (the acquisition does not count as an attempt) or
-    "postpone" (the same, with the delay of "retry"). Below POSTPONE_LEVEL, a leader may refuse a whole request that has
-    a "postpone".
+    "postpone" (the same, with the delay of "retry").
     """
 
     partition: Int32
@@ -66,7 +65,7 @@ class SettleJobsRequest(Message, tag="settle_jobs"):
     """Acknowledge jobs of partitions that the receiving broker leads.
 
     All locks of ``member_id`` in ``renewed_partitions`` are renewed, too. That includes the locks of jobs in a response
-    that the worker's blocked event loop has not read yet. Brokers of feature level 2 ignore both fields.
+    that the worker's blocked event loop has not read yet.
     """
 
     group_id: GroupId
@@ -264,11 +263,10 @@ class OpenQueueRequest(Message, tag="open_queue"):
 
 
 class OpenQueueResponse(Message, tag="open_queue"):
-    """Response to OpenQueueRequest. ``level`` is the cluster's feature level; nodes of level 4 and below send none.
+    """Response to OpenQueueRequest. ``level`` is the cluster's feature level.
 
     Errors: INCONSISTENT_GROUP_PROTOCOL (a group of another type has this name), UNKNOWN_TOPIC_OR_PARTITION,
-    UNSUPPORTED_VERSION (the cluster's level is too low), COORDINATOR_NOT_AVAILABLE (also if the progress cannot be
-    stored now), NOT_COORDINATOR and others.
+    COORDINATOR_NOT_AVAILABLE (also if the progress cannot be stored now), NOT_COORDINATOR and others.
     """
 
     error: ErrorCode

@@ -76,7 +76,7 @@ class TopicMetadata(Message):
     partitions: tuple[PartitionMetadata, ...] = ()
     configs: dict[str, str] = msgspec.field(default_factory=dict)
     message: str = ""
-    retention_ms: int | None = None  # in effect; None if nothing is deleted by age, and from releases up to 0.4.0
+    retention_ms: int | None = None  # in effect; None if nothing is deleted by age
 
 
 class MetadataResponse(Message, tag="metadata"):

@@ -2,7 +2,7 @@
 
 A topic is mirrored while its config ``mirror.writer`` is not empty. It then takes records only from requests that name
 this writer. The writer is the mirror's name. A process that truncates the topic sets it to NAME/ID, to fence others.
-All requests need feature level 5. All but DescribeOriginsRequest need the permission that backups need.
+All requests but DescribeOriginsRequest need the permission that backups need.
 """
 
 from collections.abc import Mapping

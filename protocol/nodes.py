@@ -30,7 +30,7 @@ class KafkaMetricsRequest(Message, tag="kafka_metrics"):
 class KafkaMetricsResponse(Message, tag="kafka_metrics"):
     """Response to KafkaMetricsRequest. ``families`` has the values by name and encoded labels.
 
-    With ``sums``, ``progress`` has that of the node's groups by topic. Releases before 0.5.0 send no ``coverage``.
+    With ``sums``, ``progress`` has that of the node's groups by topic.
     """
 
     families: dict[str, dict[str, int]]
@@ -126,8 +126,7 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     ``levels`` are the lowest and the highest feature level that its release supports, and ``cluster_level`` is the
     current one. ``sealed`` means that the downgrade guard is set: no release without this level starts on its data
     directory. ``open_level`` is the level whose features the node can use; it rises to the cluster's when all nodes
-    have set the guard. ``tls`` is None for releases without TLS, and ``balance`` below level 3. ``members`` are
-    the nodes that run or have replicas. Releases before 0.3.0 report no fields from ``unsettled`` on.
+    have set the guard. ``members`` are the nodes that run or have replicas.
     """
 
     node_id: BrokerId
@@ -182,7 +181,7 @@ def describe_unprotected(nodes: Iterable[DescribeNodeResponse | None]) -> str | 
 
 
 # --- clients ----------------------------------------------------------------------------------------------------------
-# The requests for the clients of a node. Nodes send them to each other from level 2 on.
+# The requests for the clients of a node. Nodes also send them to each other.
 
 
 class ConnectedClient(msgspec.Struct, array_like=True, frozen=True):

@@ -131,7 +131,7 @@ def unknown_of(progress: Progress) -> Progress:
 
 
 def of_lag(group: str, topic: str, partition: int | None, kind: Kind, lag: int | None, expired: int = 0) -> Progress:
-    """Return the record for a lag that an older release has reported, or that follows from offsets alone."""
+    """Return the record for a lag that follows from offsets alone."""
     if lag is None:
         return Progress(group, topic, partition, kind, "unknown", unknown=1)
     status: Status = "behind" if lag or expired else "caught-up"

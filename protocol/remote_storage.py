@@ -103,7 +103,7 @@ def remote_problems(nodes: Mapping[BrokerId, RemoteStoreDescription | None]) -> 
         cause = "the nodes use different stores"
         remedy = "Start every node with the same --remote URL. A directory must be shared between them."
     else:
-        cause, remedy = "it needs level 3, and every node must run", "To see what is missing: ottla upgrade status"
+        cause, remedy = "every node must run", "To see which one does not: ottla status"
     yield RemoteProblem("remote store", f"Tiered storage has not begun: {cause}.", remedy, is_urgent=False)
 
 

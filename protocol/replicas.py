@@ -130,7 +130,7 @@ class ReplicaDirectory(Message):
 
 
 class AlterReplicaLogDirsRequest(Message, tag="alter_replica_log_dirs"):
-    """Move replicas of the receiving broker between its log directories (KIP-113). It needs feature level 2.
+    """Move replicas of the receiving broker between its log directories (KIP-113).
 
     The response comes before the moves are done. ``validate_only`` only checks them.
     """

@@ -10,7 +10,7 @@ from .message import Message
 DEFAULT_CONTEXT = "."
 """A context is a set of subjects. ``:.staging:orders`` is the subject ``orders`` in the context ``.staging``."""
 OWNERS = "owners"
-"""Put before the path of an id, a GUID or a version, this requests its ``SchemaOwner``s. Nodes use it from level 3."""
+"""Put before the path of an id, a GUID or a version, this requests its ``SchemaOwner``s."""
 
 
 class SchemaOwner(msgspec.Struct, frozen=True, order=True):

@@ -1,7 +1,7 @@
 """The role and the term of a cluster that has a standby or is one. mirror/roles.py has the transitions.
 
 The clusters that copy each other as a whole are a *lineage*. Each switch or failover begins a new term, and the primary
-with the highest term is the only cluster that programs should write to. All requests need feature level 6.
+with the highest term is the only cluster that programs should write to.
 """
 
 from typing import Annotated, Literal

@@ -4,8 +4,6 @@ from typing import Annotated
 
 from .message import Many, Message, Name
 
-TRAFFIC_LEVEL = 6
-"""All nodes know the requests for their traffic."""
 RATE_WINDOW_S = 10.0
 """A rate is the average over this time, or over the time since the traffic began if that is shorter."""
 BUSIEST_MAX = 100

@@ -13,12 +13,12 @@ class Format(Protocol):
     """The interface of each schema type's ``schema`` module, such as ``avro.schema``. All raise InvalidSchema."""
 
     def stored(
-        self, text: SchemaText, *, normalize: bool = False, strict: bool = True, level_2: bool = False
+        self, text: SchemaText, *, normalize: bool = False, strict: bool = True, is_legacy: bool = False
     ) -> StoredSchema:
         """Return the stored form of a schema. With ``normalize``, it does not depend on the order of its parts.
 
-        Without ``strict``, this accepts some old schemas that today's rules refuse. With ``level_2``, it returns the
-        form that a cluster at feature level 2 stores.
+        Without ``strict``, this accepts some old schemas that today's rules refuse. With ``is_legacy``, it returns
+        the normal form that release 0.1.0 has stored, which differs only for Avro.
         """
 
     def breaks(self, reader: SchemaText, writer: SchemaText, direction: Direction) -> list[Break]:

@@ -20,13 +20,13 @@ class RegisteredSchema(NamedTuple):
 class Normalize(msgspec.Struct, tag=True, frozen=True):
     """A job that validates a schema, and returns its stored form. See ``formats.Format.stored``.
 
-    With ``level_2``, return the form that a cluster at feature level 2 stores, and refuse what its nodes cannot read.
+    With ``is_legacy``, return the normal form that release 0.1.0 has stored for an Avro schema.
     """
 
     schema: RegisteredSchema
     normalize: bool = False
     strict: bool = True
-    level_2: bool = False
+    is_legacy: bool = False
 
 
 class Compare(msgspec.Struct, tag=True, frozen=True):
@@ -67,7 +67,7 @@ JobResult = StoredSchema | list[CompatibilityResult] | str | int | None
 def store(job: Normalize) -> StoredSchema:
     """Validate the job's schema, and return the form in which a registry stores it. Raises InvalidSchema."""
     form = format_of(job.schema.kind)
-    found = form.stored(job.schema.text, normalize=job.normalize, strict=job.strict, level_2=job.level_2)
+    found = form.stored(job.schema.text, normalize=job.normalize, strict=job.strict, is_legacy=job.is_legacy)
     try:
         found.schema.encode()
     except UnicodeEncodeError as error:

@@ -329,7 +329,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "WRONG-CLUSTER": ("This node belongs to another cluster.", "Correct the address; over HTTP use `-` as the id."),
     "WRONG-LEVEL": (
         "A node's release does not support the cluster's feature level.",
-        "Install the release that the message names.",
+        "Install the release that the message names, or upgrade with a full stop (docs/upgrading.md).",
     ),
     "WRONG-PORT": ("HTTP was sent to the Kafka port.", "Use the HTTP port (7080)."),
     "WRONG-SECRET": ("The nodes have different secrets.", "Give all the same `--secret-file`."),

@@ -1,8 +1,6 @@
 """The requests AlterConfigs and DescribeConfigs, for topics, brokers and groups (KIP-133, KIP-226, KIP-339)."""
 
-from collections.abc import Iterable, Iterator, Mapping
-from contextlib import contextmanager
-from typing import Literal
+from collections.abc import Iterable, Mapping
 
 import msgspec
 
@@ -18,7 +16,6 @@ from ottla.protocol.admin import (
     ListGroupConfigsResponse,
 )
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL, CONFIG_TABLES_LEVEL
 from ottla.protocol.keys import KEY_INDEX, is_indexed
 from ottla.raft.metadata.commands import AlterConfigs, AlterGroupConfigs, Body, ConfigChange, LongConfigChange
 from ottla.raft.metadata.config_rules import canonical
@@ -33,8 +30,8 @@ from ottla.raft.metadata.config_tables import (
     ConfigTables,
     tables_at,
 )
-from ottla.raft.metadata.feature_levels import NEWEST, for_level, level_to_use
-from ottla.raft.metadata.group_configs import AUTOMATIC, group_configs_at
+from ottla.raft.metadata.feature_levels import level_to_use
+from ottla.raft.metadata.group_configs import AUTOMATIC
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
 from ottla.raft.metadata.placement import count_machines
 from ottla.raft.metadata.topic_decisions import DEFAULT_REPLICATION_FACTOR
@@ -90,58 +87,6 @@ def _where_else(name: str, tables: ConfigTables) -> str | None:
     return None
 
 
-# --- normalization of values ------------------------------------------------------------------------------------------
-
-BOOLEANS = ("true", "false")
-
-
-def normalized_value(value: str, level: int) -> str:
-    """Lowercase a config value if it is a boolean, since Kafka accepts ``False``, which Python and Ansible write.
-
-    The value is changed only at feature level 2. At level 1 the quorum must treat values as the first release did, and
-    from level 3 on the quorum parses them itself.
-    """
-    plain = value.strip().lower()
-    return plain if level == CONFIG_TABLES_LEVEL and plain in BOOLEANS else value
-
-
-# --- configs of later feature levels ----------------------------------------------------------------------------------
-# Adds to an error message how to enable configs that need a higher feature level.
-#
-# The quorum cannot add this: below that level, its messages must equal those of the previous release.
-
-ConfigResourceType = Literal["topic", "broker", "group"]
-_OF_VALUES = (ErrorCode.INVALID_CONFIG, ErrorCode.INVALID_REQUEST)  # the second for a value that is too long
-
-
-@contextmanager
-def hint_at_level(level: int, configs: Mapping[str, str], what: ConfigResourceType) -> Iterator[None]:
-    """If the block refuses ``configs`` that a higher feature level accepts, add an upgrade hint to its ApiError."""
-    try:
-        yield
-    except ApiError as refused:
-        if refused.error not in _OF_VALUES or (needed := _level_needed(level, configs, what)) is None:
-            raise
-        hint = f"{refused}; this change needs a cluster of level {needed}: ottla upgrade finalize"
-        raise ApiError(refused.error, hint) from refused
-
-
-def _level_needed(level: int, configs: Mapping[str, str], what: ConfigResourceType) -> int | None:
-    """Return the feature level needed by the first config that ``level`` refuses, or None if no upgrade would help."""
-    refused = [(name, value) for name, value in sorted(configs.items()) if not _accepts(level, what, name, value)]
-    return next((at for at in range(level, NEWEST + 1) if refused and _accepts(at, what, *refused[0])), None)
-
-
-def _accepts(level: int, what: ConfigResourceType, name: str, value: str) -> bool:
-    tables = tables_at(level)
-    rule = {"topic": tables.topic, "broker": tables.broker, "group": group_configs_at(level)}[what].get(name)
-    if rule is None:
-        return False
-    if level >= CANONICAL_CONFIGS_LEVEL:
-        value = canonical(rule, value)
-    return rule.validation_error(value if what == "group" else normalized_value(value, level)) is None
-
-
 # --- request handler --------------------------------------------------------------------------------------------------
 
 _REPLICATION_FACTORS = (
@@ -164,21 +109,17 @@ class ConfigsApi:
 
     async def alter(self, request: AlterConfigsRequest) -> ConfigsAltered:
         """Change all configs in the request, or none of them. Raises ApiError, such as INVALID_CONFIG."""
-        image = self._manager.image
-        values = {change.key: change.value for change in request.changes if change.op in ("set", "append")}
         if request.group is not None:
-            with hint_at_level(level_to_use(image), values, "group"):
-                return await self._alter_group(request, request.group)
-        with hint_at_level(level_to_use(image), values, "broker" if request.topic is None else "topic"):
-            _refuse_misplaced(request, tables_at(level_to_use(image)))
-            topic = None if request.topic is None else await self._controller.topic(request.topic)
-            body = _alteration(request, topic, self._manager.image)
-            _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
+            return await self._alter_group(request, request.group)
+        _refuse_misplaced(request, tables_at(self._controller.level))
+        topic = None if request.topic is None else await self._controller.topic(request.topic)
+        body = _alteration(request, topic, self._manager.image)
+        _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
         return ConfigsAltered(index)
 
     async def _alter_group(self, request: AlterConfigsRequest, group: str) -> ConfigsAltered:
         changes = tuple(ConfigChange(change.key, change.op, change.value) for change in request.changes)
-        body = for_level(AlterGroupConfigs(group, changes, request.replace), self._controller.level)
+        body = AlterGroupConfigs(group, changes, request.replace, level=self._controller.level)
         _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
         return ConfigsAltered(index)
 
@@ -262,10 +203,7 @@ def _refuse_misplaced(request: AlterConfigsRequest, tables: ConfigTables) -> Non
 
 
 def _alteration(request: AlterConfigsRequest, topic: Topic | None, image: MetadataImage) -> Body:
-    level = level_to_use(image)
-    changes = tuple(
-        LongConfigChange(change.key, change.op, normalized_value(change.value, level)) for change in request.changes
-    )
+    changes = tuple(LongConfigChange(change.key, change.op, change.value) for change in request.changes)
     if request.replace:  # tools that replace all configs know only Kafka's, and only those that they have set
         present = image.broker_configs.get(request.broker, {}) if topic is None else topic.configs
         kept = {PROTECTED, DELETE_TOPIC_ENABLE, TLS_CLIENT_AUTH_HTTP, TRASH_RETENTION, RESTORE_BACKUP}
@@ -273,7 +211,7 @@ def _alteration(request: AlterConfigsRequest, topic: Topic | None, image: Metada
         unnamed = sorted((kept & present.keys()) - {change.key for change in changes})
         changes += tuple(LongConfigChange(key, "set", present[key]) for key in unnamed)
     topic_id, broker = (None, request.broker) if topic is None else (topic.topic_id, "")
-    return for_level(AlterConfigs(topic_id, broker, changes, request.replace), level)
+    return AlterConfigs(topic_id, broker, changes, request.replace, level=level_to_use(image))
 
 
 def _text(value: object) -> str:

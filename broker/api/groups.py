@@ -23,7 +23,6 @@ from ottla.protocol.committed_offsets import (
 )
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest, ConsumerGroupHeartbeatResponse
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import PATTERN_IDENTITIES_LEVEL, STREAMS_GROUPS_LEVEL, TRASH_LEVEL
 from ottla.protocol.group_admin import (
     DORMANT_STATE,
     ConsumerGroupDescribeRequest,
@@ -90,7 +89,7 @@ from ..coordinator.group.share.state import ShareGroupState
 from ..coordinator.group.streams.internal_topics import SendCreateTopic, create_missing
 from ..coordinator.group.streams.state import StreamsGroupState
 from ..coordinator.transaction.add_partitions import AddPartitions, join_transaction
-from ..errors import ApiError, level_too_low
+from ..errors import ApiError
 from ..peers.controller_channel import ControllerUnavailable
 from ..replication.replica_manager import ReplicaManager
 from ..security.access import acting_identity
@@ -311,8 +310,7 @@ class GroupsApi:
     def _undoable(
         self, shard: GroupCoordinatorContext, group_id: str, result: GroupResult, cause: Cause, sender: undo.Committer
     ) -> GroupResult:
-        if level_to_use(self._manager.image) >= TRASH_LEVEL:
-            undo.save(shard.state, group_id, result, cause, sender, self._coordinator.clock.now_ms())
+        undo.save(shard.state, group_id, result, cause, sender, self._coordinator.clock.now_ms())
         return result
 
     def committed(self, group_id: str) -> Mapping[tuple[str, int], CommittedOffset] | None:
@@ -356,11 +354,6 @@ class GroupsApi:
                 await self._coordinator.admit(request.group_id, request.member_id, _topics_in(request))
                 if isinstance(request, ConsumerGroupHeartbeatRequest) and request.member_epoch == JOIN_EPOCH:
                     upgrade = await self._coordinator.prepare_upgrade(request.group_id)
-            if (
-                isinstance(request, StreamsGroupHeartbeatRequest)
-                and level_to_use(self._manager.image) < STREAMS_GROUPS_LEVEL
-            ):
-                raise level_too_low("streams groups need", STREAMS_GROUPS_LEVEL)
             shard = self._coordinator.shard_of(request.group_id, may_be_empty=_only_offsets(request))
             if isinstance(request, OffsetFetchRequest):
                 await shard.until_stable(request)
@@ -440,10 +433,7 @@ class GroupsApi:
                 result = state.delete_offsets(request, waiter)
                 return self._undoable(shard, request.group_id, result, Cause.RESET, self._committer(acting.get()))
             case ConsumerGroupHeartbeatRequest():
-                sender = consumer.HeartbeatSender(
-                    identity, level_to_use(self._manager.image) >= PATTERN_IDENTITIES_LEVEL
-                )
-                return state.handle_consumer(request, waiter, self._new_id(request), now_s, upgrade, sender)
+                return state.handle_consumer(request, waiter, self._new_id(request), now_s, upgrade, identity)
             case StreamsGroupHeartbeatRequest():
                 return state.handle_streams(request, waiter, now_s)
             case JoinGroupRequest() | SyncGroupRequest() | HeartbeatRequest() | LeaveGroupRequest():

@@ -12,7 +12,6 @@ from ottla.log.directory.manager import LogManager
 from ottla.log.errors import LogError
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import DIRECTORY_MOVES_LEVEL
 from ottla.protocol.replicas import (
     AlterReplicaLogDirsRequest,
     AlterReplicaLogDirsResponse,
@@ -22,10 +21,8 @@ from ottla.protocol.replicas import (
     ReplicaDirectory,
     ReplicaDirectoryResult,
 )
-from ottla.raft.metadata.feature_levels import level_to_use
 
 from ..disks.directory_moves import DirectoryMoves
-from ..errors import level_too_low
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 from ..security.audit import Audit
@@ -71,9 +68,7 @@ class LogDirectoriesApi:
         return DescribeLogDirsResponse((*directories, *broken))
 
     async def alter(self, request: AlterReplicaLogDirsRequest) -> AlterReplicaLogDirsResponse:
-        """Begin or cancel moves, with one result for each in order. Raises ApiError if the feature level is too low."""
-        if level_to_use(self._manager.image) < DIRECTORY_MOVES_LEVEL:
-            raise level_too_low("moves between log directories need", DIRECTORY_MOVES_LEVEL)
+        """Begin or cancel moves, with one result for each in order."""
         results = []
         async for some in in_turns(request.replicas):
             for requested in some:

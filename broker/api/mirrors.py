@@ -7,7 +7,6 @@ from ottla.common.scheduling import in_turns
 from ottla.log.model import LeaderEpoch
 from ottla.protocol.backups import QueueRestored
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import MIRROR_LEVEL, SITE_LEVEL
 from ottla.protocol.groups import GroupResponse
 from ottla.protocol.mirrors import (
     AlterOriginsRequest,
@@ -28,7 +27,6 @@ from ottla.protocol.mirrors import (
 from ottla.protocol.share_groups import AlterShareOffsetsRequest, ShareStart
 from ottla.protocol.sites import AlterSiteRequest, DescribeSiteRequest, RaiseEpochsRequest, SiteDescribed, SiteRequest
 from ottla.raft.metadata.commands import AlterOrigins, AlterSite, RaiseEpochs, TruncateMirrored
-from ottla.raft.metadata.feature_levels import level_error
 from ottla.raft.metadata.image import Topic
 from ottla.raft.metadata.results import OriginsChanged
 
@@ -67,7 +65,6 @@ class MirrorApi:
     ) -> MirrorResponse | GroupResponse | QueueRestored:
         if isinstance(request, SiteRequest):
             return await self._of_site(request)
-        await self._require_level(MIRROR_LEVEL)
         match request:
             case MirrorAppendRequest():
                 return await mirror_append(self._manager, request, batches)
@@ -91,7 +88,6 @@ class MirrorApi:
                 return await self._read_queues()
 
     async def _of_site(self, request: SiteRequest) -> SiteDescribed:
-        await self._require_level(SITE_LEVEL)
         match request:
             case AlterSiteRequest():
                 await self._controller.decide(AlterSite(request.site), "")
@@ -102,12 +98,6 @@ class MirrorApi:
         image = self._manager.image
         await self._manager.wait_for_roles()
         return SiteDescribed(image.index, image.site)
-
-    async def _require_level(self, level: int) -> None:
-        if self._controller.level < level:
-            await self._controller.try_catch_up()
-        if (reason := level_error(level, self._controller.level)) is not None:
-            raise ApiError(ErrorCode.UNSUPPORTED_VERSION, reason)
 
     async def _learn_of_writer(self, topics: Iterable[Topic | None], writer: str) -> None:
         """Refresh this broker's metadata if it may be stale: a topic is unknown, or has a different mirror writer."""

@@ -22,7 +22,6 @@ from ottla.protocol.admin import (
 )
 from ottla.protocol.dry_runs import ValidateDeleteRecordsRequest, ValidateRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import AUTO_BALANCE_LEVEL
 from ottla.protocol.offsets import (
     DeleteRecordsPartition,
     DeleteRecordsRequest,
@@ -71,10 +70,8 @@ class PartitionsApi:
         ids = await self._ids(move.topic for move in request.moves)
         changes = tuple(Reassignment(ids[move.topic], move.partition, move.replicas) for move in request.moves)
         body = AlterPartitionReassignments(changes)
-        if self._controller.level >= AUTO_BALANCE_LEVEL and request.placement != "keep":
+        if request.placement != "keep":
             body = AlterPartitionReassignments2(changes, pins=request.placement == "pin")
-        elif request.placement == "unpin":
-            return PartitionsChangedResponse(self._manager.image.index, 0, ())  # nothing is pinned at this level
         return await self._decide(body, ids, request)
 
     async def elect(self, request: ElectLeadersRequest) -> PartitionsChangedResponse:

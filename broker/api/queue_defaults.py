@@ -18,8 +18,7 @@ from ottla.common.scheduling import in_turns
 from ottla.protocol.jobs import OpenQueueRequest
 from ottla.protocol.offsets import EARLIEST
 from ottla.raft.metadata.commands import AlterGroupConfigs, ConfigChange
-from ottla.raft.metadata.feature_levels import for_level
-from ottla.raft.metadata.group_configs import AUTOMATIC, group_configs_at
+from ottla.raft.metadata.group_configs import AUTOMATIC
 
 from ..coordinator.group.coordinator import GroupCoordinator
 from ..errors import ApiError
@@ -74,20 +73,20 @@ class QueueDefaults:
                 del self._opening[group]
 
     async def _prepare(self, request: OpenQueueRequest, is_for_kafka: bool) -> bool:
-        group, rules = request.group_id, group_configs_at(self._controller.level)
+        group = request.group_id
         known = self._configs(group)
         is_left = is_for_kafka and known.keys().isdisjoint(NOT_IN_KAFKA)
         if is_left or not request.topics or group in self._coordinator.shard_of(group).state:
             return TOPIC_CONFIG in known or known.get(PER_TOPIC_CONFIG) == "true"
         defaults = {
-            TOPIC_CONFIG: queue_topic(request.topics[0]),  # the only one that SDKs before 0.4.0 read
+            TOPIC_CONFIG: queue_topic(request.topics[0]),
             START: request.start or EARLIEST,
             **RETRIES,
         }
         values = {name: value for name, value in defaults.items() if name not in known}
-        if TOPIC_CONFIG not in known and PER_TOPIC_CONFIG in rules:
+        if TOPIC_CONFIG not in known:
             values[PER_TOPIC_CONFIG] = "true"
-        if values and AUTOMATIC in rules:
+        if values:
             values[AUTOMATIC] = ",".join(sorted({*automatic_configs(known), *values.keys() - known.keys()}))
         await self._alter(group, [ConfigChange(name, "set", value) for name, value in values.items()])
         return True
@@ -136,5 +135,5 @@ class QueueDefaults:
 
     async def _alter(self, group: str, changes: list[ConfigChange]) -> None:
         if changes:
-            command = for_level(AlterGroupConfigs(group, tuple(changes)), self._controller.level)
+            command = AlterGroupConfigs(group, tuple(changes), level=self._controller.level)
             await self._controller.decide(command, "")

@@ -11,7 +11,6 @@ from ottla.common.tasks import bounded_gather
 from ottla.log.model import Offset
 from ottla.protocol.committed_offsets import OffsetCommitResponse, OffsetDeleteRequest, OffsetDeleteResponse
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import TRASH_LEVEL
 from ottla.protocol.saved_offsets import (
     AdoptPositionsRequest,
     DescribeUndoRequest,
@@ -22,7 +21,6 @@ from ottla.protocol.saved_offsets import (
     UndoOffsetsRequest,
 )
 from ottla.protocol.trash import UndeleteMark
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import Topic
 
 from ..coordinator.group import undo
@@ -34,7 +32,7 @@ from ..coordinator.group.share.offsets import begin
 from ..coordinator.group.share.service import JOIN_S
 from ..coordinator.group.share.state import ShareGroupDecision, ShareGroupState
 from ..coordinator.share.persister import RemotePersister, read_progress, write_progress
-from ..errors import ApiError, level_too_low
+from ..errors import ApiError
 from ..peers.coordinator_messages import SharePartitionKey
 from ..replication.replica_manager import ReplicaManager
 from ..security.access import acting_identity
@@ -70,8 +68,6 @@ class SavedOffsetsApi:
     async def describe_undo(self, request: DescribeUndoRequest) -> UndoDescribed:
         try:
             await self._confirm()
-            if level_to_use(self._manager.image) < TRASH_LEVEL:
-                raise level_too_low("an undo needs", TRASH_LEVEL)
             shard = self._coordinator.shard_of(request.group_id)
             found = await self._plan(shard.state, request.group_id)
             await _write(shard)

@@ -4,7 +4,6 @@ from heapq import nlargest
 
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import SHARE_GROUPS_LEVEL
 from ottla.protocol.jobs import (
     KEYS_SHOWN,
     TAKE_TIMEOUT_S,
@@ -27,9 +26,8 @@ from ottla.protocol.jobs import (
     TakeResult,
     WaitingStopped,
 )
-from ottla.raft.metadata.feature_levels import level_to_use
 
-from ..errors import ApiError, level_too_low
+from ..errors import ApiError
 from ..metrics.client_traffic import ClientName, acting_client
 from ..peers.coordinator_messages import SharePartitionKey
 from ..replication.replica_manager import ReplicaManager
@@ -52,8 +50,6 @@ class ShareApi:
 
     async def handle(self, request: JobRequest, bytes_max: int = RESPONSE_BYTES_MAX) -> tuple[JobResponse, list[bytes]]:
         """Return the response to a queue request, and its batches. Raises ApiError if the whole request is refused."""
-        if level_to_use(self._manager.image) < SHARE_GROUPS_LEVEL:
-            raise level_too_low("queues need", SHARE_GROUPS_LEVEL)
         match request:
             case TakeJobsRequest():
                 return await self._take(request, bytes_max)

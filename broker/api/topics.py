@@ -8,30 +8,24 @@ from ottla.common.randomness import RandomSource, new_id
 from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import AUTO_BALANCE_LEVEL, LARGE_CLUSTERS_LEVEL
 from ottla.protocol.message import AUDIT_TOPIC, SCHEMA_TOPIC
 from ottla.protocol.trash import DELETION_DISABLED
 from ottla.raft.metadata.commands import (
     Body,
     CreatePartitions,
-    CreatePartitions3,
-    CreatePartitions4,
-    CreatePartitionsAssigned,
-    CreateTopicWithConfigs,
+    CreateTopic,
     DeleteTopic,
 )
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.events import PartitionsAdded, TopicCreated
-from ottla.raft.metadata.feature_levels import for_level
 from ottla.raft.metadata.image import Partition
 from ottla.raft.metadata.results import TopicCreation
 from ottla.raft.metadata.state_machine import MetadataStateMachine
-from ottla.raft.metadata.topic_decisions import partitions_max
+from ottla.raft.metadata.topic_decisions import MAX_PARTITIONS
 
 from ..coordinator.group.decision import is_internal
 from ..errors import ApiError
 from ..resources.file_budget import HINT, FileBudget
-from .configs import hint_at_level, normalized_value
 from .controller_client import ControllerClient
 
 _CONTENTS = {
@@ -87,31 +81,28 @@ class TopicsApi:
         return await self._create(request, auto_created=True)
 
     async def _create(self, request: CreateTopicRequest, auto_created: bool) -> TopicChanged:
-        level = self._controller.level
-        creation = self._creation(request, auto_created, level)
-        body = for_level(creation, level)
-        count = creation.partition_count or len(creation.assignments or ())
+        body = self._creation(request, auto_created)
+        count = body.partition_count or len(body.assignments or ())
         async with nullcontext() if is_internal(request.name) else self._admit(body, count):
-            with hint_at_level(level, request.configs, "topic"):
-                change_id, validate_only = request.change_id, request.validate_only
-                result, index = await self._controller.decide(body, change_id, validate_only=validate_only)
+            result, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
         assert isinstance(result, TopicCreation)
         return TopicChanged(result.name, result.topic_id, index, result.partition_count, result.replication_factor)
 
-    def _creation(self, request: CreateTopicRequest, auto_created: bool, level: int) -> CreateTopicWithConfigs:
+    def _creation(self, request: CreateTopicRequest, auto_created: bool) -> CreateTopic:
         partitions, factor = request.partitions, request.replication_factor
         if request.assignments is None:
             partitions = self._default_partitions if partitions is None else partitions
             factor = self._default_replication_factor if factor is None else factor
-        return CreateTopicWithConfigs(
+        return CreateTopic(
             name=request.name,
             topic_id=TopicId(new_id(self._rng)),
             partition_count=partitions,
             replication_factor=factor,
             assignments=request.assignments,
-            configs={name: normalized_value(value, level) for name, value in request.configs.items()},
+            configs=dict(request.configs),
             placement_seed=self._rng.randbelow(1 << 31),
             auto_created=auto_created,
+            level=self._controller.level,
         )
 
     async def delete(self, request: DeleteTopicRequest) -> TopicChanged:
@@ -136,15 +127,7 @@ class TopicsApi:
             raise ApiError(ErrorCode.INVALID_PARTITIONS, f"{request.name} cannot be expanded: {reason}")
         topic = await self._controller.topic(request.name)
         seed = self._rng.randbelow(1 << 31)
-        body: CreatePartitions
-        if self._controller.level >= LARGE_CLUSTERS_LEVEL:
-            body = CreatePartitions4(topic.topic_id, request.count, seed, request.assignments)
-        elif self._controller.level >= AUTO_BALANCE_LEVEL:
-            body = CreatePartitions3(topic.topic_id, request.count, seed, request.assignments)
-        elif request.assignments is None:
-            body = CreatePartitions(topic.topic_id, request.count, seed)
-        else:
-            body = CreatePartitionsAssigned(topic.topic_id, request.count, seed, request.assignments)
+        body = CreatePartitions(topic.topic_id, request.count, seed, request.assignments)
         async with self._admit(body, request.count - len(topic.partitions)):
             _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
         return TopicChanged(topic.name, topic.topic_id, index, request.count, topic.replication_factor)
@@ -188,9 +171,8 @@ class ReplicaLimit:
 
     def check_sum(self, partitions: int, replicas: int) -> None:
         """Raise ApiError if new partitions exceed the cluster's limit or, spread evenly, this node's replica limit."""
-        limit = partitions_max(self._controller.level)
-        if self._machine.replicas.partition_count + partitions > limit:
-            raise ApiError(ErrorCode.POLICY_VIOLATION, f"a cluster has at most {limit} partitions")
+        if self._machine.replicas.partition_count + partitions > MAX_PARTITIONS:
+            raise ApiError(ErrorCode.POLICY_VIOLATION, f"a cluster has at most {MAX_PARTITIONS} partitions")
         nodes = sum(broker.willing for broker in self._machine.image.brokers.values())
         self._check_count(replicas // max(1, nodes))
 

@@ -12,7 +12,6 @@ from typing import TypeVar
 from ottla.protocol.requests import Response
 from ottla.protocol.traffic import (
     BUSIEST_MAX,
-    TRAFFIC_LEVEL,
     ClientUsage,
     PartitionRates,
     PartitionTrafficResponse,
@@ -24,11 +23,9 @@ from ottla.protocol.traffic import (
     sum_rates,
     sum_usage,
 )
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import Operation, ResourceType
 from ottla.raft.metadata.security.decisions import CLUSTER
 
-from ..errors import level_too_low
 from ..metrics.client_traffic import ClientTable, Meter, TopicMeters
 from ..replication.replica_manager import ReplicaManager
 from ..security.access import Caller
@@ -40,7 +37,7 @@ T = TypeVar("T")
 
 async def topic_clients(call: Call) -> Response:
     """Return the producers and readers of topics, as far as the sender may see them."""
-    manager = _manager(call)
+    manager = call.api.manager
     found = await _collect(_clients_of_topics(call), TOPICS_AT_ONCE)
     meters = manager.meters
     return TopicClientsResponse(tuple(found), manager.clock.now_ms() - int(1000 * (meters.now_s() - meters.started_s)))
@@ -48,7 +45,7 @@ async def topic_clients(call: Call) -> Response:
 
 async def partition_traffic(call: Call) -> Response:
     """Return the rates of a topic's partitions, or of the busiest ones."""
-    meters, topic = _manager(call).meters, call.request.topic
+    meters, topic = call.api.manager.meters, call.request.topic
     names = [topic] if topic else list(meters.topics)
     steps = (each for name in names for each in _partition_rates(name, meters.topics.get(name), meters.now_s()))
     found = await _collect(steps, PARTITIONS_AT_ONCE)
@@ -74,12 +71,6 @@ async def _collect(steps: Iterable[T | None], at_once: int) -> list[T]:
 
 def _may(call: Call, operation: Operation, resource: ResourceType, name: str) -> bool:
     return not isinstance(call.sender, Caller) or call.sender.may(operation, resource, name)
-
-
-def _manager(call: Call) -> ReplicaManager:
-    if level_to_use(call.api.manager.image) < TRAFFIC_LEVEL:
-        raise level_too_low("the traffic by client and partition needs", TRAFFIC_LEVEL)
-    return call.api.manager
 
 
 def _partition_rates(name: str, topic: TopicMeters | None, now_s: float) -> Iterator[PartitionRates | None]:

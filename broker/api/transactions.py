@@ -10,7 +10,6 @@ from ottla.common.cluster_clock import expiry_ms
 from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.log.model import BrokerId, Offset, ProducerEpoch, ProducerId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import KEPT_PARTITIONS_LEVEL, TRANSACTIONS_LEVEL
 from ottla.protocol.group_admin import Coordinator
 from ottla.protocol.produce import InitProducerIdRequest, InitProducerIdResponse
 from ottla.protocol.transactions import (
@@ -27,7 +26,6 @@ from ottla.protocol.transactions import (
     TransactionResponse,
 )
 from ottla.raft.metadata.commands import AllocateProducerIds
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.results import ProducerIdBlock
 
 from ..coordinator.group.coordinator import GroupCoordinator
@@ -80,13 +78,8 @@ class TransactionsApi:
 
     async def handle(self, request: TransactionRequest) -> TransactionResponse:
         """Handle a client's request. Errors are part of the response."""
-        try:
-            self._check_level()
-        except ApiError as refused:
-            return TransactionResponse(refused.error, message=str(refused))
         is_keeping = isinstance(request, EndTransactionRequest) and request.keeps_partitions
-        image = self._manager.image
-        if is_keeping and (level_to_use(image) < KEPT_PARTITIONS_LEVEL or not image.site.admits_work):
+        if is_keeping and not self._manager.image.site.admits_work:
             request = replace(request, keeps_partitions=False)
         return self._refusal_by_role(request) or await self._coordinator.handle(request)
 
@@ -131,8 +124,7 @@ class TransactionsApi:
     async def handle_hanging(self, request: HangingRequest) -> HangingResponse:
         """List or abort hanging transactions. Raises ApiError."""
         if isinstance(request, ListHangingRequest):
-            return ListHangingResponse(tuple(await self.hanging.find()) if self.are_possible else ())
-        self._check_level()
+            return ListHangingResponse(tuple(await self.hanging.find()))
         return AbortHangingResponse(await self.hanging.abort(request))
 
     async def handle_broker_request(self, request: TransactionPeerRequest) -> CoordinatorResponse:
@@ -194,7 +186,6 @@ class TransactionsApi:
         return response.response
 
     async def _leader(self, transactional_id: str) -> BrokerId:
-        self._check_level()
         topic = await self._coordinator.require_topic()
         leader = self._coordinator.partition_for(transactional_id, topic).leader
         if leader is None:
@@ -202,17 +193,6 @@ class TransactionsApi:
                 ErrorCode.COORDINATOR_NOT_AVAILABLE, "the partition that stores this transactional id has no leader"
             )
         return leader
-
-    @property
-    def are_possible(self) -> bool:
-        return level_to_use(self._manager.image) >= TRANSACTIONS_LEVEL
-
-    def _check_level(self) -> None:
-        if not self.are_possible:
-            raise ApiError(
-                ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
-                f"transactions need level {TRANSACTIONS_LEVEL} of the cluster: ottla upgrade finalize",
-            )
 
 
 def _listed(name: str, transaction: TransactionMetadata) -> ListedTransaction:

@@ -15,7 +15,6 @@ from ottla.log.directory.trash import Kind
 from ottla.log.model import Offset
 from ottla.protocol.backups import DeletionsListed, ListDeletionsRequest, Purged, PurgeRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import TRASH_LEVEL
 from ottla.protocol.message import INTERNAL_TOPICS, PIECE, pieces
 from ottla.protocol.trash import (
     CopiesDescribed,
@@ -162,8 +161,7 @@ class TrashApi:
             for each in (await self._cluster.ask(local, ListDeletionsRequest(), DeletionsListed)).deletions:
                 if (each.note.topic, each.note.folder.split("/")[1]) == (request.name, request.topic_id):
                     await self._cluster.ask(local, PurgeRequest(each.name, is_forced=False), Purged)
-        if self._controller.level >= TRASH_LEVEL:
-            await self._cluster.decide(PurgeTrash(request.topic_id, request.partitions))
+        await self._cluster.decide(PurgeTrash(request.topic_id, request.partitions))
         return TrashPurged()
 
     async def stop(self) -> None:

@@ -578,9 +578,7 @@ class LogCleaner:
         removals, directory = partition_log.removals, partition_log.directory
         if self._others is None or self._high_watermark(partition_log) is None:
             return
-        if not self._others.has_notices():  # so it does not know what its leaders had removed
-            removals.raise_to(partition_log.active_segment.base_offset)
-        elif not removals.is_stored(directory):
+        if not removals.is_stored(directory):
             await self._run_blocking(lambda: removals.store(directory))
 
     async def _sync_swap(self, partition_log: PartitionLog, new: Segment) -> None:

@@ -75,7 +75,7 @@ class HealthMonitor:
             self._tasks.cancel()
 
     def brokers_changed(self) -> None:
-        """Follow a change of the brokers or of the feature level."""
+        """Follow a change of the brokers."""
         if self._runs:
             self._probes.follow(self._manager.image)
             self._note_reached()

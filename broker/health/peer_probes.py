@@ -18,9 +18,7 @@ import structlog
 from ottla.common.clock import Clock
 from ottla.log.model import BrokerId
 from ottla.protocol.addresses import Address
-from ottla.protocol.features import DEMOTION_LEVEL
 from ottla.raft.controller.evidence import NOTICEABLE_S, UNREACHABLE_S, PeerReport, Window
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import Broker, MetadataImage
 
 from ..peers.controller_channel import LinkLost
@@ -90,7 +88,7 @@ class PeerProbes:
     def follow(self, image: MetadataImage) -> None:
         """Take the peers from a new image, and probe a joining node at once, since it waits for that."""
         own = image.brokers.get(self._local)
-        if own is None or level_to_use(image) < DEMOTION_LEVEL:
+        if own is None:
             return
         was_fenced, self._fenced_index = own.fenced_index != self._fenced_index, own.fenced_index
         before, self._peers = self._peers, {}

@@ -11,10 +11,8 @@ from typing import Protocol
 
 from ottla.common.clock import Clock
 from ottla.log.model import BrokerId
-from ottla.protocol.features import DEMOTION_LEVEL
 from ottla.protocol.health import Outlier
 from ottla.protocol.history import Event, EventKind
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import Broker, MetadataImage
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 
@@ -168,8 +166,7 @@ class ClusterEvents:
                 return True
             return False
 
-        image = self._machine.image
-        nodes = [each.broker_id for each in members_of(image)] if level_to_use(image) >= DEMOTION_LEVEL else []
+        nodes = [each.broker_id for each in members_of(self._machine.image)]
         return [node for node, it in zip(nodes, await asyncio.gather(*map(is_silent, nodes)), strict=True) if it]
 
     def _check_outliers(self) -> None:

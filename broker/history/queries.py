@@ -14,7 +14,6 @@ from msgspec.structs import replace
 from ottla.common.clock import Clock
 from ottla.common.scheduling import RunBlocking
 from ottla.log.model import BrokerId
-from ottla.protocol.features import HISTORY_LEVEL
 from ottla.protocol.history import (
     CopyHistoryRequest,
     CopyHistoryResponse,
@@ -27,7 +26,6 @@ from ottla.protocol.history import (
     ReadSeriesRequest,
     ReadSeriesResponse,
 )
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import Broker, MetadataImage, Operation, ResourceType, Security
 
 from ..peers.controller_channel import LinkLost
@@ -124,8 +122,6 @@ class HistoryQueries:
 
     async def ask(self, node: BrokerId, request: HistoryPeerRequest) -> object:
         """Return a node's response, or a text that says why there is none."""
-        if node != self._local and level_to_use(self._image()) < HISTORY_LEVEL:
-            return f"reading its history needs feature level {HISTORY_LEVEL}: ottla upgrade finalize"
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 response = await self._send(node, request)

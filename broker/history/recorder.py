@@ -16,9 +16,7 @@ from ottla.common.tasks import cancel_and_wait
 from ottla.log.directory.directories import LogDirectories
 from ottla.log.environment.storage import Storage
 from ottla.log.model import BrokerId
-from ottla.protocol.features import HISTORY_LEVEL
 from ottla.protocol.history import Event, ReadEventsRequest
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 
 from ..metrics.node_metrics import Metrics
@@ -195,8 +193,6 @@ class Recorder:
 
     def _copy(self) -> None:
         image, local = self._manager.image, self._manager.local
-        if level_to_use(image) < HISTORY_LEVEL:
-            return
         members = members_of(image)
         gone = self._store.known_origins - {each.broker_id for each in members}
         origins: dict[BrokerId, set[BrokerId]] = {}

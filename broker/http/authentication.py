@@ -96,7 +96,7 @@ TLS_REQUIRED = "OTTLA-TLS-REQUIRED"
 FAILED = "OTTLA-AUTHENTICATION-FAILED"
 NOT_LOGGED_IN = "this cluster serves only clients that log in"
 SDK_HEADER = "Ottla-Client"
-"""The SDK sends this header with each stream, except in its first release, which cannot handle status 401."""
+"""The SDK sends this header with each stream."""
 
 LOGIN_BYTES_MAX = 64 << 10
 """Limit for the body of a client that has not logged in yet."""
@@ -230,8 +230,6 @@ class AuthMiddleware:
         """
         if not caller.must_log_in:
             return None if caller.is_checked else refuse_other_names(request, self._hosts)
-        if SDK_HEADER not in request.headers and route == STREAM_PATH:
-            return None  # the stream is opened to report the error
         return _unauthorized(request, NOT_LOGGED_IN)
 
     @staticmethod

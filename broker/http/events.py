@@ -44,8 +44,7 @@ class ReaderStalled(Exception):
 class EventStream:
     """One response with server-sent events.
 
-    ``show`` converts a record to JSON types. ``one`` is true if the stream has a single partition. ``states`` is true
-    if event ids may contain leader epochs, which requires that all nodes can parse such ids.
+    ``show`` converts a record to JSON types. ``one`` is true if the stream has a single partition.
     """
 
     def __init__(
@@ -55,7 +54,6 @@ class EventStream:
         topic_id: str,
         *,
         one: bool,
-        states: bool,
         show: Callable[[ConsumerRecord], dict[str, Any]],
     ) -> None:
         self.response = web.StreamResponse(headers=HEADERS)
@@ -63,7 +61,6 @@ class EventStream:
         self._consumer = source.consumer
         self._topic_id = topic_id
         self._one = one
-        self._states = states
         self._show = show
         self._has_ids = one or len(source.consumer.partitions) <= PARTITIONS_MAX
         self._positions = dict(source.positions)
@@ -172,10 +169,10 @@ class EventStream:
         """Return the event's ``id:`` line, which encodes the current positions, or b"" if the stream has no ids."""
         if self._one and self._positions:
             [(number, position)] = self._positions.items()
-            return f"id: {id_of_partition(self._topic_id, number, position, states=self._states)}\n".encode()
+            return f"id: {id_of_partition(self._topic_id, number, position)}\n".encode()
         if self._one or not self._has_ids:
             return b""
-        return f"id: {id_of_positions(self._topic_id, self._positions, states=self._states)}\n".encode()
+        return f"id: {id_of_positions(self._topic_id, self._positions)}\n".encode()
 
     async def _write(self, block: bytes) -> None:
         while not await may_send(len(block)):

@@ -12,10 +12,8 @@ from contextlib import suppress
 from ottla.common.scheduling import in_slices
 from ottla.common.system import io_counters
 from ottla.log.model import BrokerId, TopicIdPartition
-from ottla.protocol.features import BACKLOGS_LEVEL, NODE_REQUESTS_LEVEL
 from ottla.protocol.nodes import KafkaMetricsRequest, KafkaMetricsResponse
 from ottla.protocol.requests import ErrorResponse
-from ottla.raft.metadata.feature_levels import level_to_use
 
 from ..metrics.kafka_names import (
     LogOffsetGauges,
@@ -36,8 +34,6 @@ from ..replication.replica_manager import ReplicaManager
 from .sdk_handlers import SdkHandlers
 
 REQUEST_TIMEOUT_S = 5.0
-
-NOT_QUERIED = f"it was not queried, which needs feature level {NODE_REQUESTS_LEVEL}: ottla upgrade finalize"
 
 
 class KafkaMetrics:
@@ -91,8 +87,6 @@ class KafkaMetrics:
         """Return the response of each other active node, or the reason why there is none."""
         image = self._manager.image
         others = [broker for broker, known in image.brokers.items() if known.active and broker != self._manager.local]
-        if level_to_use(image) < NODE_REQUESTS_LEVEL:
-            return dict.fromkeys(others, NOT_QUERIED)  # their release may not know the request
         return dict(
             zip(others, await asyncio.gather(*(self._query(broker, request) for broker in others)), strict=True)
         )
@@ -115,9 +109,6 @@ class KafkaMetrics:
                 sums[2] += log.log_start_offset
                 sums[3] += 1
         yield from add_sums(page, node, logs, dict(self._manager.traffic))
-        if level_to_use(self._manager.image) < BACKLOGS_LEVEL:  # an older node's console reads the lag from here
-            for group, found in self._groups.groups():
-                yield from add_group(page, group, found.members, (), found.topics)
 
     def _own(self, page: MetricsPage) -> Steps:
         manager, image = self._manager, self._manager.image

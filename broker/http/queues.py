@@ -16,7 +16,7 @@ from ottla.client.consume.reader import Decoding, decoded
 from ottla.client.errors import OttlaError
 from ottla.client.produce.options import with_delivery
 from ottla.client.producer import Producer
-from ottla.client.queue.job import AcquiredJob, Lock, check_postponing
+from ottla.client.queue.job import AcquiredJob, Lock
 from ottla.client.queue.leasing import LeaseAcknowledgement, LeaseManager
 from ottla.client.schemas.labelled import Labelled
 from ottla.common.clock import Clock
@@ -91,8 +91,8 @@ class SettleBody(msgspec.Struct, forbid_unknown_fields=True):
 class QueueHandlers:
     """The handlers of the requests about queues.
 
-    ``client`` returns a client that acts in the caller's name, and ``producer`` its producer. ``level`` returns the
-    cluster's feature level, and ``group_configs`` those that are set on a group.
+    ``client`` returns a client that acts in the caller's name, and ``producer`` its producer. ``group_configs``
+    returns the configs that are set on a group.
     """
 
     def __init__(
@@ -100,14 +100,12 @@ class QueueHandlers:
         client: Callable[[], Awaitable[Client]],
         producer: Callable[[], Awaitable[Producer]],
         clock: Clock,
-        level: Callable[[], int],
         group_configs: Callable[[str], Mapping[str, str]],
     ) -> None:
         self._group_configs = group_configs
         self._client = client
         self._producer = producer
         self._clock = clock
-        self._level = level
         self._leasing: LeaseManager | None = None
 
     async def _leases(self) -> LeaseManager:
@@ -175,8 +173,6 @@ class QueueHandlers:
         except ValueError as error:
             hint = 'Send {"ack": ["3.17.2.19b4c0f1e2a"]}, or retry, reject, renew.'
             return invalid_request(f"the body is wrong: {error}", hint=hint)
-        if any(each.how == POSTPONE for each in acknowledgements):
-            check_postponing(self._level())
         lost, refusal = await (await self._leases()).settle(
             request.match_info["topic"], request.match_info["group"], acknowledgements, current_caller().host
         )

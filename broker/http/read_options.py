@@ -152,20 +152,17 @@ def whole(text: str, name: str, largest: int, *, smallest: int = 0) -> int:
 #
 #     | crc32c of the topic's id: u32 | partitions: varint | (offset + 1, or 0 without one: varint | state: varint)* |
 #
-# Below EVENT_ID_STATES_LEVEL, ids have no states, because a reader may reconnect to a node of an earlier version. That
-# of several partitions is then ``~`` and base64url of the same without the number of partitions and the states.
-#
 # The state is 0 if nothing is known, 1 if the offset is awaited, and otherwise the leader epoch + 2.
 
 PARTITIONS_MAX = 500
 """Events of topics with more partitions have no ids: a reader could not send them back in a header."""
 
-MARK, MARK_WITHOUT_STATES = "~.", "~"
+MARK = "~."
 EPOCH_MAX = (1 << 31) - 1
 CHECK_BYTES = 4
 VARINT_BYTES_MAX = 9
 _ONE = re.compile(r"([0-9]{1,9}):(-1|[0-9]{1,19})(?::([0-9a-f]{8})(?:\.([0-9]{1,10}))?)?")
-_MANY = re.compile(r"(~\.?)([A-Za-z0-9_-]{1,8000})")
+_MANY = re.compile(r"~\.([A-Za-z0-9_-]{1,8000})")
 
 
 class EventPosition(NamedTuple):
@@ -183,25 +180,25 @@ class BadEventId(ValueError):
     """The last event id of a reconnecting reader is malformed, or belongs to another topic or partition."""
 
 
-def id_of_partition(topic_id: str, partition: int, position: EventPosition, *, states: bool = True) -> str:
-    """Return the SSE event id for a stream of one partition. With ``states``, it may include the leader epoch."""
-    state = _state(position) if states else 0
+def id_of_partition(topic_id: str, partition: int, position: EventPosition) -> str:
+    """Return the SSE event id for a stream of one partition."""
+    state = _state(position)
     return f"{partition}:{position.offset - 1}:{_check(topic_id).hex()}{f'.{state}' if state else ''}"
 
 
-def id_of_positions(topic_id: str, positions: Mapping[int, EventPosition], *, states: bool = True) -> str:
-    """Return the SSE event id for a stream of several partitions. With ``states``, it includes their leader epochs."""
+def id_of_positions(topic_id: str, positions: Mapping[int, EventPosition]) -> str:
+    """Return the SSE event id for a stream of several partitions."""
     count = max(positions, default=-1) + 1
     numbers = [count]
     for position in map(positions.get, range(count)):
         numbers += (0, 0) if position is None else (position.offset + 1, _state(position))
     packed = bytearray(_check(topic_id))
-    for rest in numbers if states else numbers[1::2]:
+    for rest in numbers:
         while rest > 0x7F:
             packed.append(rest & 0x7F | 0x80)
             rest >>= 7
         packed.append(rest)
-    return (MARK if states else MARK_WITHOUT_STATES) + base64.urlsafe_b64encode(packed).decode().rstrip("=")
+    return MARK + base64.urlsafe_b64encode(packed).decode().rstrip("=")
 
 
 def positions_of(text: str, topic_id: str, partition: int | None, count: int) -> dict[int, EventPosition]:
@@ -222,18 +219,15 @@ def positions_of(text: str, topic_id: str, partition: int | None, count: int) ->
     if found is None:
         raise BadEventId(f"the last event id {text[:50]!r} does not belong to a stream of all partitions")
     try:
-        packed = base64.urlsafe_b64decode(found[2] + "=" * (-len(found[2]) % 4))
+        packed = base64.urlsafe_b64decode(found[1] + "=" * (-len(found[1]) % 4))
     except binascii.Error as error:
         raise BadEventId(f"the last event id is damaged: {error}") from error
     if packed[:CHECK_BYTES] != _check(topic_id):
         raise BadEventId("the last event id belongs to another topic")
     numbers = _unpack(packed[CHECK_BYTES:])
-    if found[1] != MARK:
-        pairs = [(shifted, 0) for shifted in numbers]
-    elif numbers and len(numbers) == 1 + 2 * numbers[0]:
-        pairs = list(zip(numbers[1::2], numbers[2::2], strict=True))
-    else:
+    if not numbers or len(numbers) != 1 + 2 * numbers[0]:
         raise BadEventId("the last event id is incomplete")
+    pairs = list(zip(numbers[1::2], numbers[2::2], strict=True))
     if len(pairs) > count:
         raise BadEventId(f"the last event id has {len(pairs)} partitions, but the topic has {count}")
     return {number: _position(shifted - 1, state) for number, (shifted, state) in enumerate(pairs) if shifted}

@@ -18,7 +18,6 @@ from ottla.client.producer import Producer, report_failures_elsewhere
 from ottla.client.records import ConsumerRecord
 from ottla.client.schemas.topic_formats import PARTS, PartFormat
 from ottla.common.clock import Clock
-from ottla.protocol.features import EVENT_ID_STATES_LEVEL
 from ottla.protocol.offsets import EARLIEST
 
 from .event_format import LAST_EVENT_ID, SSE
@@ -100,11 +99,10 @@ LAST_FLUSH_S = 1.0
 class RecordHandlers:
     """The HTTP handlers that write and read records.
 
-    ``connect`` creates an SDK client, when the first request needs one. ``level`` returns the cluster's feature level.
+    ``connect`` creates an SDK client, when the first request needs one.
     """
 
-    def __init__(self, connect: Callable[[], Client], cluster_id: str, clock: Clock, level: Callable[[], int]) -> None:
-        self._level = level
+    def __init__(self, connect: Callable[[], Client], cluster_id: str, clock: Clock) -> None:
         self._clock = clock
         self._connect = connect
         self._client: Client | None = None
@@ -181,7 +179,6 @@ class RecordHandlers:
                     source,
                     known.topic_id,
                     one=one is not None,
-                    states=self._level() >= EVENT_ID_STATES_LEVEL,
                     show=lambda record: show_record(shorten(record, options.cut), options.kind),
                 )
                 note_read(topic, ())

@@ -21,7 +21,6 @@ from ottla.protocol.addresses import Address
 from ottla.protocol.connectors import ConnectRecordsRequest, ConnectResponse
 from ottla.protocol.requests import Request, Response
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.wire.stream import WebSocketStream
 
 from ..security.access import Caller, own_transactions
@@ -225,11 +224,8 @@ class SdkHandlers:
         def connect() -> Client:
             return Client(Cluster(parse_servers([own.address]), clock=self._clock, dial=dial))
 
-        def level() -> int:
-            return level_to_use(around.image())
-
         around = self.surroundings()
-        records = RecordHandlers(connect, own.cluster_id, self._clock, level)
+        records = RecordHandlers(connect, own.cluster_id, self._clock)
         name = f"{'http-' if who == NODE else own_transactions(who.principal)}n{own.node_id}"
         writer = TransactionWriter(records.client, name, self._transaction_s_max)
         transactions = TransactionHandlers(records.client, writer, self._clock)
@@ -237,7 +233,6 @@ class SdkHandlers:
             records.client,
             records.producer,
             self._clock,
-            level,
             lambda group: around.image().group_configs.get(group, {}),
         )
         rest = RestContext(records.client, connect, around)

@@ -10,7 +10,6 @@ import structlog
 from ottla.common.clock import Clock
 from ottla.common.randomness import RandomSource
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import Mechanism, MetadataImage
 
 from ..security.access import ANONYMOUS, AccessControl, is_private
@@ -105,11 +104,8 @@ class SaslAuthenticator:
     def mechanisms(self, caller: KafkaClient) -> tuple[str, ...]:
         """Return the mechanisms with which this client can log in.
 
-        PLAIN sends the password as it is, so it needs TLS, or a client on the same machine. Below feature level 2 a
-        cluster has no users, and so no mechanisms.
+        PLAIN sends the password as it is, so it needs TLS, or a client on the same machine.
         """
-        if level_to_use(self._image()) < 2:
-            return ()
         return (
             (*SCRAM, OAUTHBEARER, PLAIN) if is_private(caller.host, has_tls=caller.has_tls) else (*SCRAM, OAUTHBEARER)
         )

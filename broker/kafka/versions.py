@@ -186,40 +186,6 @@ Up to release 2.10, librdkafka compresses only if version 0 is named. Versions b
 """
 
 
-SINCE_LEVEL_2 = frozenset(
-    {
-        ApiKey.ADD_PARTITIONS_TO_TXN,
-        ApiKey.ADD_OFFSETS_TO_TXN,
-        ApiKey.END_TXN,
-        ApiKey.WRITE_TXN_MARKERS,
-        ApiKey.TXN_OFFSET_COMMIT,
-        ApiKey.DESCRIBE_TRANSACTIONS,
-        ApiKey.LIST_TRANSACTIONS,
-        ApiKey.STREAMS_GROUP_HEARTBEAT,
-        ApiKey.STREAMS_GROUP_DESCRIBE,
-        ApiKey.SHARE_GROUP_HEARTBEAT,
-        ApiKey.SHARE_GROUP_DESCRIBE,
-        ApiKey.SHARE_FETCH,
-        ApiKey.SHARE_ACKNOWLEDGE,
-        ApiKey.DESCRIBE_SHARE_GROUP_OFFSETS,
-        ApiKey.ALTER_SHARE_GROUP_OFFSETS,
-        ApiKey.DELETE_SHARE_GROUP_OFFSETS,
-        ApiKey.DESCRIBE_ACLS,
-        ApiKey.CREATE_ACLS,
-        ApiKey.DELETE_ACLS,
-        ApiKey.DESCRIBE_CLIENT_QUOTAS,
-        ApiKey.ALTER_CLIENT_QUOTAS,
-        ApiKey.DESCRIBE_USER_SCRAM_CREDENTIALS,
-        ApiKey.ALTER_USER_SCRAM_CREDENTIALS,
-        ApiKey.ALTER_REPLICA_LOG_DIRS,
-    }
-)
-"""Requests about transactions, streams and share groups, users, ACLs, quotas, and moves between log directories.
-
-ApiVersions names them only if the cluster is at feature level 2.
-"""
-
-
 OF_TELEMETRY = frozenset({ApiKey.GET_TELEMETRY_SUBSCRIPTIONS, ApiKey.PUSH_TELEMETRY})
 """Requests that ApiVersions names only if the node subscribes to its clients' metrics, as in Kafka."""
 
@@ -228,12 +194,10 @@ JOINS_SINCE = {ApiKey.PRODUCE: 12, ApiKey.TXN_OFFSET_COMMIT: 5}
 """First versions in which a producer's request adds its partitions to the transaction by itself (KIP-890)."""
 
 
-def advertised(key: ApiKey, at_level_2: bool = True) -> tuple[int, int]:
-    """Return an API's oldest and newest advertised version. ``at_level_2`` means a feature level of at least 2."""
+def advertised(key: ApiKey) -> tuple[int, int]:
+    """Return an API's oldest and newest advertised version."""
     supported = SUPPORTED_VERSIONS[key]
-    if key is not ApiKey.PRODUCE:
-        return supported.oldest, supported.newest
-    return PRODUCE_ADVERTISED_FROM, supported.newest if at_level_2 else JOINS_SINCE[key] - 1
+    return PRODUCE_ADVERTISED_FROM if key is ApiKey.PRODUCE else supported.oldest, supported.newest
 
 
 def is_flexible(key: ApiKey, version: int) -> bool:

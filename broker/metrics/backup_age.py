@@ -1,7 +1,7 @@
 """The age of the last complete backup. A node stores its time, so that a restart does not silence the alert."""
 
 import asyncio
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
 
@@ -11,7 +11,6 @@ from ottla.common.clock import Clock
 from ottla.common.scheduling import RunBlocking
 from ottla.log.environment.storage import Storage
 from ottla.log.partition.checkpoint import write_atomically
-from ottla.protocol.features import BACKUP_TIME_LEVEL
 
 log = structlog.get_logger(__name__)
 
@@ -22,16 +21,13 @@ FIRST_STORE_S = 600.0
 
 
 class BackupAge:
-    """The gauge ``ottla_backup_age_seconds``. ``level`` returns the feature level in use."""
+    """The gauge ``ottla_backup_age_seconds``."""
 
-    def __init__(
-        self, clock: Clock, storage: Storage, directory: Path, run_blocking: RunBlocking, level: Callable[[], int]
-    ) -> None:
+    def __init__(self, clock: Clock, storage: Storage, directory: Path, run_blocking: RunBlocking) -> None:
         self._clock = clock
         self._storage = storage
         self._path = directory / FILE_NAME
         self._run_blocking = run_blocking
-        self._level = level
         self._writing = asyncio.Lock()
         age_s = self._stored_age_s()
         self._is_stored = age_s is not None
@@ -61,8 +57,6 @@ class BackupAge:
             await self._store()
 
     async def _store(self) -> None:
-        if self._level() < BACKUP_TIME_LEVEL:  # an earlier release would leave the file outdated
-            return
         async with self._writing:
             time_ms = self._clock.now_ms() - int(self._age_s * 1000)
             try:

@@ -160,7 +160,7 @@ class ControlStream(RpcServerStream[control.ControlRequest]):
                 raise NotAllowed("a broker reports only its own logs")
             return self._note_logs(number, request.report)
         if isinstance(request, control.SubmitRequest):
-            if not control.may_submit(self._broker_id, request.command):
+            if not control.may_submit(self._broker_id, request.command.current()):
                 raise NotAllowed(f"this broker may not send {request}"[:300])
             return self._submit(number, request)
         return self._bar(number, request)
@@ -172,7 +172,7 @@ class ControlStream(RpcServerStream[control.ControlRequest]):
             self._stream.send(control.encode(number, control.BrokerHeartbeatResponse(self._link.beat(request.beat))))
 
     async def _submit(self, number: int, request: control.SubmitRequest) -> None:
-        submitted = await self._controller.submit(request.command)
+        submitted = await self._controller.submit(request.command.current())
         response = control.SubmitResponse(
             submitted.outcome.value, submitted.leader_id, submitted.index, submitted.result, submitted.reason
         )

@@ -18,7 +18,6 @@ from ottla.common.clock import Clock
 from ottla.common.scheduling import until_tick_s
 from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import BrokerEpoch, BrokerId
-from ottla.protocol.features import READ_INDEX_LEVEL
 from ottla.raft.controller.controller import Controller, SubmitOutcome
 from ottla.raft.controller.evidence import HealthReport
 from ottla.raft.controller.interfaces import Submitted
@@ -35,7 +34,6 @@ from ottla.raft.controller.sessions import (
 from ottla.raft.metadata.commands import (
     AllocateProducerIds,
     AlterConfigs,
-    AlterConfigs2,
     AlterGroupConfigs,
     AlterOrigins,
     AlterPartition,
@@ -56,8 +54,6 @@ from ottla.raft.metadata.commands import (
     PurgeTrash,
     RaiseEpochs,
     RegisterBroker,
-    RegisterBroker2,
-    RegisterBroker3,
     ReplicasOffline,
     ReplicasReturn,
     ReportRemoteStore,
@@ -70,6 +66,7 @@ from ottla.raft.metadata.commands import (
 )
 from ottla.raft.metadata.digests import ImageDigest
 from ottla.raft.metadata.image import RESULT_WINDOW
+from ottla.raft.metadata.legacy import SubmittedCommand
 from ottla.raft.metadata.results import CommandResult, Refused, decode_result
 from ottla.raft.metadata.security.commands import ADMIN, AlterUsers, SecurityCommand
 from ottla.raft.peers.feature_levels import KNOWN
@@ -120,7 +117,7 @@ class ControllerLink(Protocol):
         """Return a metadata index that covers all earlier commits, or None if the leadership is unconfirmed."""
 
     async def read_index(self) -> int | None:
-        """Like ``barrier``, but writes no entry to the quorum's log. Needs feature level 3."""
+        """Like ``barrier``, but writes no entry to the quorum's log."""
 
     async def report_logs(self, report: LogReport) -> None:
         """Report the ends of this broker's logs."""
@@ -192,7 +189,6 @@ class ControllerChannel:
         heartbeat_s: float,
         digest: Callable[[], ImageDigest | None] = lambda: None,
         guarded_level: Callable[[], int] = lambda: 1,
-        level: Callable[[], int] = lambda: 1,
         on_response: Callable[[HeartbeatResult], None] = lambda response: None,
         disks: Callable[[], tuple[DiskUsage | None, ReplicaSizes | None]] = lambda: (None, None),
         directories: Callable[[], DirectoryStatus | None] = lambda: None,
@@ -207,7 +203,6 @@ class ControllerChannel:
         self._heartbeat_s = heartbeat_s
         self._digest = digest
         self._guarded_level = guarded_level
-        self._level = level  # whose messages may be sent
         self._on_response = on_response
         self._disks = disks
         self._directories = directories
@@ -264,9 +259,9 @@ class ControllerChannel:
     async def read_index(self, timeout_s: float | None) -> int:
         """Return a metadata index that covers everything committed before this call. Raises ControllerUnavailable.
 
-        From feature level 3 on, this writes nothing to the quorum's log.
+        This writes nothing to the quorum's log.
         """
-        return await self._current_index(timeout_s, with_entry=self._level() < READ_INDEX_LEVEL)
+        return await self._current_index(timeout_s, with_entry=False)
 
     async def _current_index(self, timeout_s: float | None, *, with_entry: bool) -> int:
         try:
@@ -458,7 +453,7 @@ class ControllerChannel:
 class SubmitRequest(msgspec.Struct, frozen=True, tag="submit"):
     """Asks the controller to propose a broker's command to the metadata quorum."""
 
-    command: Command
+    command: SubmittedCommand
 
 
 class SubmitResponse(msgspec.Struct, frozen=True, tag="submitted"):
@@ -488,7 +483,7 @@ class BarrierRequest(msgspec.Struct, frozen=True, tag="barrier"):
 
 
 class ReadIndexRequest(msgspec.Struct, frozen=True, tag="read_index"):
-    """Requests the same index as a ``BarrierRequest``, but without a log entry. From feature level 3 on."""
+    """Requests the same index as a ``BarrierRequest``, but without a log entry."""
 
 
 class BarrierResponse(msgspec.Struct, frozen=True, tag="barred"):
@@ -513,7 +508,6 @@ ControlResponse = SubmitResponse | BrokerHeartbeatResponse | BarrierResponse | R
 _OF_BROKERS = (
     AllocateProducerIds
     | AlterConfigs
-    | AlterConfigs2
     | AlterGroupConfigs
     | AlterPartition
     | AlterPartitionReassignments
@@ -549,7 +543,7 @@ def may_submit(broker_id: BrokerId, command: Command) -> bool:
     A broker submits commands only in its own name, and none that only the controller decides.
     """
     body, requester = command.body, command.requester
-    if isinstance(body, RegisterBroker | RegisterBroker2 | RegisterBroker3):
+    if isinstance(body, RegisterBroker):
         return body.broker_id == broker_id and requester is None
     if requester is None and isinstance(body, AlterUsers):  # a founder of a secured cluster, before it registers
         return [(change.name, change.known) for change in body.changes] == [(ADMIN, False)]

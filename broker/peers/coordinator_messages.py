@@ -310,7 +310,7 @@ class FindTransactionsResponse(msgspec.Struct, frozen=True, tag="found"):
 
 
 # --- probes -----------------------------------------------------------------------------------------------------------
-# From feature level 6 on; see broker/health.
+# See broker/health.
 
 LEADERSHIPS_MAX = 500
 
@@ -330,7 +330,7 @@ class ProbeResponse(msgspec.Struct, frozen=True, tag="probed"):
 
 
 # --- backlogs ---------------------------------------------------------------------------------------------------------
-# From feature level 6 on; see broker/progress.
+# See broker/progress.
 
 
 class BacklogQuery(NamedTuple):

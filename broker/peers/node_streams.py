@@ -6,6 +6,7 @@ from typing import Any, Generic, TypeVar
 
 import aiohttp
 import msgspec
+from msgspec.structs import astuple
 
 from ottla.common.randomness import RandomSource
 from ottla.common.tasks import retrieve_exception
@@ -17,6 +18,7 @@ from ottla.raft.controller.interfaces import Submitted
 from ottla.raft.controller.log_elections import LogReport
 from ottla.raft.controller.sessions import Heartbeat, HeartbeatResult
 from ottla.raft.metadata.commands import Command
+from ottla.raft.metadata.legacy import SubmittedCommand
 from ottla.raft.peers.handshake import PeerIdentity, StreamPurpose, introduce
 from ottla.raft.peers.session import PeerSession
 from ottla.wire.deadlines import Deadlines
@@ -208,7 +210,7 @@ class ControlLink(RpcChannel[control.ControlRequest, control.ControlResponse]):
         super().__init__(stream, control.encode, control.decode_response, "the controller")
 
     async def submit(self, command: Command) -> Submitted:
-        response = await self.call(control.SubmitRequest(command))
+        response = await self.call(control.SubmitRequest(SubmittedCommand(*astuple(command))))
         if not isinstance(response, control.SubmitResponse) or response.outcome not in SubmitOutcome.__members__:
             raise LinkLost(f"the controller responded with {response}")
         leader = None if response.leader_id is None else BrokerId(response.leader_id)

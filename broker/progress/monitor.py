@@ -18,12 +18,8 @@ from ottla.common.clock import Clock
 from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import BACKLOGS_LEVEL
 from ottla.protocol.message import PIECE, pieces
-from ottla.protocol.offsets import EARLIEST, LATEST, ListOffsetsRequest, ListOffsetsResponse, OffsetQuery
 from ottla.protocol.progress import Progress, ProgressCoverage, ProgressQuery, total, unknown_of
-from ottla.protocol.requests import Request, Response
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage
 
 from ..coordinator.group.coordinator import GroupCoordinator
@@ -375,32 +371,18 @@ REQUEST_TIMEOUT_S = 3.0
 
 
 class LeaderBacklogs(NamedTuple):
-    """Asks leaders for backlogs. Below the feature level for that, other nodes are asked only for offsets."""
+    """Asks leaders for backlogs."""
 
     manager: ReplicaManager
     local: Backlogs
     send: Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]]
-    send_as_client: Callable[[BrokerId, Request, float], Awaitable[Response | None]]
 
     async def ask(self, leader: BrokerId, queries: Sequence[BacklogQuery]) -> Sequence[Backlog | None] | None:
         if leader == self.manager.local:
             return (await self.local.handle(BacklogsRequest(tuple(queries)))).backlogs
-        if level_to_use(self.manager.image) < BACKLOGS_LEVEL:
-            return await self._by_offsets(leader, queries)
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 response = await self.send(leader, BacklogsRequest(tuple(queries)))
         except (LinkLost, TimeoutError):
             return None
         return response.backlogs if isinstance(response, BacklogsResponse) else None
-
-    async def _by_offsets(self, leader: BrokerId, queries: Sequence[BacklogQuery]) -> Sequence[Backlog | None] | None:
-        wanted = (OffsetQuery(each.topic_id, each.partition, at) for each in queries for at in (EARLIEST, LATEST))
-        response = await self.send_as_client(leader, ListOffsetsRequest(tuple(wanted)), REQUEST_TIMEOUT_S)
-        if not isinstance(response, ListOffsetsResponse):
-            return None
-        offsets = [each.offset for each in response.partitions]
-        return [
-            None if start is None or end is None else Backlog(start, end, min(end, max(start, query.offset)))
-            for query, start, end in zip(queries, offsets[::2], offsets[1::2], strict=True)
-        ]

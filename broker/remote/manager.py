@@ -52,7 +52,6 @@ from ottla.log.remote.reader import RemoteAccess, RemoteLog
 from ottla.log.remote.store import StoreError
 from ottla.log.remote_pointer import NO_POINTER, RemotePointer
 from ottla.log.segment.producer_snapshot import decode_snapshot
-from ottla.protocol.features import REMOTE_STORAGE_LEVEL
 from ottla.protocol.remote_storage import RemoteStoreDescription
 from ottla.raft.metadata.commands import (
     MAX_PARTITIONS_AT_ONCE,
@@ -569,7 +568,7 @@ class RemoteLogManager:
                 reports.get(broker) == store_id for broker in image.brokers if broker not in image.successors
             )
             is_due = is_shared or reports.get(self._manager.local) != store_id
-            if is_due and self.store.is_healthy and image.open_level >= REMOTE_STORAGE_LEVEL:
+            if is_due and self.store.is_healthy:
                 await self._execute(ReportRemoteStore(store_id))
             await asyncio.sleep(COMMAND_S)
 

@@ -10,7 +10,6 @@ the notice in its next fetch. Each further removal and each new leader epoch nee
 
 **Every replica postpones removals while another one catches up.** Otherwise a copy that takes longer than
 ``delete.retention.ms`` would never end. A replica whose node is down postpones nothing, since the first rule covers it.
-Below ``REMOVAL_NOTICE_LEVEL`` there are no notices, so removals wait for all replicas.
 
 Only committed records are compacted. So members of the ISR and the ELR have all that was removed, and never get a
 notice: no replica that may be elected drops its log.
@@ -22,9 +21,7 @@ import structlog
 
 from ottla.log.model import BrokerId, Offset
 from ottla.log.partition.partition_log import PartitionLog
-from ottla.protocol.features import REMOVAL_NOTICE_LEVEL
 from ottla.protocol.fetch import RemovalNotice
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage
 
 from .replica import Replica
@@ -42,10 +39,6 @@ class AbsentReplicas:
     def gauges(self) -> Iterable[tuple[str, str, float]]:
         yield "ottla_log_fresh_starts", "Logs copied again because compaction had outrun them", self.fresh_starts
 
-    def has_notices(self) -> bool:
-        """Return whether the feature level lets logs record tombstone removals, and leaders send ``RemovalNotice``."""
-        return level_to_use(self._image()) >= REMOVAL_NOTICE_LEVEL
-
     def awaited(self, partition_log: PartitionLog) -> list[BrokerId]:
         """Return the out-of-sync replicas for whose sake compaction must keep tombstones and markers."""
         image = self._image()
@@ -53,20 +46,18 @@ class AbsentReplicas:
         if state is None:
             return []
         behind = [each for each in state.replicas if each not in state.isr]
-        if not self.has_notices():
-            return behind
         running = {number for number in behind if (broker := image.brokers.get(number)) and not broker.fenced}
         return sorted(running.difference(state.offline))
 
     def are_all_in_sync(self, partition_log: PartitionLog) -> bool:
-        """Return whether all replicas are in sync, and one that has just fallen behind would get a notice."""
+        """Return whether all replicas are in sync."""
         state = self._image().partition(partition_log.topic_id, partition_log.topic_partition.partition)
-        return state is not None and set(state.replicas) <= set(state.isr) and self.has_notices()
+        return state is not None and set(state.replicas) <= set(state.isr)
 
     def notice_for(self, replica: Replica, follower: BrokerId, acknowledged: int | None) -> RemovalNotice | None:
         """Return the notice for a follower that may have missed removed tombstones, or None if it may keep fetching."""
         stored, state = replica.log, self._image().partition(replica.topic_id, replica.partition)
-        if acknowledged == stored.removals.count or not self.has_notices():
+        if acknowledged == stored.removals.count:
             return None
         if follower in replica.require_leader().isr.maximal or (state is not None and follower in state.elr):
             return None

@@ -32,10 +32,8 @@ from ottla.common.clock import Clock
 from ottla.common.failpoints import failpoint
 from ottla.common.tasks import wait_at_most
 from ottla.log.model import BrokerEpoch, BrokerId, TopicIdPartition
-from ottla.protocol.features import ISR_BATCHES_LEVEL
 from ottla.raft.metadata.commands import MAX_DAMAGED, MAX_ISR_CHANGES, AlterPartition, AlterPartitions, ReplicasOffline
 from ottla.raft.metadata.election import spare_members
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.results import CommandResult, PartitionsAltered, Refused
 
 from ..peers.controller_channel import ControllerChannel, ControllerUnavailable
@@ -149,10 +147,9 @@ class AlterPartitionManager:
                 excluded = spare if leader.isr.pending is None else self._manager.health.degraded
                 replica.choose_candidates(now_s, partial(self._is_wanted, excluded))
             is_whole = is_whole and leader.isr.pending is None and not is_short
-        at_once = MAX_ISR_CHANGES if level_to_use(self._manager.image) >= ISR_BATCHES_LEVEL else 1
-        for first in range(0, len(proposals), at_once):
+        for first in range(0, len(proposals), MAX_ISR_CHANGES):
             self._requests.begin(
-                self._submit(proposals[first : first + at_once]), f"isr-{proposals[first].replica.name}"
+                self._submit(proposals[first : first + MAX_ISR_CHANGES]), f"isr-{proposals[first].replica.name}"
             )
         return is_whole
 

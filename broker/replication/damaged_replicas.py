@@ -24,12 +24,10 @@ import structlog
 from ottla.common.scheduling import next_tick
 from ottla.log.errors import CorruptLog, DivergentLog, FirstSegmentMissing, LogError
 from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicIdPartition, TopicPartition
-from ottla.protocol.features import REPLICA_RETURN_LEVEL
 from ottla.protocol.offsets import EARLIEST, ListOffsetsRequest, ListOffsetsResponse, OffsetQuery
 from ottla.protocol.requests import Request, Response
 from ottla.raft.controller.log_elections import LogEnd
 from ottla.raft.metadata.commands import ReplicasReturn
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import ANY_REPLICA, Partition
 
 from ..peers.controller_channel import ControllerChannel, ControllerUnavailable
@@ -75,7 +73,7 @@ class DamagedReplicas:
             offline = self._manager.offline
             self._set_aside &= offline.keys()
             for key, error in list(offline.items()):
-                if isinstance(error, CorruptLog) and level_to_use(self._manager.image) >= REPLICA_RETURN_LEVEL:
+                if isinstance(error, CorruptLog):
                     try:
                         await self._bring_back(key, error, epoch)
                     except (ControllerUnavailable, LogError, OSError) as problem:

@@ -11,7 +11,6 @@ from msgspec.structs import replace
 
 from ottla.log.config import LogConfig, is_flush_before_ack
 from ottla.log.model import BrokerId
-from ottla.protocol.features import TXN_CRC_LEVEL
 from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata.config_rules import LONG_MAX, canonical, elements
@@ -75,7 +74,7 @@ def log_config(image: MetadataImage, topic: Topic, broker: BrokerId) -> LogConfi
             None if (limit := int(_topic_setting(image, topic, broker, field).value)) < 0 else limit
         )
     fields["key_partitions"] = len(topic.partitions) if is_indexed(topic.configs) else 0
-    config = LogConfig(**fields, has_txn_crcs=level_to_use(image) >= TXN_CRC_LEVEL)
+    config = LogConfig(**fields)
     if config.compacts:
         return replace(config, early_roll_bytes=early_roll_bytes(image, topic))
     if _topic_setting(image, topic, broker, REMOTE_ENABLE).value != "true":

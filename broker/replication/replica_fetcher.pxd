@@ -21,9 +21,9 @@ cdef class ReplicaFetcher:
     cdef public dict _replicas, _to_fetch, _forget, _named, _retries, _caught_up
     cdef public set _damaged, _preparing
     cdef public i64 _outstanding
-    cdef bint _got_response, _send_scheduled, _is_silent, _gets_pushes
+    cdef bint _got_response, _send_scheduled, _is_silent
     cdef public object leader, _link, _lost, _clock, _numbers, _absent, _guard, _follower_throttle, _connect
-    cdef public object _wait_ms_max, _partition_bytes_max, _tasks, _disk, _has_capacity, _held, _accepts_pushes, _senders
+    cdef public object _wait_ms_max, _partition_bytes_max, _tasks, _disk, _has_capacity, _held, _senders
     cdef object _failing_since_s, _warned_s
 
     # callbacks: _on_response, and take and send_short of the link

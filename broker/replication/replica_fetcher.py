@@ -105,13 +105,9 @@ class DiskBackpressure(Protocol):
 
 
 class ReplicaLink:
-    """A replica stream to a partition leader. The responses to fetches come back in order.
+    """A replica stream to a partition leader. The responses to fetches come back in order."""
 
-    ``short`` is true if both ends may use the compact encoding of fetches in protocol/frames.py.
-    """
-
-    def __init__(self, stream: WebSocketStream, message_bytes_max: int, *, short: bool = False) -> None:
-        self.short = short
+    def __init__(self, stream: WebSocketStream, message_bytes_max: int) -> None:
         self._pushes = PushDecoder(message_bytes_max)
         self._stream = stream
         self._number = 0
@@ -170,7 +166,7 @@ class ReplicaFetcher:
     """Fetches from one leader. ``connect`` opens a stream to it, and raises LinkLost.
 
     ``on_bug`` is called if fetching ends because of a bug, since the node would silently fall behind.
-    ``accepts_pushes`` returns whether the cluster's level has pushes. All fetchers of a node share ``senders``.
+    All fetchers of a node share ``senders``.
     """
 
     def __init__(
@@ -186,15 +182,12 @@ class ReplicaFetcher:
         absent: AbsentReplicas | None = None,
         guard: TruncationGuard | None = None,
         disk: DiskBackpressure | None = None,
-        accepts_pushes: Callable[[], bool] | None = None,
         senders: ActiveSenders | None = None,
     ) -> None:
         self.leader = leader
         self._disk = disk
         self._has_capacity = None if disk is None else disk.capacity_check()
         self._held: deque[LeaderMessage] = deque()  # they wait for the disk
-        self._accepts_pushes = accepts_pushes
-        self._gets_pushes = False  # on the current stream
         self._senders = ActiveSenders() if senders is None else senders
         # The throttled partitions that have reached the high watermark on this stream; True once that is acknowledged.
         self._caught_up: dict[TopicIdPartition, bool] = {}
@@ -293,7 +286,7 @@ class ReplicaFetcher:
 
     async def _hang_up(self) -> None:
         link, self._link = self._link, None
-        self._held, self._gets_pushes = deque(), False
+        self._held = deque()
         self._caught_up.clear()
         self._outstanding = 0
         self._forget.clear()
@@ -335,7 +328,7 @@ class ReplicaFetcher:
         while held and held is self._held:
             try:
                 await wait_at_most(self._wait_ms_max / 1000, self._handle_oldest(held))
-                if held and self._gets_pushes and self._link is not None:  # idle partitions are still in sync
+                if held and self._link is not None:  # idle partitions are still in sync
                     self._link.send_receipt(Receipt(1, confirms=False))
             except (LinkLost, StorageFailed) as error:
                 self._end(LinkLost(str(error)))
@@ -401,7 +394,7 @@ class ReplicaFetcher:
                 self._fail_stream(error)
 
     def _send(self, link: ReplicaLink) -> None:
-        positions = self._continued() if link.short and not self._forget else None
+        positions = self._continued() if not self._forget else None
         if positions is None:
             self._send_long(link)
             return
@@ -449,9 +442,8 @@ class ReplicaFetcher:
         for key in unsynced:
             self._acknowledge(key, self._replicas[key])
         self._outstanding += 1
-        request = (self._wait_ms_max, RESPONSE_BYTES_MAX, tuple(changed), tuple(forgotten), link.short)
-        self._gets_pushes = self._gets_pushes or (self._accepts_pushes is not None and self._accepts_pushes())
-        link.send(ReplicaFetchRequest(*request, self._gets_pushes))
+        request = (self._wait_ms_max, RESPONSE_BYTES_MAX, tuple(changed), tuple(forgotten))
+        link.send(ReplicaFetchRequest(*request, short=True, pushes=True))
 
     def _request(self, key: TopicIdPartition, replica: Replica, follower: PartitionFollower) -> FetchPartition:
         log = replica.log

@@ -17,9 +17,7 @@ import structlog
 
 from ottla.log.directory.directories import Logs
 from ottla.log.model import Offset, TopicPartition
-from ottla.protocol.features import REPLICA_COMPARISON_LEVEL
 from ottla.protocol.scrub import ScrubReplicaRequest
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage
 
 from .damaged_replicas import ASK_S, Ask
@@ -48,7 +46,7 @@ class TruncationGuard:
         image = self._image()
         state = image.partition(replica.topic_id, replica.partition)
         # With an empty ELR no other candidate is known to have all committed records, as after an unclean election.
-        if state is None or not state.elr or level_to_use(image) < REPLICA_COMPARISON_LEVEL:
+        if state is None or not state.elr:
             return False
         # A leader whose high watermark is higher has committed other records there. Deposing it would lose those.
         return committed_above(replica, truncate_to) > 0 and (leader_high_watermark or 0) <= truncate_to
@@ -66,10 +64,10 @@ class TruncationGuard:
     def saving(self, replica: Replica, truncate_to: Offset) -> Callable[[], None] | None:
         """Return a blocking function that backs up the segments about to be truncated.
 
-        Returns None if that was already tried, or if the feature level is too low.
+        Returns None if that was already tried.
         """
         name = replica.name
-        if name in self._saved or level_to_use(self._image()) < REPLICA_COMPARISON_LEVEL:
+        if name in self._saved:
             return None
         segments = [segment.path for segment in replica.log.segments if segment.next_offset > truncate_to]
 

@@ -32,7 +32,6 @@ from ottla.log.cleaning.digests import range_width
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerId, Offset, ProducerId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import REPLICA_COMPARISON_LEVEL
 from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.protocol.scrub import (
     ComparedBy,
@@ -47,10 +46,9 @@ from ottla.protocol.scrub import (
     ScrubStatus,
     ScrubStep,
 )
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import Partition
 
-from ..errors import ApiError, level_too_low
+from ..errors import ApiError
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 from ..replication.replica_roles import PartitionLeader
@@ -177,7 +175,7 @@ class ReplicaComparison:
         try:
             async for due in self._scrubber.when_due():
                 for replica in due:
-                    if self._has_level() and replica.leader is not None and replica.leader.followers:
+                    if replica.leader is not None and replica.leader.followers:
                         try:
                             await self.scrub(replica, checks_files=False)
                         except ApiError as error:
@@ -189,8 +187,6 @@ class ReplicaComparison:
 
     async def handle(self, request: ScrubRequest) -> ScrubResponse:
         """Start or poll a partition's scrub for a client, or one replica's step for the leader. Raises ApiError."""
-        if not self._has_level():
-            raise level_too_low("a scrub needs", REPLICA_COMPARISON_LEVEL)
         if isinstance(request, ScrubReplicaRequest):
             return ScrubReplicaResponse(await self._steps.poll(request))
 
@@ -199,9 +195,6 @@ class ReplicaComparison:
 
         key = request.scrub_id, request.topic_id, request.partition
         return ScrubPartitionResponse(await self._work.poll(key, scrub))
-
-    def _has_level(self) -> bool:
-        return level_to_use(self._manager.image) >= REPLICA_COMPARISON_LEVEL
 
     async def scrub(self, replica: Replica, *, checks_files: bool) -> PartitionScrub:
         """Scrub a partition. Raises ApiError if this broker does not lead it, or stops leading it meanwhile."""

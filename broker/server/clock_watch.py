@@ -1,7 +1,7 @@
 """Feeds a node's ``ClusterClock``, reports its problems, and remembers its time for the next start."""
 
 import math
-from collections.abc import Callable, Iterable
+from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
 
@@ -11,7 +11,6 @@ from ottla.common.cluster_clock import PRECISION_MS, ClusterClock
 from ottla.common.scheduling import RunBlocking, next_tick
 from ottla.log.environment.storage import Storage
 from ottla.log.partition.checkpoint import write_atomically
-from ottla.protocol.features import LAST_TIME_LEVEL
 from ottla.protocol.nodes import ClockProblem
 from ottla.raft.controller.sessions import ClockReport, ClockVerdict
 
@@ -27,7 +26,7 @@ UNCONFIRMED_TICKS = 10
 
 
 class ClockWatch:
-    """Call ``begin`` before the logs are opened, and then ``run``. ``level`` returns the feature level in use."""
+    """Call ``begin`` before the logs are opened, and then ``run``."""
 
     def __init__(
         self,
@@ -35,20 +34,18 @@ class ClockWatch:
         storage: Storage,
         directory: Path,
         run_blocking: RunBlocking,
-        level: Callable[[], int],
     ) -> None:
         self._clock = clock
         self._storage = storage
         self._path = directory / FILE_NAME
         self._run_blocking = run_blocking
-        self._level = level
         self._unconfirmed_ticks = 0
 
     def report(self) -> ClockReport:
         return ClockReport(self._clock.local_ms(), self._clock.follows_majority)
 
     def note(self, verdict: ClockVerdict | None, round_trip_s: float) -> None:
-        """Apply the controller's response to a heartbeat. One of an older release has no verdict."""
+        """Apply the controller's response to a heartbeat."""
         if round_trip_s * 1000 > PRECISION_MS:
             return
         if verdict is None or verdict.is_alone:
@@ -81,7 +78,7 @@ class ClockWatch:
                 log.info("clock.trusted")
                 stored_s = -math.inf
             reported = "" if problem is None else problem.kind
-            if clock.is_alone and clock.monotonic() - stored_s >= STORE_S and self._level() >= LAST_TIME_LEVEL:
+            if clock.is_alone and clock.monotonic() - stored_s >= STORE_S:
                 stored_s = clock.monotonic()
                 await self._store(clock.expiry_ms())
             await next_tick(1.0)

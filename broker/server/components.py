@@ -11,7 +11,6 @@ import msgspec
 from ottla.log.directory.directories import DirectoryOwner, LogDirectories
 from ottla.log.directory.manager import LogManager, restore_ballast
 from ottla.protocol.addresses import Address
-from ottla.protocol.features import REPLACED_LOGS_LEVEL
 from ottla.protocol.history import HistoryPeerRequest
 from ottla.protocol.nodes import DescribeNodeResponse
 from ottla.raft.controller.log_elections import LogEnd
@@ -19,7 +18,6 @@ from ottla.raft.membership.bootstrap import BootstrapResult
 from ottla.raft.membership.identity import DowngradeGuard
 from ottla.raft.metadata.commands import AutomaticMove, Body, RetireNode
 from ottla.raft.metadata.events import PartitionChanged
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.image_changes import replaced_topics
 from ottla.raft.metadata.results import CommandResult
@@ -127,7 +125,6 @@ class Components(QuorumComponents):
             audit=security_log.audit,
             execute=self._execute,
             leads_quorum=lambda: self.quorum.is_leader,
-            level=lambda: level_to_use(self.machine.image),
             sdk=lambda: self.sdk_handlers,
         )
         self.replication = ReplicationComponents(
@@ -200,7 +197,7 @@ class Components(QuorumComponents):
         self.mirror_lag = MirrorLag(self.manager)
         metrics.registry.register(self.mirror_lag)
         self._backlogs = Backlogs(self.manager, self.queues.queues)
-        leaders = LeaderBacklogs(self.manager, self._backlogs, send, self.sdk_handlers.ask)
+        leaders = LeaderBacklogs(self.manager, self._backlogs, send)
         self.progress = ProgressMonitor(
             self.groups,
             self.queues.states,
@@ -284,8 +281,7 @@ class Components(QuorumComponents):
 
     def restore_ballast(self) -> None:
         """Recreate the ballast file, which reserves disk space, if it is missing and there is room. Blocks."""
-        if self.machine.image.feature_level >= REPLACED_LOGS_LEVEL:
-            restore_ballast(self._environment.storage, Path(self._settings.data), self._settings.disk_ballast_bytes)
+        restore_ballast(self._environment.storage, Path(self._settings.data), self._settings.disk_ballast_bytes)
 
     def _make_manager(self) -> ReplicaManager:
         return ReplicaManager(
@@ -395,8 +391,6 @@ class Components(QuorumComponents):
         """Return the function with which this node's SDK client connects to nodes on behalf of the user ``who``."""
 
         async def dial(address: Address) -> WebSocketStream | None:
-            if level_to_use(self.manager.image) < 2:
-                return None  # older releases do not know such streams, and check nothing
             try:
                 stream = await self._dialer.dial(*address, None, "client", ping_s=CLIENT_PING_S)
             except LinkLost as lost:
@@ -421,7 +415,7 @@ class Components(QuorumComponents):
         self.readiness.follow(before, image, self.manager.offline)
         self.history.events.follow(before, image)
         self._roles_changed()
-        if image.brokers is not before.brokers or image.open_level != before.open_level:
+        if image.brokers is not before.brokers:
             self.health.brokers_changed()
         if image.group_configs is not before.group_configs or image.site.stage != before.site.stage:
             self.queues.queues.configs_changed()

@@ -4,20 +4,16 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from typing import TYPE_CHECKING, Any
 
-import msgspec
-
 from ottla.common.randomness import RandomSource
 from ottla.common.scheduling import RunBlocking
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerId, Offset, ProducerId
 from ottla.protocol.admin import CreateTopicRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import SCHEMA_REGISTRY_LEVEL
 from ottla.protocol.message import SCHEMA_TOPIC
 from ottla.protocol.produce import InitProducerIdRequest
 from ottla.protocol.requests import Request, Response
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.placement import count_machines
 
 from ..api.controller_client import ControllerClient
@@ -399,9 +395,6 @@ class SchemaComponents:
         return response
 
     async def _handle_on_leader(self, request: SchemasRequest) -> SchemasResponse:
-        if level_to_use(self._manager.image) < SCHEMA_REGISTRY_LEVEL:
-            reason = "the registry needs level 2: when all nodes run the new release, type: ottla upgrade finalize"
-            return SchemasResponse(500, msgspec.json.encode({"error_code": 50004, "message": reason}))
         if self._registrar is None:
             created = await self._run_blocking(self._make)
             self._registrar = self._registrar or created

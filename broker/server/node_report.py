@@ -12,7 +12,6 @@ from ottla.log.directory.manager import QUARANTINE_SUFFIX
 from ottla.log.environment.storage import Storage
 from ottla.log.model import BrokerId
 from ottla.protocol.balance import BalanceDescription, ReplacedNode
-from ottla.protocol.features import AUTO_BALANCE_LEVEL
 from ottla.protocol.nodes import DescribeNodeResponse, TlsDescription
 from ottla.raft.controller.balance_planner import BalancePolicy, successor_of
 from ottla.raft.controller.sessions import BalanceStatus
@@ -103,8 +102,8 @@ class NodeReporter:
             uptime_s=self._clock.monotonic() - self._started_s,
             room_bytes=components.logs.usable_bytes(),
             levels=KNOWN,
-            cluster_level=components.cluster_level(),
-            sealed=components.downgrade_guard.level == components.cluster_level() > 1,
+            cluster_level=components.machine.image.feature_level,
+            sealed=components.downgrade_guard.level >= components.machine.image.feature_level,
             open_level=level_to_use(components.manager.image),
             tls=self._describe_tls(),
             offline_replicas=len(components.manager.offline),
@@ -200,13 +199,11 @@ class NodeReporter:
 
 def describe_balance(
     image: MetadataImage, replicas: Mapping[BrokerId, int], status: BalanceStatus | None, moving: Mapping[str, int]
-) -> BalanceDescription | None:
-    """Return the state of automatic replica moves (``auto.balance``), or None if the feature level is too low.
+) -> BalanceDescription:
+    """Return the state of automatic replica moves (``auto.balance``).
 
     ``replicas`` has each broker's replica count. ``status`` is the controller's, or None if no controller reports one.
     """
-    if level_to_use(image) < AUTO_BALANCE_LEVEL:
-        return None
     mode = BalancePolicy.of(image).mode
     if status is not None and status.directory_moves:
         moving = {**moving, "disk": moving.get("disk", 0) + status.directory_moves}

@@ -32,7 +32,6 @@ from ottla.raft.membership.quorum import MetadataQuorum, QuorumSettings
 from ottla.raft.membership.quorum_role import QuorumRole
 from ottla.raft.metadata.commands import AutomaticMove, RetireNode
 from ottla.raft.metadata.events import Event, PartitionChanged
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import Broker, MetadataImage, empty_image
 from ottla.raft.metadata.image_changes import changed_states
 from ottla.raft.metadata.image_codec import decode_image, image_pieces
@@ -154,7 +153,6 @@ class QuorumComponents(ABC):
             environment.storage,
             Path(settings.data),
             environment.run_for_logs,
-            lambda: level_to_use(self.machine.image),
         )
         self.channel = self._make_channel()
 
@@ -313,7 +311,6 @@ class QuorumComponents(ABC):
             heartbeat_s=self._settings.broker_heartbeat_interval_ms / 1000,
             digest=self.machine.digester.advance,
             guarded_level=lambda: self.downgrade_guard.level,
-            level=lambda: level_to_use(self.machine.image),
             on_response=self._on_heartbeat_response,
             disks=lambda: self.storage.disk_monitor.report(),
             directories=lambda: self.storage.directory_balancer.report(),

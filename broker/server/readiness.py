@@ -22,7 +22,6 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from ottla.common.clock import Clock
 from ottla.common.messages import counted
 from ottla.log.model import BrokerId, TopicIdPartition
-from ottla.protocol.features import AUTO_BALANCE_LEVEL, VOTER_CHANGES_LEVEL
 from ottla.protocol.nodes import Unsettled
 from ottla.raft.consensus.voter_set import VoterSet
 from ottla.raft.controller.balance_planner import BalancePolicy
@@ -104,7 +103,7 @@ def predecessors(image: MetadataImage, own: Broker) -> list[Broker]:
         other
         for number, other in sorted(image.brokers.items())
         if number != own.broker_id and (other.host, other.port) == (own.host, own.port)
-        if number in image.successors or image.open_level < AUTO_BALANCE_LEVEL
+        if number in image.successors
     ]
 
 
@@ -238,7 +237,7 @@ class Readiness:
         number = other.broker_id
         count, leaderless = self._held_by(number)
         if count:
-            is_on = image.open_level >= AUTO_BALANCE_LEVEL and BalancePolicy.of(image).mode != "off"
+            is_on = BalancePolicy.of(image).mode != "off"
             command = f"ottla node replace {number} --by {self._local}"
             remedy = f"They move only on request: {command}"
             if is_on and other.drained:
@@ -258,12 +257,11 @@ class Readiness:
         voters: VoterSet = self._quorum.position.voters.voters  # the committed ones
         for other in replaced:
             if other.broker_id in voters:
-                remedy = WAIT if image.open_level >= VOTER_CHANGES_LEVEL else "Voters change only from level 2 on."
-                yield Unsettled(f"no node has taken over the vote of n{other.broker_id} yet", remedy)
+                yield Unsettled(f"no node has taken over the vote of n{other.broker_id} yet", WAIT)
         if self._local in voters:
             if not self._quorum.takes_part:
                 yield Unsettled("it does not vote until it has the quorum's log again", WAIT)
-        elif image.open_level >= VOTER_CHANGES_LEVEL:
+        else:
             step = expected_step(image, voters, self._quorum.leader_id or 0)
             if step.voters is not None and (self._local in step.learners or (replaced and step.learners)):
                 yield Unsettled("the quorum is about to get another voter", WAIT)

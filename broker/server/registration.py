@@ -17,17 +17,15 @@ from ottla.log.model import BrokerEpoch, DirectoryId, TopicIdPartition
 from ottla.log.partition.data_directory import NO_SPACE
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.protocol.admin import MAX_PARTITION_ENTRIES
-from ottla.protocol.features import LOG_STARTS_LEVEL, REPLACED_LOGS_LEVEL
 from ottla.raft.metadata.broker_decisions import DECOMMISSIONED
 from ottla.raft.metadata.commands import (
     MAX_DAMAGED,
     MAX_INTACT,
     Election,
     ElectLeaders,
-    RegisterBroker3,
+    RegisterBroker,
     RegisterBroker4,
 )
-from ottla.raft.metadata.feature_levels import level_of, level_to_use
 from ottla.raft.metadata.image import Listener
 from ottla.raft.metadata.results import PartitionsChanged, Refused, Registered
 from ottla.raft.peers.handshake import PeerIdentity
@@ -80,9 +78,8 @@ class RunRegistration:
         await self._components.manager.open_all(self._components.machine.image)
         for problem in logs.damaged_files:
             log.error("file.damaged", problem=problem, hint="The node writes the file anew.")
-        is_expected = self._components.cluster_level() >= LOG_STARTS_LEVEL
         for manager in logs.managers:
-            if manager.lacks_log_starts and (is_expected or manager.damaged_files):
+            if manager.lacks_log_starts:
                 log.error("directory.log_starts_lost", path=str(manager.path))
                 unclean = True  # so its replicas learn from their leaders which records were deleted
         for manager in logs.returned:
@@ -125,9 +122,7 @@ class RunRegistration:
         components.manager.activate(epoch)
 
     def _note_registration(self) -> None:
-        self._components.logs.damage_reported(
-            store_replacements=self._components.machine.image.feature_level >= REPLACED_LOGS_LEVEL
-        )
+        self._components.logs.damage_reported()
         self._components.restore_ballast()
 
     def _returned_replicas(self) -> list[TopicIdPartition]:
@@ -177,7 +172,7 @@ class RunRegistration:
             else:
                 log.error("directory.not_elected", partitions=len(elections), problem=str(result))
 
-    def _registration(self, port: int, listeners: Iterable[Listener], unclean: bool) -> RegisterBroker3:
+    def _registration(self, port: int, listeners: Iterable[Listener], unclean: bool) -> RegisterBroker:
         components, manager = self._components, self._components.manager
         offline = manager.out_of_service()[:MAX_DAMAGED]
         damaged = {
@@ -193,7 +188,7 @@ class RunRegistration:
             log.warning("node.too_many_intact_replicas", replicas=len(intact), reported=MAX_INTACT, hint=hint)
         # Without the last run's epoch, the quorum trusts none of the replicas. They are as old as the quorum's log.
         last = None if components.is_old_copy else self._record
-        return RegisterBroker3(
+        return RegisterBroker(
             broker_id=components.node_id,
             incarnation_id=self._local.incarnation,
             directory_id=DirectoryId(self._local.directory_id),
@@ -208,19 +203,12 @@ class RunRegistration:
             listeners=tuple(listeners),
         )
 
-    def _with_machine(self, plain: RegisterBroker3) -> RegisterBroker3:
-        """Add ``machine`` and ``quorum.eligible`` to a registration, if set. Raises NodeStopped at feature level 1."""
+    def _with_machine(self, plain: RegisterBroker) -> RegisterBroker:
+        """Add ``machine`` and ``quorum.eligible`` to a registration, if set."""
         machine, eligible = self._settings.machine or "", self._settings.quorum_eligible
         if not machine and eligible:
             return plain
-        registration = RegisterBroker4(**msgspec.structs.asdict(plain), machine=machine, eligible=eligible)
-        if level_to_use(self._components.machine.image) < level_of(registration):
-            raise NodeStopped(
-                "the cluster's level is too low for the settings processes, machine and quorum.eligible.",
-                code="OTTLA-UNSUPPORTED-VERSION",
-                hint="Start the node without them, and finish the upgrade: ottla upgrade finalize",
-            )
-        return registration
+        return RegisterBroker4(**msgspec.structs.asdict(plain), machine=machine, eligible=eligible)
 
     async def watch(self) -> None:
         """Raise NodeStopped once this node is decommissioned or replaced, or its metadata diverges."""

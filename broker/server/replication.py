@@ -4,8 +4,6 @@ from collections.abc import Awaitable, Callable
 
 from ottla.log.directory.directories import LogDirectories
 from ottla.log.model import BrokerId
-from ottla.protocol.features import REPLICA_PUSH_LEVEL
-from ottla.raft.metadata.feature_levels import level_to_use
 
 from ..http.sdk_handlers import SdkHandlers
 from ..metrics.node_metrics import Metrics
@@ -49,9 +47,8 @@ class ReplicationComponents:
     def _make_fetcher(self, leader: BrokerId) -> ReplicaFetcher:
         async def connect_replica() -> ReplicaLink:
             broker = self._manager.image.brokers[leader]
-            short = level_to_use(self._manager.image) >= 2
             stream = await self._dialer.dial(broker.host, broker.port, leader, "replica")
-            return ReplicaLink(stream, self._dialer.frame_max, short=short)
+            return ReplicaLink(stream, self._dialer.frame_max)
 
         return ReplicaFetcher(
             leader,
@@ -64,6 +61,5 @@ class ReplicationComponents:
             absent=self._manager.absent,
             guard=self.truncation_guard,
             disk=self._logs,
-            accepts_pushes=lambda: level_to_use(self._manager.image) >= REPLICA_PUSH_LEVEL,
             senders=self._active_senders,
         )

@@ -12,9 +12,7 @@ from ottla.common.scheduling import RunBlocking, in_turns
 from ottla.common.tasks import wait_at_most
 from ottla.log.errors import LogError
 from ottla.log.model import BrokerEpoch
-from ottla.protocol.features import CLOSED_LOGS_LEVEL
 from ottla.raft.metadata.commands import DrainBroker
-from ottla.raft.metadata.feature_levels import level_to_use
 
 from ..peers.controller_channel import ControllerUnavailable
 from .components import Components
@@ -107,8 +105,7 @@ class ControlledShutdown:
             # next step.
             async for some in in_turns(logs.logs()):
                 await asyncio.gather(*(self._run_blocking(each.prepare_clean_stop) for each in some))
-            with_ids = level_to_use(self._components.machine.image) >= CLOSED_LOGS_LEVEL
-            await self._run_blocking(lambda: logs.write_clean_shutdown(self._epoch, with_topic_ids=with_ids))
+            await self._run_blocking(lambda: logs.write_clean_shutdown(self._epoch))
         except (LogError, OSError) as error:
             log.warning("node.stopped", clean=False, problem=str(error))
         else:

@@ -41,7 +41,6 @@ class StorageComponents:
         audit: Audit,
         execute: Callable[[Body], Awaitable[CommandResult]],
         leads_quorum: Callable[[], bool],
-        level: Callable[[], int],
         sdk: Callable[[], SdkHandlers],
     ) -> None:
         self._manager, self._logs, self._settings, self._environment = manager, logs, settings, environment
@@ -68,7 +67,7 @@ class StorageComponents:
         metrics.add_gauges(manager.absent)
         self.backup_hold = BackupHold(environment.clock)
         self.backup_age = BackupAge(
-            environment.clock, environment.storage, Path(settings.data), environment.run_for_logs, level
+            environment.clock, environment.storage, Path(settings.data), environment.run_for_logs
         )
         metrics.add_gauges(self.backup_age)
         self.trash = TrashManager(

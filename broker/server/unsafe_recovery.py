@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from ottla.common.randomness import RandomSource
 from ottla.protocol.addresses import Address
-from ottla.protocol.features import UNSAFE_RECOVERY_LEVEL
 from ottla.raft.consensus.snapshot import SnapshotDamaged
 from ottla.raft.consensus.voter_set import VoterEndpoint
 from ottla.raft.consensus.wal_format import WalDamaged
@@ -88,11 +87,6 @@ class UnsafeRecovery:
         components, directory = self._components, self._handler.directory
         if begin.cluster_id != directory.identity.cluster_id:
             raise RecoveryRefused(f"this is cluster {directory.identity.cluster_id}, not {begin.cluster_id}")
-        if components.downgrade_guard.level < UNSAFE_RECOVERY_LEVEL:
-            raise RecoveryRefused(
-                f"this needs level {UNSAFE_RECOVERY_LEVEL}, "
-                f"but the cluster is at level {components.downgrade_guard.level}"
-            )
         own = await self._check_loss()
         if self._is_over:
             raise RecoveryRefused("this node is starting again")

@@ -84,7 +84,6 @@ class InFlightRecords:
 
     ``limits`` returns the group's current configs, and ``jitter`` a random number from 0 to 1. ``counts`` counts the
     events "taken", each ``AcknowledgeType``, "timeout", "dead" and "expired" (removed by retention while unfinished).
-    ``stores_buckets`` returns whether the feature level allows delay buckets.
     """
 
     def __init__(
@@ -93,7 +92,6 @@ class InFlightRecords:
         limits: Callable[[], ShareLimits],
         jitter: Callable[[], float],
         counts: Counter[str] | None = None,
-        stores_buckets: Callable[[], bool] = lambda: True,
     ) -> None:
         self.start = start
         self.end = start
@@ -104,7 +102,6 @@ class InFlightRecords:
         self.delayed = 0  # without those in buckets
         # Invariant: their jobs are in ``_finished`` as done, and ``start`` does not pass them.
         self.buckets = DelayBuckets(is_ordered=limits().ordered)
-        self._stores_buckets = stores_buckets
         self._woken_ms = 0  # buckets that were due by then need no timer: they wait for a worker's demand
         self._latest_dead: OrderedDict[Offset, None] = OrderedDict()
         self.trimmed = 0  # unfinished jobs that were deleted since this state was loaded
@@ -291,7 +288,7 @@ class InFlightRecords:
 
     def _add_to_bucket(self, offset: Offset, due_ms: int, now_ms: int) -> bool:
         """Put a job that is scanned for the first time into a bucket, if it belongs there."""
-        uses_buckets = self.buckets.size or (self.delayed >= BUCKETS_FROM and self._stores_buckets())
+        uses_buckets = self.buckets.size or self.delayed >= BUCKETS_FROM
         if not (uses_buckets and self.buckets.add(offset, due_ms, now_ms)):
             return False
         self._finished.add(offset, offset)
@@ -345,7 +342,7 @@ class InFlightRecords:
         """Whether there are changes that the last write did not contain."""
         return bool(self._changed or self._also_changed or self.buckets.changed)
 
-    def write(self, *, with_reasons: bool = True, with_failures: bool = True) -> StateUpdate:
+    def write(self) -> StateUpdate:
         """Return the changes since the last call, as the next numbered write for the share coordinator."""
         self.number += 1
         jobs: list[StateBatch] = []
@@ -353,7 +350,7 @@ class InFlightRecords:
         for first, last in sorted(self._changed):
             at = max(at, first)
             while at <= last:
-                now = self._stored(at, last, with_reasons, with_failures)
+                now = self._stored(at, last)
                 if now is not None:
                     jobs.append(now)
                 at = Offset(at + 1 if now is None else now.last + 1)
@@ -365,7 +362,7 @@ class InFlightRecords:
     def _finished_count(self) -> int:
         return max(0, len(self._finished) - self.buckets.size)
 
-    def _stored(self, first: Offset, last: Offset, with_reason: bool, with_failures: bool) -> StateBatch | None:
+    def _stored(self, first: Offset, last: Offset) -> StateBatch | None:
         """Return a StateBatch for the jobs from ``first`` to at most ``last``. None if ``first`` was never acquired."""
         run = self._runs.find(first)
         if run is not None:
@@ -376,12 +373,12 @@ class InFlightRecords:
             end = Offset(min(last + 1, self._finished.end_of_range(first)))
             return None if state is None else StateBatch(first, Offset(end - 1), state, 1)
         if job.stage is RecordState.ARCHIVING:
-            reason = job.reason.encode()[:REASON_BYTES_MAX].decode(errors="ignore") if with_reason else ""
+            reason = job.reason.encode()[:REASON_BYTES_MAX].decode(errors="ignore")
             return StateBatch(
                 first, first, StoredState.ARCHIVING, job.acquisition, uncounted=job.uncounted, reason=reason
             )
         is_held = job.stage is RecordState.HELD
-        failures = max(0, job.attempts - is_held - job.expiries) if with_failures else 0
+        failures = max(0, job.attempts - is_held - job.expiries)
         return StateBatch(
             first,
             first,

@@ -38,7 +38,6 @@ from ottla.common.scheduling import TurnLimit
 from ottla.log.environment.page_cache import ReadPending
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import DELAY_BUCKETS_LEVEL, STORED_FAILURES_LEVEL, STORED_REASONS_LEVEL
 
 from ..errors import ApiError
 from ..peers.coordinator_messages import ReadState, SharePartitionKey, StateOperation, StateResult, WriteState
@@ -94,7 +93,6 @@ class SharePartitionContext(NamedTuple):
     delays: TurnLimit
     permits: Callable[[str, float], Permits]
     catch_up: Callable[[], Awaitable[None]]
-    level: Callable[[], int]  # the feature level
     admits_work: Callable[[], bool]  # by the cluster's role
 
 
@@ -185,7 +183,6 @@ class SharePartition:
             self.limits,
             lambda: self._context.rng.randbelow(1000) / 1000,
             self._counts(),
-            lambda: self._context.level() >= DELAY_BUCKETS_LEVEL,
         )
         in_flight.restore(stored, cut, now_s, now_ms)
         self.state_epoch, self.made_ms = stored.state_epoch, stored.made_ms
@@ -467,10 +464,7 @@ class SharePartition:
             while self.leads and in_flight.is_changed:
                 # Collected before the write, because it does not cover jobs that begin archiving while it is in flight.
                 archiving = [offset for offset in in_flight.archiving if offset not in self._dead_lettering]
-                level = self._context.level()
-                change = in_flight.write(
-                    with_reasons=level >= STORED_REASONS_LEVEL, with_failures=level >= STORED_FAILURES_LEVEL
-                )
+                change = in_flight.write()
                 self._pending_write = change.number
                 if await self._retry_forever(WriteState(self.key, self.state_epoch, self.epoch, *change)) is None:
                     return

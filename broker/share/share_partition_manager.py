@@ -19,7 +19,6 @@ from ottla.common.tasks import wait_at_most
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import JOBS_MAX
-from ottla.raft.metadata.feature_levels import level_to_use
 
 from ..errors import ApiError
 from ..peers.coordinator_messages import (
@@ -385,7 +384,6 @@ class SharePartitionManager:
             TurnLimit(DELAYS_AT_ONCE),
             self._permits_of,
             catch_up,
-            lambda: level_to_use(manager.image),
             lambda: manager.image.site.admits_work,
         )
         self.schedule = RateSchedule()

@@ -14,7 +14,6 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from ottla.common.errors import ConfigError
-from ottla.protocol.features import HTTP_CERTIFICATES_LEVEL
 from ottla.raft.metadata.config_tables import TLS_CLIENT_AUTH_HTTP
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage
 
@@ -150,4 +149,4 @@ def is_required_over_http(auth: str | None, image: MetadataImage) -> bool:
 def is_http_exempt(auth: str | None, image: MetadataImage) -> bool:
     """Return whether ``required`` applies only to the Kafka ports, as it did up to 0.4.0."""
     is_off = image.broker_configs.get(ALL_BROKERS, {}).get(TLS_CLIENT_AUTH_HTTP) == "false"
-    return auth == REQUIRED and (is_off or image.open_level < HTTP_CERTIFICATES_LEVEL)
+    return auth == REQUIRED and is_off

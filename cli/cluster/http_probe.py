@@ -82,7 +82,7 @@ def why_unsettled(host: str, port: int) -> str | None:
     response = get(host, port, "/health/settled", SETTLED_TIMEOUT_S)
     if response is None:
         return "it does not answer."
-    if response[0] in (200, 404):  # the first release does not have the route
+    if response[0] == 200:
         return None
     try:
         problem = json.loads(response[1])

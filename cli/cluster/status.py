@@ -9,7 +9,6 @@ from ottla.client.cluster.reachability import CODE, REMEDY
 from ottla.client.errors import OttlaError
 from ottla.common.messages import counted
 from ottla.protocol.balance import REASONS, TURN_ON
-from ottla.protocol.features import AUTO_BALANCE_LEVEL
 from ottla.protocol.health import CANNOT_VOTE
 from ottla.protocol.nodes import SECURE_REMEDY, describe_unprotected
 from ottla.protocol.remote_storage import remote_problems
@@ -141,7 +140,7 @@ def _problems(cluster: "ClusterDescription") -> Iterator[str]:
     for old, new in replaced_nodes(cluster).items():
         if (replaced := automatic_replacement(cluster, old)) is not None:
             if replaced.replicas:
-                yield f"n{old} is gone: n{new} runs at its address. {describe_takeover(replaced, cluster)}"
+                yield f"n{old} is gone: n{new} runs at its address. {describe_takeover(replaced)}"
         elif old not in voters_of(cluster):
             yield f"n{old} is gone: n{new} runs at its address. To remove it: ottla node decommission {old}"
     if cluster.balance is not None:
@@ -207,19 +206,9 @@ def automatic_replacement(cluster: "ClusterDescription", node: int) -> "Replaced
     return replaced if replaced is not None and replaced.is_automatic else None
 
 
-def awaits_upgrade(cluster: "ClusterDescription") -> bool:
-    """Return whether automatic replacement must wait until the quorum's leader runs the new release."""
-    leader = next((each.details for each in cluster.nodes if each.endpoint.broker_id == cluster.quorum_leader), None)
-    is_paused = cluster.balance is not None and cluster.balance.paused == "upgrade"
-    return is_paused and leader is not None and leader.levels[1] <= AUTO_BALANCE_LEVEL
-
-
-def describe_takeover(replaced: "ReplacedNode", cluster: "ClusterDescription | None" = None) -> str:
+def describe_takeover(replaced: "ReplacedNode") -> str:
     """Return the message that says how the replicas of a replaced node get to its successor."""
     is_moving = replaced.leaderless < replaced.replicas
-    if is_moving and cluster is not None and awaits_upgrade(cluster):
-        command = f"ottla node replace {replaced.node} --by {replaced.successor}"
-        return f"The quorum's leader runs the old release, which moves its replicas only on request: {command}"
     return replaced.takeover() + " To watch this: ottla partition ls --reassigning" * is_moving
 
 

@@ -577,9 +577,6 @@ async def _groups(
     if both[0].unanswered:
         unknown.append("Groups may be missing, because not all coordinators have responded.")
     order = list(reported)
-    if not reported and len(listed) > GROUPS_MAX:  # an earlier release reports no progress
-        rows = (await get("/v1/group-lags")).get("groups", ())
-        order = [row["group"] for row in sorted(rows, key=lambda row: -row["lag"])]
     ranks = {name: rank for rank, name in enumerate(order)}
 
     async def counters(group: "ListedGroup") -> GroupCounters:

@@ -13,8 +13,6 @@ from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, eprint
 from ottla.log.model import BrokerId
-from ottla.protocol.balance import TURN_ON
-from ottla.protocol.features import AUTO_BALANCE_LEVEL
 
 from ..options import confirm
 from ..output import Output, show_document, show_table
@@ -163,8 +161,6 @@ def finalize(servers: str, without: Sequence[int], yes: bool) -> None:
     gone = f" The cluster forgets {_named(without)}: they can never come back." if without else ""
     confirm(f"Raise the cluster to level {target}? No node can go back to the old release then.{gone}", yes)
     with_client(servers, lambda client: _carry_out(client, target, without))
-    if all(response.levels[1] > target for _, response in responses_of(cluster)):
-        eprint(f"Feature levels rise one at a time. For level {target + 1}, run again: ottla upgrade finalize")
 
 
 def check(cluster: "ClusterDescription", target: int, without: Sequence[int]) -> None:
@@ -187,12 +183,6 @@ async def _carry_out(client: "Client", target: int, without: Sequence[int]) -> N
     for number, path in (await client.admin.finalize_upgrade(without=without)).items():
         eprint(f"n{number} saved the metadata in {path}")
     eprint(f"The cluster is at level {target}.")
-    if target == AUTO_BALANCE_LEVEL:
-        eprint(f"auto.balance is off, so the cluster does not repair and balance itself. To turn it on: {TURN_ON}")
-        eprint(
-            "Partitions that were placed by hand before this level are not pinned, so they may move then. "
-            "To pin one, name its replicas again: ottla partition move TOPIC -p N --to NODES"
-        )
     for _ in range(round(SEAL_WAIT_S / POLL_S)):
         if is_usable(await describe_cluster(client), target):
             return

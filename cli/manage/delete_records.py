@@ -1,7 +1,6 @@
 """`ottla topic trim`: deletes a topic's records before an offset or a time, as Kafka's DeleteRecords does."""
 
 from collections.abc import Mapping, Sequence
-from contextlib import nullcontext
 from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.cluster.grants import Need
@@ -13,7 +12,7 @@ from ottla.protocol.message import INTERNAL_TOPICS
 from ..options import confirm
 from ..output import Output, show_rows
 from ..records.positions import TimestampPosition, parse_position
-from ..sdk import validating, with_client
+from ..sdk import with_client
 from ..target import SERVERS_OPTION
 
 if TYPE_CHECKING:
@@ -106,10 +105,7 @@ def trim(servers: str, plan: TrimPlan, *, dry_run: bool = False, for_good: bool 
         number: after for number, (before, after) in plan.starts.items() if after > before or for_good
     }
     if targets:
-        with validating() if dry_run else nullcontext():
-            with_client(
-                servers,
-                lambda client: client.admin.delete_records(
-                    plan.topic, targets, validate_only=dry_run, for_good=for_good
-                ),
-            )
+        with_client(
+            servers,
+            lambda client: client.admin.delete_records(plan.topic, targets, validate_only=dry_run, for_good=for_good),
+        )

@@ -3,7 +3,6 @@
 import asyncio
 from collections import Counter
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import nullcontext
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -21,13 +20,12 @@ from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, eprint, some_of
 from ottla.log.model import BrokerId, TopicPartitionKey
-from ottla.protocol.features import RETIRE_NODE_LEVEL
 
 from ..cluster.status import idle_voters, spare_voters, voters_of
-from ..cluster.upgrade import is_usable, response_of, responses_of
+from ..cluster.upgrade import response_of, responses_of
 from ..options import confirm
 from ..output import Output, show_rows
-from ..sdk import describe_cluster, missing_permission, require_permission, validating, with_client
+from ..sdk import describe_cluster, missing_permission, require_permission, with_client
 from .partitions import report, until_moved, validate_moves
 from .rebalance import COLUMNS, row_of
 
@@ -143,9 +141,8 @@ def drain(servers: str, where: str, dry_run: bool) -> None:
 
 
 async def _validate_drain(client: "Client", nodes: tuple[int, ...]) -> None:
-    with validating():
-        for node in nodes:
-            await client.admin.drain_node(node, validate_only=True)
+    for node in nodes:
+        await client.admin.drain_node(node, validate_only=True)
 
 
 def undrain(servers: str, where: str, dry_run: bool) -> None:
@@ -153,9 +150,8 @@ def undrain(servers: str, where: str, dry_run: bool) -> None:
 
     async def work(client: "Client") -> None:
         name, nodes, _ = await _choose(client, where)
-        with validating() if dry_run else nullcontext():
-            for node in nodes:
-                await client.admin.undrain_node(node, validate_only=dry_run)
+        for node in nodes:
+            await client.admin.undrain_node(node, validate_only=dry_run)
         if dry_run:
             eprint(f"Would undrain {name}.")
             return
@@ -211,16 +207,11 @@ def _leaderless_warning(names: list[str]) -> str:
 
 
 def removal_blocker(cluster: "ClusterDescription", node: int, name: str = "") -> str | None:
-    """Return a message if a node cannot leave the cluster yet: it still runs, or the feature level is too low.
+    """Return a message if a node cannot leave the cluster yet, because it still runs.
 
     Its replicas are not considered. ``name`` stands for the node in the message, such as the name of its machine.
     """
     name = name or f"n{node}"
-    if not is_usable(cluster, RETIRE_NODE_LEVEL):
-        return (
-            f"The cluster will still list {name}, because it is not at level {RETIRE_NODE_LEVEL} yet. "
-            "To see what is missing: ottla upgrade status"
-        )
     if node in dict(responses_of(cluster)):
         return f"When {name} is stopped, repeat this command to remove it from the cluster."
     return None

@@ -2,10 +2,8 @@
 
 import asyncio
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
-from contextlib import nullcontext
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ottla.client.administration.permissions import is_unknown_request
 from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
 from ottla.common.messages import counted, eprint, show_bytes, some_of, visible
@@ -16,7 +14,7 @@ from ottla.protocol.balance import REASONS
 from ..cluster.status import updates
 from ..options import confirm
 from ..output import Output, show_document, show_rows, show_table, size_cell
-from ..sdk import advise, require_permission, validating, with_client
+from ..sdk import advise, require_permission, with_client
 
 if TYPE_CHECKING:
     from ottla.client.administration.reassignment import Changed, ReplicaState
@@ -70,8 +68,7 @@ async def replicas_by_node(
         try:
             return await replicas_of(client, node) if node in alive else {}
         except OttlaError as error:
-            if not is_unknown_request(error):  # such a release cannot move replicas between directories
-                errors[node] = error
+            errors[node] = error
             return {}
 
     numbers = sorted(set(nodes))
@@ -221,8 +218,7 @@ def unpin_partitions(servers: str, topic: str, numbers: Sequence[int], *, dry_ru
     async def work(client: "Client") -> list[int]:
         chosen = _chosen(await find_topic(client, topic), numbers)
         keys = [(topic, state.partition) for state in chosen]
-        with validating() if dry_run else nullcontext():
-            report(await client.admin.unpin_partitions(keys, validate_only=dry_run))
+        report(await client.admin.unpin_partitions(keys, validate_only=dry_run))
         return sorted({state.partition for state in chosen if state.pinned})
 
     unpinned = with_client(servers, work)
@@ -292,8 +288,7 @@ def elect(
         return client.admin.elect_leaders(topic_partitions, unclean=unclean, leader=leader, validate_only=dry_run)
 
     if dry_run:
-        with validating():
-            report(with_client(servers, request))
+        report(with_client(servers, request))
         eprint(f"Would elect leaders of {names}.")
         return
     if unclean:
@@ -316,8 +311,7 @@ async def _validated(client: "Client", moves: Mapping[TopicPartitionKey, Sequenc
     from ottla.client.administration.reassignment import Changed
 
     changed = Changed(0, ())
-    with validating():
-        changed = await client.admin.move_partitions(moves, validate_only=True)
+    changed = await client.admin.move_partitions(moves, validate_only=True)
     return changed
 
 

@@ -15,7 +15,7 @@ from ..cluster.status import summarize
 from ..incomplete import check_partitions
 from ..options import confirm, without_units
 from ..output import Output, show_document, show_rows, show_table, size_cell
-from ..sdk import validating, with_client
+from ..sdk import with_client
 from ..target import SERVERS_OPTION
 from .configs import COLUMNS as CONFIG_COLUMNS, config_row
 
@@ -77,8 +77,7 @@ def remove(servers: str, name: str, *, yes: bool, for_good: bool = False) -> Non
                 purge = f"ottla topic purge {name}{SERVERS_OPTION.get()}"
                 eprint(f"The trash keeps records of an earlier topic {name}. To delete them: {purge}")
         if not yes:
-            with validating():
-                await client.admin.delete_topic(name, validate_only=True)
+            await client.admin.delete_topic(name, validate_only=True)
         try:
             topic = await client.cluster.current_topic(name)
         except OttlaError:  # the deletion reports its own error

@@ -5,11 +5,9 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from ottla.client.administration.configs import alter_group_configs
-from ottla.client.administration.permissions import is_unknown_request
 from ottla.client.administration.queues import ORDERED
 from ottla.client.administration.requests import ask
 from ottla.client.client import Client
-from ottla.client.errors import ConfigError, OttlaError
 from ottla.common.dead_letters import PER_TOPIC, PER_TOPIC_CONFIG, TOPIC_CONFIG, configured_topic
 from ottla.protocol.admin import ListGroupConfigsRequest, ListGroupConfigsResponse
 from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS as RULES
@@ -29,7 +27,6 @@ ALIASES = {
     "rate": "share.delivery.rate.limit",
 }
 _SHORT = {name: short for short, name in ALIASES.items()}
-TOO_OLD = "the configs of queues, which nodes of 0.4.0 and earlier cannot list"
 
 
 class Queue(NamedTuple):
@@ -53,28 +50,20 @@ def _written(configs: Mapping[str, str]) -> dict[str, Any]:
     return {_SHORT.get(name, name): value for name, value in values.items()}
 
 
-async def _present(client: Client) -> dict[str, dict[str, str]] | None:
-    try:
-        listed = await ask(client.cluster, ListGroupConfigsRequest(), ListGroupConfigsResponse)
-    except OttlaError as error:
-        if is_unknown_request(error):
-            return None
-        raise
+async def _present(client: Client) -> dict[str, dict[str, str]]:
+    listed = await ask(client.cluster, ListGroupConfigsRequest(), ListGroupConfigsResponse)
     return {each.group_id: configs for each in listed.groups if (configs := declarable(each.configs, RULES))}
 
 
-async def export(client: Client, prefixes: tuple[str, ...], missing: list[str]) -> Tables:
-    """Return the tables of the groups that a user has configured. Adds to ``missing`` what it cannot export."""
-    if (present := await _present(client)) is None:
-        missing.append(TOO_OLD)
-        return []
+async def export(client: Client, prefixes: tuple[str, ...]) -> Tables:
+    """Return the tables of the groups that a user has configured."""
+    present = await _present(client)
     return [(("queues", name), _written(configs)) for name, configs in present.items() if name.startswith(prefixes)]
 
 
 async def plan(plan: Plan, declared: Mapping[str, Queue]) -> None:
     """Add the changes of groups' configs. Pruning resets them, and keeps the group's progress."""
-    if (present := await _present(plan.client)) is None:
-        raise ConfigError(f"the file has {TOO_OLD}", hint="Upgrade the nodes first.")
+    present = await _present(plan.client)
     pruned = {name: Queue(plan.root, {}) for name in present if name.startswith(plan.prefixes)}
     for name, (table, after) in {**pruned, **declared}.items():
         if (before := present.get(name, {})) == after:

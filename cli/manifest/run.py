@@ -94,7 +94,7 @@ def export(servers: str, prefixes: tuple[str, ...], directory: Path | None) -> N
 
     async def run(client: Client) -> Tables:
         present = await list_topics(client)
-        tables = topics.export(present, prefixes) + await queues.export(client, prefixes, missing)
+        tables = topics.export(present, prefixes) + await queues.export(client, prefixes)
         tables += await schemas.export(client, prefixes, present.owners, directory, missing)
         restricted: dict[str, Callable[[Client, tuple[str, ...]], Awaitable[Tables]]] = {
             "users": users.export,

@@ -61,7 +61,7 @@ async def promote(client: Client, name: str | None, pattern: str | None, *, is_f
 
 async def _site_of(client: Client, state: MirrorState) -> Site:
     """Return the cluster's Site if this mirror decides its role, and otherwise the default."""
-    site = await read_site(client) or NO_SITE
+    site = await read_site(client)
     return site if site.peer_id == state.source_id else NO_SITE
 
 

@@ -48,10 +48,7 @@ class _Standby(NamedTuple):
 
 async def _site(client: Client) -> Site:
     await check_permission(client.cluster, "cluster-action", "cluster", "*")
-    if (site := await read_site(client)) is None:
-        hint = "Finish the upgrade: ottla upgrade finalize. Until then, use ottla mirror promote."
-        raise NotReady("roles need feature level 6.", hint=hint)
-    return site
+    return await read_site(client)
 
 
 async def _standby(client: Client, name: str | None) -> _Standby:

@@ -24,7 +24,7 @@ from ottla.mirror.registries import (
 )
 from ottla.protocol.schemas import context_of, in_context
 
-from ..sdk import validating, with_client
+from ..sdk import with_client
 
 REPAIRED = (
     " The registry was in mode IMPORT, in which an interrupted copy leaves it. It is in mode READWRITE now, so that "
@@ -66,8 +66,7 @@ async def _take_over(client: Client, theirs: RegistryContent, *, dry_run: bool) 
     count = f"{len(missing)} of {len(theirs.versions)} versions"
     if dry_run:
         await _check_modes(cluster, missing, outdated)
-        with validating():
-            await _validate(cluster, theirs, missing, outdated)
+        await _validate(cluster, theirs, missing, outdated)
         return f"Would copy {count}, and delete {len(outdated)} softly as they are there."
     if missing or outdated or was_interrupted:
         async with _importing(cluster, "READWRITE" if was_interrupted else mode):

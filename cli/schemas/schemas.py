@@ -20,7 +20,7 @@ from ottla.protocol.message import pieces
 
 from ..options import confirm
 from ..output import Output, show_document, show_rows
-from ..sdk import validating, with_client
+from ..sdk import with_client
 from . import schema_files
 from .schema_files import as_python
 
@@ -108,7 +108,7 @@ def add(servers: str, subject: str, file: Path, kind: str, references: Sequence[
     body = _body(file, kind, references)
     if dry_run:
         # The comparison below prints what the schema breaks, line by line.
-        with suppress(SchemaIncompatible), validating():
+        with suppress(SchemaIncompatible):
             _request(servers, "POST", "subjects", subject, "versions", body=body, validate_only=True)
             eprint(f"{file} is compatible with {subject}.")
             return

@@ -19,19 +19,12 @@ from ottla.protocol.connectors import (
 from ottla.protocol.message import PIECE, pieces
 
 from ..cluster.metadata import Cluster
-from ..errors import OttlaError
-from .permissions import is_unknown_request
 from .requests import ask
 
 
-async def connect_access(cluster: Cluster, connector: str = "") -> ConnectAccess | None:
-    """Ask a node about this client's access to Connect's topics. Returns None if the node is too old to say."""
-    try:
-        return await ask(cluster, ConnectAccessRequest(connector), ConnectAccess)
-    except OttlaError as error:
-        if is_unknown_request(error):
-            return None
-        raise
+async def connect_access(cluster: Cluster, connector: str = "") -> ConnectAccess:
+    """Ask a node about this client's access to Connect's topics. Raises OttlaError."""
+    return await ask(cluster, ConnectAccessRequest(connector), ConnectAccess)
 
 
 async def audit_connector(
@@ -42,15 +35,9 @@ async def audit_connector(
     values: Sequence[tuple[str, str | None, str | None]],
     caller: tuple[str, str] | None,
 ) -> None:
-    """Report a connector's change for the audit log, unless the node is too old for that. Raises OttlaError."""
-    try:
-        for some in pieces(values, PIECE) if values else [()]:
-            await ask(
-                cluster, AuditConnectorRequest(topic, connector, operation, tuple(some), caller), ConnectorAudited
-            )
-    except OttlaError as error:
-        if not is_unknown_request(error):
-            raise
+    """Report a connector's change for the audit log. Raises OttlaError."""
+    for some in pieces(values, PIECE) if values else [()]:
+        await ask(cluster, AuditConnectorRequest(topic, connector, operation, tuple(some), caller), ConnectorAudited)
 
 
 async def positions_through_node(cluster: Cluster, connector: str, *, waits: bool) -> dict[bytes, bytes]:

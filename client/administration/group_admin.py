@@ -165,7 +165,7 @@ class GroupAdmin:
         partitions: Sequence[GroupPartition],
         measured: Mapping[TopicPartitionKey, Progress],
     ) -> dict[TopicPartitionKey, Progress]:
-        """Return the lag where the coordinator has none: it is of an older release, or a leader was missing."""
+        """Return the lag where the coordinator has none, because a leader was missing."""
         keys = [(each.topic, each.partition) for each in partitions if kind != "queue"]
         ends, starts = await asyncio.gather(self._offsets(keys, LATEST), self._offsets(keys, EARLIEST))
 
@@ -247,10 +247,7 @@ class GroupAdmin:
         return GroupDescription(group, "classic", reply.state, reply.generation_id, reply.protocol_data, members, ())
 
     async def _describe_newer(self, group: str) -> GroupDescription | None:
-        """Describe a share group or a Kafka Streams group, or return None if there is neither.
-
-        ListGroups is sent first to learn the type, because older nodes do not know the requests that describe these.
-        """
+        """Describe a share group or a Kafka Streams group, or return None if there is neither."""
         listed = await send_to_coordinator(
             self._cluster, group, ListGroupsRequest(types=(SHARE, STREAMS)), ListGroupsResponse
         )

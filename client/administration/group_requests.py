@@ -70,7 +70,7 @@ async def send_to_coordinator(cluster: Cluster, group: str, request: Coordinator
 
 
 async def measured_progress(cluster: Cluster, group: str) -> dict[TopicPartitionKey, Progress]:
-    """Have a group's coordinator measure its progress. One of an older release returns none. Raises OttlaError."""
+    """Have a group's coordinator measure its progress. Raises OttlaError."""
     request = ListGroupsRequest(types=(SHARE,), progress=ProgressQuery(group))  # an older one then lists few groups
     response = await send_to_coordinator(cluster, group, request, ListGroupsResponse)
     return {(each.topic, each.partition or 0): each for each in response.progress}

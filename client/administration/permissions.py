@@ -4,28 +4,24 @@ import asyncio
 from collections.abc import Iterable, Sequence
 
 from ottla.protocol.dry_runs import ALL, CheckPermissionRequest, PermissionGranted
-from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import pieces
 from ottla.protocol.security.requests import Operation, ResourceType
 
 from ..cluster.grants import Need, grants_hint
 from ..cluster.metadata import Cluster
-from ..errors import NotAuthorized, OttlaError
+from ..errors import NotAuthorized
 from .requests import TIMEOUT_S, refusal
 
-__all__ = ["Need", "check_permission", "has_permission", "is_unknown_request", "require_all"]
+__all__ = ["Need", "check_permission", "has_permission", "require_all"]
 
 CHECKS_AT_ONCE = 100
 
 
-async def check_permission(cluster: Cluster, operation: Operation, resource: ResourceType, name: str = ALL) -> bool:
-    """Return True if the client has a permission, or False if the node is too old to check. Raises NotAuthorized."""
+async def check_permission(cluster: Cluster, operation: Operation, resource: ResourceType, name: str = ALL) -> None:
+    """Raise NotAuthorized unless the client has a permission."""
     response, _ = await cluster.ask_any(CheckPermissionRequest(operation, resource, name), timeout_s=TIMEOUT_S)
-    if isinstance(response, PermissionGranted):
-        return True
-    if is_unknown_request(error := refusal(response)):
-        return False
-    raise error
+    if not isinstance(response, PermissionGranted):
+        raise refusal(response)
 
 
 async def has_permission(cluster: Cluster, operation: Operation, resource: ResourceType, name: str) -> bool:
@@ -66,9 +62,3 @@ async def _refusals(cluster: Cluster, needs: Sequence[Need]) -> dict[Need, NotAu
     for some in pieces(needs, CHECKS_AT_ONCE):
         errors += await asyncio.gather(*map(check, some))
     return {need: error for need, error in zip(needs, errors, strict=True) if error is not None}
-
-
-def is_unknown_request(error: OttlaError) -> bool:
-    """Return whether a node has refused a request because its release does not know the message."""
-    is_unknown = any(text in str(error) for text in ("is not a valid message", "is not a message"))  # levels 2 and 1
-    return is_unknown and error.code == ErrorCode.INVALID_REQUEST.stable_code

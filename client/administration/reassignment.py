@@ -28,10 +28,8 @@ from ottla.protocol.admin import (
 )
 from ottla.protocol.dry_runs import ValidateDrainRequest, ValidateElectionsRequest, ValidateReassignmentsRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import DIRECTORY_MOVES_LEVEL
 from ottla.protocol.message import PIECE, pieces
 from ottla.protocol.metadata import MetadataResponse, TopicMetadata
-from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
 from ottla.protocol.replicas import (
     PATH_LENGTH_MAX,
     AlterReplicaLogDirsRequest,
@@ -231,13 +229,6 @@ async def move_to_directories(
 ) -> tuple[ReplicaDirectoryResult, ...]:
     """Begin or cancel moves between a node's log directories. Raises ConfigError, RequestFailed, ConnectionLost."""
     requested = [_checked(topic, partition, directory) for (topic, partition), directory in moves.items()]
-    # A node of the first release would end the connection, because it does not know the request.
-    described = await _send(cluster, node, DescribeNodeRequest(), DescribeNodeResponse, DESCRIBE_TIMEOUT_S)
-    if described.cluster_level < DIRECTORY_MOVES_LEVEL:
-        raise RequestFailed(
-            ErrorCode.UNSUPPORTED_VERSION,
-            f"moves between log directories need a cluster of level {DIRECTORY_MOVES_LEVEL}: ottla upgrade finalize",
-        )
     results: list[ReplicaDirectoryResult] = []
     for some in pieces(requested, PIECE):
         request = AlterReplicaLogDirsRequest(some, validate_only)

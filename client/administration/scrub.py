@@ -8,15 +8,13 @@ from ottla.common.randomness import new_id
 from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import REPLICA_COMPARISON_LEVEL
 from ottla.protocol.metadata import PartitionMetadata
-from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
 from ottla.protocol.requests import ErrorResponse
 from ottla.protocol.scrub import PartitionScrub, ReplicaScrub, ScrubPartitionRequest, ScrubPartitionResponse
 
 from ..cluster.metadata import Cluster
 from ..errors import OttlaError, TopicNotFound
-from .requests import ask, ask_broker, expected
+from .requests import ask_broker, expected
 
 TIMEOUT_S = 15.0
 ATTEMPTS = 5
@@ -31,11 +29,6 @@ async def scrub_topic(
     topic = await cluster.current_topic(name)
     topic_id = topic.topic_id
     assert topic_id is not None
-    # A node of an older release would end the connection, because it does not know the request.
-    described = await ask(cluster, DescribeNodeRequest(), DescribeNodeResponse, TIMEOUT_S)
-    if described.cluster_level < REPLICA_COMPARISON_LEVEL:
-        problem = f"a scrub needs a cluster of level {REPLICA_COMPARISON_LEVEL}: ottla upgrade finalize"
-        return tuple(_unchecked(state, problem) for state in topic.partitions)
     turns: defaultdict[BrokerId | None, asyncio.Lock] = defaultdict(asyncio.Lock)
 
     async def in_turn(state: PartitionMetadata) -> PartitionScrub:

@@ -186,7 +186,7 @@ class SecurityAdmin:
         """Give a user a new password, and keep the old one valid until ``drop_old_password``. No connection ends.
 
         ``check_length`` is as in ``add_user``. Raises RequestFailed: RESOURCE_NOT_FOUND if there is no such user,
-        INVALID_REQUEST if it has two passwords already, and UNSUPPORTED_VERSION below feature level 5.
+        and INVALID_REQUEST if it has two passwords already.
         """
         if not password:
             raise ConfigError("the password is empty.")
@@ -200,16 +200,13 @@ class SecurityAdmin:
     async def drop_old_password(self, name: str) -> None:
         """Revoke the old password that ``add_password`` has kept, if any, and close the connections that used it.
 
-        Raises RequestFailed with RESOURCE_NOT_FOUND or UNSUPPORTED_VERSION, as ``add_password`` does.
+        Raises RequestFailed with RESOURCE_NOT_FOUND, as ``add_password`` does.
         """
         await self._salts(name)
         await self._alter_user(UserChange(name, known=True, old_password="drop"))
 
     async def _salts(self, name: str) -> tuple[tuple[Mechanism, bytes, int], ...]:
         salts = (await ask(self._cluster, ListUsersRequest((), _user(name)), ListUsersResponse)).salts
-        if salts is None:
-            reason = "this cluster cannot keep an old password. When all nodes run 0.4.0, type: ottla upgrade finalize"
-            raise error_for(ErrorCode.UNSUPPORTED_VERSION, reason)
         if not salts:
             raise error_for(ErrorCode.RESOURCE_NOT_FOUND, f"there is no user {name}")
         return salts
@@ -335,7 +332,7 @@ class SecurityAdmin:
         """
         entries = entries_for(who, operations, _texts(resources), _texts(groups), host, "deny" if deny else "allow")
         check_topics(entries)
-        # A node of an earlier release would store any host except the empty one, which stays a RequestFailed.
+        # The node refuses an empty host, with RequestFailed.
         if host and (reason := host_error(host)) is not None:
             raise ConfigError(f"{reason}.")
         for some in pieces(entries, AT_ONCE):

@@ -102,10 +102,7 @@ async def _progress(cluster: Cluster, group: str) -> tuple[GroupPartition, ...]:
 
 
 async def share_progress(cluster: Cluster, group: str) -> dict[TopicPartitionKey, Offset] | None:
-    """Return each partition's first unfinished offset, or None if there is no share group with this name.
-
-    ListGroups is sent first, because older nodes do not know the request for a share group's offsets.
-    """
+    """Return each partition's first unfinished offset, or None if there is no share group with this name."""
     listed = await send_to_coordinator(cluster, group, ListGroupsRequest(types=(SHARE,)), ListGroupsResponse)
     if group not in {each.group_id for each in listed.groups}:
         return None

@@ -12,12 +12,10 @@ import msgspec
 
 from ottla.common.scheduling import in_turns
 from ottla.log.model import BrokerId
-from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.requests import ErrorResponse, Request
 from ottla.protocol.traffic import (
     BUSIEST_MAX,
-    TRAFFIC_LEVEL,
     ClientUsage,
     PartitionTrafficRequest,
     PartitionTrafficResponse,
@@ -30,21 +28,13 @@ from ottla.protocol.traffic import (
     sum_usage,
 )
 
-from ..cluster.metadata import Cluster, is_unknown_request
-from ..errors import NotAuthorized, OttlaError, RequestFailed, error_for
+from ..cluster.metadata import Cluster
+from ..errors import NotAuthorized, OttlaError, error_for
 
 TIMEOUT_S = 2.0
 DOWN = "it is down"
 TOPICS_AT_ONCE = 20
 ResponseT = TypeVar("ResponseT")
-
-
-class TrafficUnavailable(RequestFailed):
-    """The cluster's release or feature level is too old for the requests of this module."""
-
-    def __init__(self) -> None:
-        reason = f"the traffic by client and partition needs a cluster of level {TRAFFIC_LEVEL}: ottla upgrade finalize"
-        super().__init__(ErrorCode.UNSUPPORTED_VERSION, reason)
 
 
 class ClientTraffic(msgspec.Struct, kw_only=True):
@@ -123,7 +113,7 @@ class PartitionsReport(NamedTuple):
 async def topic_clients(
     cluster: Cluster, topics: Sequence[TopicMetadata], *, only_active: bool = False
 ) -> ClientsReport:
-    """Return the recent producers and readers of these topics. Raises NotAuthorized, TrafficUnavailable."""
+    """Return the recent producers and readers of these topics. Raises NotAuthorized."""
     request = TopicClientsRequest(tuple(topic.name for topic in topics), only_active)
     responses, unanswered = await _ask(cluster, request, TopicClientsResponse, _nodes_of(cluster, topics))
     parts: defaultdict[str, list[TopicClients]] = defaultdict(list)
@@ -143,7 +133,7 @@ async def topic_clients(
 
 
 async def topic_partitions(cluster: Cluster, topic: TopicMetadata) -> PartitionsReport:
-    """Return the rates of a topic's partitions, in their order. Raises NotAuthorized, TrafficUnavailable."""
+    """Return the rates of a topic's partitions, in their order. Raises NotAuthorized."""
     request = PartitionTrafficRequest(topic.name)
     responses, unanswered = await _ask(cluster, request, PartitionTrafficResponse, _nodes_of(cluster, [topic]))
     parts: defaultdict[int, list[Rates]] = defaultdict(list)
@@ -166,7 +156,7 @@ async def topic_partitions(cluster: Cluster, topic: TopicMetadata) -> Partitions
 async def busiest_partitions(cluster: Cluster, node: BrokerId | None = None) -> PartitionsReport:
     """Return the rates of one node or of all, and of their BUSIEST_MAX partitions with the most bytes in and out.
 
-    Raises NotAuthorized, TrafficUnavailable.
+    Raises NotAuthorized.
     """
     nodes = sorted(cluster.brokers) if node is None else [node]
     responses, unanswered = await _ask(cluster, PartitionTrafficRequest(), PartitionTrafficResponse, nodes)
@@ -247,8 +237,6 @@ async def _ask(
             responses[node] = found
         elif not isinstance(found, ErrorResponse):
             unanswered[node] = found if isinstance(found, str) else "it sent an unexpected response"
-        elif found.error is ErrorCode.UNSUPPORTED_VERSION or is_unknown_request(found):
-            raise TrafficUnavailable
         elif isinstance(error := error_for(found.error, found.message), NotAuthorized):
             raise error
         else:

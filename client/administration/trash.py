@@ -18,7 +18,7 @@ from ottla.protocol.trash import (
 )
 
 from ..cluster.connection import ConnectionLost
-from ..cluster.metadata import Cluster, is_unknown_request
+from ..cluster.metadata import Cluster
 from ..errors import TopicNotFound
 from .requests import ask_broker, refusal
 
@@ -30,8 +30,6 @@ async def list_trash(cluster: Cluster, topic: str = "", *, with_full_nodes: bool
     response, _ = await cluster.ask_any(ListTrashRequest(topic, with_full_nodes), attempt_s=ATTEMPT_S)
     if isinstance(response, TrashListed):
         return response
-    if isinstance(response, ErrorResponse) and is_unknown_request(response):
-        return TrashListed((), 0)
     raise refusal(response)
 
 
@@ -78,7 +76,7 @@ async def purge(cluster: Cluster, name: str, topic_id: TopicId, partitions: Iter
     """Delete what the trash has of a topic, or the trimmed records of some partitions. Raises RequestFailed."""
     request = PurgeTrashRequest(name, topic_id, tuple(partitions))
     response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S, attempt_s=TIMEOUT_S)
-    if isinstance(response, ErrorResponse) and not is_unknown_request(response):  # earlier releases have no trash
+    if isinstance(response, ErrorResponse):
         error = refusal(response)
         error.hint = f"The records may still be in the trash. To try again: ottla topic purge {name}"
         raise error

@@ -489,7 +489,6 @@ class Cluster:
             request = self._since(moves, request)
             problems: list[tuple[str, str]] = []
             failure: OttlaError | None = None
-            too_old: ErrorResponse | None = None
             for address in self._addresses():
                 left_s = max(0.1, deadline_s - self.clock.monotonic())
                 try:
@@ -505,15 +504,10 @@ class Cluster:
                     problems.append((str(address), str(error)))
                     unsure |= not isinstance(error, _NotConnected)
                     continue
-                if isinstance(response, ErrorResponse) and is_unknown_request(response):
-                    too_old = response  # during an upgrade, others may know this request
-                    continue
                 if not isinstance(response, ErrorResponse) or not self._is_worth_retrying(response):
                     return NodeResponse(response, unsure)
                 failure = self._error_for(response.error, response.message)
                 unsure |= response.error is ErrorCode.REQUEST_TIMED_OUT
-            if too_old is not None and failure is None:
-                return NodeResponse(too_old, unsure)
             if failure is None:
                 problems = self._unreachable(problems).attempts
             pause_s = backoff_s(attempt, self.rng)
@@ -723,8 +717,3 @@ def check_topic_name(name: str) -> None:
 
 class _NotConnected(ConnectionLost):
     """No connection could be opened, so the request was certainly not applied."""
-
-
-def is_unknown_request(response: ErrorResponse) -> bool:
-    """Return whether a node could not read the request, because its release is older than this program."""
-    return response.error is ErrorCode.INVALID_REQUEST and response.message.startswith("the frame's header is not a")

@@ -17,7 +17,7 @@ from ottla.protocol.requests import ErrorResponse
 from ottla.protocol.trash import UndeleteMark
 
 from ..errors import ConfigError, error_for
-from .metadata import Cluster, is_unknown_request
+from .metadata import Cluster
 
 RESTORE_BACKUP = "restore.backup"
 PAUSE_S, LAG_S = 0.1, 5.0
@@ -39,15 +39,9 @@ def is_being_undeleted(configs: Mapping[str, str]) -> bool:
     return UndeleteMark.of(configs) is not None
 
 
-def lacks_origins(response: ErrorResponse) -> bool:
-    """Whether this error means that the cluster's release or feature level is too old for topic origins."""
-    return response.error is ErrorCode.UNSUPPORTED_VERSION or is_unknown_request(response)
-
-
 async def origin_of(cluster: Cluster, topic_id: str) -> TopicOrigin | None:
     """Return the topic from which a topic was restored or mirrored, or None. Needs the permission to describe it."""
-    described = await _described(cluster, topic_id)
-    return None if described is None else described.origins[0]
+    return (await _described(cluster, topic_id)).origins[0]
 
 
 async def final_origin(cluster: Cluster, topic: str, topic_id: str) -> TopicOrigin | None:
@@ -56,8 +50,7 @@ async def final_origin(cluster: Cluster, topic: str, topic_id: str) -> TopicOrig
     Raises ConfigError while the topic is being mirrored or restored, because its origin may still change.
     """
     configs = (await cluster.current_topic(topic)).configs  # first, because a copy ends after its origin is stored
-    if (described := await _described(cluster, topic_id)) is None:
-        return None
+    described = await _described(cluster, topic_id)
     if is_being_copied(configs) and not is_being_undeleted(configs):  # nobody reads that one, so it is a successor
         state, end = ("mirrored", "its promotion") if configs.get(MIRROR_WRITER) else ("being restored", "the restore")
         raise ConfigError(
@@ -67,15 +60,13 @@ async def final_origin(cluster: Cluster, topic: str, topic_id: str) -> TopicOrig
     return described.origins[0]
 
 
-async def _described(cluster: Cluster, topic_id: str) -> OriginsDescribed | None:
+async def _described(cluster: Cluster, topic_id: str) -> OriginsDescribed:
     until_s = cluster.clock.monotonic() + LAG_S
     while True:
         response = (await cluster.ask_any(DescribeOriginsRequest((TopicId(topic_id),)))).response
         if isinstance(response, OriginsDescribed):
             return response
         assert isinstance(response, ErrorResponse)
-        if lacks_origins(response):
-            return None
         if response.error is not ErrorCode.UNKNOWN_TOPIC_ID or cluster.clock.monotonic() > until_s:
             raise error_for(response.error, response.message)
         await asyncio.sleep(PAUSE_S)

@@ -11,7 +11,6 @@ from ottla.log.batch.batch_format import Header
 from ottla.log.batch.records import batches_in
 from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import POSTPONE_LEVEL
 from ottla.protocol.jobs import ACK, POSTPONE, REJECT, RENEW, RETRY, TakeResult
 
 from ..cluster.metadata import Cluster
@@ -189,7 +188,7 @@ class Job(JobFields[K, V]):
         """Give the job back, to be tried again after ``delay_s``. None is the group's back-off. Raises LockLost.
 
         After the last attempt it goes to the dead letters, with the reason. With ``counts=False`` this attempt does not
-        count; a cluster below feature level 5 refuses that with ConfigError.
+        count.
         """
         await self._acknowledger.settle(self, RETRY if counts else POSTPONE, delay_ms_of(delay_s), reason)
 
@@ -284,15 +283,6 @@ class JobInThread(Job[Any, Any]):
                 except Exception as error:
                     errors.append(error)
         return errors[0] if errors else None
-
-
-def check_postponing(level: int) -> None:
-    """Raise ConfigError if the feature level is too low for ``counts=False``, which old leaders would ignore."""
-    if level < POSTPONE_LEVEL:
-        raise ConfigError(
-            f"a retry that does not count needs a cluster of level {POSTPONE_LEVEL}.",
-            hint="Upgrade all nodes, and run: ottla upgrade finalize",
-        )
 
 
 def delay_ms_of(delay_s: Duration | None) -> int | None:

@@ -13,8 +13,7 @@ from typing import Any, Generic, Self
 
 from ottla.common.durations import Duration
 from ottla.common.tasks import TaskSet
-from ottla.protocol.features import POSTPONE_LEVEL
-from ottla.protocol.jobs import ACK, GIVE_BACK, POSTPONE, REJECT, RENEW, RETRY, OpenQueueRequest, OpenQueueResponse
+from ottla.protocol.jobs import ACK, GIVE_BACK, REJECT, RENEW, RETRY, OpenQueueRequest, OpenQueueResponse
 from ottla.protocol.message import FEW_MAX, pieces
 
 from ..cluster.coordinator import GroupCoordinatorClient
@@ -29,7 +28,7 @@ from ..records import K, V
 from ..runtime.handlers import Around, describe, with_hook
 from ..runtime.holders import Holder, current_holder
 from ..serializers import UndecodableRecord
-from .job import AcquiredJob, Job, QueueTopic, check_postponing
+from .job import AcquiredJob, Job, QueueTopic
 from .job_fetcher import RENEWAL_FORBIDDEN, OnAcknowledged
 from .runner import GRACE_S, JobSource, Outcomes, Runner, grace_of, run_options
 from .shared_fetcher import QueueCallbacks, SharedFetcher, SharedFetchers
@@ -91,7 +90,6 @@ class Queue(Generic[K, V]):
         self._learning = TaskSet()
         self._undecoded: dict[int, Sequence[AcquiredJob]] = {}  # the jobs of those tasks, by the ``id`` of their list
         self._coordinator = GroupCoordinatorClient(cluster, group)
-        self._level = 0  # the cluster's feature level when the queue was last opened
         self._fetcher: SharedFetcher | None = None  # None until the queue is open
         self._ready: deque[Job[K, V]] = deque()
         self._waiting: deque[asyncio.Future[Job[K, V] | None]] = deque()
@@ -175,7 +173,6 @@ class Queue(Generic[K, V]):
                 raise OpenTimeout(message, hint="Check the cluster: ottla doctor") from error
             if response.error:
                 raise error_for(response.error, response.message)
-            self._level = response.level
         if response.lacks_dead_letters:
             log.warning(
                 "The group %s has no dead-letter topic, so its failed jobs are dropped. Name one: "
@@ -550,10 +547,6 @@ class Queue(Generic[K, V]):
 
     async def settle(self, job: Job[Any, Any], how: str, delay_ms: int | None, reason: str) -> None:
         assert self._fetcher is not None
-        if how == POSTPONE and self._level < POSTPONE_LEVEL:
-            with suppress(OttlaError, TimeoutError):
-                await self._open()  # the upgrade may have been finalized since
-            check_postponing(self._level)
         if delay_ms and job.timestamp_ms >= 0:
             warn_of_delay(self._cluster, job.topic, self._cluster.clock.now_ms() + delay_ms - job.timestamp_ms)
         if how != RENEW:

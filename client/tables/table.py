@@ -291,7 +291,7 @@ class Table:
     async def _descriptions(self) -> AsyncGenerator[Sequence[bytes | None], None]:
         """Yield pages of the records in ``connect-tables``. A node supplies them if the user may not read the topic."""
         access = await connect_access(self._cluster)
-        if access is not None and not access.reads_tables:
+        if not access.reads_tables:
             async for page in descriptions_through_node(self._cluster):
                 yield [each.value for each in page.descriptions]
         elif await current_topic_id(self._cluster, TABLES_TOPIC):

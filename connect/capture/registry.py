@@ -28,14 +28,12 @@ class TableRegistry:
     """An in-memory copy of the topic ``connect-tables``, which has the descriptions of all captured tables.
 
     If the user has no permission on that topic, a node accesses it on the user's behalf. The copy then covers only
-    topics that the user may read; a source sets ``claims`` to get those it may write. If the node is too old for this,
-    the registry logs ``consequence`` as a warning, and sends no more requests.
+    topics that the user may read; a source sets ``claims`` to get those it may write.
     """
 
     def __init__(self, client: Client, consequence: str = "", *, claims: bool = False) -> None:
         self._client, self._consequence, self._claims = client, consequence, claims
-        self._is_allowed = True
-        self._has_asked = self._can_use_node = self.uses_node = False
+        self._has_asked = self.uses_node = False
         self._wanted: set[str] = set()  # the topics that callers have passed to ``refresh``
         self._topic_id, self._next_offset = "", 0
         self._by_topic: defaultdict[str, dict[tuple[str, str, str], CapturedTable]] = defaultdict(dict)
@@ -71,7 +69,7 @@ class TableRegistry:
             if self.uses_node:
                 self._next_offset = 0
                 self._by_topic.clear()
-        if self._is_allowed and not self.uses_node:
+        if not self.uses_node:
             with self._directly():
                 await self._read()
         if self.uses_node:
@@ -83,9 +81,8 @@ class TableRegistry:
 
     async def _choose_access(self) -> None:
         if not self._has_asked:
-            if (access := await connect_access(self._client.cluster)) is not None:
-                self._can_use_node = True
-                self.uses_node = not access.reads_tables or (self._claims and not access.writes_tables)
+            access = await connect_access(self._client.cluster)
+            self.uses_node = not access.reads_tables or (self._claims and not access.writes_tables)
             self._has_asked = True
 
     async def _read(self) -> None:
@@ -121,7 +118,7 @@ class TableRegistry:
         if before is not None and before.topic_id == table.topic_id and not table.copies:
             table = replace(table, copies=before.copies)
         value = msgspec.json.encode(table)
-        if self._is_allowed and not self.uses_node:
+        if not self.uses_node:
             with self._directly():
                 async with self._client.producer() as producer:
                     await producer.send(TABLES_TOPIC, value, captured_key(table), partition=0)
@@ -134,13 +131,11 @@ class TableRegistry:
 
     @contextmanager
     def _directly(self) -> Iterator[None]:
-        """Wrap direct access to ``connect-tables``: suppress NotAuthorized, and fall back to a node if possible."""
+        """Wrap direct access to ``connect-tables``: suppress NotAuthorized, and use a node from then on."""
         try:
             yield
-        except NotAuthorized as error:
-            self._is_allowed = self.uses_node = self._can_use_node
-            if self._consequence and not self._is_allowed:
-                log.warning("%s: %s", self._consequence, error)
+        except NotAuthorized:
+            self.uses_node = True
 
 
 async def partition_ends(client: Client, topic: str) -> tuple[int, ...]:

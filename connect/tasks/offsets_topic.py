@@ -25,7 +25,7 @@ import msgspec
 
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, Producer, Transaction
 from ottla.client.capture.captured_tables import current_topic_id
-from ottla.client.spi.connect_topics import ConnectAccess, connect_access, note_own_offsets, positions_through_node
+from ottla.client.spi.connect_topics import connect_access, note_own_offsets, positions_through_node
 from ottla.common.connect_topics import OFFSETS_TOPIC, own_offsets_topic
 
 from .encoding import position_of, unit_key
@@ -48,23 +48,11 @@ so that neither another machine's clock nor the compaction of a tombstone brings
 """
 
 
-async def _access(client: Client, name: str) -> ConnectAccess:
-    """Return the user's rights on the shared offsets topic, and whether the connector has its own offsets topic."""
-    if (access := await connect_access(client.cluster, name)) is not None:
-        return access
-    try:  # an earlier release cannot move positions, but another node of the cluster may have
-        return ConnectAccess(bool(await current_topic_id(client.cluster, own_offsets_topic(name))))
-    except OttlaError as error:
-        if not isinstance(error, NotAuthorized | ConfigError) and error.code != "OTTLA-INVALID-TOPIC":
-            raise
-        return ConnectAccess(has_own_offsets=False)
-
-
 async def topic_to_write(client: Client, name: str, topic: str = OFFSETS_TOPIC) -> str:
     """Return the topic to which a connector's positions are written, given the offsets topic of its group."""
     if topic != OFFSETS_TOPIC:
         return topic
-    access = await _access(client, name)
+    access = await connect_access(client.cluster, name)
     is_shared = access.reads_offsets and access.writes_offsets and not access.has_own_offsets
     return topic if is_shared else own_offsets_topic(name)
 
@@ -84,7 +72,7 @@ async def note_move(client: Client, name: str) -> None:
 
 async def check_not_deleted(client: Client, name: str) -> None:
     """Raise ConfigError if a connector has moved to its own offsets topic, and that no longer exists."""
-    if not (await _access(client, name)).has_own_offsets:
+    if not (await connect_access(client.cluster, name)).has_own_offsets:
         with suppress(NotAuthorized):  # the next step names all missing permissions
             if move_key(name) in await positions_through_node(client.cluster, name, waits=False):
                 raise deleted_topic(name)
@@ -125,7 +113,7 @@ async def read_positions(
     ``topic`` is the offsets topic of its group. Raises TopicNotFound if that does not exist.
     """
     if topic == OFFSETS_TOPIC:
-        access = await _access(client, name)
+        access = await connect_access(client.cluster, name)
         if access.has_own_offsets:
             copies = await read_copies(client, name, own_offsets_topic(name), waits=waits)
             if copies.pop(MOVED, None) is not None:
@@ -158,7 +146,7 @@ def is_sink_entry(unit: Any, value: Any) -> bool:
 
 async def has_positions(client: Client, name: str) -> bool:
     """Return whether a connector of the default worker group has stored source positions."""
-    access = await _access(client, name)
+    access = await connect_access(client.cluster, name)
     if (
         access.reads_offsets
         and not access.has_own_offsets

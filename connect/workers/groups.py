@@ -84,7 +84,7 @@ def completing_hints(name: str, group: WorkerGroup) -> Iterator[None]:
 async def create_topics(client: Client, group: WorkerGroup, *, validate_only: bool = False) -> None:
     """Create the topics that are missing. Raises ConfigError if an existing one is not compacted."""
     for name, partitions in zip(group[1:], (1, OFFSETS_PARTITIONS, 5, SLOTS), strict=True):
-        if name == OFFSETS and (access := await connect_access(client.cluster)) and not access.writes_offsets:
+        if name == OFFSETS and not (await connect_access(client.cluster)).writes_offsets:
             continue  # each connector gets a topic of its own
         await create_compacted(client, name, partitions, validate_only=validate_only)
 

@@ -141,7 +141,7 @@ class LogDirectories:
         managers: Sequence[LogManager],
         broken: Mapping[Path, str],
         lost: Sequence[str],
-        remember: Callable[[bool], None],
+        remember: Callable[[], None],
         unused: Sequence[Path] = (),
         returned: Sequence[LogManager] = (),
         on_probation: Callable[[LogManager], bool] = lambda _: False,
@@ -245,10 +245,10 @@ class LogDirectories:
         def is_recent(directory_id: str) -> bool:
             return directory_id in replacements and clock.now_ms() < replacements[directory_id] + PROBATION_MS
 
-        def remember(with_replacements: bool) -> None:
+        def remember() -> None:
             moves.losses_reported()
             now = kept | present
-            recent = {each: replacements[each] for each in now if with_replacements and is_recent(each)}
+            recent = {each: replacements[each] for each in now if is_recent(each)}
             if stored != KnownDirectories(now, recent):
                 write_known(storage, data, KnownDirectories(now, recent))
 
@@ -427,25 +427,24 @@ class LogDirectories:
             self.free_ballast()
             self._each(LogManager.checkpoint_log_starts)
 
-    def damage_reported(self, *, store_replacements: bool = True) -> None:
+    def damage_reported(self) -> None:
         """Record that the quorum has been told which logs are lost. Blocks.
 
-        From now on, a partition that no directory has counts as new, not lost. Without ``store_replacements``, a
-        restart forgets which directories were recently replaced, so new partitions no longer avoid them.
+        From now on, a partition that no directory has counts as new, not lost.
         """
         self._registered = True
         self._each(LogManager.damage_reported)
-        self._remember(store_replacements)
+        self._remember()
 
     def read_clean_shutdown(self) -> BrokerEpoch | None:
         """Return the broker epoch of the last run if it stopped cleanly in all directories, otherwise None."""
         epochs = {manager.read_clean_shutdown() for manager in self.managers}
         return epochs.pop() if len(epochs) == 1 and not self.broken and not self.lost else None
 
-    def write_clean_shutdown(self, broker_epoch: BrokerEpoch, *, with_topic_ids: bool = False) -> None:
+    def write_clean_shutdown(self, broker_epoch: BrokerEpoch) -> None:
         """Close all logs and write the clean-shutdown files. Raises StorageFailed if a directory fails meanwhile."""
         for manager in self.healthy:
-            manager.write_clean_shutdown(broker_epoch, with_topic_ids=with_topic_ids)
+            manager.write_clean_shutdown(broker_epoch)
 
     def close(self) -> None:
         """Close all files without syncing them."""

@@ -631,7 +631,7 @@ class LogManager:
         return marker.broker_epoch
 
     @failpoint("log.clean_shutdown")
-    def write_clean_shutdown(self, broker_epoch: BrokerEpoch, *, with_topic_ids: bool = False) -> None:
+    def write_clean_shutdown(self, broker_epoch: BrokerEpoch) -> None:
         """Sync and close every log, then write the clean-shutdown file. This is the last step of a run.
 
         If the directory has failed, this raises StorageFailed and writes no file.
@@ -642,7 +642,7 @@ class LogManager:
             raise StorageFailed(f"{self.path}: this stop is not clean, because the directory has failed: {self.failed}")
         self._checkpoints.write_recovery_points()
         self.checkpoint_log_starts()
-        topic_ids = {log.directory.name: log.topic_id for log in self.logs() if with_topic_ids}
+        topic_ids = {log.directory.name: log.topic_id for log in self.logs()}
         self.close()
         write_clean_shutdown(self._storage, self.path, broker_epoch, topic_ids)
 

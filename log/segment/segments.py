@@ -218,8 +218,7 @@ class SegmentList:
 
     def without_txn_crc(self) -> list[Segment]:
         """Return the sealed segments whose transaction index needs a new CRC."""
-        segments = tuple(self._segments) if self.config.has_txn_crcs else ()
-        return [segment for segment in segments if segment.aborted.lacks_crc and segment.is_sealed]
+        return [segment for segment in tuple(self._segments) if segment.aborted.lacks_crc and segment.is_sealed]
 
     def sync_above(self, recovery_point: Offset) -> None:
         """Sync the directory, all segments that reach above ``recovery_point``, and the indexes of sealed segments.

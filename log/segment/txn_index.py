@@ -7,7 +7,7 @@ They are sorted by last offset, which is that of the abort marker. ``read_commit
 
 The format cannot show that entries are lost or changed. So the index of a sealed segment has a second file,
 ``.txncrc``, with the CRC-32C of all entries (u32). If only the CRC is there, or if it differs, recovery rebuilds the
-index from the batches. Below feature level 4 no CRC is written; the scrub then finds such damage.
+index from the batches. An index without a CRC, as releases before 0.3.0 wrote it, gets one at the next sync.
 """
 
 import struct

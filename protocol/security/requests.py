@@ -47,7 +47,7 @@ class UserChange(Message):
     declares ``password_length``, which senders cap at ``DECLARED_LENGTH_MAX``.
 
     With ``old_password`` "keep", the present password stays valid until "drop", and the credentials must use its salts.
-    Such a change is alone in its request. Earlier releases ignore the field: check ``ListUsersResponse.salts`` first.
+    Such a change is alone in its request.
     """
 
     name: UserName

@@ -110,10 +110,7 @@ class TimeoutNow(msgspec.Struct, frozen=True, array_like=True, tag="timeout_now"
 
 
 class ConfirmTerm(msgspec.Struct, frozen=True, array_like=True, tag="confirm_term", forbid_unknown_fields=True):
-    """The leader asks whether a voter is still in ``term``, for a read index (Raft thesis, 6.4).
-
-    This message is sent only from feature level 3 on.
-    """
+    """The leader asks whether a voter is still in ``term``, for a read index (Raft thesis, 6.4)."""
 
     term: Term
     round: Index

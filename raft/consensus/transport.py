@@ -29,6 +29,7 @@ from ottla.wire.frames import CloseCode, Payload
 from ottla.wire.stream import StreamEnded, WebSocketStream
 from ottla.wire.upgrade import open_stream
 
+from ..peers.feature_levels import KNOWN
 from ..peers.handshake import (
     DIRECTORY_COPIED,
     LOG_WENT_BACK,
@@ -195,7 +196,7 @@ class RaftTransport(BarrierTransport):
         secret: bytes | None,
         rng: RandomSource,
         wake: Callable[[], None],
-        cluster_level: Callable[[], int] = lambda: 1,
+        cluster_level: Callable[[], int] = lambda: KNOWN.oldest,
         refused: Callable[[], None] = lambda: None,
         acknowledged_by: Callable[[int], Acknowledged | None] = lambda node_id: None,
         has_forgotten: Callable[[Acknowledged], bool] = lambda acknowledged: False,

@@ -13,7 +13,7 @@ import msgspec
 from pysyncobj.syncobj import _COMMAND_TYPE
 
 VOTERS = _COMMAND_TYPE.MEMBERSHIP
-"""The kind of an entry with the voters, its first byte. The first release takes such entries for no-ops."""
+"""The kind of an entry with the voters, its first byte."""
 VOTERS_MAX = 9
 """Above the seven that ``quorum.voters`` allows, since a voter may be added before another one is removed."""
 

@@ -9,7 +9,7 @@ is 0 and the first entry is 1. wal_segments.py manages the files.
 """
 
 import bisect
-from collections.abc import Callable, Sequence
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any, NamedTuple, overload
 
@@ -17,7 +17,6 @@ from pysyncobj.journal import Journal
 
 from ottla.common.failpoints import failpoint
 from ottla.log.environment.storage import Storage
-from ottla.protocol.features import WAL_END_LEVEL
 
 from .wal_format import (
     FILE_HEADER,
@@ -185,10 +184,6 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
     def close(self) -> None:
         self._files.note_end(self.synced_position)
         self._files.close()
-
-    def follow_level(self, cluster_level: Callable[[], int]) -> None:
-        """Have the log's durable end recorded in the file ``wal.made``, once the feature level allows that format."""
-        self._files.notes_end = lambda: cluster_level() >= WAL_END_LEVEL
 
     # Compaction
 

@@ -5,7 +5,7 @@ that names rise even after a truncation. A new file is written under a temporary
 before it and its own head are durable. So only the last file with a final name can have a torn tail, and nothing in a
 file with a temporary name was ever acknowledged.
 
-The file ``wal.made`` beside the directory shows that there was a log. From feature level 4 on, it has the newest log
+The file ``wal.made`` beside the directory shows that there was a log. It has the newest log
 file's number and durable size, so that recovery detects a lost or shortened file. ``wal.made`` is written when a log
 file gets its final name and when the log is closed. If it is unreadable, it only shows that there was a log.
 
@@ -87,7 +87,6 @@ class Segments:
         self._segments: list[_Segment] = []
         self._noted_end = 0, 0  # the file's number and durable size that ``wal.made`` had at the start
         self.unneeded = 0  # entries up to this one are not needed on disk, because a durable snapshot has them
-        self.notes_end: Callable[[], bool] = lambda: False  # whether the feature level allows that
 
     @classmethod
     def open(cls, directory: Path, storage: Storage) -> "Segments":
@@ -127,12 +126,12 @@ class Segments:
         self._noted_end = number, size
 
     def note_end(self, synced: int) -> None:
-        """Record in ``wal.made`` that the log is durable up to position ``synced``, if the feature level allows it.
+        """Record in ``wal.made`` that the log is durable up to position ``synced``.
 
         Blocks. Errors are ignored.
         """
         segment = next((each for each in reversed(tuple(self._segments)) if each.named), None)
-        if segment is not None and self.notes_end():
+        if segment is not None:
             end = segment.number, min(max(0, synced - segment.begins), segment.file.size())
             with contextlib.suppress(OSError):
                 write_atomically(

@@ -24,8 +24,8 @@ from ..metadata.commands import (
     MAX_PARTITIONS_AT_ONCE,
     AutomaticMove,
     Body,
-    CreatePartitions3,
-    CreateTopic4,
+    CreatePartitions,
+    CreateTopic,
     MoveReplicas,
     RetireNode,
 )
@@ -139,13 +139,13 @@ class BalanceManager:
                 self._has_reports.set()
         return beat.broker_id in self._unmeasured
 
-    def avoided(self, image: MetadataImage, body: CreateTopic4 | CreatePartitions3) -> tuple[BrokerId, ...]:
+    def avoided(self, image: MetadataImage, body: CreateTopic | CreatePartitions) -> tuple[BrokerId, ...]:
         """Return the brokers on which the command's new partitions should not be placed.
 
         These are the brokers with full disks and, for a topic with one replica, also the ``unproven_brokers``.
         """
         brokers = full_brokers(ClusterFacts({}, disks=self._disks), BalancePolicy.of(image))
-        topic = body if isinstance(body, CreateTopic4) else image.topic_by_id(body.topic_id)
+        topic = body if isinstance(body, CreateTopic) else image.topic_by_id(body.topic_id)
         if topic is not None and topic.replication_factor == 1:
             brokers |= unproven_brokers(image)
         return tuple(sorted(brokers))

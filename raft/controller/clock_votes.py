@@ -22,7 +22,7 @@ BACKLOG_S = 1.0
 
 
 class _Vote(NamedTuple):
-    origin_ms: int | None  # the broker's wall clock minus this node's monotonic clock; None from an older release
+    origin_ms: int | None  # the broker's wall clock minus this node's monotonic clock; None if it has sent none
     at_s: float
     follows_majority: bool
 

@@ -35,18 +35,16 @@ from ottla.common.cluster_clock import ClusterClock, expiry_ms
 from ottla.common.scheduling import RunBlocking
 from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import BrokerEpoch, BrokerId
-from ottla.protocol.features import AUTO_BALANCE_LEVEL, VOTER_CHANGES_LEVEL
 
 from ..consensus.proposals import QuorumUnavailable
 from ..metadata.commands import (
     MAX_COMMAND_BYTES,
     AlterConfigs,
-    AlterConfigs2,
     AutomaticMove,
     Body,
     Command,
-    CreatePartitions3,
-    CreateTopic4,
+    CreatePartitions,
+    CreateTopic,
     DeleteTopic,
     ElectLeaders,
     FenceBroker,
@@ -58,6 +56,7 @@ from ..metadata.commands import (
 from ..metadata.digests import DigestVotes
 from ..metadata.image import Broker, MetadataImage
 from ..metadata.large_placements import with_placement
+from ..metadata.legacy import is_outdated
 from ..metadata.results import CommandResult, Refused, decode_result, encode_result
 from ..metadata.security.commands import SecurityCommand
 from ..metadata.state_machine import MetadataStateMachine
@@ -86,7 +85,7 @@ log = structlog.get_logger(__name__)
 
 _CLUSTER, _TOPICS, _RECOVERED, _DEMOTIONS = BrokerId(0), BrokerId(-1), BrokerId(-2), BrokerId(-3)
 """Keys of proposals that concern no single broker."""
-_STAMPED_FOR_TRASH = (AlterConfigs, AlterConfigs2, DeleteTopic, NoteRemovals)
+_STAMPED_FOR_TRASH = (AlterConfigs, DeleteTopic, NoteRemovals)
 """Commands whose time decides when the trash deletes what they remove."""
 
 
@@ -182,8 +181,7 @@ class Controller:
         self._log_elections.note(report)
 
     def _wants_part(self, broker_id: BrokerId) -> bool | None:
-        is_open = self._machine.image.open_level >= VOTER_CHANGES_LEVEL
-        return self._voter_manager.wants(broker_id) if is_open and self._voter_manager is not None else None
+        return self._voter_manager.wants(broker_id) if self._voter_manager is not None else None
 
     def stream_opened(self, broker_id: BrokerId, broker_epoch: BrokerEpoch) -> None:
         """Note that a broker has opened a control stream in this epoch, which shows that its process is alive."""
@@ -214,7 +212,7 @@ class Controller:
             refused = encode_result(Refused("UNSUPPORTED_VERSION", reason))
             return Submitted(SubmitOutcome.OK, self._leader_id(), self._machine.image.index, refused)
         body = command.body
-        if isinstance(body, CreateTopic4 | CreatePartitions3) and self._moves is not None:
+        if isinstance(body, CreateTopic | CreatePartitions) and self._moves is not None:
             body = replace(body, full=self._moves.avoided(self._machine.image, body))
         if self._run_blocking is not None:
             body = await with_placement(body, self._machine, self._run_blocking)
@@ -245,7 +243,7 @@ class Controller:
         return await self._current_index(self._quorum.read_barrier)
 
     async def read_index(self) -> int | None:
-        """Return an index as ``barrier`` does, but without writing a log entry. This needs feature level 3."""
+        """Return an index as ``barrier`` does, but without writing a log entry."""
         return await self._current_index(self._quorum.read_index)
 
     async def _current_index(self, read: Callable[[float], Awaitable[int]]) -> int | None:
@@ -271,9 +269,9 @@ class Controller:
         now = self._clock.monotonic()
         self._notice_activation()
         self._reset_sessions_after_pause(now)
-        if self._active_term is None:
-            return
         image = self._machine.image
+        if self._active_term is None or is_outdated(image):
+            return
         self._sessions.keep_only(image.brokers)
         for broker in image.brokers.values():
             self._sessions.expect(broker, now)
@@ -284,12 +282,12 @@ class Controller:
         self._open_level(image)
         self._demote(image, now)
         self._balance(image, now)
-        if self._moves is not None and image.open_level >= AUTO_BALANCE_LEVEL:
+        if self._moves is not None:
             self._moves.poll(image, self._machine.replicas, self._pause_reason(image, now), now)
         if self._moves is None or self._moves.status is None or self._moves.status.mode == "off":
             self._grow_topics(image)
         self._elect_by_logs(image, now)
-        if self._voter_manager is not None and image.open_level >= VOTER_CHANGES_LEVEL:
+        if self._voter_manager is not None:
             self._voter_manager.poll(image, self._sessions, self._levels, now)
 
     def _pause_reason(self, image: MetadataImage, now: float) -> PauseReason:

@@ -16,7 +16,6 @@ from typing import NamedTuple, get_args
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerEpoch, BrokerId
-from ottla.protocol.features import DEMOTION_LEVEL
 from ottla.protocol.health import Cause, Outlier
 
 from ..metadata.commands import SetDegraded
@@ -55,7 +54,7 @@ class _Past(NamedTuple):
 def is_demotion_on(image: MetadataImage) -> bool:
     """Return whether the controller acts on its diagnosis."""
     mode = image.broker_configs.get(ALL_BROKERS, {}).get(AUTO_DEMOTE)
-    return image.open_level >= DEMOTION_LEVEL and mode != "report"
+    return mode != "report"
 
 
 def backoff_s(mark: Degradation) -> float:
@@ -236,8 +235,6 @@ class Demotions:
         """Return a sentence that says why an outlier is not demoted, or ""."""
         machine = image.brokers[outlier.node].failure_domain
         others = [each for each in image.brokers.values() if each.failure_domain != machine]
-        if image.open_level < DEMOTION_LEVEL:
-            return "It is not demoted before the upgrade is finalized."
         if not is_demotion_on(image):
             return f"It is not demoted, because {AUTO_DEMOTE} is report."
         if any(each.broker_id in self._faulty_s for each in others):

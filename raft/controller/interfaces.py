@@ -50,7 +50,7 @@ class QuorumPort(Protocol):
         ...
 
     async def read_index(self, timeout_s: float) -> int:
-        """Like ``read_barrier``, but without a log entry. All voters must support feature level 3."""
+        """Like ``read_barrier``, but without a log entry."""
         ...
 
     def add_listener(self, callback: Callable[[], None]) -> None:

@@ -87,12 +87,9 @@ class MemberLevels:
         return enough and all(self.is_guarded(image, member) for member in members)
 
     def is_guarded(self, image: MetadataImage, member: BrokerId) -> bool:
-        """Return whether releases below the cluster's feature level can no longer start on a member's data directory.
-
-        A restarted level-2 release can report a guard above the levels it supports, so the lower of the two counts.
-        """
+        """Return whether no release below the cluster's feature level can start on a member's data directory."""
         report = self._current(image, member)
-        return report is not None and min(report.guarded_level, report.levels.newest) >= image.feature_level
+        return report is not None and report.guarded_level >= image.feature_level
 
     def _current(self, image: MetadataImage, member: BrokerId) -> _Report | None:
         """Return a member's last report, or None if it has sent none since it restarted, maybe with another release."""

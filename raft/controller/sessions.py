@@ -12,7 +12,7 @@ from ottla.protocol.health import Outlier
 from ..metadata.commands import FenceBroker, UnfenceBroker
 from ..metadata.digests import ImageDigest
 from ..metadata.image import Broker
-from ..peers.feature_levels import FIRST, SupportedLevels
+from ..peers.feature_levels import KNOWN, SupportedLevels
 from .evidence import HealthReport
 
 SIZES_MAX = 2_000
@@ -84,13 +84,12 @@ class Heartbeat:
     broker_epoch: BrokerEpoch
     applied_index: int
     digest: ImageDigest | None = None  # the newest digest that it computed of its metadata image
-    # The feature levels of its release. The first release sends neither this field nor the next, and ignores both.
-    levels: SupportedLevels = FIRST
+    levels: SupportedLevels = KNOWN  # of its release
     sealed_level: int = 1  # releases that do not know this feature level do not start on its data directory
-    disks: DiskUsage | None = None  # from level 3, as the next fields
+    disks: DiskUsage | None = None
     sizes: ReplicaSizes | None = None  # only if the controller wants them
     directories: DirectoryStatus | None = None  # only if there is something to report
-    clock: ClockReport | None = None  # from 0.5.0 on, as the next field
+    clock: ClockReport | None = None
     health: HealthReport | None = None  # about once a second
 
 
@@ -108,8 +107,8 @@ class HeartbeatResult:
     takes_part: bool | None = None  # whether the node should get the quorum's log; None: its role is unchanged
     wants_logs: bool = False  # the broker should report the ends of its logs
     wants_sizes: bool = False  # the broker should report the sizes of its replicas
-    balance: BalanceStatus | None = None  # None: the cluster is below level 3, or the controller has just begun
-    clock: ClockVerdict | None = None  # from 0.5.0 on, as the next field
+    balance: BalanceStatus | None = None  # None: the controller has just begun
+    clock: ClockVerdict | None = None
     outliers: tuple[Outlier, ...] = ()
 
 

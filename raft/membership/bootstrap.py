@@ -79,12 +79,12 @@ OTHER_SECRET = "it has another cluster secret, or none; give each node the same 
 class _Ask(msgspec.Struct, frozen=True):
     nonce: str  # new for each request
     asker: str  # the sender's own nonce
-    # the sender's cluster and generation; the first release neither sends nor reads these fields
+    # the sender's cluster and generation
     cluster_id: Annotated[str, msgspec.Meta(max_length=300)] | None = None
     generation: Generation = FIRST_GENERATION
     newest_index: Annotated[int, msgspec.Meta(ge=0)] = 0
     newest_voters: Annotated[bytes, msgspec.Meta(max_length=8_192)] = b""
-    address: Annotated[str, msgspec.Meta(max_length=300)] = ""  # the sender's; from 0.3.0 on, as the next field
+    address: Annotated[str, msgspec.Meta(max_length=300)] = ""  # the sender's
     wants_members: bool = False
 
 
@@ -504,7 +504,7 @@ async def _become(
     cluster_id = cluster_id_of(decision.voters, decision.founded_level)
     generation = decision.generation if isinstance(decision, AdoptVoters) else FIRST_GENERATION
     identity = DirectoryIdentity(
-        format_version=decision.founded_level,  # no older release starts on it
+        format_version=max(decision.founded_level, KNOWN.oldest),  # no older release starts on it
         directory_id=handler.directory.identity.directory_id,
         state="formed",
         node_id=decision.node_id,

@@ -17,9 +17,8 @@ from typing import Annotated, Literal, TypeAlias
 import msgspec
 
 from ottla.common.addresses import split_address as host_and_port
-from ottla.protocol.features import SECURED_START_LEVEL
 
-from ..peers.feature_levels import FIRST, KNOWN, SupportedLevels
+from ..peers.feature_levels import FIRST, FULL_STOP, KNOWN, SupportedLevels
 from ..peers.handshake import WRONG_LEVEL
 from ..peers.identity import FIRST_GENERATION, Generation
 from .identity import Voter, cluster_id_of
@@ -35,8 +34,7 @@ class BootstrapResponse(msgspec.Struct, frozen=True, kw_only=True):
 
     ``node_nonce`` is new at each start, so a node that receives its own nonce has queried itself. ``voters`` are the
     founders. If others have replaced them, ``newest_voters`` is the encoded voter record at Raft index
-    ``newest_index``. Ottla's first release neither sends nor reads the fields from ``levels`` on. ``members`` has the
-    addresses of the cluster's nodes, if the query asks for them.
+    ``newest_index``. ``members`` has the addresses of the cluster's nodes, if the query asks for them.
     """
 
     node_nonce: _Text
@@ -45,7 +43,7 @@ class BootstrapResponse(msgspec.Struct, frozen=True, kw_only=True):
     join: Annotated[tuple[_Text, ...], msgspec.Meta(max_length=64)] = ()
     cluster_id: _Text | None = None
     voters: Annotated[tuple[Voter, ...], msgspec.Meta(max_length=VOTERS_MAX)] = ()
-    levels: SupportedLevels = FIRST
+    levels: SupportedLevels = FIRST  # the first release does not send this field
     founded_level: Annotated[int, msgspec.Meta(ge=1, le=1_000)] = 1
     newest_index: Annotated[int, msgspec.Meta(ge=0)] = 0
     newest_voters: Annotated[bytes, msgspec.Meta(max_length=8_192)] = b""
@@ -145,6 +143,8 @@ def split_address(address: str) -> tuple[str, int]:
 def decide_bootstrap(local: LocalState, responses: Mapping[str, BootstrapResponse | str]) -> BootstrapDecision:
     """Decide whether to found a cluster, join one, wait or give up. A str in ``responses`` is a failed query."""
     peer = {address: response for address, response in responses.items() if isinstance(response, BootstrapResponse)}
+    if old := sorted(address for address, response in peer.items() if response.levels.newest < KNOWN.oldest):
+        return Refuse(WRONG_LEVEL, f"the release at {', '.join(old)} is too old to share a cluster. {FULL_STOP}")
     formed = {address: response for address, response in peer.items() if response.state == "formed"}
     if formed:
         return _join_formed(local, formed)
@@ -157,9 +157,6 @@ def decide_bootstrap(local: LocalState, responses: Mapping[str, BootstrapRespons
         return Wait(waiting)
     if not local.is_listed(peer):
         return Wait(tuple(f"{address} (not a cluster yet)" for address in local.join))
-    old = [address for address, response in peer.items() if response.levels.newest < SECURED_START_LEVEL]
-    if old and any(response.secured for response in peer.values()):
-        return Wait(tuple(f"{address} (its release cannot found a secured cluster)" for address in old))
     return _choose_voters(local, peer)
 
 

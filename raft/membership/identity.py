@@ -22,7 +22,6 @@ from ottla.log.batch.checksum import crc32c
 from ottla.log.environment.storage import DirectoryLocked, Storage
 from ottla.log.partition.checkpoint import write_atomically
 from ottla.log.partition.data_directory import NO_SPACE
-from ottla.protocol.features import IDENTITY_CRC_LEVEL
 
 from ..consensus.barrier import RunSync
 from ..consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
@@ -138,11 +137,11 @@ def _parse(path: Path, data: bytes) -> DirectoryIdentity:
         ) from error
     if "crc" in fields and fields.pop("crc") != _crc(fields):
         raise IdentityRefused(IDENTITY_DAMAGED, f"{path / _IDENTITY_FILE} has a wrong CRC. {_REMEDY}")
-    if not KNOWN.oldest <= identity.format_version <= KNOWN.newest:
+    if not 1 <= identity.format_version <= KNOWN.newest:
         raise IdentityRefused(
             FORMAT_UNKNOWN,
-            f"{path} has format {identity.format_version}, but this version of Ottla supports {KNOWN}. "
-            "Start the version that wrote it.",
+            f"{path} has format {identity.format_version}, but this version of Ottla supports formats up to "
+            f"{KNOWN.newest}. Start the version that wrote it.",
         )
     complete = identity.node_id is not None and identity.cluster_id is not None and identity.voters
     if identity.state == "formed" and not complete:
@@ -158,10 +157,7 @@ def _crc(fields: object) -> int:
 
 def _write(path: Path, storage: Storage, identity: DirectoryIdentity) -> None:
     fields = msgspec.to_builtins(identity)
-    if not identity.founded_secured:
-        del fields["founded_secured"]  # the file stays as earlier releases write it
-    if identity.format_version >= IDENTITY_CRC_LEVEL:
-        fields["crc"] = _crc(fields)
+    fields["crc"] = _crc(fields)
     write_atomically(storage, path / _IDENTITY_FILE, msgspec.json.format(msgspec.json.encode(fields)))
 
 

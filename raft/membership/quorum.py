@@ -38,6 +38,7 @@ from ..consensus.transport import RAFT_PATH, Connected, RaftTransport
 from ..consensus.voter_set import VoterEndpoint, VoterRecord, VoterSet
 from ..consensus.wal import EntryId, WriteAheadLog
 from ..consensus.wal_format import MAX_COMMAND_BYTES
+from ..peers.feature_levels import KNOWN
 from ..peers.handshake import PeerIdentity
 from ..peers.identity import Acknowledged
 from ..peers.session import PeerSession, PeerTls
@@ -74,7 +75,7 @@ class MetadataQuorum:
         settings: QuorumSettings | None = None,
         run_blocking: RunSync,
         on_fatal: Callable[[BaseException], None],
-        cluster_level: Callable[[], int] = lambda: 1,
+        cluster_level: Callable[[], int] = lambda: KNOWN.oldest,
         tls: PeerTls | None = None,
         applied: AppliedIndex | None = None,
         refused: Callable[[], None] = lambda: None,
@@ -138,7 +139,6 @@ class MetadataQuorum:
     async def start(self) -> None:
         """Recover the state and the log, then take part in Raft. Raises WalDamaged, SnapshotDamaged or OSError."""
         self._wal, snapshot, voters = await self._snapshot_manager.recover()
-        self._wal.follow_level(self._cluster_level)
         settings = self._settings
         self._core = SafeSyncObj(
             self._local.node_id,
@@ -354,7 +354,7 @@ class MetadataQuorum:
     async def read_index(self, timeout_s: float | None = None) -> int:
         """Return an index as ``read_barrier`` does, but write nothing: a majority confirms this leader's term.
 
-        All voters must support feature level 3. Raises QuorumUnavailable.
+        Raises QuorumUnavailable.
         """
         if self._core is None or self._ended or not self._core.is_leader:
             raise QuorumUnavailable("this node is not the quorum's leader")

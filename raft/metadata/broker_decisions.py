@@ -6,7 +6,6 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerEpoch, BrokerId, PartitionEpoch, TopicId, TopicIdPartition
-from ottla.protocol.features import AUTO_BALANCE_LEVEL, HTTP_CERTIFICATES_LEVEL, TRASH_LEVEL
 
 from .commands import (
     AssignNodeId,
@@ -14,8 +13,6 @@ from .commands import (
     FenceBroker,
     OpenLevel,
     RegisterBroker,
-    RegisterBroker2,
-    RegisterBroker3,
     RegisterBroker4,
     ReplicasOffline,
     ReplicasReturn,
@@ -50,6 +47,7 @@ from .events import (
     SuccessorJoined,
 )
 from .image import ALL_BROKERS, Broker, MetadataImage, Partition, Rules, Topic
+from .legacy import AUTO_BALANCE_LEVEL, HTTP_CERTIFICATES_LEVEL, TRASH_LEVEL, EarlyRegistration
 from .placement import colocation_error
 from .results import Done, NodeIdAssigned, Registered
 
@@ -73,10 +71,7 @@ def assign_node_id(context: DecisionContext, body: AssignNodeId) -> Decision:
     return Decision([NodeIdGiven(body.directory_id, node_id)], NodeIdAssigned(node_id))
 
 
-Registration = RegisterBroker | RegisterBroker2 | RegisterBroker3
-
-
-def register(context: DecisionContext, body: Registration) -> Decision:
+def register(context: DecisionContext, body: RegisterBroker) -> Decision:
     """Register a new run of a broker, which starts fenced.
 
     The old run is fenced in the same step, so the broker keeps no leadership. After an unclean stop it leaves every ISR
@@ -241,7 +236,7 @@ def _partitions(
         yield key, topic, topic.partitions[key[1]]
 
 
-def _incarnation(body: Registration, index: int, old: Broker | None) -> Broker:
+def _incarnation(body: RegisterBroker, index: int, old: Broker | None) -> Broker:
     return Broker(
         broker_id=body.broker_id,
         broker_epoch=BrokerEpoch(index),
@@ -254,8 +249,8 @@ def _incarnation(body: Registration, index: int, old: Broker | None) -> Broker:
         draining=False,
         fenced_index=index,
         drained=old is not None and old.drained,
-        listeners=body.listeners if isinstance(body, RegisterBroker3) else (),
-        disk_epochs=_disk_epochs(old) if isinstance(body, RegisterBroker3) and old is not None else (),
+        listeners=body.listeners,
+        disk_epochs=() if old is None or isinstance(body, EarlyRegistration) else _disk_epochs(old),
         machine=body.machine if isinstance(body, RegisterBroker4) else "",
         eligible=body.eligible if isinstance(body, RegisterBroker4) else True,
     ).marked(None if old is None else old.degradation)
@@ -267,7 +262,7 @@ def _disk_epochs(old: Broker) -> tuple[BrokerEpoch, ...]:
     return (*before, old.broker_epoch)[-DISK_EPOCHS_MAX:]
 
 
-def _disk_is_the_last(old: Broker, body: Registration) -> bool:
+def _disk_is_the_last(old: Broker, body: RegisterBroker) -> bool:
     """Return whether the broker epoch on the disk shows that the disk was not rolled back or replaced.
 
     The quorum assigns an epoch, the broker writes it to disk, and only then is the broker unfenced. A process that dies
@@ -276,12 +271,12 @@ def _disk_is_the_last(old: Broker, body: Registration) -> bool:
     """
     if body.previous_broker_epoch == old.broker_epoch:
         return True
-    if not isinstance(body, RegisterBroker3) or not old.never_served:
+    if isinstance(body, EarlyRegistration) or not old.never_served:
         return False
     return body.previous_broker_epoch in (old.disk_epochs or (None,))
 
 
-def _stopped_uncleanly(old: Broker, body: Registration) -> bool:
+def _stopped_uncleanly(old: Broker, body: RegisterBroker) -> bool:
     return (
         body.unclean
         or _lost_everything(body)
@@ -294,8 +289,8 @@ def _leave(context: DecisionContext, broker_id: BrokerId, brokers: Brokers) -> l
     return moved(context, broker_id, lambda partition, rules: without(partition, {broker_id}, brokers, rules))
 
 
-def _lost_everything(body: Registration) -> bool:
-    return isinstance(body, RegisterBroker) and body.quarantined
+def _lost_everything(body: RegisterBroker) -> bool:
+    return isinstance(body, EarlyRegistration) and body.quarantined
 
 
 class _Copy(NamedTuple):
@@ -306,12 +301,12 @@ class _Copy(NamedTuple):
     offline: bool
 
 
-def _come_back(context: DecisionContext, old: Broker, body: Registration, brokers: Brokers) -> list[Event]:
+def _come_back(context: DecisionContext, old: Broker, body: RegisterBroker, brokers: Brokers) -> list[Event]:
     other_disk = _stopped_uncleanly(old, replace(body, unclean=False))
-    intact = set(body.intact) if isinstance(body, RegisterBroker2) else set()
+    intact = set(body.intact)
     same_data = body.directory_id == old.directory_id and not _lost_everything(body)
-    damaged = set(body.damaged) if isinstance(body, RegisterBroker2) else set()
-    offline = set(body.offline) if isinstance(body, RegisterBroker2) else set()
+    damaged = set(body.damaged)
+    offline = set(body.offline)
 
     def copy_of(key: TopicIdPartition) -> _Copy:
         return _Copy(key in intact, key in damaged, key in offline)

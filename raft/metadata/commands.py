@@ -1,7 +1,8 @@
 """Commands of the metadata quorum, and their encoding in the Raft log.
 
 A command is one msgpack map. ``body.type`` has the kind and its version (``AlterPartition/1``). The decisions of a
-version never change; new behaviour needs a new version. Unknown kinds and fields are refused, not ignored.
+version never change; new behaviour needs a new version. Unknown kinds and fields are refused, not ignored. Versions
+that no node sends any more are in legacy.py.
 """
 
 from typing import Annotated, Literal
@@ -10,7 +11,6 @@ import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, LeaderEpoch, Offset, PartitionEpoch, TopicId
 from ottla.log.remote_pointer import RemotePart, RemotePointer
-from ottla.protocol.features import CONFIG_COMMANDS_LEVEL
 from ottla.protocol.message import Many
 from ottla.protocol.mirrors import OriginChange, Truncation, Writer
 from ottla.protocol.sites import Site
@@ -48,7 +48,7 @@ _Replicas = Annotated[tuple[_BrokerId, ...], msgspec.Meta(max_length=MAX_REPLICA
 _Placement = Annotated[tuple[_Replicas, ...], msgspec.Meta(max_length=10_000)]
 _Brokers = Annotated[tuple[_BrokerId, ...], msgspec.Meta(max_length=1_000)]
 _Configs = Annotated[dict[str, str], msgspec.Meta(max_length=64)]
-_ConfigLevel = Annotated[int, msgspec.Meta(ge=CONFIG_COMMANDS_LEVEL, le=_ID_MAX)]
+_ConfigLevel = Annotated[int, msgspec.Meta(ge=5, le=_ID_MAX)]  # lower levels had a version of the command each
 
 
 class Requester(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -59,36 +59,8 @@ class Requester(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     sequence: _Count
 
 
-class RegisterBroker(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="RegisterBroker/1"):
-    """Register a broker at the start of its process.
-
-    The broker gets a broker epoch and is fenced. This is idempotent by incarnation id.
-
-    ``unclean`` means that the broker itself knows its last stop was unclean. ``quarantined`` means that its recovery
-    quarantined data that was valid before, so the broker no longer counts as any partition's last known leader.
-    """
-
-    broker_id: _BrokerId
-    incarnation_id: _Short
-    directory_id: Annotated[DirectoryId, msgspec.Meta(min_length=1, max_length=255)]
-    host: _Short
-    port: Annotated[int, msgspec.Meta(ge=1, le=65535)]
-    rack: _Short | None
-    unclean: bool
-    previous_broker_epoch: _BrokerEpoch | None = None  # the epoch found on its disk
-    quarantined: bool = False
-
-
-class RegisterBroker2(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="RegisterBroker/2"):
-    """Register a broker. Version 2 names the partitions whose data is lost.
-
-    ``damaged`` lists the partitions in which the broker may have lost records; version 1's ``quarantined`` means all.
-    The broker leaves their ISR and ELR, and does not count as their last known leader. If ``unclean`` is true, it
-    leaves the ISR and ELR of other partitions too, but may stay their last known leader.
-
-    ``intact`` lists partitions in which the broker acknowledged only durable records (flush=ack). For them, ``unclean``
-    is ignored. ``offline`` lists partitions that it cannot serve in this run, as in ReplicasOffline.
-    """
+class BrokerRun(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The fields of RegisterBroker and of its previous version."""
 
     broker_id: _BrokerId
     incarnation_id: _Short
@@ -98,21 +70,29 @@ class RegisterBroker2(msgspec.Struct, frozen=True, forbid_unknown_fields=True, t
     rack: _Short | None
     unclean: bool
     damaged: Annotated[tuple[tuple[_TopicId, _Count], ...], msgspec.Meta(max_length=MAX_DAMAGED)] = ()
-    previous_broker_epoch: _BrokerEpoch | None = None  # the epoch found on its disk
+    previous_broker_epoch: _BrokerEpoch | None = None
     offline: Annotated[tuple[tuple[_TopicId, _Count], ...], msgspec.Meta(max_length=MAX_DAMAGED)] = ()
     intact: Annotated[tuple[tuple[_TopicId, _Count], ...], msgspec.Meta(max_length=MAX_INTACT)] = ()
 
 
-class RegisterBroker3(RegisterBroker2, frozen=True, forbid_unknown_fields=True, tag="RegisterBroker/3"):
-    """Register a broker. Version 3 has ``listeners`` for other protocols than HTTP.
+class RegisterBroker(BrokerRun, frozen=True, forbid_unknown_fields=True, tag="RegisterBroker/3"):
+    """Register a broker at the start of its process. It gets a broker epoch and is fenced. Idempotent by incarnation.
 
-    ``previous_broker_epoch`` may be older than the latest one, if all later runs died before they were unfenced.
+    ``unclean`` means that the broker itself knows that its last stop was unclean. It then leaves the ISR and ELR of its
+    partitions, but may stay their last known leader. ``damaged`` lists the partitions in which it may have lost
+    records; there it does not count as the last known leader either.
+
+    ``intact`` lists partitions in which the broker acknowledged only durable records (flush=ack). For them, ``unclean``
+    is ignored. ``offline`` lists partitions that it cannot serve in this run, as in ReplicasOffline.
+
+    ``previous_broker_epoch`` is the epoch found on its disk. It may be older than the latest one, if all later runs
+    died before they were unfenced. ``listeners`` are for other protocols than HTTP.
     """
 
     listeners: Annotated[tuple[Listener, ...], msgspec.Meta(max_length=MAX_LISTENERS)] = ()
 
 
-class RegisterBroker4(RegisterBroker3, frozen=True, forbid_unknown_fields=True, tag="RegisterBroker/4"):
+class RegisterBroker4(RegisterBroker, frozen=True, forbid_unknown_fields=True, tag="RegisterBroker/4"):
     """Register a broker. Version 4 adds ``machine``, the host that it shares with other brokers ("" if none).
 
     Only an ``eligible`` broker may become a voter of the quorum.
@@ -169,8 +149,8 @@ class ReplicasReturn(msgspec.Struct, frozen=True, forbid_unknown_fields=True, ta
     partitions: Annotated[tuple[tuple[_TopicId, _Count], ...], msgspec.Meta(max_length=MAX_DAMAGED)]
 
 
-class CreateTopic(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="CreateTopic/1"):
-    """Create a topic. Idempotent by topic id. None as partition count or replication factor means the default."""
+class NewTopic(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The fields of all versions of CreateTopic. None as partition count or replication factor means the default."""
 
     name: Annotated[str, msgspec.Meta(max_length=1024)]
     topic_id: _TopicId
@@ -182,30 +162,15 @@ class CreateTopic(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="
     auto_created: bool = False  # then an existing topic is a success
 
 
-class CreateTopicWithConfigs(CreateTopic, frozen=True, forbid_unknown_fields=True, tag="CreateTopic/2"):
-    """Create a topic. Version 2 accepts all topic configs of feature level 1; version 1 accepts only three."""
-
-
-class CreateTopic3(CreateTopicWithConfigs, frozen=True, forbid_unknown_fields=True, tag="CreateTopic/3"):
-    """Create a topic. Version 3 supports the topic configs of level 2."""
-
-
-class CreateTopic4(CreateTopic3, frozen=True, forbid_unknown_fields=True, tag="CreateTopic/4"):
-    """Create a topic. Version 4 supports the topic configs of feature level 3, and parses their values as Kafka does.
+class CreateTopic(NewTopic, frozen=True, forbid_unknown_fields=True, kw_only=True, tag="CreateTopic/5"):
+    """Create a topic, with configs that exist at the feature level ``level``. Idempotent by topic id.
 
     Partitions with an explicit assignment are pinned against automatic moves. The others avoid the brokers in ``full``,
-    whose disks the controller has found too full.
+    whose disks the controller has found too full. ``placed`` is a placement that the controller has precomputed for all
+    nodes. Automatic moves may change it later.
     """
 
     full: _Brokers = ()
-
-
-class CreateTopic5(CreateTopic4, frozen=True, forbid_unknown_fields=True, kw_only=True, tag="CreateTopic/5"):
-    """Create a topic. Version 5 names the feature ``level`` of its configs, so a new config needs no new version.
-
-    ``placed`` is a placement that the controller has precomputed for all nodes. Automatic moves may change it later.
-    """
-
     level: _ConfigLevel
     placed: _Placement = ()
 
@@ -218,8 +183,14 @@ class ConfigChange(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     value: Annotated[str, msgspec.Meta(max_length=1024)] = ""
 
 
-class AlterConfigs(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AlterConfigs/1"):
-    """Change the configs of a topic or of brokers. Either all changes are applied, or none.
+class LongConfigChange(ConfigChange, frozen=True, forbid_unknown_fields=True):
+    """A ConfigChange whose value may be long enough to list every replica of a large topic."""
+
+    value: Annotated[str, msgspec.Meta(max_length=MAX_CONFIG_VALUE)] = ""
+
+
+class ChangedConfigs(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The fields of all versions of AlterConfigs.
 
     If ``topic_id`` is None, ``broker`` is a broker's number in decimal, or "" for the default of all brokers without a
     value of their own. ``replace`` removes all configs that are not named (Kafka's older AlterConfigs).
@@ -227,51 +198,28 @@ class AlterConfigs(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag=
 
     topic_id: _TopicId | None
     broker: Annotated[str, msgspec.Meta(pattern=r"\A[0-9]{0,10}\Z")]
-    changes: Annotated[tuple[ConfigChange, ...], msgspec.Meta(max_length=64)]
-    replace: bool = False
-
-
-class LongConfigChange(ConfigChange, frozen=True, forbid_unknown_fields=True):
-    """A ConfigChange whose value may be long enough to list every replica of a large topic."""
-
-    value: Annotated[str, msgspec.Meta(max_length=MAX_CONFIG_VALUE)] = ""
-
-
-class AlterConfigs2(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AlterConfigs/2"):
-    """Change the configs of a topic or of brokers, as version 1 does. Version 2 supports the configs of level 2."""
-
-    topic_id: _TopicId | None
-    broker: Annotated[str, msgspec.Meta(pattern=r"\A[0-9]{0,10}\Z")]
     changes: Annotated[tuple[LongConfigChange, ...], msgspec.Meta(max_length=64)]
     replace: bool = False
 
 
-class AlterConfigs3(AlterConfigs2, frozen=True, forbid_unknown_fields=True, tag="AlterConfigs/3"):
-    """Change configs. Version 3 adds the configs of feature level 3, and parses values as Kafka does."""
-
-
-class AlterConfigs4(AlterConfigs3, frozen=True, forbid_unknown_fields=True, kw_only=True, tag="AlterConfigs/4"):
-    """Change configs. Version 4 accepts all configs that exist at the feature level ``level``."""
+class AlterConfigs(ChangedConfigs, frozen=True, forbid_unknown_fields=True, kw_only=True, tag="AlterConfigs/4"):
+    """Change configs of a topic or of brokers that exist at the feature level ``level``: all of them, or none."""
 
     level: _ConfigLevel
 
 
-class AlterGroupConfigs(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AlterGroupConfigs/1"):
-    """Change the configs of a group atomically. ``replace`` removes all configs that are not named."""
+class ChangedGroupConfigs(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The fields of all versions of AlterGroupConfigs. ``replace`` removes all configs that are not named."""
 
     group_id: Annotated[str, msgspec.Meta(min_length=1, max_length=1024)]
     changes: Annotated[tuple[ConfigChange, ...], msgspec.Meta(max_length=64)]
     replace: bool = False
 
 
-class AlterGroupConfigs2(AlterGroupConfigs, frozen=True, forbid_unknown_fields=True, tag="AlterGroupConfigs/2"):
-    """Change a group's configs. Version 2 adds the configs of feature level 3, and parses values as Kafka does."""
-
-
-class AlterGroupConfigs3(
-    AlterGroupConfigs2, frozen=True, forbid_unknown_fields=True, kw_only=True, tag="AlterGroupConfigs/3"
+class AlterGroupConfigs(
+    ChangedGroupConfigs, frozen=True, forbid_unknown_fields=True, kw_only=True, tag="AlterGroupConfigs/3"
 ):
-    """Change a group's configs. Version 3 accepts all configs that exist at the feature level ``level``."""
+    """Change configs of a group that exist at the feature level ``level``: all of them, or none."""
 
     level: _ConfigLevel
 
@@ -282,33 +230,19 @@ class DeleteTopic(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="
     topic_id: _TopicId
 
 
-class CreatePartitions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="CreatePartitions/1"):
-    """Increase a topic's partitions to ``new_count``."""
+class NewPartitions(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
+    """The fields of all versions of CreatePartitions."""
 
     topic_id: _TopicId
     new_count: int
     placement_seed: int = 0
 
 
-class CreatePartitionsAssigned(CreatePartitions, frozen=True, forbid_unknown_fields=True, tag="CreatePartitions/2"):
-    """Add partitions to a topic. Version 2 may give their replicas, for all new partitions or for none."""
+class CreatePartitions(NewPartitions, frozen=True, forbid_unknown_fields=True, tag="CreatePartitions/4"):
+    """Increase a topic's partitions to ``new_count``. The other fields are as in CreateTopic, for the new ones."""
 
-    assignments: Annotated[tuple[_Replicas, ...], msgspec.Meta(max_length=100_000)] = ()
-
-
-class CreatePartitions3(CreatePartitionsAssigned, frozen=True, forbid_unknown_fields=True, tag="CreatePartitions/3"):
-    """Add partitions to a topic.
-
-    Version 3 pins explicit ``assignments`` against automatic moves. Without any, it avoids the brokers in ``full``.
-    """
-
-    assignments: Annotated[tuple[_Replicas, ...], msgspec.Meta(max_length=100_000)] | None = None  # type: ignore[assignment]
+    assignments: Annotated[tuple[_Replicas, ...], msgspec.Meta(max_length=100_000)] | None = None
     full: _Brokers = ()
-
-
-class CreatePartitions4(CreatePartitions3, frozen=True, forbid_unknown_fields=True, tag="CreatePartitions/4"):
-    """Add partitions to a topic. Version 4 has ``placed`` and the higher partition limit, as CreateTopic/5 does."""
-
     placed: _Placement = ()
 
 
@@ -548,8 +482,6 @@ class ExpireTrash(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="
 
 Body = (
     RegisterBroker
-    | RegisterBroker2
-    | RegisterBroker3
     | RegisterBroker4
     | AssignNodeId
     | FenceBroker
@@ -558,22 +490,10 @@ Body = (
     | ReplicasOffline
     | ReplicasReturn
     | CreateTopic
-    | CreateTopicWithConfigs
-    | CreateTopic3
-    | CreateTopic4
-    | CreateTopic5
     | AlterConfigs
-    | AlterConfigs2
-    | AlterConfigs3
-    | AlterConfigs4
     | AlterGroupConfigs
-    | AlterGroupConfigs2
-    | AlterGroupConfigs3
     | DeleteTopic
     | CreatePartitions
-    | CreatePartitionsAssigned
-    | CreatePartitions3
-    | CreatePartitions4
     | AlterPartition
     | AlterPartitions
     | AllocateProducerIds

@@ -2,19 +2,18 @@
 
 from collections.abc import Mapping, Sequence
 
-from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL, REMOTE_STORAGE_LEVEL
 from ottla.protocol.keys import KEY_INDEX, is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.mirrors import MIRROR_WRITER
 
-from .commands import AlterConfigs, AlterConfigs2, ConfigChange
+from .commands import AlterConfigs, ConfigChange
 from .config_rules import ConfigRule, canonical, canonical_configs, elements, validation_error
 from .config_tables import tables_at
 from .decision import Decision, DecisionContext, refuse
 from .election import next_state
 from .events import ConfigsChanged, Event, PartitionChanged
-from .feature_levels import level_of
 from .image import ALL_BROKERS, MIN_INSYNC_REPLICAS, UNCLEAN_RECOVERY, MetadataImage, Topic, ordered_topics, rules_of
+from .legacy import CANONICAL_CONFIGS_LEVEL, REMOTE_STORAGE_LEVEL
 from .remote_decisions import default_policy_error, disabled_pointers, remote_configs_error
 from .results import Done
 
@@ -25,7 +24,7 @@ class IllegalConfigs(ValueError):
     """These config changes are not allowed. The message has the reason."""
 
 
-def alter_configs(context: DecisionContext, body: AlterConfigs | AlterConfigs2) -> Decision:
+def alter_configs(context: DecisionContext, body: AlterConfigs) -> Decision:
     """Change topic or broker configs atomically. A new min.insync.replicas may also change ELRs (KIP-966)."""
     try:
         if body.topic_id is not None:
@@ -92,12 +91,12 @@ def _changed_canonically(present: str | None, change: ConfigChange, rule: Config
     return None if value is None else canonical(rule, value)
 
 
-def _alter_topic(image: MetadataImage, body: AlterConfigs | AlterConfigs2) -> Decision:
+def _alter_topic(image: MetadataImage, body: AlterConfigs) -> Decision:
     assert body.topic_id is not None
     topic = image.topic_by_id(body.topic_id)
     if topic is None:
         return refuse("UNKNOWN_TOPIC_ID", f"there is no topic with id {body.topic_id}")
-    level = level_of(body)
+    level = body.level
     configs = altered(topic.configs, body.changes, tables_at(level).topic, "topic", replace=body.replace, level=level)
     if topic.mirror_writer and all(change.key != MIRROR_WRITER for change in body.changes):
         configs[MIRROR_WRITER] = topic.mirror_writer  # a tool that replaces all configs must not promote the topic
@@ -110,14 +109,14 @@ def _alter_topic(image: MetadataImage, body: AlterConfigs | AlterConfigs2) -> De
     return Decision([ConfigsChanged(topic.topic_id, "", configs), *events], Done())
 
 
-def _alter_broker(image: MetadataImage, body: AlterConfigs | AlterConfigs2) -> Decision:
+def _alter_broker(image: MetadataImage, body: AlterConfigs) -> Decision:
     if body.broker != ALL_BROKERS:
         if int(body.broker) not in image.brokers:
             return refuse("BROKER_ID_NOT_REGISTERED", f"broker {body.broker} is not registered")
-        _refuse_cluster_only(body.changes, level_of(body))
+        _refuse_cluster_only(body.changes, body.level)
     name = str(int(body.broker)) if body.broker else ALL_BROKERS
     present = image.broker_configs.get(name, {})
-    level = level_of(body)
+    level = body.level
     configs = altered(present, body.changes, tables_at(level).broker, "broker", replace=body.replace, level=level)
     if level >= REMOTE_STORAGE_LEVEL and (reason := default_policy_error(image, name, configs)) is not None:
         raise IllegalConfigs(reason)

@@ -11,7 +11,7 @@ from decimal import Decimal
 from functools import lru_cache
 from typing import NamedTuple
 
-from ottla.protocol.features import CANONICAL_CONFIGS_LEVEL
+from .legacy import CANONICAL_CONFIGS_LEVEL
 
 INT_MAX = 2**31 - 1
 LONG_MAX = 2**63 - 1

@@ -8,7 +8,6 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
-from ottla.protocol.features import at_level
 from ottla.protocol.keys import KEY_INDEX
 from ottla.protocol.mirrors import MIRROR_WRITER
 
@@ -25,6 +24,7 @@ from .config_rules import (
     one_of,
     parsed_double,
 )
+from .feature_levels import at_level
 
 # --- retention.groups -------------------------------------------------------------------------------------------------
 # The topic config that names the share groups which must have acknowledged a record before it is deleted.

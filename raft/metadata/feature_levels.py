@@ -6,95 +6,27 @@ A cluster stays at its feature level until an operator finalizes an upgrade (Set
 then every node decides and writes exactly what the release that introduced this feature level does.
 """
 
-from collections.abc import Callable, Mapping
-from typing import get_args
-
-from msgspec.structs import asdict
-
-from ottla.protocol.features import CONFIG_COMMANDS_LEVEL, at_level
+from collections.abc import Mapping
+from typing import TypeVar
 
 from ..peers.feature_levels import KNOWN
-from .commands import (
-    AlterConfigs,
-    AlterConfigs2,
-    AlterConfigs3,
-    AlterConfigs4,
-    AlterGroupConfigs,
-    AlterGroupConfigs2,
-    AlterGroupConfigs3,
-    AlterOrigins,
-    AlterPartitionReassignments2,
-    AlterPartitions,
-    AlterSite,
-    Body,
-    CreatePartitions3,
-    CreatePartitions4,
-    CreateTopic3,
-    CreateTopic4,
-    CreateTopic5,
-    CreateTopicWithConfigs,
-    ExpireTrash,
-    MoveReplicas,
-    NoteRemoteDeletion,
-    NoteRemovals,
-    OpenLevel,
-    PurgeTrash,
-    RaiseEpochs,
-    RegisterBroker4,
-    ReplicasReturn,
-    ReportRemoteStore,
-    RestoreRemotePointers,
-    RestoreRemotePointers2,
-    RetireNode,
-    SetDegraded,
-    TruncateMirrored,
-    UpdateRemotePointers,
-)
+from .commands import AlterConfigs, AlterGroupConfigs, Body, CreateTopic
 from .image import MetadataImage
-from .security.commands import RotatePassword, SecurityCommand
+from .legacy import COMMAND_LEVELS, EarlyGrowth
 
-OLDEST, NEWEST = KNOWN
+T = TypeVar("T")
 
-_COMMANDS: Mapping[type, int] = (
-    dict.fromkeys(
-        (
-            AlterConfigs2,
-            AlterGroupConfigs,
-            CreateTopic3,
-            OpenLevel,
-            RegisterBroker4,
-            ReplicasReturn,
-            RetireNode,
-            *get_args(SecurityCommand),
-        ),
-        2,
-    )
-    | dict.fromkeys(
-        (
-            AlterConfigs3,
-            AlterGroupConfigs2,
-            AlterPartitionReassignments2,
-            CreatePartitions3,
-            CreateTopic4,
-            MoveReplicas,
-            NoteRemoteDeletion,
-            ReportRemoteStore,
-            RestoreRemotePointers,
-            UpdateRemotePointers,
-        ),
-        3,
-    )
-    | dict.fromkeys((RestoreRemotePointers2,), 4)
-    | dict.fromkeys((AlterOrigins, AlterPartitions, CreatePartitions4, RotatePassword, TruncateMirrored), 5)
-    | dict.fromkeys((AlterSite, ExpireTrash, NoteRemovals, PurgeTrash, RaiseEpochs, SetDegraded), 6)
-)
+NEWEST = KNOWN.newest
 
-_CONFIG_COMMANDS: Mapping[type, Mapping[int, Callable[..., Body]]] = {
-    CreateTopicWithConfigs: {1: CreateTopicWithConfigs, 2: CreateTopic3, 3: CreateTopic4, 5: CreateTopic5},
-    AlterConfigs: {1: AlterConfigs, 2: AlterConfigs2, 3: AlterConfigs3, 5: AlterConfigs4},
-    AlterGroupConfigs: {1: AlterGroupConfigs, 3: AlterGroupConfigs2, 5: AlterGroupConfigs3},
+_COMMANDS: Mapping[type, int] = {
+    **COMMAND_LEVELS,
+    # add new commands here, with the level that is not released yet
 }
-"""The versions of the commands with configs, by the level from which on brokers send them."""
+
+
+def at_level(by_first_level: Mapping[int, T], level: int) -> T:
+    """Return the entry that applies at a feature level: the one with the highest key that is not above it."""
+    return by_first_level[max(first for first in by_first_level if first <= level)]
 
 
 def level_of(body: Body) -> int:
@@ -102,15 +34,9 @@ def level_of(body: Body) -> int:
 
     Below that level, the command is refused with the same message that an older release would give.
     """
-    if isinstance(body, CreateTopic5 | AlterConfigs4 | AlterGroupConfigs3):
+    if isinstance(body, CreateTopic | AlterConfigs | AlterGroupConfigs | EarlyGrowth):
         return body.level
-    return _COMMANDS.get(type(body), OLDEST)
-
-
-def for_level(body: CreateTopicWithConfigs | AlterConfigs | AlterGroupConfigs, level: int) -> Body:
-    """Convert a config command from its first version, ``body``, to the version that this feature level uses."""
-    fields = asdict(body) | ({"level": level} if level >= CONFIG_COMMANDS_LEVEL else {})
-    return at_level(_CONFIG_COMMANDS[type(body)], level)(**fields)
+    return _COMMANDS.get(type(body), 1)
 
 
 def level_to_use(image: MetadataImage) -> int:
@@ -123,12 +49,7 @@ def level_to_use(image: MetadataImage) -> int:
 
 def feature_level_error(body: Body, level: int) -> str | None:
     """Return an error message if the command needs a higher feature level than ``level``, or else None."""
-    return level_error(level_of(body), level)
-
-
-def level_error(needed: int, level: int) -> str | None:
-    """Return an error message if the cluster's feature level ``level`` is below ``needed``, or else None."""
-    if needed <= level:
+    if (needed := level_of(body)) <= level:
         return None
     return (
         f"this needs level {needed}, but the cluster is at level {level}. "

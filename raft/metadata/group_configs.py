@@ -6,7 +6,6 @@ Error messages are stored in the results of commands, so they are part of the re
 from collections.abc import Mapping, Sequence
 
 from ottla.common.dead_letters import PER_TOPIC_CONFIG, TOPIC_CONFIG
-from ottla.protocol.features import at_level
 from ottla.protocol.share_groups import START_SHOWN, is_start
 
 from .commands import AlterGroupConfigs, ConfigChange
@@ -14,7 +13,7 @@ from .config_decisions import IllegalConfigs, altered
 from .config_rules import ConfigRule, one_of, parsed_double
 from .decision import Decision, DecisionContext, refuse
 from .events import GroupConfigsChanged
-from .feature_levels import NEWEST, level_of
+from .feature_levels import NEWEST, at_level
 from .results import Done
 from .topic_decisions import topic_name_error
 
@@ -163,9 +162,7 @@ def alter_group_configs(context: DecisionContext, body: AlterGroupConfigs) -> De
     if body.group_id not in present and len(present) >= GROUPS_MAX:
         return refuse("POLICY_VIOLATION", f"{GROUPS_MAX} groups already have configs of their own")
     try:
-        configs = altered_group(
-            present.get(body.group_id, {}), body.changes, replace=body.replace, level=level_of(body)
-        )
+        configs = altered_group(present.get(body.group_id, {}), body.changes, replace=body.replace, level=body.level)
     except IllegalConfigs as illegal:
         return refuse("INVALID_CONFIG", str(illegal))
     return Decision([GroupConfigsChanged(body.group_id, configs)], Done())

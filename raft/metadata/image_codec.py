@@ -3,7 +3,8 @@
     msgpack   [format, index, cluster id, feature level, [broker ...], [topic ...], next producer id, [window ...],
               [[directory id, node id] ...], [[change id, result] ...], [[broker, {config: value ...}] ...],
               [retired directory id ...], open level, [[group, {config: value ...}] ...], security,
-              [[entity, [[quota, limit] ...]] ...], [[broker id, its successor] ...], remote storage]
+              [[entity, [[quota, limit] ...]] ...], [[broker id, its successor] ...], remote storage,
+              [deleted topic ...], [[topic id, origin] ...], [truncations ...], [trash entry ...], site]
     broker, topic   maps by field name, sorted by id and by name; a topic's configs are sorted
     security  [mode, [[name, user] ...], [ACL entry ...], [[digest, token] ...]], all sorted
     window    [broker id, broker epoch, highest sequence, [[sequence, result] ...]], sorted by broker, by sequence
@@ -12,15 +13,8 @@ Result windows are included, because a request that is repeated after a snapshot
 are the observers', sorted by directory id. The change ids are those of clients' requests, oldest first. Brokers'
 configs are sorted; the key "" is for all brokers.
 
-Format 1 ends before the directory ids, format 2 before the brokers' configs, formats up to 5 before the retired
-directories, format 6 before the open level, format 7 before the groups' configs, format 8 before security, and format
-9 before the quotas. Format 4 is format 3 with reassignments, offline replicas or drained brokers. Format 5 also has
-listeners or disk epochs of brokers. Format 11 is format 10 with brokers that share machines, or may not vote. Format 12
-also has successors of brokers, pinned partitions, automatic moves or the original order of moving replicas. Format 13
-ends with the state of remote storage, format 14 with the details of deleted topics, and format 15 with the origins of
-topics and the truncations of mirrored logs. Format 16 also has degraded brokers. Format 17 ends with the trash,
-and format 18 with the site.
-An image is written in the lowest format that can store it, so that voters of the release before can read it.
+Each format has added fields at the end of an array or to a map. So the decoder reads all earlier formats, by giving
+the missing fields their defaults. Empty fields from the origins on are left out at the end.
 """
 
 from collections.abc import Iterator, Mapping
@@ -28,14 +22,12 @@ from collections.abc import Iterator, Mapping
 import msgspec
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, TopicId
-from ottla.protocol.features import AUTO_BALANCE_LEVEL
 from ottla.protocol.mirrors import TopicOrigin
 from ottla.protocol.sites import NO_SITE, Site
 
 from .array_pieces import LongArray, pieces
 from .feature_levels import NEWEST
 from .image import (
-    NO_SECURITY,
     DeletedTopic,
     MarkedBroker,
     MetadataImage,
@@ -114,88 +106,19 @@ def image_pieces(image: MetadataImage) -> Iterator[bytes]:
         _Window(broker, window.broker_epoch, window.highest, sorted(window.results.items()))
         for broker, window in sorted(image.results.items())
     ]
-    written = _format_for(image)
-    head = (written, image.index, image.cluster_id, image.feature_level, brokers)
-    topics = LongArray(len(image.topics), map(_canonical, ordered_topics(image)))
-    tail: list[object] = [image.next_producer_id, windows]
-    if written > 1:
-        tail += [sorted(image.node_ids.items()), list(image.changes.items())]
-    if written > 2:
-        tail.append(_sorted(image.broker_configs))
-    if written > 5:
-        tail.append(sorted(image.retired))
-    if written > 6:
-        tail.append(image.open_level)
-    if written > 7:
-        tail.append(_sorted(image.group_configs))
-    if written > 8:
-        tail.append(stored(image.security))
-    if written > 9:
-        tail.append(stored_quotas(image.quotas))
-    if written > 11:
-        tail.append(sorted(image.successors.items()))
-    if written > 12:
-        tail.append(image.remote.stored())
-    if written > 13:
-        tail.append(image.remote.stored_details())
-    yield from pieces(LongArray.of((*head, topics, *tail, *stored_tail(image))))
+    fields = (
+        *(_FORMAT, image.index, image.cluster_id, image.feature_level, brokers),
+        LongArray(len(image.topics), map(_canonical, ordered_topics(image))),
+        *(image.next_producer_id, windows, sorted(image.node_ids.items()), list(image.changes.items())),
+        *(_sorted(image.broker_configs), sorted(image.retired), image.open_level, _sorted(image.group_configs)),
+        *(stored(image.security), stored_quotas(image.quotas), sorted(image.successors.items())),
+        *(image.remote.stored(), image.remote.stored_details(), *stored_tail(image)),
+    )
+    yield from pieces(LongArray.of(fields))
 
 
 def _sorted(configs: Mapping[str, dict[str, str]]) -> list[tuple[str, dict[str, str]]]:
     return [(name, dict(sorted(texts.items()))) for name, texts in sorted(configs.items())]
-
-
-def _format_for(image: MetadataImage) -> int:
-    # Complexity: a flat table with one case for each format.
-    if image.site.version:
-        return 18
-    if image.trash:
-        return 17
-    if any(broker.degradation is not None for broker in image.brokers.values()):
-        return 16
-    if image.origins or image.truncations:
-        return 15
-    if image.remote.deleted_details:
-        return 14
-    if image.remote.store_id or image.remote.reports:
-        return 13
-    if _has_balancing_state(image):
-        return 12
-    if any(broker.machine or not broker.eligible for broker in image.brokers.values()):
-        return 11
-    if image.quotas:
-        return 10
-    if image.security != NO_SECURITY:
-        return 9
-    if image.group_configs:
-        return 8
-    if image.open_level > 1:
-        return 7
-    if image.retired:
-        return 6
-    if any(broker.listeners or broker.disk_epochs for broker in image.brokers.values()):
-        return 5
-    if _has_maintenance_state(image):
-        return 4
-    if image.broker_configs:
-        return 3
-    return 2 if image.node_ids or image.changes else 1
-
-
-def _has_balancing_state(image: MetadataImage) -> bool:
-    if image.feature_level < AUTO_BALANCE_LEVEL:
-        return False
-    partitions = (partition for topic in image.topics.values() for partition in topic.partitions)
-    return bool(image.successors) or any(
-        partition.pinned or partition.move or partition.original for partition in partitions
-    )
-
-
-def _has_maintenance_state(image: MetadataImage) -> bool:
-    partitions = (partition for topic in image.topics.values() for partition in topic.partitions)
-    return any(broker.drained for broker in image.brokers.values()) or any(
-        partition.adding or partition.removing or partition.offline for partition in partitions
-    )
 
 
 def decode_image(data: bytes) -> MetadataImage:

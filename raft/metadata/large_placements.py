@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from ottla.common.scheduling import RunBlocking
 
-from .commands import Body, CreatePartitions4, CreateTopic5
+from .commands import Body, CreatePartitions, CreateTopic
 from .state_machine import MetadataStateMachine
 from .topic_decisions import placement_of
 
@@ -19,7 +19,7 @@ PAIRS_MAX = 5_000
 
 async def with_placement(body: Body, machine: MetadataStateMachine, run_blocking: RunBlocking) -> Body:
     """Precompute the replica placement of a command that creates many partitions. Others are returned unchanged."""
-    if not isinstance(body, CreateTopic5 | CreatePartitions4):
+    if not isinstance(body, CreateTopic | CreatePartitions):
         return body
     placement = placement_of(machine.image, machine.replicas, body)
     if placement is None or placement.partition_count * len(placement.brokers) <= PAIRS_MAX:

@@ -16,7 +16,6 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ottla.log.model import BrokerId, PartitionEpoch, TopicId
-from ottla.protocol.features import AUTO_BALANCE_LEVEL
 
 from .commands import (
     MAX_REPLICAS,
@@ -32,6 +31,7 @@ from .decision import Decision, DecisionContext, moved, refuse
 from .election import ElectionResult, next_state, preferred, unclean
 from .events import BrokerChanged, Event, PartitionChanged
 from .image import ALL_BROKERS, ANY_REPLICA, REPAIRS, Broker, MetadataImage, MoveReason, Partition, Rules, Topic
+from .legacy import AUTO_BALANCE_LEVEL
 from .placement import colocation_error
 from .results import Done, PartitionRefusal, PartitionsChanged
 

@@ -12,7 +12,6 @@ from msgspec.structs import replace
 
 from ottla.log.model import LeaderEpoch, PartitionEpoch, TopicId
 from ottla.log.remote_pointer import RemotePointer
-from ottla.protocol.features import DETACHED_POINTERS_LEVEL
 from ottla.protocol.keys import KEY_INDEX, is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS
 
@@ -36,6 +35,7 @@ from .events import (
     RemoteStoreChanged,
 )
 from .image import ALL_BROKERS, MetadataImage, Topic
+from .legacy import DETACHED_POINTERS_LEVEL
 from .recovered_image import first_epoch, unverified
 from .results import Done, PartitionRefusal, PartitionsChanged
 

@@ -7,7 +7,6 @@ from msgspec.structs import replace
 
 from ottla.log.model import BrokerId, TopicId
 from ottla.log.remote_pointer import RemotePointer
-from ottla.protocol.features import DELETED_TOPICS_LEVEL
 from ottla.protocol.mirrors import TopicOrigin
 
 from .events import (
@@ -47,6 +46,7 @@ from .image import (
     Topic,
     TrashEntry,
 )
+from .legacy import DELETED_TOPICS_LEVEL
 from .security.events import (
     AclsChanged,
     ModeChanged,

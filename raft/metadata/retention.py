@@ -4,10 +4,9 @@ from collections.abc import Mapping
 from math import inf
 from typing import NamedTuple
 
-from ottla.protocol.features import TRASH_LEVEL
-
 from .config_rules import elements
 from .config_tables import RETENTION_GROUPS, groups_of, tables_at
+from .legacy import TRASH_LEVEL
 
 _TABLES = tables_at(TRASH_LEVEL)
 _DEFAULT_NAMES = {topic_name: name for name, topic_name in _TABLES.defaults.items()}

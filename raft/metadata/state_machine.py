@@ -25,7 +25,6 @@ from .commands import (
     MAX_PRODUCER_ID_BLOCK,
     AllocateProducerIds,
     AlterConfigs,
-    AlterConfigs2,
     AlterGroupConfigs,
     AlterOrigins,
     AlterPartition,
@@ -48,8 +47,6 @@ from .commands import (
     PurgeTrash,
     RaiseEpochs,
     RegisterBroker,
-    RegisterBroker2,
-    RegisterBroker3,
     ReplicasOffline,
     ReplicasReturn,
     ReportRemoteStore,
@@ -62,7 +59,6 @@ from .commands import (
     TruncateMirrored,
     UnfenceBroker,
     UpdateRemotePointers,
-    decode_command,
 )
 from .config_decisions import alter_configs
 from .decision import Decision, DecisionContext, current_broker, refuse
@@ -71,6 +67,7 @@ from .events import ChangeRecorded, Event, ProducerIdsAllocated, ResultRecorded
 from .feature_levels import level_of
 from .group_configs import alter_group_configs
 from .image import RESULT_WINDOW, MetadataImage, empty_image
+from .legacy import decode_stored, upgraded
 from .mirror_decisions import (
     alter_origins,
     alter_site,
@@ -179,7 +176,7 @@ class MetadataStateMachine:
         if len(data) > MAX_COMMAND_BYTES:
             return refuse("INVALID_REQUEST", f"a command has at most {MAX_COMMAND_BYTES} bytes")
         try:
-            command = decode_command(data)
+            command = upgraded(decode_stored(data))
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             # Without the decoder's message: results are part of the state, and that message may differ between
             # versions.
@@ -190,8 +187,9 @@ class MetadataStateMachine:
             return decide(self.image, index, command, self.replicas)
         except (ArithmeticError, AssertionError, LookupError, TypeError, ValueError) as error:
             # This is a bug, but the same one on every node. A refusal keeps the nodes equal; an exception would stop
-            # them all.
-            return refuse("UNKNOWN_SERVER_ERROR", f"deciding {type(command.body).__name__}: {type(error).__name__}")
+            # them all. The message is state too, so it has the command's tag, which stays if the class is renamed.
+            kind = str(command.body.__struct_config__.tag).removesuffix("/1").replace("/", "")
+            return refuse("UNKNOWN_SERVER_ERROR", f"deciding {kind}: {type(error).__name__}")
 
 
 def _cached_decision(image: MetadataImage, requester: Requester) -> Decision | None:
@@ -217,7 +215,7 @@ def _decide_body(context: DecisionContext, command: Command) -> Decision:
     if isinstance(body, SecurityCommand):
         return decide_security(context, body, command.proposed_at_ms)
     match body:
-        case RegisterBroker() | RegisterBroker2() | RegisterBroker3():
+        case RegisterBroker():
             return register(context, body)
         case AssignNodeId():
             return assign_node_id(context, body)
@@ -233,7 +231,7 @@ def _decide_body(context: DecisionContext, command: Command) -> Decision:
             return replicas_return(context, body)
         case CreateTopic():
             return refuse_new_topic(context.image, body) or create_topic(context, body)
-        case AlterConfigs() | AlterConfigs2():
+        case AlterConfigs():
             return with_lowered_retention(context.image, alter_configs(context, body), command.proposed_at_ms)
         case AlterGroupConfigs():
             return alter_group_configs(context, body)

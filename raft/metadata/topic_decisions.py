@@ -6,20 +6,13 @@ from itertools import chain
 from typing import NamedTuple
 
 from ottla.log.model import BrokerId, LeaderEpoch, PartitionEpoch
-from ottla.protocol.features import LARGE_CLUSTERS_LEVEL
 from ottla.protocol.keys import INDEX_RETENTION, KEY_INDEX, is_indexed
 from ottla.protocol.topic_names import MAX_TOPIC_NAME as MAX_TOPIC_NAME, topic_name_error as topic_name_error
 
 from .commands import (
     MAX_REPLICAS,
     CreatePartitions,
-    CreatePartitions3,
-    CreatePartitions4,
-    CreatePartitionsAssigned,
     CreateTopic,
-    CreateTopic4,
-    CreateTopic5,
-    CreateTopicWithConfigs,
     DeleteTopic,
 )
 from .config_rules import canonical_configs, suggestion, validation_error
@@ -28,6 +21,13 @@ from .decision import Decision, DecisionContext, refuse
 from .events import PartitionsAdded, TopicCreated, TopicDeleted
 from .feature_levels import level_of
 from .image import MIN_INSYNC_REPLICAS, Broker, MetadataImage, Partition, Topic
+from .legacy import (
+    AUTO_BALANCE_LEVEL,
+    CANONICAL_CONFIGS_LEVEL,
+    LARGE_CLUSTERS_LEVEL,
+    SMALL_CLUSTER_PARTITIONS,
+    EarlyCreation,
+)
 from .placement import Load, colocation_error, count_machines, load_of, place
 from .recovered_image import first_epoch
 from .remote_decisions import remote_configs_error
@@ -46,7 +46,6 @@ DEFAULT_REPLICATION_FACTOR = 3
 MAX_PARTITIONS_PER_TOPIC = 10_000
 MAX_PARTITIONS = 250_000
 """Limit for the whole cluster, with its internal topics. Each partition takes memory in every node's image."""
-MAX_PARTITIONS_BEFORE_LEVEL_5 = 100_000
 
 _INTEGER = re.compile(r"\A[0-9]{1,10}\Z")
 _INT_MAX = 2**31 - 1
@@ -121,13 +120,13 @@ class PlacementTask(NamedTuple):
 
 
 def placement_of(
-    image: MetadataImage, index: ReplicaIndex, body: CreateTopic5 | CreatePartitions4
+    image: MetadataImage, index: ReplicaIndex, body: CreateTopic | CreatePartitions
 ) -> PlacementTask | None:
     """Return the inputs for placing a command's new replicas, or None if there is nothing to place.
 
     That is so if the command assigns its own replicas, or fails the checks of the topic's existence and size.
     """
-    if isinstance(body, CreateTopic5):
+    if isinstance(body, CreateTopic):
         is_needed = body.assignments is None and body.name not in image.topics
         placement = _placement(image, index, body) if is_needed else None
         return placement if isinstance(placement, PlacementTask) else None
@@ -140,8 +139,7 @@ def placement_of(
 
 def _placed(placement: PlacementTask, body: CreateTopic | CreatePartitions) -> _Replicas:
     """Return the replicas that the controller has put into the command if they are still valid, or compute them."""
-    placed = body.placed if isinstance(body, CreateTopic5 | CreatePartitions4) else ()
-    return placed if placed and placement.allows(placed) else placement.compute()
+    return body.placed if body.placed and placement.allows(body.placed) else placement.compute()
 
 
 def create_topic(context: DecisionContext, body: CreateTopic) -> Decision:
@@ -155,8 +153,8 @@ def create_topic(context: DecisionContext, body: CreateTopic) -> Decision:
         if body.auto_created:
             return Decision((), _creation(present, created=False))
         return refuse("TOPIC_ALREADY_EXISTS", f"topic {body.name!a} already exists")
-    rules = tables_at(level_of(body)).topic
-    configs = canonical_configs(body.configs, rules) if isinstance(body, CreateTopic4) else body.configs
+    rules = tables_at(body.level).topic
+    configs = canonical_configs(body.configs, rules) if body.level >= CANONICAL_CONFIGS_LEVEL else body.configs
     if (reason := _configs_error(body, configs) or remote_configs_error(image, None, configs)) is not None:
         return refuse("INVALID_CONFIG", reason)
     replicas = _assigned(context, body) if body.assignments is not None else _placement(image, context.replicas, body)
@@ -164,7 +162,7 @@ def create_topic(context: DecisionContext, body: CreateTopic) -> Decision:
         return replicas
     if isinstance(replicas, PlacementTask):
         replicas = _placed(replicas, body)
-    pinned = isinstance(body, CreateTopic4) and body.assignments is not None
+    pinned = body.level >= AUTO_BALANCE_LEVEL and body.assignments is not None
     kept = INDEX_RETENTION if is_indexed(configs) else {}
     partitions = _new_partitions(image, replicas, undeleted_epoch(image, body.name, configs), pinned=pinned)
     topic = Topic(body.name, body.topic_id, partitions, {**kept, **configs})
@@ -187,9 +185,9 @@ def create_partitions(context: DecisionContext, body: CreatePartitions) -> Decis
     if (refusal := _growth_error(image, context.replicas, topic, body)) is not None:
         return refusal
     pinned = False
-    if isinstance(body, CreatePartitionsAssigned) and body.assignments is not None:
-        pinned = isinstance(body, CreatePartitions3)
-        if (refusal := _added_assignment_error(image, topic, body)) is not None:
+    if body.assignments is not None:
+        pinned = level_of(body) >= AUTO_BALANCE_LEVEL
+        if (refusal := _added_assignment_error(image, topic, body.new_count, body.assignments)) is not None:
             return refusal
         replicas = body.assignments
     else:
@@ -212,26 +210,26 @@ def _growth_error(image: MetadataImage, index: ReplicaIndex, topic: Topic, body:
 
 def _added_placement(image: MetadataImage, index: ReplicaIndex, topic: Topic, body: CreatePartitions) -> PlacementTask:
     count, factor = body.new_count - len(topic.partitions), topic.replication_factor
-    full = body.full if isinstance(body, CreatePartitions3) else ()
-    return PlacementTask(image.brokers, count, factor, body.placement_seed, topic.partitions, index.load.copy(), full)
+    return PlacementTask(
+        image.brokers, count, factor, body.placement_seed, topic.partitions, index.load.copy(), body.full
+    )
 
 
-def _added_assignment_error(image: MetadataImage, topic: Topic, body: CreatePartitionsAssigned) -> Decision | None:
-    present, given = len(topic.partitions), len(body.assignments)
-    if given != body.new_count - present:
-        reason = f"{body.new_count - present} partitions are new and {given} are assigned"
+def _added_assignment_error(image: MetadataImage, topic: Topic, count: int, assignments: _Replicas) -> Decision | None:
+    present, given = len(topic.partitions), len(assignments)
+    if given != count - present:
+        reason = f"{count - present} partitions are new and {given} are assigned"
         return refuse("INVALID_REPLICA_ASSIGNMENT", reason)
-    for number, replicas in enumerate(body.assignments, present):
+    for number, replicas in enumerate(assignments, present):
         if (cause := _assignment_error(image, replicas, topic.replication_factor)) is not None:
             return refuse("INVALID_REPLICA_ASSIGNMENT", f"partition {number}: {cause}")
     return None
 
 
 def _configs_error(body: CreateTopic, configs: dict[str, str]) -> str | None:
-    if isinstance(body, CreateTopicWithConfigs):
-        level = level_of(body)
-        return validation_error(configs, tables_at(level).topic, "topic", level)
-    return version_1_configs_error(configs)
+    if isinstance(body, EarlyCreation):
+        return version_1_configs_error(configs)
+    return validation_error(configs, tables_at(body.level).topic, "topic", body.level)
 
 
 def _again(image: MetadataImage, body: CreateTopic) -> Decision:
@@ -257,8 +255,7 @@ def _placement(image: MetadataImage, index: ReplicaIndex, body: CreateTopic) -> 
         return refuse("INVALID_REPLICATION_FACTOR", reason)
     if not _anyone_active(image):
         return _no_active_broker()
-    full = body.full if isinstance(body, CreateTopic4) else ()
-    return PlacementTask(image.brokers, count, factor, body.placement_seed, (), index.load.copy(), full)
+    return PlacementTask(image.brokers, count, factor, body.placement_seed, (), index.load.copy(), body.full)
 
 
 def _assigned(context: DecisionContext, body: CreateTopic) -> _Replicas | Decision:
@@ -293,17 +290,12 @@ def _assignment_error(image: MetadataImage, replicas: tuple[BrokerId, ...], fact
     return None
 
 
-def partitions_max(level: int) -> int:
-    """Return the maximum number of partitions in a cluster at this feature level."""
-    return MAX_PARTITIONS if level >= LARGE_CLUSTERS_LEVEL else MAX_PARTITIONS_BEFORE_LEVEL_5
-
-
 def _too_many(
     replicas: ReplicaIndex, body: CreateTopic | CreatePartitions, in_topic: int, added: int
 ) -> Decision | None:
     if in_topic > MAX_PARTITIONS_PER_TOPIC:
         return refuse("INVALID_PARTITIONS", f"a topic has at most {MAX_PARTITIONS_PER_TOPIC} partitions")
-    limit = partitions_max(level_of(body))
+    limit = MAX_PARTITIONS if level_of(body) >= LARGE_CLUSTERS_LEVEL else SMALL_CLUSTER_PARTITIONS
     if replicas.partition_count + added > limit:
         return refuse("POLICY_VIOLATION", f"a cluster has at most {limit} partitions")
     return None

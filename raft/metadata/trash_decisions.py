@@ -5,7 +5,6 @@ from collections.abc import Iterator, Mapping
 from msgspec.structs import replace
 
 from ottla.log.model import TopicId
-from ottla.protocol.features import TRASH_LEVEL
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.mirrors import MIRROR_WRITER, MIRRORED_MS
 from ottla.protocol.trash import DELETION_DISABLED, UndeleteMark
@@ -15,6 +14,7 @@ from .config_tables import DELETE_TOPIC_ENABLE, PROTECTED, RESTORE_BACKUP, TRASH
 from .decision import Decision, refuse
 from .events import ConfigsChanged, Event, RemotePointerChanged, TrashChanged
 from .image import ALL_BROKERS, MetadataImage, Removal, RemovedRange, Topic, TrashEntry, ordered_topics
+from .legacy import TRASH_LEVEL
 from .results import Done
 from .retention import Retention
 

@@ -1,9 +1,12 @@
 """The range of feature levels that a release supports, which nodes exchange.
 
-A cluster's feature level is what all its members understand. This release supports every level from 1 on.
+A cluster's feature level is what all its members understand. A release supports its own level and that of the release
+before it, so that a rolling upgrade can start there. From a lower level, broker/server/legacy.py upgrades a cluster.
 """
 
 from typing import NamedTuple
+
+FULL_STOP = "Stop all nodes, install the new release on each, and start them."
 
 
 class SupportedLevels(NamedTuple):
@@ -24,13 +27,13 @@ class SupportedLevels(NamedTuple):
             )
         if self.oldest > cluster:
             return (
-                f"its release knows levels {self}, but the cluster is at level {cluster}. Install the release that "
-                f"knows levels {cluster} and {cluster + 1} on all nodes first, and type: ottla upgrade finalize"
+                f"its release knows levels {self}, but the cluster is at level {cluster}, from which no rolling "
+                f"upgrade to it is possible. {FULL_STOP.removesuffix('.')}"
             )
         return None
 
 
 FIRST = SupportedLevels()
 """The levels of the first release, which does not send them."""
-KNOWN = SupportedLevels(1, 7)
+KNOWN = SupportedLevels(6, 7)
 """The levels of this release."""

@@ -34,7 +34,6 @@ from .identity import Acknowledged, accepted, cluster_mismatch
 from .session import has_proved
 
 StreamPurpose: TypeAlias = Literal["raft", "control", "replica", "transaction", "client"]
-"""The purposes of streams. The first release does not know the last two, so they are used from feature level 2 on."""
 
 WRONG_SECRET = "OTTLA-WRONG-SECRET"
 WRONG_CLUSTER = "OTTLA-WRONG-CLUSTER"
@@ -88,7 +87,7 @@ class PeerIdentity(msgspec.Struct, frozen=True, kw_only=True):
     """A node's identity: its id, its cluster, its data directory, and the current run of its process.
 
     ``cluster_id`` includes the quorum's generation (identity.py). ``host`` and ``port`` are the address at which other
-    nodes reach it. The first release does not send them.
+    nodes reach it.
     """
 
     node_id: Annotated[int, msgspec.Meta(ge=1, le=2**31 - 1)]
@@ -105,7 +104,7 @@ class _Hello(msgspec.Struct, frozen=True, tag="hello", kw_only=True):
     identity: PeerIdentity
     secured: bool
     nonce: Annotated[bytes, msgspec.Meta(min_length=NONCE_BYTES, max_length=NONCE_BYTES)]
-    levels: SupportedLevels = FIRST  # the first release does not send this field, and ignores it
+    levels: SupportedLevels = FIRST  # the first release does not send this field
     certificate: bytes = b""  # SHA-256 of the server's certificate as this side sees it; b"" without TLS
     acknowledged: Acknowledged | None = None  # what the receiver has acknowledged to the sender, a quorum leader
 
@@ -261,7 +260,7 @@ class ServerHandshake:
         directories: Mapping[int, str] | None = None,
         admits_others: bool = False,
         retired: Container[str] = (),
-        cluster_level: int = 1,
+        cluster_level: int = KNOWN.oldest,
         certificate: bytes = b"",
     ) -> None:
         self._certificate = certificate
@@ -314,7 +313,7 @@ class ClientHandshake:
         *,
         expected: int | None = None,
         directories: Mapping[int, str] | None = None,
-        cluster_level: int = 1,
+        cluster_level: int = KNOWN.oldest,
         certificate: bytes = b"",
         acknowledged: Acknowledged | None = None,
     ) -> None:
@@ -365,7 +364,7 @@ async def accept(
     directories: Mapping[int, str] | None = None,
     admits_others: bool = False,
     retired: Container[str] = (),
-    cluster_level: int = 1,
+    cluster_level: int = KNOWN.oldest,
     certificate: bytes = b"",
     admit: Callable[[PeerIdentity, Acknowledged | None], None] = lambda peer, acknowledged: None,
 ) -> PeerIdentity:
@@ -405,7 +404,7 @@ async def introduce(
     *,
     expected: int | None = None,
     directories: Mapping[int, str] | None = None,
-    cluster_level: int = 1,
+    cluster_level: int = KNOWN.oldest,
     certificate: bytes = b"",
     acknowledged: Acknowledged | None = None,
 ) -> PeerIdentity:

@@ -10,8 +10,8 @@ from ottla.log.environment.storage import Storage
 
 from ..consensus.pysyncobj_core import regular_command
 from ..consensus.wal_format import Append, FileStart, HardState, Reset, Truncate, WalDamaged, WalRecord, decode_file
-from ..metadata.commands import decode_command
 from ..metadata.image import HIDDEN, may_have_secrets, without_secrets
+from ..metadata.legacy import decode_stored
 
 WalDumpRow = dict[str, Any]
 
@@ -42,6 +42,6 @@ def _row(record: WalRecord) -> WalDumpRow:
 def _command(data: bytes) -> Any:
     """Return a command as JSON values without credentials, or as hex if the bytes cannot be decoded."""
     try:
-        return without_secrets(msgspec.to_builtins(decode_command((data and regular_command(data)) or b"")))
+        return without_secrets(msgspec.to_builtins(decode_stored((data and regular_command(data)) or b"")))
     except (msgspec.MsgspecError, UnicodeDecodeError):
         return HIDDEN if may_have_secrets(data) else data.hex()

@@ -466,10 +466,10 @@ class _Comparison:
 # --- formats.Format ---------------------------------------------------------------------------------------------------
 
 
-def stored(text: SchemaText, *, normalize: bool = False, strict: bool = True, level_2: bool = False) -> StoredSchema:
+def stored(text: SchemaText, *, normalize: bool = False, strict: bool = True, is_legacy: bool = False) -> StoredSchema:
     """Validate a schema, and return its stored form. Raises InvalidSchema."""
     kind, defined = _parsed(text, strict=strict)
-    written = to_text(kind, defined, normalize=normalize, nested=not level_2)
+    written = to_text(kind, defined, normalize=normalize, nested=not is_legacy)
     return StoredSchema(written, written)
 
 

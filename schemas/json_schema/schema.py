@@ -8,7 +8,7 @@ from .compare import breaks as breaks_between
 from .documents import SchemaDocument, loaded, read
 
 
-def stored(text: SchemaText, *, normalize: bool = False, strict: bool = True, level_2: bool = False) -> StoredSchema:
+def stored(text: SchemaText, *, normalize: bool = False, strict: bool = True, is_legacy: bool = False) -> StoredSchema:
     """Validate a schema, and return its stored form. Raises InvalidSchema."""
     if strict:
         _read(text, strict=strict)

@@ -25,11 +25,10 @@ _UNKNOWN_OPTION = re.compile(r'^(?:line |(.+?):)\d+:\d+: Option "([^"]+)" unknow
 class Compiled(NamedTuple):
     """A schema's descriptors.
 
-    ``is_adapted``: the text had to be changed for protoc. ``lacks_options``: unknown options were removed from it.
+    ``lacks_options``: unknown options were removed from it.
     """
 
     files: FileDescriptorSet
-    is_adapted: bool = False
     lacks_options: bool = False
 
 
@@ -58,7 +57,7 @@ def compiled_leniently(text: SchemaText) -> Compiled:
             lacks_options |= sources[MAIN] != before[MAIN]
     for file in found.file:
         mark_map_entries(file, originals.get(file.name, ""))
-    return Compiled(found, is_adapted=True, lacks_options=lacks_options)
+    return Compiled(found, lacks_options=lacks_options)
 
 
 def compiled(text: SchemaText) -> FileDescriptorSet:

@@ -17,11 +17,9 @@ _BASE64 = re.compile(r"[A-Za-z0-9+/\s]+=*\s*")
 """Matches a descriptor in Base64. The text of a .proto file does not match, since it has quotes or semicolons."""
 
 
-def stored(text: SchemaText, *, normalize: bool = False, strict: bool = True, level_2: bool = False) -> StoredSchema:
+def stored(text: SchemaText, *, normalize: bool = False, strict: bool = True, is_legacy: bool = False) -> StoredSchema:
     """Validate a schema, and return its stored form. White space and comments do not change its identity."""
-    files, is_adapted, lacks_options = _compiled(text)
-    if is_adapted and level_2:
-        raise InvalidSchema("map_entry and options without a definition need level 3: type ottla upgrade finalize")
+    files, lacks_options = _compiled(text)
     if lacks_options:  # schemas that differ only in these options are different ones
         return StoredSchema(_source(text), " ".join(token[0] for token in tokens_of(_source(text))))
     *imported, file = files.file

@@ -123,12 +123,9 @@ async def waited_for_undelete(client: Client, graph: Topology) -> bool:
     while True:
         topics = await client.admin.list_topics(current=True)
         absent = internal_configs(graph).keys() - {each.name for each in topics if not is_being_copied(each.configs)}
-        try:
-            trashed = [
-                it for name in sorted(absent) for it in await client.admin.list_trash(name) if it.reason == "deleted"
-            ]
-        except OttlaError:  # an older cluster has no trash
-            return False
+        trashed = [
+            it for name in sorted(absent) for it in await client.admin.list_trash(name) if it.reason == "deleted"
+        ]
         if not trashed:
             return has_waited
         if not has_waited:

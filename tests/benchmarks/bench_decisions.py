@@ -20,7 +20,7 @@ from ottla.raft.metadata.commands import (
     AlterPartitions,
     Body,
     Command,
-    CreateTopic5,
+    CreateTopic,
     DeleteTopic,
     DrainBroker,
     FenceBroker,
@@ -63,7 +63,7 @@ class Machine:
         previous = None if last is None else last.broker_epoch
         self.apply(RegisterBroker(broker, f"run-{run}", home, "127.0.0.1", 7080, None, False, previous), title)
 
-    def create(self, body: CreateTopic5) -> None:
+    def create(self, body: CreateTopic) -> None:
         """Create a topic. A large one is placed before, as the controller does in an executor."""
         placement = placement_of(self._machine.image, self._machine.replicas, body)
         assert placement is not None
@@ -101,7 +101,7 @@ def measure(machine: Machine, options: argparse.Namespace) -> None:
         machine.register(BrokerId(number), 0, "register a new broker")
         machine.apply(UnfenceBroker(BrokerId(number), machine.epoch(BrokerId(number))), "unfence a new broker")
     for number in range(options.topics):
-        machine.create(CreateTopic5(f"topic-{number}", TopicId(f"{number:022}"), options.partitions, REPLICAS, level=5))
+        machine.create(CreateTopic(f"topic-{number}", TopicId(f"{number:022}"), options.partitions, REPLICAS, level=5))
     machine.apply(FenceBroker(victim, machine.epoch(victim)), "fence a broker")
     machine.apply(UnfenceBroker(victim, machine.epoch(victim)), "unfence it")
     machine.register(victim, 1, "register it again")

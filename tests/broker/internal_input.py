@@ -27,6 +27,7 @@ from ottla.raft.consensus.codec import (
 )
 from ottla.raft.controller.sessions import Heartbeat
 from ottla.raft.metadata.commands import AllocateProducerIds, Command, CreateTopic, DeleteTopic, FenceBroker, Requester
+from ottla.raft.metadata.feature_levels import NEWEST
 
 ABSURD = (-1, 0, 1, 2, 255, 2**31, 2**32, 2**53, 2**62 - 1, 2**62, 2**63 - 1, 2**63, 2**64 - 1)
 
@@ -83,7 +84,9 @@ def control_asks(rng: random.Random) -> bytes:
     requester = Requester(BrokerId(rng.randrange(1, 4)), BrokerEpoch(number), rng.choice(ABSURD[1:]))
     bodies = (
         AllocateProducerIds(rng.choice(ABSURD)),
-        CreateTopic("t" * rng.choice((0, 1, 300)), TopicId("T" * 22), rng.choice(ABSURD), rng.choice(ABSURD)),
+        CreateTopic(
+            "t" * rng.choice((0, 1, 300)), TopicId("T" * 22), rng.choice(ABSURD), rng.choice(ABSURD), level=NEWEST
+        ),
         DeleteTopic(TopicId("U" * 22)),
         FenceBroker(BrokerId(rng.randrange(1, 4)), BrokerEpoch(number)),
     )

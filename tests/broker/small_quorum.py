@@ -29,7 +29,8 @@ from ottla.raft.metadata.commands import (
     UnfenceBroker,
     encode_command,
 )
-from ottla.raft.metadata.image import MetadataImage, Partition
+from ottla.raft.metadata.feature_levels import NEWEST
+from ottla.raft.metadata.image import MetadataImage, Partition, empty_image
 from ottla.raft.metadata.results import CommandResult, Done, Registered, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 
@@ -56,9 +57,9 @@ class HandClock:
 class SmallQuorum:
     """A quorum that decides at once. ``epochs`` are the brokers' present ones."""
 
-    def __init__(self, *brokers: BrokerId, racks: dict[BrokerId, str] | None = None) -> None:
+    def __init__(self, *brokers: BrokerId, racks: dict[BrokerId, str] | None = None, level: int = NEWEST) -> None:
         self.racks = racks or {}
-        self.machine = MetadataStateMachine()
+        self.machine = MetadataStateMachine(empty_image(level=level))
         self.index = 0
         self.epochs: dict[BrokerId, BrokerEpoch] = {}
         for broker in brokers:
@@ -69,7 +70,7 @@ class SmallQuorum:
     def image(self) -> MetadataImage:
         return self.machine.image
 
-    def finalize(self, level: int = 2) -> None:
+    def finalize(self, level: int) -> None:
         """Raise the cluster to a level, step by step."""
         for step in range(self.image.feature_level + 1, level + 1):
             assert self.decide(SetLevel(step)) == Done()
@@ -105,7 +106,8 @@ class SmallQuorum:
         return result.broker_epoch
 
     def create(self, name: str, topic_id: TopicId, *replicas: BrokerId, partitions: int = 1) -> None:
-        self.decide(CreateTopic(name=name, topic_id=topic_id, assignments=(replicas,) * partitions))
+        placed, level = (replicas,) * partitions, self.image.open_level
+        self.decide(CreateTopic(name, topic_id, assignments=placed, level=level))
 
     def state(self, topic_id: TopicId = TOPIC, partition: int = 0) -> Partition:
         state = self.image.partition(topic_id, partition)

@@ -11,7 +11,6 @@ from pathlib import Path
 from typing import Any
 
 from ottla.client.version import VERSION
-from ottla.raft.peers.feature_levels import KNOWN
 from tests.helpers.polling import wait_until
 
 from .control_plane import NAMESPACE, ROOT, WAIT_S, ControlPlane
@@ -19,7 +18,7 @@ from .kubelet import MACHINES, Kubelet
 from .load import Load
 from .network import Network
 
-OLD_VERSION, OLD_COMMIT, OLD_LEVEL = "0.2.0", "6f1a666", 3
+OLD_VERSION, OLD_COMMIT = "0.5.0", "a386b790"
 OLD_IMAGE, NEW_IMAGE = f"ottla:{OLD_VERSION}", f"ottla:{VERSION}"
 STEPS = ("secure", "upgrade", "evict", "volumes", "scale", "secret", "outside", "monitor", "recover", "reinstall")
 NEED_LOGINS = {"secret", "outside", "monitor"}
@@ -39,13 +38,13 @@ class Procedures:
     def __init__(self, api: ControlPlane, kubelet: Kubelet, network: Network) -> None:
         self._api, self._kubelet, self._network = api, kubelet, network
         self._functions = ""
-        self._is_open = False  # earlier releases cannot start secured
+        self._is_open = False  # the cluster to upgrade begins open, so that the guide can secure it
 
     def run(self, steps: Collection[str]) -> None:
         """Install the cluster, and run these steps. With ``manifest``, it is installed without Helm."""
         chosen = {*steps, "secure"} if NEED_LOGINS & {*steps} else steps
         os.environ["IMAGE"] = OLD_IMAGE if "upgrade" in steps else NEW_IMAGE
-        self._is_open = bool({"upgrade", "manifest"} & {*steps})
+        self._is_open = "upgrade" in steps
         for step in ("manifest" if "manifest" in steps else "install", *(step for step in STEPS if step in chosen)):
             getattr(self, step)()
             self._sh("ottla health -w --exit-when-healthy --timeout 5m")
@@ -117,11 +116,8 @@ class Procedures:
         assert {"401", "403"} <= statuses <= {"000", "401", "403", "503"}
 
     def manifest(self) -> None:
-        # The pods of the old manifest do not meet the standard "restricted".
-        self._sh(f"kubectl label --overwrite namespace {NAMESPACE} pod-security.kubernetes.io/enforce=baseline")
         self._sh(GUIDE["Install"][0])
         self._sh(f"export IMAGE={OLD_IMAGE} PYTHONPATH=$PWD/../released\n", *GUIDE["Without Helm"])
-        assert "tls.names" not in str(self._api.items("pods"))
         self._begin_load()
         self._assert_version(OLD_VERSION)
         self._sh(*GUIDE["Without Helm"])
@@ -143,8 +139,7 @@ class Procedures:
             self._sh(commands)
             self._assert_version(version)
             assert "admin-password-file" not in str(self._api.items("pods"))
-        for _ in range(OLD_LEVEL, KNOWN.newest):
-            self._sh(finalize)
+        self._sh(finalize)
         self._sh("! change --set image=mistyped --timeout 5s")
         wait_until(
             lambda: "ErrImagePull" in str(self._api.items("pods")),

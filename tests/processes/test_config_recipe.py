@@ -21,13 +21,12 @@ pytestmark = [pytest.mark.processes, pytest.mark.slow]
 NAME = "example.delay.ms"
 LOG_CONFIG = f"""
 from ottla.broker.replication.log_configs import log_config
-from ottla.raft.metadata.commands import CreateTopicWithConfigs
-from ottla.raft.metadata.feature_levels import NEWEST, for_level
+from ottla.raft.metadata.commands import CreateTopic
+from ottla.raft.metadata.feature_levels import NEWEST
 from tests.broker.small_quorum import TOPIC, A, SmallQuorum
 
 quorum = SmallQuorum(A)
-quorum.finalize(NEWEST)
-quorum.decide(for_level(CreateTopicWithConfigs("t", TOPIC, configs={{"{NAME}": "9"}}), NEWEST))
+quorum.decide(CreateTopic("t", TOPIC, configs={{"{NAME}": "9"}}, level=NEWEST))
 print(log_config(quorum.image, quorum.image.topics["t"], A).example_delay_ms)
 """
 
@@ -43,7 +42,7 @@ def edited_copy(directory: Path, rule: str, field: str) -> dict[str, str]:
     for package in PACKAGES:
         shutil.copytree(ROOT / package, directory / "ottla" / package, ignore=shutil.ignore_patterns("*.so"))
     insert(directory / "ottla/raft/metadata/config_tables.py", "    topic={\n", rule)
-    insert(directory / "ottla/log/config.py", "    has_txn_crcs: bool = False", f"\n    {field}")
+    insert(directory / "ottla/log/config.py", "    local_retention_bytes: int | None = None", f"\n    {field}")
     others = {name: value for name, value in os.environ.items() if not name.startswith("OTTLA_")}
     return {**others, "PYTHONPATH": os.pathsep.join([str(directory), str(ROOT)])}
 

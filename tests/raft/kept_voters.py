@@ -24,16 +24,15 @@ from ottla.raft.controller.voter_manager import VoterManager
 from ottla.raft.controller.voter_planner import VoterPolicy
 from ottla.raft.membership.identity import DowngradeGuard, LockedDirectory, open_directory
 from ottla.raft.metadata.commands import (
-    AlterConfigs2,
     Body,
     Command,
     LongConfigChange,
-    RegisterBroker3,
+    RegisterBroker,
     RetireNode,
     SetLevel,
-    decode_command,
 )
 from ottla.raft.metadata.image import empty_image
+from ottla.raft.metadata.legacy import AlterConfigs2, decode_stored, upgraded
 from ottla.raft.metadata.results import CommandResult, Done, Registered, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.peers.feature_levels import FIRST, KNOWN
@@ -123,7 +122,7 @@ class Node(WatchedVoter):
             if leader is None or (leader is not self and (self.id, leader.id) not in self.world.up):
                 continue
             if not epoch:
-                body = RegisterBroker3(me, self.process, DirectoryId(f"d{me}"), "h", me, self.host.rack, unclean=False)
+                body = RegisterBroker(me, self.process, DirectoryId(f"d{me}"), "h", me, self.host.rack, unclean=False)
                 result = await self.kept.ask(leader, body)
                 if not isinstance(result, Registered):
                     continue
@@ -159,7 +158,7 @@ class Node(WatchedVoter):
         return self.core.transfer_leadership()
 
     async def propose(self, command: bytes, timeout_s: float) -> Proposal:  # type: ignore[override]
-        self.kept.judge_command(decode_command(command).body)
+        self.kept.judge_command(upgraded(decode_stored(command)).body)
         return await _outcome(lambda done: self.core.propose(command, done), timeout_s)
 
     async def change_voters(self, wanted: VoterSet, timeout_s: float | None = None) -> Proposal:

@@ -7,13 +7,10 @@ from ottla.raft.metadata.commands import (
     AlterPartition,
     Body,
     Command,
-    CreateTopic,
     DrainBroker,
     FenceBroker,
     OpenLevel,
     RegisterBroker,
-    RegisterBroker2,
-    RegisterBroker3,
     RegisterBroker4,
     Requester,
     SetLevel,
@@ -22,6 +19,7 @@ from ottla.raft.metadata.commands import (
 )
 from ottla.raft.metadata.events import Event
 from ottla.raft.metadata.image import Listener, MetadataImage, Partition
+from ottla.raft.metadata.legacy import CreateTopic1, RegisterBroker1, RegisterBroker2
 from ottla.raft.metadata.results import (
     CommandResult,
     Done,
@@ -84,11 +82,11 @@ class Cluster:
         if machine:
             return self(RegisterBroker4(*who, listeners=tuple(listeners or ()), machine=machine))
         if listeners is not None:
-            return self(RegisterBroker3(*who, listeners=tuple(listeners)))
+            return self(RegisterBroker(*who, listeners=tuple(listeners)))
         if damaged is not None:
             return self(RegisterBroker2(*who))
         return self(
-            RegisterBroker(BrokerId(broker), incarnation, where, f"b{broker}", 7080, rack, unclean, old, quarantined)
+            RegisterBroker1(BrokerId(broker), incarnation, where, f"b{broker}", 7080, rack, unclean, old, quarantined)
         )
 
     def register3(
@@ -97,7 +95,7 @@ class Cluster:
         """Register a broker with the third version of the command. ``previous`` is the broker epoch on its disk."""
         lost = ((TOPIC, 0),) if damaged else ()
         return self(
-            RegisterBroker3(
+            RegisterBroker(
                 broker_id=BrokerId(broker),
                 incarnation_id=f"{broker}-{self.index}",
                 directory_id=DirectoryId(f"dir{broker}"),
@@ -127,7 +125,7 @@ class Cluster:
     def create(self, *replicas: int, minimum: int | None = None, name: str = "t", number: int = 1) -> CommandResult:
         configs = {} if minimum is None else {"min.insync.replicas": str(minimum)}
         assigned = (tuple(BrokerId(replica) for replica in replicas),)
-        return self(CreateTopic(name, topic_id(number), assignments=assigned, configs=configs))
+        return self(CreateTopic1(name, topic_id(number), assignments=assigned, configs=configs))
 
     def partition(self, topic: TopicId = TOPIC, number: int = 0) -> Partition:
         partition = self.image.partition(topic, number)

@@ -13,7 +13,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from ottla.raft.metadata import commands as kinds
+from ottla.raft.metadata import commands as kinds, legacy
 from ottla.raft.metadata.commands import Command, ConfigChange, LongConfigChange, Requester, encode_command
 from ottla.raft.metadata.image import MetadataImage, empty_image
 from ottla.raft.metadata.state_machine import MetadataStateMachine
@@ -62,19 +62,19 @@ def random_command(rng: Random, image: MetadataImage) -> Command:
     epochs: Any = (0, 0) if state is None else (state.leader_epoch, state.partition_epoch)
     members = tuple((each, image.brokers[each].broker_epoch) for each in some if each in image.brokers)
     directory: Any = f"d{rng.randint(1, 9)}"
-    bodies: list[kinds.Body] = [
-        kinds.RegisterBroker3(*run, previous_broker_epoch=epoch),
+    bodies: list[Any] = [
+        kinds.RegisterBroker(*run, previous_broker_epoch=epoch),
         *[kinds.UnfenceBroker(broker, epoch)] * 4,
         kinds.FenceBroker(broker, epoch),
         kinds.DrainBroker(broker, epoch),
         kinds.SetDrained(broker, count < 2),
         kinds.AssignNodeId(directory, broker),
         kinds.ReplicasOffline(broker, epoch, ((topic, number),)),
-        kinds.CreateTopic(name, topic, count, len(some), placement_seed=count),
-        kinds.CreateTopicWithConfigs(name, topic, count, len(some), configs={key: value}),
-        kinds.CreatePartitions(topic, count, number),
+        legacy.CreateTopic1(name, topic, count, len(some), placement_seed=count),
+        legacy.CreateTopic2(name, topic, count, len(some), configs={key: value}),
+        legacy.CreatePartitions1(topic, count, number),
         kinds.DeleteTopic(topic),
-        kinds.AlterConfigs(rng.choice((topic, None)), "", (ConfigChange(key, "set", value),)),
+        legacy.AlterConfigs1(rng.choice((topic, None)), "", (ConfigChange(key, "set", value),)),
         kinds.AlterPartition(topic, number, *epochs, members),
         kinds.AlterPartitionReassignments((kinds.Reassignment(topic, number, some),)),
         kinds.ElectLeaders((kinds.Election(topic, number),), unclean=count < 2),
@@ -83,7 +83,7 @@ def random_command(rng: Random, image: MetadataImage) -> Command:
             (
                 kinds.RetireNode(broker),
                 kinds.RegisterBroker4(*run, machine="m"),
-                kinds.AlterConfigs2(None, "", (LongConfigChange(key, "set", value),)),
+                legacy.AlterConfigs2(None, "", (LongConfigChange(key, "set", value),)),
             )
         ),
     ]

@@ -24,10 +24,8 @@ from ottla.raft.metadata.commands import (
     AssignNodeId,
     Body,
     Command,
-    CreatePartitions,
-    CreateTopic,
     FenceBroker,
-    RegisterBroker3,
+    RegisterBroker,
     Requester,
     UnfenceBroker,
     encode_command,
@@ -35,6 +33,7 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.events import Event
 from ottla.raft.metadata.image import MetadataImage, Partition, empty_image
 from ottla.raft.metadata.image_codec import decode_image
+from ottla.raft.metadata.legacy import CreatePartitions1, CreateTopic1
 from ottla.raft.metadata.results import CommandResult, NodeIdAssigned, ProducerIdBlock, Registered, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.peers.identity import FIRST_GENERATION
@@ -105,7 +104,7 @@ class Quorum:
         """Register a new run of a broker, after a clean stop."""
         run, previous = f"run {next(self.brokers.counter)}", self.brokers.broker_epochs.get(broker)
         who = (broker, run, DirectoryId(f"d{broker}"), "h", 1, None)
-        result = self.do(RegisterBroker3(*who, unclean=False, previous_broker_epoch=previous))  # type: ignore[arg-type]
+        result = self.do(RegisterBroker(*who, unclean=False, previous_broker_epoch=previous))  # type: ignore[arg-type]
         assert isinstance(result, Registered), result
         self.brokers.given(self, "broker epoch", result.broker_epoch)
         self.brokers.broker_epochs[broker] = result.broker_epoch
@@ -152,7 +151,7 @@ class Quorum:
     def grow(self) -> None:
         """Add a partition. The records of one that the lost quorum had under this number need not survive."""
         self.brokers.committed.pop(len(self._partitions), None)
-        self.do(CreatePartitions(TOPIC, len(self._partitions) + 1))
+        self.do(CreatePartitions1(TOPIC, len(self._partitions) + 1))
 
     def elect_by_logs(self) -> None:
         """Let the brokers return one after the other, and report their logs in time."""
@@ -218,7 +217,7 @@ def live_through_recovery(seed: int) -> None:
     old = Quorum(rng, brokers, empty_image("c", 2), term=1)
     for broker in BROKERS:
         old.start(broker)
-    old.do(CreateTopic("t", TOPIC, PARTITIONS, 3))
+    old.do(CreateTopic1("t", TOPIC, PARTITIONS, 3))
     old.live(rng.randrange(60))
     disk = _disk_with(seed, old.entries)
     old.live(rng.randrange(60))

@@ -13,7 +13,7 @@ from pathlib import Path
 from random import Random
 from typing import Any
 
-from ottla.raft.metadata import commands as kinds
+from ottla.raft.metadata import commands as kinds, legacy
 from ottla.raft.metadata.commands import Command, ConfigChange, LongConfigChange, encode_command
 from ottla.raft.metadata.config_tables import tables_at
 from ottla.raft.metadata.group_configs import group_configs_at
@@ -54,25 +54,25 @@ def _config_command(rng: Random, level: int) -> Command:
     topic: Any = name * 22
     of_topic, of_group = change(tables.topic), change(group_configs_at(level), ConfigChange)
     configs = {of_topic.key: of_topic.value}
-    bodies: list[kinds.Body] = [
-        kinds.CreateTopic3(name, topic, 1, 1, configs=configs),
-        kinds.CreateTopic3(name, topic, 1, 1, configs={"segment.jitter.ms": "9", "segment.ms": rng.choice("89")}),
-        *[kinds.AlterConfigs2(topic, "", (of_topic,), rng.random() < 0.1)] * 4,
-        kinds.AlterConfigs2(None, rng.choice(("", "1")), (change(tables.broker),)),
-        kinds.AlterGroupConfigs(name, (of_group,)),
+    bodies: list[Any] = [
+        legacy.CreateTopic3(name, topic, 1, 1, configs=configs),
+        legacy.CreateTopic3(name, topic, 1, 1, configs={"segment.jitter.ms": "9", "segment.ms": rng.choice("89")}),
+        *[legacy.AlterConfigs2(topic, "", (of_topic,), rng.random() < 0.1)] * 4,
+        legacy.AlterConfigs2(None, rng.choice(("", "1")), (change(tables.broker),)),
+        legacy.AlterGroupConfigs1(name, (of_group,)),
     ]
     of_level_3 = (
-        kinds.CreateTopic4(name, topic, 1, 1, configs=configs),
-        kinds.AlterConfigs3(topic, "", (of_topic,)),
-        kinds.AlterGroupConfigs2(name, (of_group,)),
+        legacy.CreateTopic4(name, topic, 1, 1, configs=configs),
+        legacy.AlterConfigs3(topic, "", (of_topic,)),
+        legacy.AlterGroupConfigs2(name, (of_group,)),
     )
     bodies += [rng.choice(of_level_3)] if level == 2 else of_level_3 * 4
     if level >= 4:
         carried = max(level, 5)  # at level 4 these must be refused as unknown
         bodies += (
-            kinds.CreateTopic5(name, topic, 1, 1, configs=configs, level=carried),
-            kinds.AlterConfigs4(topic, "", (of_topic,), level=carried),
-            kinds.AlterGroupConfigs3(name, (of_group,), level=carried),
+            kinds.CreateTopic(name, topic, 1, 1, configs=configs, level=carried),
+            kinds.AlterConfigs(topic, "", (of_topic,), level=carried),
+            kinds.AlterGroupConfigs(name, (of_group,), level=carried),
         )
     return Command(0, None, rng.choice(bodies), rng.choice((None, f"change {rng.random()}")))
 

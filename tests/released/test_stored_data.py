@@ -5,7 +5,8 @@ Each folder beside this file is named after a released commit. It contains the d
 `killed.json`), and a program that was written against that release. `flags` has options that `ottla dev`
 needs for the data. Nobody edits these files.
 
-The clean data is used at its own level. The killed data is first raised to the newest level.
+The clean data of the last release is used at its own level, and its killed data after a finalization. The nodes raise
+the level of older data themselves.
 """
 
 import contextlib

@@ -22,7 +22,7 @@ from ottla.broker.peers import controller_channel, coordinator_messages
 from ottla.protocol import frames, requests
 from ottla.raft.consensus import codec
 from ottla.raft.membership import bootstrap, bootstrap_rules, joining, observer_fetch, unsafe_recovery
-from ottla.raft.metadata import commands, results
+from ottla.raft.metadata import commands, legacy, results
 from ottla.raft.peers import handshake
 
 FILE = "messages.json"
@@ -48,7 +48,7 @@ CHANNELS = {
     "recovery responses": Channel(unsafe_recovery.Survivor, msgspec.json),
     "control requests": Channel(controller_channel.ControlRequest),
     "control responses": Channel(controller_channel.ControlResponse),
-    "commands": Channel(commands.Body),
+    "commands": Channel(commands.Body | legacy.Superseded),
     "results": Channel(results.CommandResult),
     "transaction and share state requests": Channel(coordinator_messages.CoordinatorRequest),
     "transaction and share state responses": Channel(coordinator_messages.CoordinatorResponse),

@@ -11,11 +11,8 @@ from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 
 
 @pytest.mark.parametrize(("method", "statuses"), [("POST", [200]), ("DELETE", [500, 200])])
-async def test_only_deletions_are_not_repeated(
-    method: str, statuses: list[int], monkeypatch: pytest.MonkeyPatch
-) -> None:
+async def test_only_deletions_are_not_repeated(method: str, statuses: list[int]) -> None:
     """The leader may have carried out the first request, and would then answer that nothing is left to delete."""
-    monkeypatch.setattr(coordinators, "level_to_use", lambda image: coordinators.SCHEMA_REGISTRY_LEVEL)
     manager: Any = SimpleNamespace(image=None, clock=SystemClock())
     none: Any = None
     parts = coordinators.SchemaComponents(manager, none, none, none, none, 1, none)

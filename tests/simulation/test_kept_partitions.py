@@ -104,13 +104,3 @@ def test_the_timeout_releases_readers(obstacle: str) -> None:
         assert sorted(await values(client)) == [b"first"] * 3 + [b"next"] * 3 + [b"plain"]
 
     with_client(story, is_distant=True)
-
-
-def test_nothing_is_kept_below_its_level(monkeypatch: pytest.MonkeyPatch) -> None:
-    async def story(cluster: SimulatedCluster, client: Client) -> None:
-        await commit(client, b"first")
-        coordinator = cluster.members[coordinator_host(cluster)].node.components.transactions.coordinator
-        assert not coordinator.context("id").state.transactions["id"].kept
-
-    monkeypatch.setattr(transactions, "level_to_use", lambda image: 5)
-    with_client(story, is_distant=True)

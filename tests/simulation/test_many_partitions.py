@@ -10,7 +10,7 @@ from ottla.broker.replication.replica_fetcher import ReplicaLink
 from ottla.broker.resources.file_budget import FileBudget
 from ottla.client.administration.group_admin import LATEST, GroupAdmin
 from ottla.client.errors import OttlaError
-from ottla.raft.metadata.commands import Command, CreateTopic5, DeleteTopic, encode_command
+from ottla.raft.metadata.commands import Command, CreateTopic, DeleteTopic, encode_command
 from tests.helpers.calls import counted_calls
 
 from . import large_cluster
@@ -88,7 +88,7 @@ def test_a_command_makes_no_more_calls_with_more_topics() -> None:
             return calls.total()
 
         def create(number: int) -> int:
-            return apply(CreateTopic5(f"t{number}", f"{number:022}", assignments=((2, 3),), level=5))
+            return apply(CreateTopic(f"t{number}", f"{number:022}", assignments=((2, 3),), level=5))
 
         costs = [create(number) for number in range(500)]
         assert max(costs[-50:]) <= max(costs[:50])

@@ -170,16 +170,6 @@ def test_a_scrub_outlasts_all_timeouts_and_a_change_of_the_leader() -> None:
     play(story, config=PLAIN)
 
 
-def test_below_the_level_every_replica_is_named_as_unchecked() -> None:
-    async def story(scene: Scene) -> None:
-        with mock.patch.object(client_scrub, "REPLICA_COMPARISON_LEVEL", 99):
-            result = await scrubbed(scene)
-        assert statuses(scene, result) == ["unchecked"] * 3
-        assert "upgrade finalize" in result.replicas[0].problem
-
-    play(story, config=PLAIN)
-
-
 def test_the_periodic_scrub_compares_on_nodes_that_restart_more_often() -> None:
     async def story(scene: Scene) -> None:
         away = scene.members[2]

@@ -3,20 +3,19 @@
 import asyncio
 import json
 import shutil
-from contextlib import nullcontext
 from pathlib import Path
 
 import pytest
 
 from ottla.client import Client, ConfigError, OttlaError, connect
 from ottla.protocol.metadata import BrokerEndpoint
-from ottla.raft.peers.feature_levels import KNOWN
-from tests.compatibility.stored import codecs_of
+from ottla.raft.peers.feature_levels import FULL_STOP, KNOWN
 from tests.conftest import NIGHTLY
 from tests.helpers.ports import free_ports
 from tests.processes.failover import make_topic, resumed, until_in_sync
 from tests.processes.harness import Cluster, NodeProcess, ottla
-from tests.released.releases import COMMITS, LEVELS
+from tests.processes.load import read_stored
+from tests.released.releases import LAST, LEVELS
 
 from .clients import Clients, KafkaClients
 from .releases import Release, exchange
@@ -31,17 +30,10 @@ FORWARD = ("new",)
 BACK_AND_FORWARD = ("new", "old", "new, killed")
 
 
-@pytest.fixture(params=sorted(COMMITS, key=LEVELS.__getitem__, reverse=True))
-def released(request: pytest.FixtureRequest, tmp_path: Path) -> Release:
-    return Release(request.param, tmp_path / "released")
-
-
-@pytest.mark.quick_cases(stages=1, released=3)
+@pytest.mark.quick_cases(stages=1)
 @pytest.mark.parametrize("stages", [FORWARD, BACK_AND_FORWARD], ids=["forward", "back-and-forward"])
-async def test_a_loaded_cluster_changes_its_release_node_by_node(
-    released: Release, stages: tuple[str, ...], tmp_path: Path
-) -> None:
-    cluster, level = Cluster(tmp_path, 3, kafka=True), LEVELS[released.commit]
+async def test_a_loaded_cluster_changes_its_release_node_by_node(stages: tuple[str, ...], tmp_path: Path) -> None:
+    cluster, released = Cluster(tmp_path, 3, kafka=True), Release(LAST, tmp_path / "released")
     for node in cluster:
         node.environment = released.environment
     async with cluster:
@@ -52,7 +44,7 @@ async def test_a_loaded_cluster_changes_its_release_node_by_node(
             Clients(cluster.servers, "new-sdk") as load,
             KafkaClients(cluster.servers, "kafka", cluster.kafka_servers) as kafka_load,
             released.clients(cluster.servers, "old-sdk"),
-            Transactions(cluster.servers) if level > 1 else nullcontext(),
+            Transactions(cluster.servers),
         ):
             for stage in stages:
                 for done, node in enumerate(await asyncio.to_thread(in_order, cluster), 1):
@@ -60,10 +52,10 @@ async def test_a_loaded_cluster_changes_its_release_node_by_node(
                     await until_in_sync(cluster.servers)
                     if done == 2:  # two releases at once
                         await change_metadata(cluster.servers)
+                    if done == 1 and stage != "old":
+                        await is_not_finalized(cluster, gone)
                 await asyncio.gather(resumed(load), resumed(kafka_load))
-            for step in range(level + 1, KNOWN.newest + 1):
-                await finalize(cluster, step, [gone] if step == level + 1 else [])
-            await brokers_compress(cluster)
+            await finalize(cluster, gone)
             await asyncio.gather(resumed(load), resumed(kafka_load))
         await refuses_the_old_release(cluster.node(3), released)
         await exchange(cluster.node(3), None)
@@ -120,55 +112,58 @@ async def change_metadata(servers: list[str]) -> None:
             assert [type(error) for error in refused] == [ConfigError] * 20, refused
 
 
-async def finalize(cluster: Cluster, level: int, gone: list[int]) -> None:
-    without = [f"--without={number}" for number in gone]
-    done = await asyncio.to_thread(ottla, "upgrade", "finalize", "-y", *without, "--servers", cluster.servers[0])
+async def finalize(cluster: Cluster, gone: int) -> None:
+    level = KNOWN.newest
+    done = await asyncio.to_thread(
+        ottla, "upgrade", "finalize", "-y", f"--without={gone}", "--servers", cluster.servers[0]
+    )
     assert (done.returncode, f"The cluster is at level {level}." in done.stderr) == (0, True), done.stderr
     for node in cluster:
         assert (node.directory / f"metadata-at-level-{level - 1}.snapshot").exists()
         reported = await asyncio.to_thread(node.describe)
         assert (reported["cluster_level"], reported["sealed"]) == (level, True)
     async with connect(cluster.servers) as client:
-        assert {node.broker_id for node in await endpoints(client)}.isdisjoint(gone)
+        assert gone not in {node.broker_id for node in await endpoints(client)}
 
 
-async def test_three_releases_share_a_cluster_at_the_level_that_all_know(tmp_path: Path) -> None:
-    first, second = (Release(commit, tmp_path / commit) for commit in ("6aea680", "aedb104"))
-    cluster = Cluster(tmp_path, 3)
-    cluster.node(2).environment, cluster.node(3).environment = first.environment, second.environment
-    async with cluster:
-        await make_topic(cluster.servers, "t", partitions=3)
-        async with Clients(cluster.servers, "t") as load:
-            await resumed(load)
-            await is_not_finalized(cluster, 2, cluster.node(2))
-            await exchange(cluster.node(2), None)
-            await until_in_sync(cluster.servers)
-            await finalize(cluster, 2, [])
-            await resumed(load)
-            await is_not_finalized(cluster, 3, cluster.node(3))
-        for node in cluster:
-            assert "Traceback" not in node.log, node.log[-3000:]
-
-
-async def is_not_finalized(cluster: Cluster, level: int, old: NodeProcess) -> None:
-    """Check that the command names the old node, and that the controller refuses a client which does not check."""
-    number = (await asyncio.to_thread(old.describe))["node_id"]
+async def is_not_finalized(cluster: Cluster, gone: int) -> None:
+    """Check that the command names an old node, and that the controller refuses a client which does not check."""
     done = await asyncio.to_thread(ottla, "upgrade", "finalize", "-y", "--servers", cluster.servers[0])
     assert done.returncode == 1
-    assert f"n{number} runs a release that does not know level {level}" in " ".join(done.stderr.split())
+    assert f"runs a release that does not know level {KNOWN.newest}" in " ".join(done.stderr.split())
     async with connect(cluster.servers) as client:
         with pytest.raises(OttlaError):
-            await client.admin.finalize_upgrade()
-    assert (await asyncio.to_thread(cluster.node(1).describe))["cluster_level"] == level - 1
+            await client.admin.finalize_upgrade(without=[gone])
+    assert (await asyncio.to_thread(cluster.node(1).describe))["cluster_level"] == KNOWN.oldest
 
 
-async def brokers_compress(cluster: Cluster) -> None:
-    """Check that brokers store batches in the topic's codec, with a setting that only level 3 has."""
-    async with connect(cluster.servers) as client, client.producer() as producer:
-        config = {"compression.type": "zstd", "compression.zstd.level": "+6"}
-        await client.admin.create_topic("zstd", partitions=1, config=config)
-        await producer.send("zstd", b"1" * 1_000)
-    assert await asyncio.to_thread(codecs_of, cluster.kafka_servers, "zstd", 1) == {"zstd"}
+@pytest.mark.quick_cases(commit=1)
+@pytest.mark.parametrize("commit", [commit for commit in reversed(LEVELS) if commit != LAST])
+async def test_an_older_cluster_is_upgraded_only_with_a_full_stop(commit: str, tmp_path: Path) -> None:
+    cluster, released = Cluster(tmp_path, 3), Release(commit, tmp_path / "released")
+    for node in cluster:
+        node.environment = released.environment
+    async with cluster:
+        await make_topic(cluster.servers, "t", partitions=3)
+        async with released.clients(cluster.servers, "t"):
+            checked = await asyncio.to_thread(ottla, "upgrade", "check", "--servers", cluster.servers[0])
+            assert checked.returncode == 1
+            assert FULL_STOP in " ".join(checked.stdout.split()), checked.stdout + checked.stderr
+            early = cluster.node(3)
+            assert await early.stop() == 0
+            early.environment = None
+            await early.start()
+            assert await early.ended() != 0
+            assert "OTTLA-WRONG-LEVEL" in early.log
+            assert FULL_STOP in " ".join(early.log.split())
+            await exchange(early, released)  # the refusal has changed nothing
+        await asyncio.gather(*(node.stop() for node in cluster))
+        await asyncio.gather(*(exchange(node, None) for node in cluster))
+        assert (await asyncio.to_thread(early.describe))["cluster_level"] == KNOWN.newest
+        assert (await read_stored(cluster.servers, "t")).records
+        await refuses_the_old_release(early, released)
+        for node in cluster:
+            assert "Traceback" not in node.log, node.log[-3000:]
 
 
 async def refuses_the_old_release(node: NodeProcess, released: Release) -> None:

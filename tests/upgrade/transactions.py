@@ -1,4 +1,4 @@
-"""A load of what level 2 has brought: transactions write jobs, and a worker of a share group finishes them."""
+"""A load in which transactions write jobs, and a worker of a share group finishes them."""
 
 import asyncio
 import itertools

@@ -8,7 +8,6 @@ from ottla.protocol.security.requests import token_id_of
 from ottla.protocol.sites import Site
 from ottla.raft.metadata.commands import (
     AlterConfigs,
-    AlterConfigs2,
     AlterGroupConfigs,
     AlterOrigins,
     AlterPartitionReassignments,
@@ -66,7 +65,7 @@ def changes_of(
     match body:
         case CreateTopic() | DeleteTopic() | CreatePartitions():
             yield from _of_topic(body, result, before)
-        case AlterConfigs() | AlterConfigs2() | AlterGroupConfigs():
+        case AlterConfigs() | AlterGroupConfigs():
             yield _of_configs(body, before, after)
         case AlterPartitionReassignments():
             yield from _of_moves(body, result, before)
@@ -116,9 +115,7 @@ def _of_topic(
     yield AuditedChange("delete", resource, old=old)
 
 
-def _configs(
-    body: AlterConfigs | AlterConfigs2 | AlterGroupConfigs, image: MetadataImage
-) -> tuple[str, Mapping[str, str]]:
+def _configs(body: AlterConfigs | AlterGroupConfigs, image: MetadataImage) -> tuple[str, Mapping[str, str]]:
     """Return the resource that a command changes, and the configs that are set on it."""
     if isinstance(body, AlterGroupConfigs):
         return f"group:{body.group_id}", image.group_configs.get(body.group_id, {})
@@ -130,9 +127,7 @@ def _configs(
     return _topic(body.topic_id, image), {} if topic is None else topic.configs
 
 
-def _of_configs(
-    body: AlterConfigs | AlterConfigs2 | AlterGroupConfigs, before: MetadataImage, after: MetadataImage
-) -> AuditedChange:
+def _of_configs(body: AlterConfigs | AlterGroupConfigs, before: MetadataImage, after: MetadataImage) -> AuditedChange:
     (resource, old), (_, now) = _configs(body, before), _configs(body, after)
     new = {key: now.get(key) for key in old if body.replace and old[key] != now.get(key)}
     for each in body.changes:  # ``after`` may have later changes too, so it is used only for lists
@@ -221,7 +216,7 @@ def _topic(topic_id: TopicId, before: MetadataImage) -> str:
     return f"topic:{topic_id if topic is None else topic.name}"
 
 
-def _set(body: AlterConfigs | AlterConfigs2 | AlterGroupConfigs) -> str:
+def _set(body: AlterConfigs | AlterGroupConfigs) -> str:
     return " ".join(f"{each.key}={each.value}" if each.op != "delete" else f"{each.key}=" for each in body.changes)
 
 

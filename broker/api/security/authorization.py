@@ -12,10 +12,8 @@ from ottla.common.connect_topics import OFFSETS_TOPIC, TABLES_TOPIC, own_offsets
 from ottla.log.environment.file_region import Content
 from ottla.log.model import TopicId
 from ottla.protocol.connectors import ConnectAccess, ConnectAccessRequest
-from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.dry_runs import ALL, CheckPermissionRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import OWN_PASSWORD_LEVEL, PATTERN_IDENTITIES_LEVEL
 from ottla.protocol.fetch import FetchRequest
 from ottla.protocol.frames import request_batches
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
@@ -30,8 +28,6 @@ from ottla.protocol.security.requests import (
     RemoveTokensRequest,
     SecurityRequest,
 )
-from ottla.protocol.topic_patterns import BadPattern, matching
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage, Operation, ResourceType
 from ottla.raft.metadata.security.decisions import CLUSTER
 
@@ -51,8 +47,6 @@ ERRORS: dict[ResourceType, ErrorCode] = {
     "transactional-id": ErrorCode.TRANSACTIONAL_ID_AUTHORIZATION_FAILED,
 }
 """The error of a client that lacks a permission for a resource of this type. Other types get the cluster's error."""
-NO_TOPIC = ","
-"""No topic can have this name. So only a permission for all topics covers it, and as a pattern it matches none."""
 UNKNOWN_ID = "this node does not know a topic with this id"
 NOTHING = memoryview(b"")
 
@@ -131,8 +125,6 @@ class RequestAuthorizer:
                 access = SchemaAccess(self.caller, self._call, self._image)
                 return await access.handle(request), []
             self._require(request)
-            if isinstance(request, ConsumerGroupHeartbeatRequest) and request.subscribed_topic_regex:
-                request = self._without_hidden_matches(request, request.subscribed_topic_regex)
             if is_change(request):
                 response, parts = await self._begin(request, body)
             else:
@@ -161,8 +153,7 @@ class RequestAuthorizer:
     def _is_own_password(self, request: AlterUsersRequest) -> bool:
         """Return whether the request changes only the caller's own password, and the caller has proved the old one.
 
-        A node that forwards the request for an HTTP client has checked the old password. Nodes of earlier releases did
-        not check it, so a forwarded request is accepted only from the feature level OWN_PASSWORD_LEVEL on.
+        A node that forwards the request for an HTTP client has checked the old password.
         """
         if len(request.changes) != 1 or self.caller.principal != f"User:{(change := request.changes[0]).name}":
             return False
@@ -170,7 +161,7 @@ class RequestAuthorizer:
             return False
         if self.caller.login is not None:
             return self.caller.login.by_password
-        return self.caller.principal != ANONYMOUS and level_to_use(self._image()) >= OWN_PASSWORD_LEVEL
+        return self.caller.principal != ANONYMOUS
 
     def _require(self, request: Request) -> None:
         """Raise ApiError if the client lacks a permission that the request needs."""
@@ -214,26 +205,6 @@ class RequestAuthorizer:
             is_permitted = self.caller.is_permitted(operation, resource, CLUSTER if resource == "cluster" else name)
         if not is_permitted:
             raise self._refusal(operation, resource, name)
-
-    def _without_hidden_matches(
-        self, request: ConsumerGroupHeartbeatRequest, pattern: str
-    ) -> ConsumerGroupHeartbeatRequest:
-        """Replace a pattern by the names of the topics that it matches and the client may see.
-
-        This is needed only while the group may move to a coordinator of an earlier release, which would assign hidden
-        topics. The pattern remains for a client that may see all topics.
-        """
-        if level_to_use(self._image()) >= PATTERN_IDENTITIES_LEVEL:
-            return request
-        try:
-            matches = matching(pattern, self._image().topics)
-        except BadPattern:  # the coordinator reports what is wrong with it
-            return request
-        seen = [name for name in matches if self.caller.may("describe", "topic", name)]
-        if len(seen) == len(matches) and self.caller.may("describe", "topic", NO_TOPIC):
-            return request
-        named = tuple({*(request.subscribed_topic_names or ()), *seen})
-        return replace(request, subscribed_topic_names=named, subscribed_topic_regex=NO_TOPIC)
 
     def _visible(self, request: Request, response: Response) -> Response:
         """Return the response without the elements that the client may not see."""

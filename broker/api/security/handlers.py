@@ -10,8 +10,7 @@ import structlog
 
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import ACL_NETWORKS_LEVEL, TWO_PASSWORDS_LEVEL
-from ottla.protocol.security.hosts import ANY_HOST, address_of, host_error, is_literal
+from ottla.protocol.security.hosts import ANY_HOST, address_of, host_error
 from ottla.protocol.security.requests import (
     AclEntry as WireAclEntry,
     AclFilter as WireAclFilter,
@@ -49,7 +48,6 @@ from ottla.protocol.security.requests import (
     UserFailure,
     UsersAltered,
 )
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import (
     NO_SECURITY,
     AclEntry,
@@ -83,7 +81,7 @@ from ottla.raft.metadata.security.commands import (
 )
 from ottla.raft.metadata.security.decisions import CLUSTER, acl_entry_error
 
-from ...errors import ApiError, level_too_low
+from ...errors import ApiError
 from ...replication.replica_manager import ReplicaManager
 from ...security.authorizer import Authorizer
 from ...security.trial import LOG_IN, MissingPermission, Trial, TrialClient
@@ -96,9 +94,9 @@ log = structlog.get_logger(__name__)
 # --- ACLs -------------------------------------------------------------------------------------------------------------
 
 
-async def create_acls(controller: ControllerClient, request: CreateAclsRequest, level: int) -> ConfigsAltered:
+async def create_acls(controller: ControllerClient, request: CreateAclsRequest) -> ConfigsAltered:
     """Add the request's ACL entries atomically. Raises ApiError, such as INVALID_REQUEST or POLICY_VIOLATION."""
-    entries = tuple(new_entry(entry, level) for entry in request.entries)
+    entries = tuple(map(new_entry, request.entries))
     _, index = await controller.decide(CreateAcls(entries), request.change_id)
     return ConfigsAltered(index)
 
@@ -136,15 +134,13 @@ def stored_entry(entry: WireAclEntry) -> AclEntry:
     return found
 
 
-def new_entry(entry: WireAclEntry, level: int) -> AclEntry:
-    """Validate a new ACL entry's host for this feature level, and return the entry in stored form. Raises ApiError.
+def new_entry(entry: WireAclEntry) -> AclEntry:
+    """Validate a new ACL entry's host, and return the entry in stored form. Raises ApiError.
 
     The quorum cannot check this: earlier releases accepted any host, and replaying their commands must still succeed.
     """
     if (reason := host_error(entry.host)) is not None:
         raise ApiError(ErrorCode.INVALID_REQUEST, reason)
-    if level < ACL_NETWORKS_LEVEL and not is_literal(entry.host):
-        raise level_too_low(f"the host {entry.host} needs", ACL_NETWORKS_LEVEL)
     return stored_entry(entry)
 
 
@@ -393,11 +389,11 @@ async def remove_user(controller: ControllerClient, request: RemoveUserRequest) 
     return ConfigsAltered(index)
 
 
-def list_users(security: Security, request: ListUsersRequest, level: int) -> ListUsersResponse:
+def list_users(security: Security, request: ListUsersRequest) -> ListUsersResponse:
     """List users without their SCRAM keys. Salts are included only for the user ``request.salts_of``."""
     names = security.users.keys() if request.names is None else security.users.keys() & set(request.names)
     salts = None
-    if request.salts_of is not None and level >= TWO_PASSWORDS_LEVEL:
+    if request.salts_of is not None:
         user = security.users.get(request.salts_of)
         salts = () if user is None else tuple((c.mechanism, c.salt, c.iterations) for c in user.credentials)
     return ListUsersResponse(
@@ -453,7 +449,7 @@ class SecurityApi:
             case RemoveUserRequest():
                 return await remove_user(self._controller, request)
             case CreateAclsRequest():
-                return await create_acls(self._controller, request, level_to_use(self._manager.image))
+                return await create_acls(self._controller, request)
             case DeleteAclsRequest():
                 return await delete_acls(self._controller, request)
             case SetModeRequest():
@@ -465,7 +461,7 @@ class SecurityApi:
             case ListTokensRequest():
                 return list_tokens(await self._current())
             case ListUsersRequest():
-                return list_users(await self._current(), request, level_to_use(self._manager.image))
+                return list_users(await self._current(), request)
             case ListAclsRequest():
                 return list_acls(await self._current(), request)
             case ListRefusalsRequest():

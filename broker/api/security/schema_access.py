@@ -18,7 +18,7 @@ The third row is for subjects that are named after records: nothing shows in whi
 may only refer to versions that its author may see, since otherwise a reference would reveal any schema.
 """
 
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from typing import Any
 
@@ -28,7 +28,6 @@ from msgspec.structs import replace
 from ottla.broker.errors import ApiError
 from ottla.common.dead_letters import application_topic, queue_topic
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import SCHEMA_OWNERS_LEVEL
 from ottla.protocol.message import SCHEMA_TOPIC
 from ottla.protocol.requests import Response
 from ottla.protocol.schemas import (
@@ -42,7 +41,6 @@ from ottla.protocol.schemas import (
     without_context,
 )
 from ottla.protocol.topic_names import topic_name_error
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage, Operation
 
 from ...security.access import Caller
@@ -162,8 +160,6 @@ class SchemaAccess:
         if self._describes(SCHEMA_TOPIC) or (lists_subjects and not self._caller.is_checked):
             with self._caller.while_authorized(lambda: self._require("describe", "")):
                 return await self._send(request)
-        if not lists_subjects and level_to_use(self._image()) < SCHEMA_OWNERS_LEVEL:
-            request = _within_context(request)
         response = await self._send(_all_pages(request))
         schema = replace(request, path=request.path[: len(request.path) - len(path) + 3])
         if lists_subjects:
@@ -241,9 +237,6 @@ class SchemaAccess:
 
         The first lookup may return cached owners. If none fits, the current owners are read from the registry's leader.
         """
-        if level_to_use(self._image()) < SCHEMA_OWNERS_LEVEL:
-            owners = await self._direct_owners(schema)
-            return owners, any(map(fits, owners))
         query = {name: value for name, value in schema.query.items() if name in ("subject", "topic", "deleted")}
         for requested in (query, {**query, "current": "true"}):
             found = await self._list(SchemasRequest("GET", (OWNERS, *schema.path), requested, b""))
@@ -251,21 +244,6 @@ class SchemaAccess:
             if any(map(fits, owners)):
                 return owners, True
         return owners, False
-
-    async def _direct_owners(self, schema: SchemasRequest) -> list[SchemaOwner]:
-        """Return the subjects under which the schema is registered. It uses only requests that older nodes support."""
-        context, path = split_path(schema.path)
-        if path[0] == "subjects":
-            return [SchemaOwner(in_context(context, path[1]))]
-        context = context_of(in_context(context, schema.query.get("subject", "")))
-        ids: Iterable[Any] = [{"context": context, "id": path[2]}]
-        if path[1] == "guids":
-            ids = await self._list(SchemasRequest("GET", (*path, "ids"), {}, b""))
-        owners: list[SchemaOwner] = []
-        for each in ids:
-            of_id = ("contexts", each["context"], "schemas", "ids", str(each["id"]), "subjects")
-            owners += map(SchemaOwner, await self._list(SchemasRequest("GET", of_id, {"deleted": "true"}, b"")))
-        return owners
 
     async def _list(self, request: SchemasRequest) -> list[Any]:
         response = await self._send(request)

@@ -30,7 +30,6 @@ Invariants:
 
 from collections import Counter
 from collections.abc import Iterable
-from typing import NamedTuple
 
 import msgspec
 
@@ -119,16 +118,6 @@ def _given(blocked: AssignedPartitions, current: CurrentValue, epoch: int, targe
 # --- heartbeats and group state ---------------------------------------------------------------------------------------
 
 
-class HeartbeatSender(NamedTuple):
-    """The client that sent a heartbeat. ``is_stored`` is whether the feature level allows storing its identity."""
-
-    identity: ClientIdentity | None
-    is_stored: bool = True
-
-
-UNKNOWN_SENDER = HeartbeatSender(None, is_stored=False)
-
-
 def heartbeat(
     group: ConsumerGroupState,
     request: ConsumerGroupHeartbeatRequest,
@@ -137,7 +126,7 @@ def heartbeat(
     limits: GroupLimits,
     topics_changed: bool = True,
     later: AssignLater | None = None,
-    sender: HeartbeatSender = UNKNOWN_SENDER,
+    sender: ClientIdentity | None = None,
 ) -> tuple[list[GroupRecord], ConsumerGroupHeartbeatResponse]:
     """Return the records to write and the response for the heartbeat of a new or existing member. Raises ApiError.
 
@@ -150,8 +139,8 @@ def heartbeat(
     identities = decision.group.subscribers.identities
     _note(decision, request, member_id, sender)
     changed = subscription_of(decision.group.members[member_id].subscription) != before
-    if member_id in identities and identities[member_id] != sender.identity:
-        changed |= _change_identity(decision, member_id, identities[member_id], sender.identity, topics)
+    if member_id in identities and identities[member_id] != sender:
+        changed |= _change_identity(decision, member_id, identities[member_id], sender, topics)
     if changed or topics_changed or decision.group.target_epoch < decision.group.epoch:
         retarget(decision, topics, changed=changed, later=later)
     current = decision.group.members[member_id].current
@@ -322,7 +311,10 @@ def _change_identity(
 
 
 def _note(
-    decision: ConsumerGroupDecision, request: ConsumerGroupHeartbeatRequest, member_id: str, sender: HeartbeatSender
+    decision: ConsumerGroupDecision,
+    request: ConsumerGroupHeartbeatRequest,
+    member_id: str,
+    sender: ClientIdentity | None,
 ) -> None:
     """Write a record if the heartbeat changes the member's metadata or subscription."""
     member = decision.group.members.get(member_id)
@@ -340,9 +332,9 @@ def _note(
     )
     if regex is not None and (regex or None) != subscription.regex:
         new["regex"] = regex or None
-    identity, is_stored = sender if new.get("regex", subscription.regex) else UNKNOWN_SENDER
-    if (identity, is_stored) != (subscription.identity, subscription.stores_identity):
-        new["identity"], new["stores_identity"] = identity, is_stored
+    identity = sender if new.get("regex", subscription.regex) else None
+    if identity != subscription.identity:
+        new["identity"] = identity
     if subscription.classic is not None:
         new["classic"] = None
     if new or member is None:

@@ -164,8 +164,7 @@ class MemberValue(_Struct, frozen=True):
     """The metadata that a member of a consumer group has sent in its heartbeats.
 
     ``regex`` selects further topics besides ``topics``. ``classic`` is set if the member uses the classic protocol.
-    With a ``regex``, ``identity`` is the client whose ACLs limit the matches. It is encoded only if ``stores_identity``
-    is true; otherwise the next coordinator learns it from the member's next heartbeat.
+    With a ``regex``, ``identity`` is the client whose ACLs limit the matches.
     """
 
     instance_id: str | None
@@ -178,7 +177,6 @@ class MemberValue(_Struct, frozen=True):
     classic: ClassicMetadata | None = None
     client_host: str = ""
     identity: ClientIdentity | None = None
-    stores_identity: bool = False
 
 
 IDENTITY_TAG = 10_000
@@ -319,7 +317,7 @@ def _classic(value: ClassicGroupValue) -> bytes:
 
 def _member(value: MemberValue) -> bytes:
     tagged = {} if value.classic is None else {0: _classic_metadata(value.classic)}
-    if value.identity is not None and value.stores_identity:
+    if value.identity is not None:
         principal, host, roles = value.identity
         tagged[IDENTITY_TAG] = compact(principal) + compact(host) + compact_array(sorted(roles), compact)
     return (
@@ -470,7 +468,6 @@ def _read_member(reader: RecordCursor) -> MemberValue:
     return MemberValue(
         *(instance_id, rack_id, client_id, tuple(topics), rebalance_timeout_ms, assignor, regex, classic, client_host),
         identity=identity,
-        stores_identity=identity is not None,
     )
 
 

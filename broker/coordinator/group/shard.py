@@ -42,6 +42,7 @@ from ottla.protocol.message import JOIN_EPOCH, LEAVE_EPOCH, STATIC_LEAVE_EPOCH
 from ottla.protocol.streams_groups import StreamsGroupHeartbeatRequest
 
 from ...errors import ApiError
+from ...security.visibility import ClientIdentity
 from ..state_machine import CoordinatorResult, ResponseHandle, Timers
 from . import consumer, migration, offsets
 from .classic import JOIN, PENDING, REVOKE, SESSION, SYNC, ClassicProtocol, GroupTimerKey
@@ -185,7 +186,7 @@ class GroupCoordinatorShard(GroupTable):
         new_id: str,
         now_s: float,
         prepared: migration.Upgrade | None = None,
-        sender: consumer.HeartbeatSender = consumer.UNKNOWN_SENDER,
+        sender: ClientIdentity | None = None,
     ) -> GroupResult:
         """Handle a ConsumerGroupHeartbeat. ``prepared`` is a classic group's precomputed upgrade. Raises ApiError."""
         if request.member_epoch == JOIN_EPOCH:

@@ -10,12 +10,10 @@ from ottla.common.scheduling import RunBlocking
 from ottla.log.model import BrokerId, Offset, TopicIdPartition
 from ottla.protocol.dry_runs import ValidateSchemasRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import SCHEMA_DRY_RUN_LEVEL
 from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import SCHEMA_TOPIC
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.protocol.sites import RESERVED_IDS
-from ottla.raft.metadata.feature_levels import level_to_use
 
 from ...errors import ApiError
 from ...replication.replica import Replica
@@ -86,7 +84,7 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
         self._audit = audit
         self._confirm = confirm
         self._forward = forward
-        self._preparation = Preparation(run_blocking, lambda: level_to_use(manager.image), self._is_indexed)
+        self._preparation = Preparation(run_blocking, self._is_indexed)
 
     def _is_indexed(self, name: str) -> bool:
         topic = self._manager.image.topics.get(name)
@@ -98,9 +96,6 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
     async def handle(self, request: SchemasRequest) -> SchemasResponse:
         """Handle a request, or forward it to the registry's leader. Raises ApiError."""
         validate_only = isinstance(request, ValidateSchemasRequest)
-        # Below this level, the leader may not know the request.
-        if validate_only and level_to_use(self._manager.image) < SCHEMA_DRY_RUN_LEVEL:
-            raise ApiError(ErrorCode.UNSUPPORTED_VERSION, "a dry run of the registry needs a cluster of level 3")
         try:
             if self.topic is None and request.method != "GET" and not validate_only:
                 await self.require_topic()

@@ -7,7 +7,6 @@ from typing import Any
 import structlog
 
 from ottla.common.scheduling import RunBlocking
-from ottla.protocol.features import LENIENT_SCHEMAS_LEVEL
 from ottla.protocol.schemas import context_of, in_context, without_context
 from ottla.schemas.compatibility import CompatibilityResult
 from ottla.schemas.jobs import Compare, FindEquivalent, Normalize, RegisteredSchema, Render, SchemaJob, may_overlap
@@ -38,11 +37,9 @@ class Preparation:
     def __init__(
         self,
         run_blocking: RunBlocking,
-        level: Callable[[], int] = lambda: 3,
         is_indexed: Callable[[str], bool] = lambda topic: False,
     ) -> None:
         self._is_indexed = is_indexed
-        self._level = level
         self._run_blocking = run_blocking
 
     async def prepare(self, table: SchemaTable, request: RegistryRequest) -> DecideSchemaRequest:
@@ -157,11 +154,11 @@ class Preparation:
             raise RegistryError(42209, f"the schemas that it refers to have {size} characters, more than {WHOLE_MAX}")
         kind = (given.schema_type or "AVRO").upper()
         normalize = _normalizes(table, subject, request)
-        known, level_2 = RegisteredSchema(kind, SchemaText(given.schema, others)), self._level() < LENIENT_SCHEMAS_LEVEL
-        stored = await self._do(Normalize(known, normalize, strict, level_2), StoredSchema)
+        known = RegisteredSchema(kind, SchemaText(given.schema, others))
+        stored = await self._do(Normalize(known, normalize, strict), StoredSchema)
         more = metadata_in(given.metadata), rules_in(given.rule_set)
-        if normalize and kind == "AVRO" and not level_2:  # a schema that was normalized at feature level 2 keeps its id
-            old = await self._do(Normalize(known, normalize, strict, level_2=True), StoredSchema)
+        if normalize and kind == "AVRO":  # a schema that was normalized at feature level 2 keeps its id
+            old = await self._do(Normalize(known, normalize, strict, is_legacy=True), StoredSchema)
             if context_of(subject) in table.ids_of(identity(digest(kind, old.identity, references), *more)):
                 stored = old
         md5 = digest(kind, stored.identity, references)

@@ -10,9 +10,9 @@ from collections.abc import Awaitable, Callable, Iterable
 import structlog
 
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.commands import AlterConfigs, Body, ConfigChange
+from ottla.raft.metadata.commands import AlterConfigs, Body, LongConfigChange
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP
-from ottla.raft.metadata.feature_levels import for_level, level_to_use
+from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import Topic
 
 from ...errors import ApiError
@@ -54,9 +54,9 @@ class StateFlush:
 
     async def _enable(self, state: Topic, synced: str) -> None:
         acting.set(None)  # the audit log must not name the producer
-        change = AlterConfigs(state.topic_id, "", (ConfigChange("flush", "set", "ack"),), replace=False)
+        changes = (LongConfigChange("flush", "set", "ack"),)
         try:
-            await self._decide(for_level(change, level_to_use(self._manager.image)))
+            await self._decide(AlterConfigs(state.topic_id, "", changes, level=level_to_use(self._manager.image)))
         except ApiError as refused:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, str(refused)) from refused
         log.info("transactions.flush_enabled", topic=TRANSACTION_TOPIC, needed_by=synced)

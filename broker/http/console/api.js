@@ -1,7 +1,6 @@
 // Requests to the node that serves this page. Numbers of records are never parsed here: they could be rounded.
 const base = new URL('.', location.href.split('#')[0]).href;
 let token = sessionStorage.getItem('token');
-sessionStorage.removeItem('authorization'); // earlier releases kept the password there
 
 export class Failed extends Error {
   constructor(problem) {

@@ -4,23 +4,20 @@ All requests share one sample of the topic and group metrics, which is cached fo
 """
 
 import asyncio
-import json
-import re
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from typing import NamedTuple
 
 from ottla.common.clock import Clock
-from ottla.common.scheduling import in_turns, map_in_turns
+from ottla.common.scheduling import in_turns
 from ottla.protocol.nodes import KafkaMetricsResponse
-from ottla.protocol.progress import Progress, is_complete, of_lag
+from ottla.protocol.progress import Progress, is_complete
 from ottla.raft.metadata.image import Topic
 
 FRESH_S = 1.8
 FRESH_S_PER_TOPIC, FRESH_S_MAX = 0.000_5, 60.0
 """A sample takes about 30 microseconds of CPU for each topic. So with many topics, a sample is reused for longer."""
 LABELS_AT_ONCE = 2_000
-_QUOTED = re.compile(r'"((?:[^"\\]|\\.)*)"')
 Responses = Mapping[int, KafkaMetricsResponse | str]
 """Each node's sums by topic, or the reason why it did not respond."""
 
@@ -51,24 +48,15 @@ class ClusterSample(NamedTuple):
     answered: frozenset[int]
     groups: Mapping[str, Sequence[Progress]]
     has_all_groups: bool
-    counts_leaders: bool  # older releases do not
 
     def records_of(self, topic: Topic) -> int | None:
         """Return the number of a topic's records, or None unless each partition was counted once."""
         if (found := self.topics.get(topic.name)) is None:
             return None
-        if self.counts_leaders:
-            return found.records if found.leaders == len(topic.partitions) else None
-        return found.records if all(state.leader in self.answered for state in topic.partitions) else None
+        return found.records if found.leaders == len(topic.partitions) else None
 
     def has_all_replicas(self, topic: Topic) -> bool:
         return all(self.answered.issuperset(state.replicas) for state in topic.partitions)
-
-
-def _labels(text: str) -> list[str]:
-    """Return the unescaped values of Prometheus labels: ``["a", "b"]`` for ``group="a",topic="b"``."""
-    values = _QUOTED.findall(text)
-    return [json.loads(f'"{value}"', strict=False) for value in values] if "\\" in text else values
 
 
 _SUMS = (
@@ -96,29 +84,14 @@ async def build_sample(responses: Responses, at_s: float) -> ClusterSample:
                     sample = topics[labels.split('"', 2)[1]]
                     setattr(sample, field, getattr(sample, field) + sign * values[labels])
             await asyncio.sleep(0)
-        async for rows in in_turns(await _progress_in(response), LABELS_AT_ONCE):
+        async for rows in in_turns(response.progress, LABELS_AT_ONCE):
             for row in rows:
                 if row.group not in (of_topic := topics[row.topic].groups):  # two nodes have a group while it moves
                     of_topic[row.group] = row
                     groups.setdefault(row.group, []).append(row)
     unanswered = {node: each for node, each in responses.items() if isinstance(each, str)}
     coverages = [each.coverage for each in answered.values() if each.coverage is not None]
-    are_new = len(coverages) == len(answered)
-    has_all_groups = is_complete(coverages) if are_new else not unanswered
-    return ClusterSample(at_s, dict(topics), unanswered, frozenset(answered), groups, has_all_groups, are_new)
-
-
-async def _progress_in(response: KafkaMetricsResponse) -> Sequence[Progress]:
-    """Return the progress of a node's groups. An older release reports only their lag."""
-    if response.coverage is not None:
-        return response.progress
-    lags = response.families.get("kafka_consumergroup_lag_sum", {})
-
-    def progress(labels: str) -> Progress:
-        group, topic = _labels(labels)
-        return of_lag(group, topic, None, "group", lags[labels])
-
-    return await map_in_turns(progress, lags)
+    return ClusterSample(at_s, dict(topics), unanswered, frozenset(answered), groups, is_complete(coverages))
 
 
 class ClusterMetrics:

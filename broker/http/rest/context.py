@@ -19,9 +19,7 @@ from ottla.client.records import ConsumerRecord
 from ottla.common.errors import OttlaError
 from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import NODE_REQUESTS_LEVEL
 from ottla.protocol.requests import ErrorResponse, Request, Response
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage, Operation, ResourceType
 
 from ...history.queries import HistoryQueries
@@ -167,11 +165,8 @@ async def query_all_nodes(
 ) -> tuple[dict[BrokerId, ResponseT], list[Unanswered]]:
     """Send a request to each unfenced node, or just to ``only``. Returns the responses, and the nodes that failed.
 
-    Raises NotAuthorized if the caller lacks the permission, and RequestFailed if the feature level is too low.
+    Raises NotAuthorized if the caller lacks the permission.
     """
-    if level_to_use(context.around.image()) < NODE_REQUESTS_LEVEL:
-        reason = f"querying other nodes needs feature level {NODE_REQUESTS_LEVEL}: ottla upgrade finalize"
-        raise RequestFailed(ErrorCode.UNSUPPORTED_VERSION, reason)
     cluster = (await context.client()).cluster
     await cluster.refresh_brokers()
     brokers = [

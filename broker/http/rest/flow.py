@@ -11,15 +11,12 @@ from typing import TypeVar
 import msgspec
 
 from ottla.client.administration import traffic
-from ottla.client.administration.traffic import ClientTraffic, TrafficRates, TrafficUnavailable
-from ottla.client.cluster.metadata import Cluster
+from ottla.client.administration.traffic import ClientTraffic, TrafficRates
 from ottla.client.errors import NotAuthorized, TopicNotFound
 from ottla.common.errors import OttlaError
 from ottla.common.streams_topics import application_of
 from ottla.log.model import BrokerId
 from ottla.protocol.metadata import TopicMetadata
-from ottla.protocol.traffic import TRAFFIC_LEVEL
-from ottla.raft.metadata.feature_levels import level_to_use
 
 from .applications import ApplicationState, applications_of_topic
 from .connectors import ConnectorOfTopic, connectors_of_topic
@@ -74,13 +71,6 @@ class TopicFlow(FlowTopic, kw_only=True):
     downstream: list[FlowApplication]
     unknown: list[str]
     unanswered: list[Unanswered]
-
-
-async def metered_cluster(context: RestContext) -> Cluster:
-    """Return the caller's connection to the cluster. Raises TrafficUnavailable if the level is too low."""
-    if level_to_use(context.around.image()) < TRAFFIC_LEVEL:
-        raise TrafficUnavailable
-    return (await context.client()).cluster
 
 
 def unanswered_of(problems: Mapping[BrokerId, str]) -> list[Unanswered]:
@@ -148,7 +138,7 @@ def _application(
 
 
 async def _traffic(context: RestContext, own: TopicMetadata, others: Collection[str]) -> traffic.ClientsReport:
-    cluster, topics = await metered_cluster(context), [own]
+    cluster, topics = (await context.client()).cluster, [own]
     if others:
         await cluster.refresh(others)
     for name in others:

@@ -23,7 +23,7 @@ from ..read_options import PARTITION_MAX, whole
 from .cluster import Nothing
 from .context import RestContext, not_found
 from .documents import Unanswered
-from .flow import TopicFlow, flow_around, metered_cluster, unanswered_of
+from .flow import TopicFlow, flow_around, unanswered_of
 
 ALL_NODES = "all"
 
@@ -65,7 +65,7 @@ class SampleQuery(msgspec.Struct, forbid_unknown_fields=True):
 
 async def list_topic_clients(context: RestContext, query: Nothing, *, topic: str) -> TopicClientList:
     """List a topic's recent producers and readers."""
-    cluster = await metered_cluster(context)
+    cluster = (await context.client()).cluster
     report = await traffic.topic_clients(cluster, [await cluster.current_topic(topic)])
     found = report.topics[topic]
     return TopicClientList(
@@ -86,7 +86,7 @@ async def show_flow(context: RestContext, query: Nothing, *, topic: str) -> Topi
 
 async def list_topic_traffic(context: RestContext, query: Nothing, *, topic: str) -> PartitionTrafficList:
     """List the rates of a topic's partitions."""
-    cluster = await metered_cluster(context)
+    cluster = (await context.client()).cluster
     partitions, _, unanswered = await traffic.topic_partitions(cluster, await cluster.current_topic(topic))
     return PartitionTrafficList(partitions=partitions, window_s=RATE_WINDOW_S, unanswered=unanswered_of(unanswered))
 
@@ -94,7 +94,7 @@ async def list_topic_traffic(context: RestContext, query: Nothing, *, topic: str
 async def list_node_traffic(context: RestContext, query: Nothing, *, node: str) -> NodeTrafficList:
     """List the rates, the CPU use and the busiest partitions of a node, or of each if the node is "all"."""
     only = None if node == ALL_NODES else BrokerId(whole(node, "the node", PARTITION_MAX))
-    cluster = await metered_cluster(context)
+    cluster = (await context.client()).cluster
     await cluster.refresh_brokers()
     if only is not None and only not in cluster.brokers:
         raise not_found(f"the cluster has no node {only}", "/v1/cluster")

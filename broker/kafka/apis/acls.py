@@ -17,7 +17,6 @@ from ottla.protocol.security.requests import (
     ListAclsRequest,
     ListAclsResponse,
 )
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import selected
 
 from ...api.security.handlers import client_entry, new_entry, stored_entry, stored_filter
@@ -58,7 +57,7 @@ async def create_acls(
     valid: list[tuple[int, AclEntry]] = []
     async for number, creation in in_turns(enumerate(request.creations)):
         try:
-            valid.append((number, client_entry(new_entry(entry_of(creation), level_to_use(view.image)))))
+            valid.append((number, client_entry(new_entry(entry_of(creation)))))
         except ApiError as refused:
             results[number] = _refused(refused)
     for piece in pieces(valid, AT_ONCE):

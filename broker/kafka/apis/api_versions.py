@@ -27,12 +27,11 @@ from ottla.protocol.primitives import (
     uvarint,
     with_errors,
 )
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage
 
 from ..codec.frames import RequestHeader, response_header
 from ..request_context import BrokerView, KafkaClient, ResponseBuffers
-from ..versions import OF_TELEMETRY, SINCE_LEVEL_2, SUPPORTED_VERSIONS, ApiKey, advertised, is_flexible
+from ..versions import OF_TELEMETRY, SUPPORTED_VERSIONS, ApiKey, advertised, is_flexible
 
 log = structlog.get_logger(__name__)
 
@@ -53,8 +52,6 @@ Level 1 of group.version is the consumer protocol (KIP-848). With level 2 of tra
 producer add partitions to its transaction by themselves, and each transaction has an epoch of its own (KIP-890). Level
 1 of streams.version is the streams protocol (KIP-1071), and level 1 of share.version are share groups (KIP-932).
 """
-LATER_FEATURES = frozenset({"transaction.version", "streams.version", "share.version"})
-"""The features that a cluster has from feature level 2 on."""
 FEATURES_FROM_ZERO_SINCE = 4
 """Java clients before 3.9 send version 3 and fail on a feature whose lowest level is 0 (KAFKA-17011)."""
 _KEY = struct.Struct(">hhh")
@@ -71,7 +68,7 @@ def handle_api_versions(
     error = ErrorCode.NONE if header.is_supported else ErrorCode.UNSUPPORTED_VERSION
     head = response_header(header.key, version, header.correlation_id)
     left_out = frozenset() if wants_telemetry(view.image, view.local) else OF_TELEMETRY
-    return (head, encode_api_versions(version, error, view.image.index, level_to_use(view.image) >= 2, left_out))
+    return (head, encode_api_versions(version, error, view.image.index, left_out))
 
 
 def wants_telemetry(image: MetadataImage, node: BrokerId) -> bool:
@@ -90,22 +87,19 @@ def _software(header: RequestHeader, frame: memoryview) -> str:
     return ""
 
 
-def encode_api_versions(
-    version: int, error: ErrorCode, epoch: int, at_level_2: bool = True, left_out: Collection[ApiKey] = ()
-) -> bytes:
+def encode_api_versions(version: int, error: ErrorCode, epoch: int, left_out: Collection[ApiKey] = ()) -> bytes:
     """Encode the body of an ApiVersions response. The API keys in ``left_out`` are not advertised.
 
-    ``epoch`` must rise whenever the finalized features change. ``at_level_2`` means feature level 2 or higher.
+    ``epoch`` must rise whenever the finalized features change.
     """
     flexible = is_flexible(ApiKey.API_VERSIONS, version)
-    pieces = [INT16.pack(error), _keys(flexible, at_level_2, frozenset(left_out))]
+    pieces = [INT16.pack(error), _keys(flexible, frozenset(left_out))]
     if version >= 1:
         pieces.append(INT32.pack(0))
     if flexible:
         from_zero = version >= FEATURES_FROM_ZERO_SINCE
-        features = {name: levels for name, levels in FEATURES.items() if at_level_2 or name not in LATER_FEATURES}
-        supported = [(name, low, high) for name, (low, high) in features.items() if low or from_zero]
-        finalized = [(name, high, high) for name, (_, high) in features.items()]
+        supported = [(name, low, high) for name, (low, high) in FEATURES.items() if low or from_zero]
+        finalized = [(name, high, high) for name, (_, high) in FEATURES.items()]
         values = (_features(supported), INT64.pack(epoch), _features(finalized))
         tagged = (uvarint(tag) + uvarint(len(value)) + value for tag, value in enumerate(values))
         pieces += (uvarint(len(values)), *tagged)
@@ -113,11 +107,11 @@ def encode_api_versions(
 
 
 @cache
-def _keys(flexible: bool, at_level_2: bool, left_out: frozenset[ApiKey]) -> bytes:
+def _keys(flexible: bool, left_out: frozenset[ApiKey]) -> bytes:
     """Encode the supported requests with their versions. The result is cached, since every connection asks for it."""
     tags = NO_TAGS if flexible else b""
-    supported = [key for key in SUPPORTED_VERSIONS if key not in left_out and (at_level_2 or key not in SINCE_LEVEL_2)]
-    keys = (_KEY.pack(key, *advertised(key, at_level_2)) + tags for key in supported)
+    supported = [key for key in SUPPORTED_VERSIONS if key not in left_out]
+    keys = (_KEY.pack(key, *advertised(key)) + tags for key in supported)
     return count(len(supported), flexible) + b"".join(keys)
 
 

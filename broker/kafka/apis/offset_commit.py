@@ -24,11 +24,9 @@ from ottla.protocol.committed_offsets import (
     TransactionOf,
 )
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import NEGATIVE_OFFSETS_LEVEL
 from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
 from ottla.protocol.message import MAX_REQUEST_PARTITIONS
 from ottla.protocol.transactions import AddToTransactionRequest
-from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage, Topic
 
 from ...coordinator.group.decision import INTERNAL_TOPIC
@@ -116,8 +114,6 @@ async def commit_all(
 def _partition_error(image: MetadataImage, topic: str, partition: requests.OffsetCommitPartition) -> ErrorCode:
     if not _exists(image, topic, partition.partition_index):
         return ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
-    if partition.committed_offset < 0 and level_to_use(image) < NEGATIVE_OFFSETS_LEVEL:
-        return ErrorCode.INVALID_REQUEST
     return ErrorCode.NONE
 
 

@@ -143,7 +143,7 @@ def examine(
         cluster, nodes=tuple(node for node in cluster.nodes if node not in gone and not is_removed_soon(node, cluster))
     )
     return [
-        *left_behind(gone, cluster),
+        *left_behind(gone),
         *outlier_problems(cluster),
         *node_problems(cluster, topics),
         *external_http_problems(cluster),

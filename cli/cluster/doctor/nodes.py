@@ -5,7 +5,6 @@ from typing import TYPE_CHECKING
 
 from ottla.common.compiled import remedy_for
 from ottla.common.messages import counted, visible
-from ottla.protocol.features import RETIRE_NODE_LEVEL
 from ottla.protocol.remote_storage import remote_problems
 
 from ..status import (
@@ -18,7 +17,7 @@ from ..status import (
     spare_voters,
     voters_of,
 )
-from ..upgrade import is_usable, mixed_for_s, replaced_installations, responses_of
+from ..upgrade import mixed_for_s, replaced_installations, responses_of
 from .findings import ADVICE, ERROR, WARNING, DoctorFinding, few, few_have
 
 if TYPE_CHECKING:
@@ -64,14 +63,12 @@ def has_left(node: "NodeDescription", cluster: "ClusterDescription", topics: "tu
     is_replaced = cluster.balance is not None and cluster.balance.replacement_of(number) is not None
     if node.details is not None or not (node.endpoint.drained or is_replaced) or automatic_replacement(cluster, number):
         return False
-    if number in voters_of(cluster) and not is_usable(cluster, RETIRE_NODE_LEVEL):
-        return False
     return not any(number in partition.replicas for topic in topics for partition in topic.partitions)
 
 
-def left_behind(gone: "list[NodeDescription]", cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
+def left_behind(gone: "list[NodeDescription]") -> Iterator[DoctorFinding]:
     """Advise the removal of the nodes that are ``gone``."""
-    for node in gone if is_usable(cluster, RETIRE_NODE_LEVEL) else ():
+    for node in gone:
         number = node.endpoint.broker_id
         what = f"n{number} is stopped and has no replicas, but still belongs to the cluster."
         yield DoctorFinding(ADVICE, what, f"To remove it: ottla node decommission {number}")
@@ -99,7 +96,7 @@ def node_problems(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, .
             old = node.endpoint.broker_id
             then = f"Move the replicas of n{old} to other nodes, and remove it: ottla node decommission {old}"
             if (automatic := automatic_replacement(cluster, old)) is not None:
-                then = describe_takeover(automatic, cluster)
+                then = describe_takeover(automatic)
             yield DoctorFinding(
                 WARNING, f"n{old} is gone: n{new} runs at its address, with another data directory.", then
             )

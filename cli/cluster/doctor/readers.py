@@ -6,7 +6,6 @@ from shlex import quote
 from typing import TYPE_CHECKING
 
 from ottla.common.messages import counted, visible
-from ottla.protocol.features import BACKLOGS_LEVEL
 from ottla.protocol.mirrors import mirror_in
 from ottla.protocol.progress import Progress, loss_warning, most_urgent_first, risk_warning
 
@@ -32,7 +31,7 @@ async def examine_readers(
     """Report the most urgent problems of groups, and count the others."""
     mirrored = {topic.name for topic in topics if mirror_in(topic.configs)}
     # Otherwise the findings about nodes have the reason why groups are missing.
-    expects_all = all(node.details and node.details.open_level >= BACKLOGS_LEVEL for node in cluster.nodes)
+    expects_all = all(node.details for node in cluster.nodes)
     pauses_s = list(LOADING_PAUSES_S) if expects_all and cluster.quorum_leader is not None else []
     measured = await client.admin.list_progress()
     while pauses_s and not measured.has_all_groups:

@@ -7,12 +7,11 @@ from typing import TYPE_CHECKING
 from ottla.client.administration.acl_texts import resource_text
 from ottla.client.administration.security_admin import users_with_old_password
 from ottla.common.messages import visible
-from ottla.protocol.features import HTTP_CERTIFICATES_LEVEL
 from ottla.protocol.nodes import SECURE_REMEDY, describe_unprotected
 from ottla.protocol.security.hosts import host_error
 
 from ...sdk import missing_permission
-from ..upgrade import is_usable, responses_of
+from ..upgrade import responses_of
 from .findings import ADVICE, ERROR, WARNING, DoctorFinding, few, few_have
 
 if TYPE_CHECKING:
@@ -70,8 +69,7 @@ def exempt_http(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
     """Report nodes that require certificates only of Kafka clients."""
     if names := [f"n{number}" for number, details in responses_of(cluster) if details.tls and details.tls.exempts_http]:
         what = f"{few_have(names)} tls.client.auth=required, but HTTP clients and the SDK need no certificate."
-        finalize = "" if is_usable(cluster, HTTP_CERTIFICATES_LEVEL) else "ottla upgrade finalize, and "
-        then = f"Give each of them one. Then: {finalize}ottla config set tls.client.auth.http=true"
+        then = "Give each of them one. Then: ottla config set tls.client.auth.http=true"
         yield DoctorFinding(WARNING, what, then)
 
 

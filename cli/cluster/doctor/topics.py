@@ -14,7 +14,6 @@ from ottla.protocol.mirrors import mirror_in
 
 from ..status import (
     automatic_replacement,
-    awaits_upgrade,
     is_behind,
     replaced_nodes,
 )
@@ -134,7 +133,7 @@ def _remedy_for_missing(cluster: "ClusterDescription", partitions: "list[Partiti
     missing = {replica for p in partitions for replica in p.replicas if replica not in (*p.isr, *p.adding)}
     rebuilt = {replica for p in partitions if p.move == "repair" for replica in p.removing}
     is_automatic = all(replica in rebuilt or automatic_replacement(cluster, replica) for replica in missing)
-    if is_automatic and not is_repair_held_back(cluster, ignored=["no_leader"]) and not awaits_upgrade(cluster):
+    if is_automatic and not is_repair_held_back(cluster, ignored=["no_leader"]):
         return "They are repaired automatically. To watch this: ottla partition ls --reassigning"
     if missing <= cluster.outliers.keys():
         return f"They are on {few([f'n{number}' for number in sorted(missing)])}: see the finding about it."

@@ -14,7 +14,8 @@ from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.model import Offset, ProducerEpoch, ProducerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.produce import ProduceRequest
-from ottla.raft.metadata.commands import AlterConfigs, AlterConfigs2, AlterConfigs3, ConfigChange, LongConfigChange
+from ottla.raft.metadata.commands import AlterConfigs, ConfigChange, LongConfigChange
+from ottla.raft.metadata.feature_levels import NEWEST
 from ottla.raft.metadata.results import Done
 
 from ..producing import context_of, response_to
@@ -28,7 +29,7 @@ def records(key: bytes | None, *, sequence: int = 0, size: int = 10, codec: Comp
 
 
 def set_policy(broker: OneBroker, policy: str) -> None:
-    broker.quorum.decide(AlterConfigs(TOPIC, "", (ConfigChange("cleanup.policy", "set", policy),)))
+    broker.quorum.decide(AlterConfigs(TOPIC, "", (ConfigChange("cleanup.policy", "set", policy),), level=NEWEST))
     broker.manager.apply_image(broker.quorum.image)
 
 
@@ -126,10 +127,8 @@ async def test_waiters_are_notified_when_the_inspection_fails(broker: OneBroker)
 
 
 def set_codec(broker: OneBroker, codec: str) -> None:
-    if broker.quorum.image.feature_level < 2:
-        broker.quorum.finalize()
     changes = (LongConfigChange("compression.type", "set", codec), LongConfigChange("cleanup.policy", "set", "delete"))
-    assert broker.quorum.decide(AlterConfigs2(TOPIC, "", changes)) == Done()
+    assert broker.quorum.decide(AlterConfigs(TOPIC, "", changes, level=NEWEST)) == Done()
     broker.manager.apply_image(broker.quorum.image)
 
 
@@ -209,9 +208,8 @@ async def test_a_batch_that_grows_above_the_limit_is_refused(broker: OneBroker) 
 
 
 def configure(broker: OneBroker, configs: dict[str, str]) -> None:
-    broker.quorum.finalize(3)
     changes = tuple(LongConfigChange(name, "set", value) for name, value in configs.items())
-    assert broker.quorum.decide(AlterConfigs3(TOPIC, "", changes, replace=True)) == Done()
+    assert broker.quorum.decide(AlterConfigs(TOPIC, "", changes, replace=True, level=NEWEST)) == Done()
     broker.manager.apply_image(broker.quorum.image)
 
 

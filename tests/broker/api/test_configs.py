@@ -18,11 +18,12 @@ from ottla.log.config import LogConfig
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, DescribeConfigsRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import TXN_CRC_LEVEL
-from ottla.raft.metadata.commands import AlterConfigs, ConfigChange, CreateTopicWithConfigs
+from ottla.raft.metadata import legacy
+from ottla.raft.metadata.commands import AlterConfigs, ConfigChange, CreateTopic
 from ottla.raft.metadata.config_tables import tables_at
-from ottla.raft.metadata.feature_levels import NEWEST, for_level
+from ottla.raft.metadata.feature_levels import NEWEST
 from ottla.raft.metadata.results import Refused as QuorumRefused
+from ottla.raft.peers.feature_levels import KNOWN
 
 from ...compatibility.topic_configs import kafka_topic_configs
 from ..small_quorum import OTHER, TOPIC, A, OneBroker, SmallQuorum
@@ -30,28 +31,26 @@ from ..small_quorum import OTHER, TOPIC, A, OneBroker, SmallQuorum
 
 def create(quorum: SmallQuorum, **configs: str) -> None:
     named = {key.replace("_", "."): value for key, value in configs.items()}
-    command = CreateTopicWithConfigs("t", TOPIC, assignments=((A,),), configs=named)
-    result = quorum.decide(for_level(command, quorum.image.feature_level))
+    level = quorum.image.feature_level
+    result = quorum.decide(CreateTopic("t", TOPIC, assignments=((A,),), configs=named, level=level))
     assert not isinstance(result, QuorumRefused), result
 
 
 def alter(quorum: SmallQuorum, broker: str | None, **configs: str) -> None:
     changes = tuple(ConfigChange(key.replace("_", "."), "set", value) for key, value in configs.items())
-    result = quorum.decide(AlterConfigs(TOPIC if broker is None else None, broker or "", changes))
+    result = quorum.decide(AlterConfigs(TOPIC if broker is None else None, broker or "", changes, level=NEWEST))
     assert not isinstance(result, QuorumRefused), result
 
 
-@pytest.mark.parametrize("level", range(1, NEWEST + 1))
+@pytest.mark.parametrize("level", KNOWN)
 def test_our_defaults_are_the_rules_defaults(level: int) -> None:
-    quorum = SmallQuorum(A)
-    quorum.finalize(level)
+    quorum = SmallQuorum(A, level=level)
     create(quorum, **{key.replace(".", "_"): rule.default for key, rule in tables_at(level).topic.items()})
-    assert log_config(quorum.image, quorum.image.topics["t"], A) == LogConfig(has_txn_crcs=level >= TXN_CRC_LEVEL)
+    assert log_config(quorum.image, quorum.image.topics["t"], A) == LogConfig()
 
 
 def test_a_boolean_config_reaches_the_log_as_a_bool() -> None:
     quorum = SmallQuorum(A)
-    quorum.finalize(3)
     create(quorum, confluent_key_schema_validation="false", confluent_value_schema_validation="true")
     config = log_config(quorum.image, quorum.image.topics["t"], A)
     assert config.confluent_key_schema_validation is False
@@ -121,9 +120,9 @@ def test_the_log_level_follows_the_quorum() -> None:
         alter(quorum, where, log_level=value)
         level.follow(quorum.image)
         level.follow(quorum.image)
-    quorum.decide(AlterConfigs(None, "1", (), replace=True))
+    quorum.decide(AlterConfigs(None, "1", (), replace=True, level=NEWEST))
     level.follow(quorum.image)
-    quorum.decide(AlterConfigs(None, "", (), replace=True))
+    quorum.decide(AlterConfigs(None, "", (), replace=True, level=NEWEST))
     level.follow(quorum.image)
     assert output == ["debug", "error", "debug", "info"]
 
@@ -157,13 +156,13 @@ def api() -> ConfigsApi:
 async def test_changed_settings_are_described(api: ConfigsApi) -> None:
     await api.alter(AlterConfigsRequest("t", "", (ConfigOp("retention.ms", "set", "5"),)))
     reported = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest("t"))).configs}
-    assert set(reported) == set(tables_at(1).topic)
+    assert set(reported) == set(tables_at(NEWEST).topic) - {"internal.segment.bytes"}
     assert (reported["retention.ms"].value, reported["retention.ms"].source) == ("5", "topic")
 
 
 async def test_a_topic_that_another_broker_has_just_created_is_described(api: ConfigsApi) -> None:
     quorum = api._controller._channel.quorum  # type: ignore[attr-defined]
-    quorum.decide(CreateTopicWithConfigs("new", OTHER, assignments=((A,),), configs={"retention.ms": "5"}))
+    quorum.decide(CreateTopic("new", OTHER, assignments=((A,),), configs={"retention.ms": "5"}, level=NEWEST))
     assert "new" not in api._manager.image.topics
     reported = {entry.name: entry.value for entry in (await api.describe(DescribeConfigsRequest("new"))).configs}
     assert reported["retention.ms"] == "5"
@@ -178,7 +177,7 @@ async def test_a_broker_describes_its_own_settings_beside_the_clusters(api: Conf
     assert (reported["rack"].value, reported["rack"].source, reported["rack"].read_only) == ("r1", "node", True)
     assert set((await api.describe(DescribeConfigsRequest(None, ""))).configs[0].__struct_fields__)
     cluster = {entry.name for entry in (await api.describe(DescribeConfigsRequest(None, ""))).configs}
-    assert cluster == set(tables_at(1).broker)
+    assert cluster == set(tables_at(NEWEST).broker)
 
 
 @pytest.mark.parametrize("validate_only", [True, False])
@@ -224,10 +223,9 @@ async def test_a_broker_reports_the_default_replication_factor(api: ConfigsApi, 
         assert reported[name] == str(min(3, brokers))
 
 
-# --- levels ----------------------------------------------------------------------------------------------------------
+# --- values ----------------------------------------------------------------------------------------------------------
 
-HOW = "; this change needs a cluster of level 2: ottla upgrade finalize"
-LATER = [
+SETTINGS = [
     ("t", "compression.type", "lz4"),
     ("t", "preallocate", "false"),
     ("t", "leader.replication.throttled.replicas", "0:1," * 400 + "0:2"),
@@ -235,26 +233,17 @@ LATER = [
 ]
 
 
-def finalize(api: ConfigsApi, level: int = 2) -> None:
-    channel = api._controller._channel
-    channel.quorum.finalize(level)  # type: ignore[attr-defined]
-    api._manager.image = channel.quorum.image  # type: ignore[attr-defined]
-
-
-@pytest.mark.parametrize(("topic", "key", "value"), LATER)
-async def test_a_setting_of_level_2_names_the_upgrade_and_is_accepted_after_it(
+@pytest.mark.parametrize(("topic", "key", "value"), SETTINGS)
+async def test_a_setting_is_validated_stored_and_described(
     api: ConfigsApi, topic: str | None, key: str, value: str
 ) -> None:
     request = AlterConfigsRequest(topic, "", (ConfigOp(key, "set", value),))
-    with pytest.raises(ApiError) as refused:
-        await api.alter(request)
-    assert str(refused.value).endswith(HOW)
-    finalize(api)
     for dry in (True, False):
         await api.alter(msgspec.structs.replace(request, validate_only=dry))
     reported = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest(topic))).configs}
     assert (reported[key].value, reported[key].source) == (value, "cluster" if topic is None else "topic")
-    assert set(reported) == set(tables_at(2).broker if topic is None else tables_at(2).topic)
+    tables = tables_at(NEWEST)
+    assert set(reported) == set(tables.broker if topic is None else tables.topic) - {"internal.segment.bytes"}
 
 
 @pytest.mark.parametrize(
@@ -267,23 +256,18 @@ async def test_a_setting_of_level_2_names_the_upgrade_and_is_accepted_after_it(
         ({"topic": None, "group": "g"}, "share.renew.acknowledge.enable", "FALSE", "false"),
     ],
 )
-async def test_a_value_of_level_3_names_the_upgrade_and_is_accepted_after_it(
+async def test_a_value_is_described_in_its_canonical_form(
     api: ConfigsApi, whose: dict[str, str], key: str, value: str, shown: str
 ) -> None:
-    finalize(api)
     request = AlterConfigsRequest(broker="", changes=(ConfigOp(key, "set", value),), **whose)
-    with pytest.raises(ApiError, match="needs a cluster of level 3: ottla upgrade finalize"):
-        await api.alter(request)
-    finalize(api, 3)
     for dry in (True, False):
         await api.alter(msgspec.structs.replace(request, validate_only=dry))
     reported = {entry.name: entry.value for entry in (await api.describe(DescribeConfigsRequest(**whose))).configs}
     assert reported[key] == shown
 
 
-def test_the_log_understands_the_values_of_level_3() -> None:
+def test_the_log_understands_the_values_that_kafka_accepts() -> None:
     quorum = SmallQuorum(A)
-    quorum.finalize(3)
     create(
         quorum, cleanup_policy="", retention_bytes="-5", min_cleanable_dirty_ratio="1e-4", internal_segment_bytes="99"
     )
@@ -298,15 +282,13 @@ def test_the_throttle_understands_lists_with_empty_elements(value: str, throttle
 
 
 def test_blanks_that_level_2_has_stored_do_not_change_the_meaning() -> None:
-    quorum = SmallQuorum(A)
-    quorum.finalize()
-    create(quorum, flush=" ack", compression_type="gzip ")
+    quorum = SmallQuorum(A, level=2)
+    quorum.decide(legacy.CreateTopic3("t", TOPIC, 1, 1, configs={"flush": " ack", "compression.type": "gzip "}))
     assert log_config(quorum.image, quorum.image.topics["t"], A) == LogConfig(flush="ack", compression_type="gzip")
     assert share_limits({"share.isolation.level": " read_committed"}, Settings()).isolation_committed
 
 
 async def test_every_topic_config_of_kafka_is_listed_with_kafkas_default_and_accepts_it(api: ConfigsApi) -> None:
-    finalize(api, 3)
     expected = kafka_topic_configs()
     assert len(expected) == 37
     reported = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest("t"))).configs}
@@ -320,32 +302,17 @@ async def test_every_topic_config_of_kafka_is_listed_with_kafkas_default_and_acc
 
 def test_a_topic_can_be_made_with_all_defaults_of_kafka() -> None:
     quorum = SmallQuorum(A)
-    quorum.finalize(3)
     create(quorum, **{name.replace(".", "_"): default for name, default in kafka_topic_configs().items()})
     assert quorum.image.topics["t"].configs == kafka_topic_configs()
 
 
-@pytest.mark.parametrize(
-    ("key", "value"), [("remote.storage.enable", "maybe"), ("retention.ms", "soon"), ("compresion.type", "gzip")]
-)
-async def test_what_no_level_takes_is_refused_as_before(api: ConfigsApi, key: str, value: str) -> None:
-    changes = (ConfigOp(key, "set", value), ConfigOp("unclean.recovery", "set", "manual"))
-    with pytest.raises(ApiError) as refused:
-        await api.alter(AlterConfigsRequest("t", "", changes))
-    assert "finalize" not in str(refused.value)
-
-
-async def test_booleans_in_pythons_spelling_are_for_later_levels(api: ConfigsApi) -> None:
+async def test_booleans_in_pythons_spelling_are_accepted(api: ConfigsApi) -> None:
     change = AlterConfigsRequest("t", "", (ConfigOp("unclean.leader.election.enable", "set", "False"),))
-    with pytest.raises(ApiError, match="is one of false, not 'False'"):
-        await api.alter(change)
-    finalize(api)
     await api.alter(change)
     assert api._manager.image.topics["t"].configs["unclean.leader.election.enable"] == "false"
 
 
 async def test_the_brokers_codec_is_that_of_topics_without_their_own(api: ConfigsApi) -> None:
-    finalize(api)
     await api.alter(AlterConfigsRequest(None, "", (ConfigOp("compression.type", "set", "zstd"),)))
     image = api._manager.image
     assert log_config(image, image.topics["t"], A).compression_type == "zstd"

@@ -13,7 +13,7 @@ from ottla.broker.errors import ApiError
 from ottla.broker.settings import Settings
 from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, CreateTopicRequest, DescribeConfigsRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.commands import AlterConfigs4, LongConfigChange
+from ottla.raft.metadata.commands import AlterConfigs, LongConfigChange
 from ottla.raft.metadata.config_rules import ConfigRule
 from ottla.raft.metadata.config_tables import NEWEST_TABLES, TABLES
 from ottla.raft.metadata.feature_levels import NEWEST, level_of
@@ -27,14 +27,14 @@ from ..small_quorum import A, OneBroker, SmallQuorum
 
 NAME, RULE = "example.count", ConfigRule("int", "1", 0, 9)
 OWNERS = {"topic": {"topic": "t"}, "cluster": {"topic": None}, "group": {"topic": None, "group": "g"}}
-NEEDS_UPGRADE = f"is not supported; .*; this change needs a cluster of level {NEWEST}: ottla upgrade finalize$"
+UNSUPPORTED = f"{NAME}.* is not supported"
 
 
 class Node:
     """The handlers of a broker, and the quorum that decides their commands at once."""
 
     def __init__(self, level: int) -> None:
-        self.quorum, self.sent = SmallQuorum(A), []
+        self.quorum, self.sent = SmallQuorum(A, level=level), []
         self.manager = OneBroker(self.quorum).manager
         self.finalize(level)
         controller = ControllerClient(
@@ -89,7 +89,7 @@ def test_the_unreleased_level_has_tables_of_its_own() -> None:
 async def test_a_new_config_is_given_at_creation_once_the_cluster_is_at_its_level(in_newest_tables: None) -> None:
     node, request = Node(NEWEST - 1), CreateTopicRequest("t", configs={NAME: " +5"})
     for validate_only in (True, False):
-        with pytest.raises(ApiError, match=NEEDS_UPGRADE):
+        with pytest.raises(ApiError, match=UNSUPPORTED):
             await node.topics.create(msgspec.structs.replace(request, validate_only=validate_only))
     node.finalize(NEWEST)
     await node.topics.create(request)
@@ -100,7 +100,7 @@ async def test_a_new_config_is_given_at_creation_once_the_cluster_is_at_its_leve
 async def test_a_new_config_is_set_once_the_cluster_is_at_its_level(in_newest_tables: None, owner: str) -> None:
     node = Node(NEWEST - 1)
     await node.topics.create(CreateTopicRequest("t"))
-    with pytest.raises(ApiError, match=NEEDS_UPGRADE) as refused:
+    with pytest.raises(ApiError, match=UNSUPPORTED) as refused:
         await node.set(owner, "5")
     assert refused.value.error is ErrorCode.INVALID_CONFIG
     assert await node.described(owner) is None
@@ -122,15 +122,15 @@ async def test_a_later_level_needs_only_its_tables() -> None:
         patch.dict(TABLES, {later: tables}),
         patch("ottla.raft.metadata.image_codec.NEWEST", later),
     ):
-        too_early = node.quorum.decide(AlterConfigs4(None, "", change, level=later))
+        too_early = node.quorum.decide(AlterConfigs(None, "", change, level=later))
         assert too_early == Refused("INVALID_REQUEST", UNKNOWN_COMMAND)
         node.finalize(later)
         await node.topics.create(CreateTopicRequest("t", configs={NAME: "5"}))
         await node.set("topic", "6")
-        assert "same for all brokers" in node.quorum.decide(AlterConfigs4(None, str(A), change, level=later)).message
-        assert node.quorum.decide(AlterConfigs4(None, "", change, level=later)) == Done()
+        assert "same for all brokers" in node.quorum.decide(AlterConfigs(None, str(A), change, level=later)).message
+        assert node.quorum.decide(AlterConfigs(None, "", change, level=later)) == Done()
         # A broker that has not yet applied the new level is refused, and removes nothing.
-        lagging = AlterConfigs4(None, "", (LongConfigChange("log.level", "set", "debug"),), level=NEWEST)
+        lagging = AlterConfigs(None, "", (LongConfigChange("log.level", "set", "debug"),), level=NEWEST)
         assert isinstance(node.quorum.decide(lagging), Refused)
     assert node.quorum.image.topics["t"].configs == {NAME: "6"}
     assert node.quorum.image.broker_configs[""]["log.x"] == "5"

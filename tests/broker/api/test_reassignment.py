@@ -16,15 +16,15 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchRequest, FetchResult, ReplicaFetchRequest
 from ottla.raft.metadata.commands import (
     AlterConfigs,
-    AlterConfigs2,
-    AlterConfigs3,
     AlterPartitionReassignments,
     AutomaticMove,
     ConfigChange,
+    CreateTopic,
     LongConfigChange,
     MoveReplicas,
     Reassignment,
 )
+from ottla.raft.metadata.feature_levels import NEWEST
 from ottla.raft.metadata.results import Done
 
 from ..small_quorum import TOPIC, A, B, C, HandClock, OneBroker, SmallQuorum, a_batch, fetch
@@ -94,7 +94,7 @@ async def test_what_is_committed_does_not_wait_for_who_is_only_coming(broker):
 
 
 async def test_the_throttle_holds_back_only_who_comes(broker):
-    broker.quorum.decide(AlterConfigs(None, "", (ConfigChange(LEADER_RATE, "set", "100"),)))
+    broker.quorum.decide(AlterConfigs(None, "", (ConfigChange(LEADER_RATE, "set", "100"),), level=NEWEST))
     replica = broker.replica()
     move(broker, A, B, C, D)
     await broker.see()
@@ -114,10 +114,8 @@ async def test_the_throttle_holds_back_only_who_comes(broker):
 
 
 def name_throttled(broker: OneBroker, leaders: str, followers: str = "") -> None:
-    if broker.quorum.image.feature_level < 2:
-        broker.quorum.finalize()
     changes = (LongConfigChange(LEADER_REPLICAS, "set", leaders), LongConfigChange(FOLLOWER_REPLICAS, "set", followers))
-    assert broker.quorum.decide(AlterConfigs2(TOPIC, "", changes)) == Done()
+    assert broker.quorum.decide(AlterConfigs(TOPIC, "", changes, level=NEWEST)) == Done()
 
 
 @pytest.mark.parametrize(
@@ -174,9 +172,8 @@ async def test_a_replica_that_is_being_added_is_throttled_unless_the_topic_names
 async def test_an_automatic_move_is_throttled_although_the_topic_names_others(old, new):
     """kafka-reassign-partitions --throttle lists only the moves that it knows."""
     quorum = SmallQuorum(A, B)
-    quorum.create("t", TOPIC, old)
-    quorum.finalize(3)
-    quorum.decide(AlterConfigs3(None, "", (LongConfigChange("auto.balance", "set", "balance"),)))
+    quorum.decide(CreateTopic("t", TOPIC, 1, 1, placed=((old,),), level=NEWEST))
+    quorum.decide(AlterConfigs(None, "", (LongConfigChange("auto.balance", "set", "balance"),), level=NEWEST))
     broker = OneBroker(quorum)
     await broker.start()
     name_throttled(broker, "1:1,1:2", "1:1,1:2")
@@ -209,7 +206,7 @@ def test_without_a_rate_nothing_is_held_back():
 
 async def test_a_brokers_own_rate_wins_over_the_clusters(broker):
     for name, rate in (("", "5"), ("2", "7")):
-        broker.quorum.decide(AlterConfigs(None, name, (ConfigChange(LEADER_RATE, "set", rate),)))
+        broker.quorum.decide(AlterConfigs(None, name, (ConfigChange(LEADER_RATE, "set", rate),), level=NEWEST))
     assert [rate_of(broker.quorum.image, node, LEADER_RATE) for node in (A, B)] == [5, 7]
 
 

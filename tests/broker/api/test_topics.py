@@ -1,6 +1,5 @@
 """Any broker manages topics. With an old image, it neither denies a new topic nor returns one that was replaced."""
 
-import msgspec
 import pytest
 
 from ottla.broker.api.controller_client import ControllerClient
@@ -9,13 +8,7 @@ from ottla.broker.errors import ApiError
 from ottla.log.model import BrokerId
 from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.commands import (
-    CreatePartitions,
-    CreateTopic,
-    CreateTopic3,
-    CreateTopicWithConfigs,
-    DeleteTopic,
-)
+from ottla.raft.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
 from ottla.raft.metadata.image import empty_image
 from ottla.raft.metadata.results import Done, PartitionCreation
 
@@ -88,21 +81,6 @@ async def test_a_topic_that_nobody_knows_is_refused(lagging):
         await api.delete(DeleteTopicRequest("t"))
     assert refused.value.error is ErrorCode.UNKNOWN_TOPIC_OR_PARTITION
     assert channel.asked == []
-
-
-async def test_a_topic_gets_settings_of_level_2_once_the_cluster_is_there(lagging):
-    quorum, broker, api, channel = lagging
-    broker.manager.image = quorum.image
-    request = CreateTopicRequest("t", configs={"compression.type": "lz4", "preallocate": "false"})
-    for validate_only in (True, False):
-        with pytest.raises(ApiError) as refused:
-            await api.create(msgspec.structs.replace(request, validate_only=validate_only))
-        assert str(refused.value).endswith("; this change needs a cluster of level 2: ottla upgrade finalize")
-    quorum.finalize()
-    broker.manager.image = quorum.image
-    await api.create(request)
-    assert quorum.image.topics["t"].configs == request.configs
-    assert [type(body) for body in channel.asked] == [CreateTopicWithConfigs, CreateTopic3]
 
 
 @pytest.mark.parametrize(

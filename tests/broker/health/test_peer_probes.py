@@ -9,7 +9,6 @@ import pytest
 from ottla.broker.health.peer_probes import IN_TURN, PeerProbes
 from ottla.broker.peers.coordinator_messages import ProbeResponse
 from ottla.broker.resources.background_tasks import BackgroundTasks
-from ottla.protocol.features import DEMOTION_LEVEL
 from ottla.raft.controller.evidence import NOTICEABLE_S
 from ottla.raft.metadata.image import Broker
 from tests.wire.virtual_time import on_virtual_time
@@ -31,7 +30,7 @@ def probed(round_trip_s, rack_of=lambda number: None):
         clock, tasks = SimpleNamespace(monotonic=asyncio.get_running_loop().time), BackgroundTasks(pytest.fail)
         probes = PeerProbes(0, clock, send, tasks, lambda *_: None, lambda: None)
         brokers = {n: Broker(n, 1, "", "", "host", 1, rack_of(n), False, False, 1) for n in range(NODES)}
-        probes.follow(SimpleNamespace(brokers=brokers, open_level=DEMOTION_LEVEL))
+        probes.follow(SimpleNamespace(brokers=brokers))
         for _ in range(SECONDS):
             delayed.append({n for n, it in probes.sample().items() if it.round_trip.sustained_s >= NOTICEABLE_S})
             await asyncio.sleep(1)

@@ -12,7 +12,6 @@ import pytest
 from ottla.broker.kafka.versions import OF_LOGINS, OF_TELEMETRY, SUPPORTED_VERSIONS, ApiKey, advertised
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
-from tests.helpers.first_level import founding_at_the_first_level
 
 from .examples import TOPIC, example
 from .kio_bytes import every_version, frame_of, read_response, request_class, split_header
@@ -94,30 +93,3 @@ def test_a_broken_request_ends_its_connection_and_no_other(servers: LocalCluster
         other.send(struct.pack(">hhih", ApiKey.METADATA, 8, 1, 0) + b"\x7f\xff\xff\xff")
         assert other.receive() is None
     raw.ask(request_class(ApiKey.API_VERSIONS, 0)())
-
-
-@pytest.fixture
-def raw_before_transactions() -> Iterator[Raw]:
-    with (
-        founding_at_the_first_level(),
-        cluster(nodes=1, kafka=True) as running,
-        Raw(running.kafka_servers[0]) as connection,
-    ):
-        yield connection
-
-
-def test_the_first_level_refuses_transactions_by_name(raw_before_transactions: Raw) -> None:
-    raw = raw_before_transactions
-    versions = raw.ask(request_class(ApiKey.API_VERSIONS, 2)())
-    of_transactions = {24, 25, 26, 28}
-    assert of_transactions.isdisjoint(each.api_key for each in versions.api_keys)
-    assert {each.api_key: each.max_version for each in versions.api_keys}[ApiKey.PRODUCE] == 11
-    ask = request_class(ApiKey.API_VERSIONS, 4)
-    features = raw.ask(ask(client_software_name="x", client_software_version="1")).finalized_features
-    assert "transaction.version" not in [each.name for each in features]
-    init = request_class(ApiKey.INIT_PRODUCER_ID, 4)
-    asked = init(transactional_id="t", transaction_timeout=timedelta(seconds=1), producer_id=-1, producer_epoch=-1)
-    assert raw.ask(asked).error_code == 53
-    find = request_class(ApiKey.FIND_COORDINATOR, 2)
-    assert raw.ask(find(key="t", key_type=1)).error_code == 53, "final, for librdkafka too"
-    assert raw.ask(find(key="t", key_type=2)).error_code == 42

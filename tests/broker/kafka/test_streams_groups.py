@@ -13,7 +13,6 @@ from ottla.client.errors import RequestFailed
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.streams_groups import MISSING_INTERNAL_TOPICS
-from tests.helpers.first_level import founding_at_the_first_level
 
 from .node import Raw
 from .streams_member import CHANGELOG, REPARTITION, ask_coordinator, heartbeat, subtopology
@@ -70,12 +69,3 @@ def test_what_the_cluster_cannot_create_is_reported(servers: LocalCluster) -> No
         [status] = response.status
         assert status.status_code == MISSING_INTERNAL_TOPICS
         assert "app-x-changelog cannot be created" in status.status_detail
-
-
-def test_the_first_level_has_no_streams_groups() -> None:
-    with (
-        founding_at_the_first_level(),
-        cluster(nodes=1, kafka=True) as running,
-        Raw(running.kafka_servers[0]) as raw,
-    ):
-        assert ask_coordinator(raw, heartbeat(0)).error_code == ErrorCode.UNSUPPORTED_VERSION

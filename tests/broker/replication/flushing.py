@@ -6,6 +6,7 @@ from ottla.broker.api.batch_validator import BatchSource
 from ottla.broker.api.produce import DelayedProduce
 from ottla.protocol.produce import ProduceRequest
 from ottla.raft.metadata.commands import AlterConfigs, ConfigChange
+from ottla.raft.metadata.feature_levels import NEWEST
 
 from ..producing import context_of, response_to
 from ..small_quorum import TOPIC, A, OneBroker, SmallQuorum, a_batch
@@ -15,7 +16,7 @@ def set_config(broker: OneBroker, **configs: str | None) -> None:
     changes = tuple(
         ConfigChange(key.replace("_", "."), "set" if value else "delete", value or "") for key, value in configs.items()
     )
-    broker.quorum.decide(AlterConfigs(TOPIC, "", changes))
+    broker.quorum.decide(AlterConfigs(TOPIC, "", changes, level=NEWEST))
     broker.manager.apply_image(broker.quorum.image)
 
 

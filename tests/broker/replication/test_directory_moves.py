@@ -6,9 +6,7 @@ from pathlib import Path
 
 import pytest
 
-from ottla.broker.errors import ApiError
 from ottla.log.errors import StorageFailed
-from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.commands import (
     AlterConfigs,
     AlterPartitionReassignments,
@@ -16,9 +14,10 @@ from ottla.raft.metadata.commands import (
     DeleteTopic,
     Reassignment,
 )
+from ottla.raft.metadata.feature_levels import NEWEST
 from tests.log.directory.moving import SOURCE, TARGET, started
 
-from ..small_quorum import OTHER, TOPIC, A, B, SmallQuorum, a_batch
+from ..small_quorum import OTHER, TOPIC, A, B, a_batch
 from .two_disks import TwoDisks, broker
 
 __all__ = ["broker"]  # fixtures
@@ -91,7 +90,7 @@ async def test_a_replica_is_reassigned_to_another_broker_while_it_moves(broker: 
 
 @pytest.mark.parametrize("switches", [True, False])
 async def test_a_record_that_waits_for_a_sync_during_the_switch_is_committed(broker: TwoDisks, switches: bool) -> None:
-    broker.quorum.decide(AlterConfigs(TOPIC, "", (ConfigChange("flush", "set", "ack"),)))
+    broker.quorum.decide(AlterConfigs(TOPIC, "", (ConfigChange("flush", "set", "ack"),), level=NEWEST))
     await broker.see()
     await broker.idle()
     replica = broker.replica()
@@ -135,9 +134,3 @@ async def test_wrong_moves_are_refused_with_their_cause(broker: TwoDisks) -> Non
     with pytest.raises(StorageFailed), broker.disks.managers[1].guarded():
         raise OSError(errno.EIO, "broken")
     assert (await refusal(TARGET)).startswith("KAFKA_STORAGE_ERROR: /two of node 1 is out of service")
-
-
-async def test_nothing_moves_at_the_first_level() -> None:
-    with pytest.raises(ApiError, match="level 2") as refused:
-        await TwoDisks(SmallQuorum(A)).ask(TARGET)
-    assert refused.value.error is ErrorCode.UNSUPPORTED_VERSION

@@ -13,6 +13,7 @@ from ottla.raft.metadata.commands import (
     DeleteTopic,
     Reassignment,
 )
+from ottla.raft.metadata.feature_levels import NEWEST
 from tests.broker.small_quorum import OTHER, TOPIC, A, B, OneBroker, SmallQuorum, a_batch
 from tests.simulation.crashing_storage import SeededRandomSource
 
@@ -37,7 +38,7 @@ async def passes(broker: OneBroker, removed: RemovedReplicas, seconds: float) ->
 async def test_files_of_a_deleted_topic_go_after_the_delay_of_the_topic(quorum):
     quorum.create("t", TOPIC, A)
     quorum.create("other", OTHER, A)
-    quorum.decide(AlterConfigs(TOPIC, "", (ConfigChange("file.delete.delay.ms", "set", "5000"),)))
+    quorum.decide(AlterConfigs(TOPIC, "", (ConfigChange("file.delete.delay.ms", "set", "5000"),), level=NEWEST))
     broker = OneBroker(quorum)
     await broker.start()
     broker.replica().append(memoryview(a_batch()), need_all=False)

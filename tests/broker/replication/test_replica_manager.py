@@ -22,6 +22,7 @@ from ottla.raft.metadata.commands import (
     UnfenceBroker,
 )
 from ottla.raft.metadata.events import TopicDeleted
+from ottla.raft.metadata.feature_levels import NEWEST
 from ottla.raft.metadata.image_changes import changed_states
 from ottla.raft.metadata.image_codec import decode_image, encode_image
 
@@ -283,12 +284,12 @@ async def test_unchanged_partitions_of_a_topic_are_not_visited(quorum, monkeypat
     assert looked == [0]
     assert broker.replica().leader.isr.committed == {A, B}
     looked.clear()
-    quorum.decide(AlterConfigs(TOPIC, "", (ConfigChange("min.insync.replicas", "set", "3"),)))
+    quorum.decide(AlterConfigs(TOPIC, "", (ConfigChange("min.insync.replicas", "set", "3"),), level=NEWEST))
     await broker.see()
     assert looked == [0, 1, 2], "a topic's configs are of all its partitions"
     assert broker.replica(TOPIC, 2).leader.min_insync == 3
     looked.clear()
-    quorum.decide(AlterConfigs(None, "", (ConfigChange("log.retention.ms", "set", "5"),)))
+    quorum.decide(AlterConfigs(None, "", (ConfigChange("log.retention.ms", "set", "5"),), level=NEWEST))
     await broker.see()
     assert looked == [0, 1, 2], "and so are those of all topics"
     assert broker.replica(TOPIC, 1).log.config.retention_ms == 5

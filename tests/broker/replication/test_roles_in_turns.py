@@ -7,6 +7,7 @@ import pytest
 from ottla.broker.replication import replica_manager
 from ottla.log.model import TopicId
 from ottla.raft.metadata.commands import AlterConfigs, ConfigChange, DeleteTopic, FenceBroker
+from ottla.raft.metadata.feature_levels import NEWEST
 
 from ..small_quorum import OTHER, TOPIC, A, B, C, OneBroker, SmallQuorum
 
@@ -77,7 +78,7 @@ async def test_an_isr_change_counts_once_its_outcome_is_known_though_its_partiti
     leader = replica.leader
     leader.isr.propose(frozenset({A, B, C}))
     quorum.alter_isr(TOPIC, A, B, C)
-    quorum.decide(AlterConfigs(OTHER, "", (ConfigChange("retention.ms", "set", "5"),)))
+    quorum.decide(AlterConfigs(OTHER, "", (ConfigChange("retention.ms", "set", "5"),), level=NEWEST))
     broker.manager.apply_image(quorum.image)
     assert leader.isr.committed == {A, B}
     broker.manager.isr_resolved(replica, leader)

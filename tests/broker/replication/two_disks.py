@@ -73,7 +73,6 @@ class TwoDisks(OneBroker):
 @pytest.fixture
 async def broker() -> AsyncIterator[TwoDisks]:
     quorum = SmallQuorum(A, B)
-    quorum.finalize()
     quorum.create("t", TOPIC, A)
     broker = TwoDisks(quorum)
     await broker.start()

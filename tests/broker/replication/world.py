@@ -39,7 +39,8 @@ from ottla.raft.metadata.commands import (
     UnfenceBroker,
     encode_command,
 )
-from ottla.raft.metadata.image import MetadataImage, Partition
+from ottla.raft.metadata.feature_levels import NEWEST
+from ottla.raft.metadata.image import MetadataImage, Partition, empty_image
 from ottla.raft.metadata.results import CommandResult, Refused as QuorumRefused, Registered, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 
@@ -124,7 +125,7 @@ class World:
         self.short = short
         self.power = power
         self.clock = WorldClock()
-        self.machine = MetadataStateMachine()
+        self.machine = MetadataStateMachine(empty_image(level=NEWEST))
         self.history: list[MetadataImage] = [self.machine.image]
         self.acknowledged: dict[Offset, bytes] = {}
         self.seen: dict[Offset, bytes] = {}
@@ -149,7 +150,7 @@ class World:
             self.start(node, unclean=False)
         for node in self.nodes:
             self.decide(UnfenceBroker(node.broker_id, node.epoch or BrokerEpoch(0)))
-        self.decide(CreateTopic(name="t", topic_id=TOPIC_ID, partition_count=1, replication_factor=3))
+        self.decide(CreateTopic(name="t", topic_id=TOPIC_ID, partition_count=1, replication_factor=3, level=NEWEST))
         self.catch_up()
 
     # --- the quorum --------------------------------------------------------------------------------------------------

@@ -8,7 +8,7 @@ from ottla.broker.share import retention
 from ottla.broker.share.in_flight_state import InFlightRecords
 from ottla.broker.share.limits import ShareLimits
 from ottla.broker.share.record_states import AcknowledgeType
-from ottla.raft.metadata.commands import CreateTopic5
+from ottla.raft.metadata.commands import CreateTopic
 from tests.broker.small_quorum import OTHER, TOPIC, A, OneBroker, SmallQuorum
 from tests.log.builders import batch
 from tests.manual.worked_examples import example
@@ -28,11 +28,10 @@ def having_finished(offsets):
 async def starts_after_a_trim(policies, **finished):
     """Return the log start offsets of topics with these cleanup policies. ``finished`` has the offsets by group."""
     quorum = SmallQuorum(A)
-    quorum.finalize(5)
     topics = dict(zip((TOPIC, OTHER), policies, strict=False))
     for topic, policy in topics.items():
         configs = {"cleanup.policy": policy, "retention.groups": ",".join(finished)}
-        quorum.decide(CreateTopic5(policy, topic, 1, 1, configs=configs, level=5))
+        quorum.decide(CreateTopic(policy, topic, 1, 1, configs=configs, level=5))
     broker = OneBroker(quorum)
     await broker.start()
     for topic in topics:

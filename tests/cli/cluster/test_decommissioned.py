@@ -13,7 +13,6 @@ import pytest
 from ottla.cli.main import run
 from ottla.cli.manage.nodes import removal_blocker
 from ottla.client.testing import LocalCluster, cluster as running_cluster
-from tests.helpers.first_level import founding_at_the_first_level
 
 from .mixed_releases import NEW, cluster
 
@@ -50,23 +49,6 @@ def test_a_stopped_voter_can_be_removed_from_level_2_on() -> None:
     running = removal_blocker(cluster(NEW, NEW, NEW, open_level=2), 2)
     assert running is not None
     assert "When n2 is stopped" in running
-
-
-@pytest.mark.processes
-def test_a_cluster_at_level_1_lists_it_and_the_doctor_accepts_that(
-    tmp_path: Path, capfd: pytest.CaptureFixture[str]
-) -> None:
-    with founding_at_the_first_level(), running_cluster(nodes=1) as running:
-        servers = ("--servers", *running)
-        with second_node(tmp_path, running) as second:
-            assert run(["topic", "create", "t", "-p", "2", "-r", "1", *servers]) == 0
-            assert run(["node", "decommission", "2", "-y", "--watch", *servers]) == 0
-            stop(second)
-        capfd.readouterr()
-        assert run(["node", "decommission", "2", "-y", *servers]) == 0
-        assert "The cluster will still list n2, because it is not at level 2 yet." in capfd.readouterr().err
-        assert run(["doctor", *servers]) == 0
-        assert "n2" not in capfd.readouterr().out
 
 
 @pytest.mark.processes

@@ -13,8 +13,7 @@ from ottla.cli.main import run
 from ottla.client.errors import OttlaError
 from ottla.client.testing import LocalCluster, cluster as running_cluster
 from ottla.protocol.admin import ConfigEntry
-from ottla.raft.peers.feature_levels import KNOWN
-from tests.helpers.first_level import founding_at_the_first_level
+from ottla.raft.peers.feature_levels import FULL_STOP, KNOWN
 
 from .mixed_releases import DAY_S, NEW, OLD, cluster
 
@@ -23,9 +22,9 @@ pytestmark = pytest.mark.slow
 
 def test_it_names_each_node_that_is_old_or_silent() -> None:
     found = describe_upgrade(cluster(NEW, OLD, None))
-    assert (found["level"], found["next_level"], found["mixed_for_s"]) == (1, 2, DAY_S)
+    assert (found["level"], found["next_level"], found["mixed_for_s"]) == (*KNOWN, DAY_S)
     old, silent = found["missing"]
-    assert old.startswith("n2 runs a release that does not know level 2.")
+    assert old.startswith(f"n2 runs a release that does not know level {KNOWN.newest}.")
     assert silent.startswith("n3 does not answer.")
 
 
@@ -33,9 +32,9 @@ def test_an_upgrade_is_complete_or_has_not_begun() -> None:
     assert describe_upgrade(cluster(NEW, NEW, NEW))["missing"] == []
     before = describe_upgrade(cluster(OLD, OLD, OLD))
     assert (before["next_level"], before["mixed_for_s"], before["missing"]) == (None, None, [])
-    after = cluster(NEW, NEW, NEW, cluster_level=2)
+    after = cluster(NEW, NEW, NEW, cluster_level=KNOWN.newest)
     assert (describe_upgrade(after)["next_level"], describe_upgrade(after)["sealing"]) == (None, True)
-    assert not describe_upgrade(cluster(NEW, NEW, NEW, cluster_level=2, open_level=2))["sealing"]
+    assert not describe_upgrade(cluster(NEW, NEW, NEW, cluster_level=KNOWN.newest, open_level=KNOWN.newest))["sealing"]
 
 
 def test_the_doctor_warns_of_a_mixed_cluster() -> None:
@@ -50,7 +49,7 @@ def test_the_doctor_warns_of_a_mixed_cluster() -> None:
         ((NEW, NEW, NEW), (), None),
         ((NEW, NEW, None), (), "n3 does not answer."),
         ((NEW, NEW, None), (3,), None),
-        ((NEW, OLD, None), (3,), "n2 runs a release that does not know level 2"),
+        ((NEW, OLD, None), (3,), f"n2 runs a release that does not know level {KNOWN.newest}"),
         ((NEW, NEW, NEW), (3,), "n3 still runs"),
         ((NEW, NEW, NEW), (4,), "there is no node 4"),
     ],
@@ -59,9 +58,9 @@ def test_an_upgrade_ends_only_with_all_nodes_that_remain(
     levels: tuple[tuple[int, int] | None, ...], without: tuple[int, ...], says: str | None
 ) -> None:
     if says is None:
-        return check(cluster(*levels), 2, without)
+        return check(cluster(*levels), KNOWN.newest, without)
     with pytest.raises(OttlaError, match=says):
-        check(cluster(*levels), 2, without)
+        check(cluster(*levels), KNOWN.newest, without)
 
 
 def failed(*levels: tuple[int, int] | None, **details: Any) -> dict[str, str]:
@@ -73,6 +72,7 @@ def test_the_check_finds_what_would_stop_clients() -> None:
     assert failed(OLD, OLD, None).keys() == {"nodes", "quorum"}
     assert failed(OLD, OLD, OLD, room_bytes=5).keys() == {"backup"}
     assert "but the cluster is at level 9." in failed((2, 9), (2, 9), (2, 9), cluster_level=9)["levels"]
+    assert FULL_STOP in failed((1, 5), (1, 5), (1, 5), cluster_level=5)["levels"]
 
 
 def test_replaced_files_fail_the_check_and_the_doctor() -> None:
@@ -95,27 +95,14 @@ def test_settings_that_one_release_does_not_know_are_named() -> None:
 
 
 @pytest.mark.processes
-def test_an_upgrade_is_finished_and_what_it_brings_works(capfd: pytest.CaptureFixture[str]) -> None:
-    with founding_at_the_first_level(), running_cluster(nodes=3) as nodes:
+def test_an_upgrade_is_finished(capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
+    monkeypatch.setattr("ottla.raft.membership.bootstrap.KNOWN", KNOWN._replace(newest=KNOWN.oldest))
+    with running_cluster(nodes=3) as nodes:
         servers = ("--servers", ",".join(nodes))
-        new = ("topic", "create", "t", "--config", "compression.type=zstd", *servers)
-        assert run([*new]) == 1
-        assert "ottla upgrade finalize" in capfd.readouterr().err
-        assert run(["upgrade", "finalize", "--yes", *servers]) == 0
-        output = capfd.readouterr().err
-        assert "The cluster is at level 2." in output
-        assert "For level 3, run again: ottla upgrade finalize" in output
-        assert run([*new]) == 0
         assert run(["upgrade", "status", *servers]) == 0
-        assert "All nodes know level 3." in capfd.readouterr().out
+        assert f"All nodes know level {KNOWN.newest}." in capfd.readouterr().out
         assert run(["upgrade", "finalize", "--yes", *servers]) == 0
-        output = capfd.readouterr().err
-        assert "The cluster is at level 3.\nauto.balance is off" in output
-        assert "ottla config set auto.balance=balance\nPartitions that were placed by hand before" in output
-        assert run(["upgrade", "finalize", "--yes", *servers]) == 0
-        assert "auto.balance" not in capfd.readouterr().err
-        for _ in range(4, KNOWN.newest):
-            assert run(["upgrade", "finalize", "--yes", *servers]) == 0
+        assert f"The cluster is at level {KNOWN.newest}." in capfd.readouterr().err
         assert run(["upgrade", "status", *servers]) == 0
         shown = capfd.readouterr().out
         assert shown.startswith(f"level    {KNOWN.newest}\n")
@@ -127,7 +114,7 @@ def test_both_commands_ask_a_cluster(ottla_cluster: LocalCluster, capfd: pytest.
     servers = ("--servers", *ottla_cluster)
     assert run(["upgrade", "status", "-o", "json", *servers]) == 0
     [node] = json.loads(capfd.readouterr().out)["nodes"]
-    assert node["levels"] == f"1-{KNOWN.newest}"
+    assert node["levels"] == f"{KNOWN.oldest}-{KNOWN.newest}"
     assert run(["upgrade", "check", *servers]) == 1
     shown = capfd.readouterr().out
     assert "1 of 1 voters answer, and none may be down." in shown

@@ -12,13 +12,11 @@ from ottla.broker.kafka.versions import ApiKey
 from ottla.cli.main import run
 from ottla.cli.manage import directory_moves
 from ottla.client import ConfigError, NotAuthorized, RequestFailed, sync
-from ottla.client.administration import reassignment
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.directory.log_move import LogMove
 from tests.broker.kafka.kio_bytes import inner, request_class
 from tests.broker.kafka.node import Raw
 from tests.broker.security.audit_log import lines
-from tests.helpers.first_level import founding_at_the_first_level
 from tests.helpers.nobody import NOBODY
 
 pytestmark = pytest.mark.slow
@@ -173,14 +171,6 @@ def test_kafka_clients_move_a_replica_and_see_its_copy(
         while here in described():
             pass
         assert described() == {there: (False, 0)}
-
-
-def test_the_sdk_sends_no_move_to_a_cluster_of_the_first_level(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.delattr(reassignment, "AlterReplicaLogDirsRequest")
-    with founding_at_the_first_level(), cluster() as old, sync.connect(old) as client:
-        with pytest.raises(RequestFailed, match="ottla upgrade finalize"):
-            client.admin.move_to_directories(1, {("t", 0): Path("/two")})
-        assert len(client.admin.log_directories(1)) == 1
 
 
 def test_a_move_needs_a_permission_and_is_in_the_audit_log(tmp_path: Path) -> None:

@@ -8,7 +8,6 @@ import pytest
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import cluster
-from tests.helpers.first_level import founding_at_the_first_level
 
 pytestmark = pytest.mark.slow
 
@@ -30,12 +29,3 @@ def test_a_sound_topic_a_damaged_one_and_a_missing_one(tmp_path: Path, capsys: p
         assert "Damaged: orders-1 on n1" in err
 
         assert run(["topic", "scrub", "nothing", *command[3:]]) != 0
-
-
-def test_replicas_that_cannot_be_checked_are_named(capsys: pytest.CaptureFixture[str]) -> None:
-    with founding_at_the_first_level(), cluster() as running, sync.connect(running) as client:
-        client.admin.create_topic("orders", partitions=1)
-        assert run(["topic", "scrub", "orders", "--servers", running.servers[0]]) == 1
-        out, err = capsys.readouterr()
-        assert "ottla upgrade finalize" in out
-        assert "has not checked orders-0 on n1" in err

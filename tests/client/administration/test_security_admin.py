@@ -11,7 +11,6 @@ from ottla.client.errors import ConfigError
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
-from tests.helpers.first_level import founding_at_the_first_level
 
 pytestmark = pytest.mark.slow
 
@@ -82,11 +81,3 @@ def test_other_users_of_the_machine_cannot_read_the_keys(servers: LocalCluster) 
     directory = Path(configs["data"]) / "raft"
     assert (directory / "wal").is_dir()
     assert stat.S_IMODE(directory.stat().st_mode) == 0o700
-
-
-def test_an_older_cluster_names_the_way_to_users() -> None:
-    with founding_at_the_first_level(), cluster() as running, sync.connect(running) as client:
-        for call in (lambda: client.admin.add_user("a", "x"), lambda: client.admin.grant("a", "consume", "t")):
-            with pytest.raises(RequestFailed, match="ottla upgrade finalize"):
-                call()
-        assert client.admin.list_users() == client.admin.list_acls() == ()

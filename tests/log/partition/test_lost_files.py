@@ -23,7 +23,7 @@ from tests.simulation.crashing_storage import CrashingStorage, PowerCut, SeededR
 
 from .transactions import end, marker, send
 
-CONFIG = LogConfig(segment_bytes=700, has_txn_crcs=True)
+CONFIG = LogConfig(segment_bytes=700)
 
 
 def start(storage: CrashingStorage, config: LogConfig = CONFIG) -> tuple[LogManager, PartitionLog]:
@@ -174,17 +174,16 @@ def test_a_transaction_index_is_rebuilt(harm: str, is_clean: bool) -> None:
         assert start(storage)[1].aborted_transactions(Offset(0), log.log_end_offset) == aborted
 
 
-def test_below_level_4_no_crc_is_written_but_an_empty_index_is_rebuilt() -> None:
-    storage, config = CrashingStorage(), LogConfig(segment_bytes=700)
+def test_an_index_without_a_crc_gets_one_and_is_rebuilt_if_empty() -> None:
+    storage, config = CrashingStorage(), CONFIG
     manager, log = filled(storage, config)
     aborted = log.aborted_transactions(Offset(0), log.log_end_offset)
     storage = stop(manager, storage, True)
+    for segment in log.segments[:2]:
+        storage.remove(segment.aborted.crc_path)
     storage.tear(log.segments[0].aborted.path, 0)
     _, log = start(storage, config)
     assert log.aborted_transactions(Offset(0), log.log_end_offset) == aborted
-    log.sync()
-    assert not storage.exists(log.segments[1].aborted.crc_path)
-    log.config = CONFIG
     assert log.lacks_txn_crcs
     log.sync()
     assert storage.exists(log.segments[1].aborted.crc_path)

@@ -11,7 +11,6 @@ import pytest
 from hypothesis import given, settings, strategies as st
 
 from ottla.log.environment.storage import SystemStorage
-from ottla.protocol.features import WAL_END_LEVEL
 from ottla.raft.consensus.barrier import GroupCommit
 from ottla.raft.consensus.wal import WalFull, WriteAheadLog
 from ottla.raft.consensus.wal_format import (
@@ -176,7 +175,6 @@ def test_damage_to_durable_entries_refuses_the_start_and_names_the_position() ->
 def test_a_damaged_last_record_of_a_closed_log_is_no_torn_write() -> None:
     storage = fresh()
     wal = WriteAheadLog.open(WAL_DIRECTORY, storage)
-    wal.follow_level(lambda: WAL_END_LEVEL)
     for step in ("add", b"a"), ("vote", 2), ("sync", None):
         take(wal, step, 1)
     wal.close()
@@ -377,12 +375,10 @@ def test_a_file_is_shown_record_by_record(tmp_path: Path) -> None:
     assert "problem" in next(dump_wal(storage, path))
 
 
-@pytest.mark.parametrize("level", [3, 4])
 @pytest.mark.parametrize("is_deleted", [True, False])
-def test_from_level_4_on_a_lost_end_is_not_taken_for_an_earlier_state(level: int, is_deleted: bool) -> None:
+def test_a_lost_end_is_not_taken_for_an_earlier_state(is_deleted: bool) -> None:
     storage = CrashingStorage()
     wal = WriteAheadLog.open(WAL_DIRECTORY, storage, segment_bytes=200)
-    wal.follow_level(lambda: level)
     for index in range(1, 5):
         wal.add(bytes(100), index, 1)
         wal.sync_file()
@@ -393,8 +389,5 @@ def test_from_level_4_on_a_lost_end_is_not_taken_for_an_earlier_state(level: int
     else:
         wal.close()
         storage.tear(newest, len(storage.read_bytes(newest)) - 1)
-    if level == 3:
-        assert WriteAheadLog.open(WAL_DIRECTORY, storage.kill()).last_index < 4
-    else:
-        with pytest.raises(WalDamaged, match=f"{newest.name} is missing, or has less"):
-            WriteAheadLog.open(WAL_DIRECTORY, storage.kill())
+    with pytest.raises(WalDamaged, match=f"{newest.name} is missing, or has less"):
+        WriteAheadLog.open(WAL_DIRECTORY, storage.kill())

@@ -12,11 +12,9 @@ from ottla.raft.controller.balance_planner import (
 )
 from ottla.raft.controller.sessions import DiskUsage
 from ottla.raft.metadata.commands import (
-    AlterConfigs3,
     AlterPartition,
     AlterPartitionReassignments2,
     Command,
-    CreateTopic4,
     FenceBroker,
     LongConfigChange,
     MoveReplicas,
@@ -27,6 +25,7 @@ from ottla.raft.metadata.commands import (
     encode_command,
 )
 from ottla.raft.metadata.image import empty_image
+from ottla.raft.metadata.legacy import AlterConfigs3, CreateTopic4
 from ottla.raft.metadata.results import Refused, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 

@@ -15,9 +15,8 @@ from ottla.raft.metadata.commands import (
     AlterPartitionReassignments,
     AlterPartitionReassignments2,
     AutomaticMove,
-    CreatePartitions3,
+    CreatePartitions,
     CreateTopic,
-    CreateTopic4,
     MoveReplicas,
     OpenLevel,
     Reassignment,
@@ -26,6 +25,7 @@ from ottla.raft.metadata.commands import (
     SetLevel,
 )
 from ottla.raft.metadata.image_codec import decode_image, encode_image
+from ottla.raft.metadata.legacy import CreatePartitions3, CreateTopic1
 
 from .planned_cluster import GB, LONG, Cluster
 
@@ -130,7 +130,7 @@ def test_a_cancelled_takeover_keeps_the_preferred_leader_of_a_pinned_partition()
 def test_an_operator_cancels_a_move_that_has_replaced_another(level, restored):
     cluster = Cluster(5, level=level)
     topic = TopicId("t".ljust(22, "_"))
-    cluster.decide(CreateTopic("t", topic, None, None, assignments=((3, 1, 2),)))
+    cluster.decide(CreateTopic1("t", topic, None, None, assignments=((3, 1, 2),)))
     for target in (4, 1, 2), (5, 2, 1), None:
         cluster.decide(AlterPartitionReassignments((Reassignment(topic, 0, target),)))
     assert cluster.replicas("t") == [restored]
@@ -375,6 +375,6 @@ def test_new_partitions_with_one_replica_avoid_a_successor():
     cluster.stop(3)
     cluster.start(4, at=3)
     manager = BalanceManager(None, None, (), None)
-    assert manager.avoided(cluster.image, CreateTopic4("one", TopicId("1" * 22), 6, 1)) == (4,)
-    assert manager.avoided(cluster.image, CreatePartitions3(old, 6)) == (4,)
-    assert manager.avoided(cluster.image, CreateTopic4("two", TopicId("2" * 22), 6, 2)) == ()
+    assert manager.avoided(cluster.image, CreateTopic("one", TopicId("1" * 22), 6, 1, level=5)) == (4,)
+    assert manager.avoided(cluster.image, CreatePartitions(old, 6)) == (4,)
+    assert manager.avoided(cluster.image, CreateTopic("two", TopicId("2" * 22), 6, 2, level=5)) == ()

@@ -5,8 +5,9 @@ from msgspec.structs import replace
 from ottla.log.model import BrokerEpoch, BrokerId
 from ottla.raft.controller import maintenance
 from ottla.raft.controller.maintenance import ELECTIONS_AT_ONCE, ROUND_S, ROUNDS, STABLE_S, Balancer, imbalance
-from ottla.raft.metadata.commands import MAX_PARTITIONS_AT_ONCE, CreateTopic, SetDrained
+from ottla.raft.metadata.commands import MAX_PARTITIONS_AT_ONCE, SetDrained
 from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.legacy import CreateTopic1
 from ottla.raft.metadata.replica_index import ReplicaIndex
 
 from ..metadata_cluster import TOPIC, Cluster
@@ -19,7 +20,7 @@ def unbalanced(partitions: int = 1) -> Cluster:
     cluster = Cluster()
     cluster.start(1, 2, 3)
     replicas = (BrokerId(1), BrokerId(2), BrokerId(3))
-    cluster(CreateTopic("t", TOPIC, assignments=(replicas,) * partitions))
+    cluster(CreateTopic1("t", TOPIC, assignments=(replicas,) * partitions))
     cluster(SetDrained(BrokerId(1), True))
     cluster(SetDrained(BrokerId(1), False))
     assert all(partition.leader == 2 for partition in cluster.image.topics["t"].partitions)

@@ -24,6 +24,7 @@ from ottla.raft.metadata.commands import (
     encode_command,
 )
 from ottla.raft.metadata.digests import ImageDigest
+from ottla.raft.metadata.image import empty_image
 from ottla.raft.metadata.results import ProducerIdBlock, Registered, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.peers.feature_levels import KNOWN, SupportedLevels
@@ -124,7 +125,7 @@ class FakeQuorum:
 class World:
     def __init__(self) -> None:
         self.time = FakeTime()
-        self.machine = MetadataStateMachine()
+        self.machine = MetadataStateMachine(empty_image(level=KNOWN.oldest))
         self.quorum = FakeQuorum(self.machine)
         self.open_ports = {1, 2, 3}
         self.probed: list[int] = []
@@ -431,7 +432,7 @@ async def test_only_the_active_leader_reports_the_current_offset(world: World) -
 
 async def test_a_new_controller_knows_no_feature_levels_before_they_are_reported(world: World) -> None:
     def unfit() -> set[int]:
-        return {*world.controller._levels.who_prevents(world.machine.image, 2, (), world.time.now)}
+        return {*world.controller._levels.who_prevents(world.machine.image, KNOWN.newest, (), world.time.now)}
 
     assert unfit() == {1, 2, 3}
     for number in (1, 2, 3):
@@ -440,24 +441,24 @@ async def test_a_new_controller_knows_no_feature_levels_before_they_are_reported
     assert unfit() == {3}
     world.quorum.become(active=True, term=2)
     world.beat(1)
-    assert unfit() == {1, 2, 3}
+    assert unfit() == {2, 3}
 
 
 async def test_the_controller_opens_a_level_when_the_last_member_is_guarded(world: World) -> None:
     def beat(number: int, sealed: int) -> None:
         world.controller.heartbeat(Heartbeat(BrokerId(number), world.epoch(number), 0, None, KNOWN, sealed))
 
-    refused = await world.controller.submit(Command(0, None, SetLevel(2)))
+    refused = await world.controller.submit(Command(0, None, SetLevel(KNOWN.newest)))
     assert decode_result(refused.result or b"").code == "UNSUPPORTED_VERSION"  # type: ignore[union-attr]
     assert world.proposals(SetLevel) == 0
-    for number, sealed in ((1, 1), (2, 1), (3, 1)):
-        beat(number, sealed)
-    await world.controller.submit(Command(0, None, SetLevel(2)))
+    for number in (1, 2, 3):
+        beat(number, KNOWN.oldest)
+    await world.controller.submit(Command(0, None, SetLevel(KNOWN.newest)))
     for number in (1, 2):
-        beat(number, 2)
+        beat(number, KNOWN.newest)
     await world.pass_time(STEP_S)
-    assert (world.machine.image.feature_level, world.machine.image.open_level) == (2, 1)
-    beat(3, 2)
+    assert (world.machine.image.feature_level, world.machine.image.open_level) == (KNOWN.newest, KNOWN.oldest)
+    beat(3, KNOWN.newest)
     await world.pass_time(2 * STEP_S)
-    assert world.machine.image.open_level == 2
+    assert world.machine.image.open_level == KNOWN.newest
     assert world.proposals(OpenLevel) == 1

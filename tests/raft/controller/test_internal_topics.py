@@ -4,7 +4,8 @@ from msgspec.structs import replace
 
 from ottla.log.model import BrokerId
 from ottla.raft.controller.maintenance import AT_ONCE, next_replicas
-from ottla.raft.metadata.commands import CreateTopic, SetDrained, SetLevel
+from ottla.raft.metadata.commands import SetDrained, SetLevel
+from ottla.raft.metadata.legacy import CreateTopic1
 from tests.raft.metadata_cluster import Cluster, topic_id
 
 OFFSETS = "__consumer_offsets"
@@ -13,8 +14,8 @@ OFFSETS = "__consumer_offsets"
 def made_by_one_node(partitions: int) -> Cluster:
     cluster = Cluster()
     cluster.start(1)
-    cluster(CreateTopic(OFFSETS, topic_id(1), partitions, 1))
-    cluster(CreateTopic("orders", topic_id(2), 1, 1))
+    cluster(CreateTopic1(OFFSETS, topic_id(1), partitions, 1))
+    cluster(CreateTopic1("orders", topic_id(2), 1, 1))
     return cluster
 
 

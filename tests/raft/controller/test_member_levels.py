@@ -88,9 +88,3 @@ def test_a_level_is_opened_once() -> None:
     assert heard.opening(replace(now, open_level=2)) is None
     assert reported(1, 2, sealed=2).opening(now) is None
     assert heard.opening(image(1, 2, 3)) is None
-
-
-def test_a_level_is_not_opened_while_a_release_runs_that_does_not_know_it() -> None:
-    raised = replace(image(1, 2, 3, level=3), open_level=2)
-    assert reported(1, 2, 3, levels=SupportedLevels(1, 2), sealed=3).opening(raised) is None
-    assert reported(1, 2, 3, levels=SupportedLevels(1, 3), sealed=3).opening(raised) == OpenLevel(3)

@@ -8,6 +8,7 @@ from ottla.raft.membership.identity import (
     Voter,
     cluster_id_of,
 )
+from ottla.raft.peers.feature_levels import KNOWN
 
 A, B, C = JOIN = ("a:1", "b:1", "c:1")
 VOTERS = (Voter(1, "a", 1, "da"), Voter(2, "b", 1, "db"), Voter(3, "c", 1, "dc"))
@@ -20,6 +21,7 @@ def says_formed(name: str, voters: tuple[Voter, ...] = VOTERS, cluster_id: str |
         state="formed",
         cluster_id=cluster_id or cluster_id_of(voters),
         voters=voters,
+        levels=KNOWN,
     )
 
 

@@ -39,7 +39,7 @@ from ottla.raft.membership.identity import (
     open_directory,
 )
 from ottla.raft.membership.joining import JOIN_PATH, JoinDelayed, JoinHandler, JoinRefused
-from ottla.raft.peers.feature_levels import KNOWN, SupportedLevels
+from ottla.raft.peers.feature_levels import FULL_STOP, KNOWN, SupportedLevels
 
 from ..cluster import CrashingStorage, PowerCut, SeededRandomSource
 from .peers import JOIN, VOTERS, A, B, C, local, says_formed
@@ -49,7 +49,8 @@ CLUSTER = cluster_id_of(VOTERS)
 
 
 def says(name: str, join: tuple[str, ...] = JOIN, directory: str | None = None) -> BootstrapResponse:
-    return BootstrapResponse(node_nonce=f"n{name}", directory_id=directory or f"d{name}", state="forming", join=join)
+    directory = directory or f"d{name}"
+    return BootstrapResponse(node_nonce=f"n{name}", directory_id=directory, state="forming", join=join, levels=KNOWN)
 
 
 NOT_YET = tuple(f"{address} (not a cluster yet)" for address in JOIN)
@@ -62,7 +63,7 @@ OTHERS = (Voter(1, "a", 1, "dx"), *VOTERS[1:])
         (local("a"), {}, Wait((A, B, C))),
         (local("a"), {A: says("a"), B: "", C: says("c")}, Wait((B,))),
         (local("a"), {A: says("a"), B: "no", C: says("c")}, Wait(("b:1 (no)",))),
-        (local("a"), {A: says("a"), B: says("b"), C: says("c")}, WriteVoters(VOTERS, 1)),
+        (local("a"), {A: says("a"), B: says("b"), C: says("c")}, WriteVoters(VOTERS, 1, KNOWN.newest)),
         (local("b"), {A: says("a"), B: says("b"), C: says("c")}, Wait(("a:1 (it decides)",))),
         (local("b"), {A: says_formed("a"), B: says("b"), C: ""}, AdoptVoters(VOTERS, 2)),
         (local("c"), {A: "", B: says_formed("b"), C: says("c")}, AdoptVoters(VOTERS, 3)),
@@ -111,13 +112,19 @@ def test_only_the_first_ever_writes_and_only_when_all_have_spoken(up: set[str], 
     assert isinstance(decision, WriteVoters) == (up == {"a", "b", "c"} and same and me == "a")
 
 
-@pytest.mark.parametrize(("newest", "level"), [((2, 2, 2), 2), ((2, 1, 2), 1), ((3, 2, 4), 2)])
+@pytest.mark.parametrize(("newest", "level"), [((7, 7, 7), 7), ((7, 6, 7), 6), ((8, 7, 9), 7)])
 def test_a_cluster_begins_at_the_highest_level_that_all_know(newest: tuple[int, ...], level: int) -> None:
     responses = {
         f"{name}:1": replace(says(name), levels=SupportedLevels(1, one))
         for name, one in zip("abc", newest, strict=True)
     }
     assert decide_bootstrap(local("a"), responses) == WriteVoters(VOTERS, 1, level)
+
+
+def test_a_release_before_the_last_one_is_refused_with_the_remedy() -> None:
+    for old in says("b"), says_formed("b"):
+        refused = decide_bootstrap(local("a"), {A: says("a"), B: replace(old, levels=SupportedLevels(1, 5))})
+        assert refused == Refuse("OTTLA-WRONG-LEVEL", f"the release at b:1 is too old to share a cluster. {FULL_STOP}")
 
 
 def formed_at(level: int, cluster_id: str = "") -> BootstrapResponse:

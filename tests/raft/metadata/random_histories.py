@@ -9,23 +9,26 @@ from ottla.raft.metadata.commands import (
     AlterPartitionReassignments,
     Body,
     Command,
-    CreatePartitions,
-    CreatePartitionsAssigned,
-    CreateTopic,
     DeleteTopic,
     Election,
     ElectLeaders,
     Reassignment,
-    RegisterBroker2,
     ReplicasOffline,
     ReplicasReturn,
     Requester,
     SetDrained,
-    decode_command,
     encode_command,
 )
 from ottla.raft.metadata.events import PartitionChanged
 from ottla.raft.metadata.image import KAFKA, Listener, MetadataImage, Partition, Rules, empty_image
+from ottla.raft.metadata.legacy import (
+    CreatePartitions1,
+    CreatePartitions2,
+    CreateTopic1,
+    RegisterBroker2,
+    decode_stored,
+    upgraded,
+)
 from ottla.raft.metadata.replay import replay, replay_all
 from ottla.raft.metadata.results import CommandResult, Done, encode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine, decide
@@ -96,7 +99,7 @@ class History(Cluster):
         self.delayed: list[tuple[AlterPartition, Requester]] = []
         self.start(*range(1, self.BROKERS + 1))
         configs = {"min.insync.replicas": str(minimum)}
-        self(CreateTopic("t", TOPIC, 2, replication_factor, None, configs, 3))
+        self(CreateTopic1("t", TOPIC, 2, replication_factor, None, configs, 3))
 
     def __call__(self, body: Body, requester: Requester | None = None) -> CommandResult:
         before = self.image
@@ -204,7 +207,7 @@ class History(Cluster):
             assert self(DeleteTopic(other.topic_id)) == Done()
             assert code(self(DeleteTopic(other.topic_id))) == "UNKNOWN_TOPIC_ID"
         if other is None or b % 2:
-            self(CreateTopic("u", topic_id(self.index + 100), 1 + b % 3, 1 + b % self.BROKERS, None, {}, b))
+            self(CreateTopic1("u", topic_id(self.index + 100), 1 + b % 3, 1 + b % self.BROKERS, None, {}, b))
 
     def _lose(self, broker: int, kept: int, how: int) -> None:
         wiped = how % 3 == 0
@@ -253,7 +256,7 @@ class History(Cluster):
         if count > 4:
             return
         chosen = tuple(BrokerId((a + n) % self.BROKERS + 1) for n in range(topic.replication_factor))
-        self(CreatePartitionsAssigned(TOPIC, count, a, (chosen,)) if b % 2 else CreatePartitions(TOPIC, count, a))
+        self(CreatePartitions2(TOPIC, count, a, (chosen,)) if b % 2 else CreatePartitions1(TOPIC, count, a))
         if b % 2 and len(self.image.topics["t"].partitions) == count:
             assert self.partition(TOPIC, count - 1).replicas == chosen
 
@@ -362,7 +365,7 @@ def check_second_machine(history: History) -> None:
     machine = MetadataStateMachine()
     for index, data in enumerate(history.commands, 1):
         digest = machine.image.digest()
-        decided = decide(machine.image, index, decode_command(data))
+        decided = decide(machine.image, index, upgraded(decode_stored(data)))
         assert machine.image.digest() == digest
         assert machine.apply(index, 1, data) == encode_result(decided.result)
     assert machine.image.digest() == history.image.digest()

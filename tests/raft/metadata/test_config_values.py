@@ -3,16 +3,10 @@
 import pytest
 from hypothesis import given, strategies as st
 
-from ottla.raft.metadata.commands import (
-    AlterConfigs2,
-    AlterConfigs3,
-    AlterGroupConfigs2,
-    ConfigChange,
-    CreateTopic4,
-    LongConfigChange,
-)
+from ottla.raft.metadata.commands import ConfigChange, LongConfigChange
 from ottla.raft.metadata.config_rules import canonical
 from ottla.raft.metadata.config_tables import tables_at
+from ottla.raft.metadata.legacy import AlterConfigs2, AlterConfigs3, AlterGroupConfigs2, CreateTopic4
 from ottla.raft.metadata.results import Done, Refused
 from tests.broker.small_quorum import TOPIC, A, SmallQuorum
 from tests.released.decisions import VALUES
@@ -84,9 +78,9 @@ ONLY_KAFKA_ACCEPTS = [
 
 @pytest.fixture
 def quorum() -> SmallQuorum:
-    quorum = SmallQuorum(A)
+    quorum = SmallQuorum(A, level=2)
     quorum.finalize(3)
-    quorum.create("t", TOPIC, A)
+    quorum.decide(CreateTopic4("t", TOPIC, 1, 1))
     return quorum
 
 

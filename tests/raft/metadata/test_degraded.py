@@ -4,9 +4,10 @@ from random import Random
 
 import pytest
 
-from ottla.raft.metadata.commands import CreateTopic, SetDegraded, SetDrained
+from ottla.raft.metadata.commands import SetDegraded, SetDrained
 from ottla.raft.metadata.image import Degradation
 from ottla.raft.metadata.image_codec import decode_image, encode_image
+from ottla.raft.metadata.legacy import CreateTopic1
 
 from ..metadata_cluster import TOPIC, Cluster, code, upgraded
 from .random_histories import History, check_replay_from_scratch, check_second_machine
@@ -57,7 +58,7 @@ def test_one_machine_is_degraded_at_a_time(cluster):
 def test_it_gets_no_replica_even_for_its_rack(cluster):
     cluster.start(4, rack="b")
     cluster(SetDegraded(4, SLOW))
-    cluster(CreateTopic("t", TOPIC, 6, 3))
+    cluster(CreateTopic1("t", TOPIC, 6, 3))
     assert {*(number for each in cluster.image.topics["t"].partitions for number in each.replicas)} == {1, 2, 3}
 
 

@@ -10,19 +10,12 @@ from msgspec.structs import replace
 
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, TopicId
 from ottla.raft.metadata.array_pieces import PIECE_BYTES
-from ottla.raft.metadata.commands import (
-    AlterConfigs,
-    Command,
-    ConfigChange,
-    Requester,
-    RetireNode,
-    SetLevel,
-    encode_command,
-)
+from ottla.raft.metadata.commands import Command, ConfigChange, Requester, RetireNode, SetLevel, encode_command
 from ottla.raft.metadata.events import PartitionChanged
 from ottla.raft.metadata.feature_levels import NEWEST
 from ottla.raft.metadata.image import Topic, empty_image
 from ottla.raft.metadata.image_codec import UnreadableImage, decode_image, encode_image, image_pieces
+from ottla.raft.metadata.legacy import AlterConfigs1
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from tests.helpers.examples import examples
 
@@ -89,7 +82,7 @@ def test_with_manual_recovery_nobody_without_a_committed_record_ever_leads_unask
     """This is true in whatever order power cuts take unsynced records from all replicas of a partition."""
     rng = random.Random(seed)
     history = History(rng.randint(2, 4), rng.randint(1, 3))
-    history(AlterConfigs(TOPIC, "", (ConfigChange("unclean.recovery", "set", "manual"),)))
+    history(AlterConfigs1(TOPIC, "", (ConfigChange("unclean.recovery", "set", "manual"),)))
     for _ in range(200):
         kind = rng.choice((0, 2, 3, 4, 5, 9, 9, 9, 10, 11, 12, 13, 14, 15, 16, 21, 25))
         history.step(kind, rng.randrange(16), rng.randrange(16), rng.randrange(16))

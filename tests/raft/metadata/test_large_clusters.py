@@ -10,15 +10,14 @@ from ottla.raft.metadata import topic_decisions
 from ottla.raft.metadata.commands import (
     AlterPartition,
     AlterPartitions,
-    CreatePartitions3,
-    CreatePartitions4,
-    CreateTopic4,
-    CreateTopic5,
+    CreatePartitions,
+    CreateTopic,
     OpenLevel,
     Requester,
     SetLevel,
 )
 from ottla.raft.metadata.large_placements import with_placement
+from ottla.raft.metadata.legacy import CreatePartitions3, CreateTopic4
 from ottla.raft.metadata.results import PartitionsAltered
 from tests.helpers.calls import counted_calls
 
@@ -41,7 +40,7 @@ def placed(cluster: Cluster, body):
 def test_a_batch_of_isr_changes_has_the_effect_of_single_commands() -> None:
     batched, single = newest(), newest()
     for cluster in (batched, single):
-        cluster(CreateTopic5("t", TOPIC, 12, 3, level=5))
+        cluster(CreateTopic("t", TOPIC, 12, 3, level=5))
     changes = [
         AlterPartition(TOPIC, number, 0, int(number == 3), ((1, single.epoch(1)), (2, single.epoch(2))))
         for number in [*range(13), *range(12)]
@@ -61,11 +60,11 @@ def test_a_batch_of_isr_changes_has_the_effect_of_single_commands() -> None:
 @pytest.mark.parametrize("grows", [False, True], ids=["a new topic", "more partitions"])
 def test_a_large_placement_is_computed_once_and_equals_that_of_the_decision(grows: bool) -> None:
     ahead, plain = newest(20), newest(20)
-    body = CreateTopic5("t", TOPIC, 300, 3, placement_seed=7, level=5)
+    body = CreateTopic("t", TOPIC, 300, 3, placement_seed=7, level=5)
     if grows:
         for cluster in (ahead, plain):
             cluster(replace(body, partition_count=5))
-        body = CreatePartitions4(TOPIC, 300, 7)
+        body = CreatePartitions(TOPIC, 300, 7)
     plain(body)
     body = placed(ahead, body)
     with counted_calls() as calls:
@@ -75,13 +74,13 @@ def test_a_large_placement_is_computed_once_and_equals_that_of_the_decision(grow
 
 
 def test_a_small_topic_is_placed_by_the_decision() -> None:
-    body = CreateTopic5("t", TOPIC, 6, 3, level=5)
+    body = CreateTopic("t", TOPIC, 6, 3, level=5)
     assert placed(newest(20), body) is body
 
 
 def test_a_placement_whose_brokers_were_fenced_meanwhile_is_computed_again() -> None:
     cluster = newest(20)
-    body = placed(cluster, CreateTopic5("t", TOPIC, 300, 1, level=5))
+    body = placed(cluster, CreateTopic("t", TOPIC, 300, 1, level=5))
     cluster.fence(1)
     cluster(body)
     assert {partition.leader for partition in cluster.image.topics["t"].partitions} == set(range(2, 21))
@@ -89,9 +88,9 @@ def test_a_placement_whose_brokers_were_fenced_meanwhile_is_computed_again() -> 
 
 def test_only_the_commands_of_level_5_have_the_higher_limit() -> None:
     cluster = newest()
-    with mock.patch.multiple(topic_decisions, MAX_PARTITIONS=20, MAX_PARTITIONS_BEFORE_LEVEL_5=10):
+    with mock.patch.multiple(topic_decisions, MAX_PARTITIONS=20, SMALL_CLUSTER_PARTITIONS=10):
         assert code(cluster(CreateTopic4("t", TOPIC, 11))) == "POLICY_VIOLATION"
-        assert code(cluster(CreateTopic5("t", TOPIC, 11, level=5))) is None
+        assert code(cluster(CreateTopic("t", TOPIC, 11, level=5))) is None
         assert code(cluster(CreatePartitions3(TOPIC, 12))) == "POLICY_VIOLATION"
-        assert code(cluster(CreatePartitions4(TOPIC, 20))) is None
-        assert code(cluster(CreateTopic5("u", topic_id(2), 1, level=5))) == "POLICY_VIOLATION"
+        assert code(cluster(CreatePartitions(TOPIC, 20))) is None
+        assert code(cluster(CreateTopic("u", topic_id(2), 1, level=5))) == "POLICY_VIOLATION"

@@ -2,13 +2,13 @@
 
 import random
 
-import msgspec
 import pytest
 
 from ottla.log.model import BrokerId
-from ottla.raft.metadata.commands import AlterPartitionReassignments, CreateTopic, Reassignment, SetLevel
+from ottla.raft.metadata.commands import AlterPartitionReassignments, Reassignment, SetLevel
 from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.metadata.image_codec import decode_image, encode_image
+from ottla.raft.metadata.legacy import CreateTopic1
 from ottla.raft.metadata.results import CommandResult, PartitionsChanged, Refused, Registered, TopicCreation
 
 from ..metadata_cluster import TOPIC, Cluster, code, topic_id
@@ -30,10 +30,10 @@ def move(cluster: Cluster, *replicas: int) -> CommandResult:
 
 def test_the_replication_factor_counts_machines() -> None:
     cluster = two_machines()
-    made = cluster(CreateTopic("t", TOPIC))
+    made = cluster(CreateTopic1("t", TOPIC))
     assert isinstance(made, TopicCreation)
     assert made.replication_factor == 2
-    assert cluster(CreateTopic("u", topic_id(2), 1, 3)) == Refused(
+    assert cluster(CreateTopic1("u", topic_id(2), 1, 3)) == Refused(
         "INVALID_REPLICATION_FACTOR", "replication factor 3 is impossible with 4 brokers on 2 machines"
     )
 
@@ -79,7 +79,6 @@ def test_machines_need_level_2_and_are_in_snapshots() -> None:
     assert code(cluster.register(1, machine="a")) == "INVALID_REQUEST"
     image = two_machines().image
     assert decode_image(encode_image(image)) == image
-    assert msgspec.msgpack.decode(encode_image(image))[0] == 11
 
 
 class MachineHistory(History):
@@ -127,6 +126,6 @@ def test_a_machine_of_one_broker_changes_nothing(machine: str) -> None:
         cluster(SetLevel(2))
         cluster.start(1, machine=name)
         cluster.start(2, 3)
-        cluster(CreateTopic("t", TOPIC, 6, 3, placement_seed=5))
+        cluster(CreateTopic1("t", TOPIC, 6, 3, placement_seed=5))
         placed.append([partition.replicas for partition in cluster.image.topics["t"].partitions])
     assert placed[0] == placed[1]

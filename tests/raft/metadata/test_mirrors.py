@@ -4,9 +4,9 @@ from msgspec.structs import replace
 
 from ottla.protocol.mirrors import MIRROR_WRITER, OriginChange, TopicOrigin, Truncation
 from ottla.raft.metadata.commands import (
-    AlterConfigs4,
+    AlterConfigs,
     AlterOrigins,
-    CreateTopic5,
+    CreateTopic,
     DeleteTopic,
     LongConfigChange,
     OpenLevel,
@@ -34,8 +34,8 @@ def at_level(level: int) -> Cluster:
 
 def mirroring() -> Cluster:
     cluster = at_level(5)
-    cluster(CreateTopic5("t", TOPIC, 2, 3, configs={MIRROR_WRITER: "m"}, level=5))
-    cluster(CreateTopic5("plain", PLAIN, 1, 3, level=5))
+    cluster(CreateTopic("t", TOPIC, 2, 3, configs={MIRROR_WRITER: "m"}, level=5))
+    cluster(CreateTopic("plain", PLAIN, 1, 3, level=5))
     assert cluster(AlterOrigins((OriginChange(TOPIC, "m", "m", ORIGIN),))) == OriginsChanged(())
     return cluster
 
@@ -65,15 +65,15 @@ def test_only_the_expected_writer_changes_a_topic_and_may_repeat_that() -> None:
 
 def test_replacing_all_configs_keeps_the_writer_unless_it_is_named() -> None:
     cluster = mirroring()
-    cluster(AlterConfigs4(TOPIC, "", (LongConfigChange("retention.ms", "set", "5"),), replace=True, level=5))
+    cluster(AlterConfigs(TOPIC, "", (LongConfigChange("retention.ms", "set", "5"),), replace=True, level=5))
     assert cluster.image.topics["t"].configs == {"retention.ms": "5", MIRROR_WRITER: "m"}
-    cluster(AlterConfigs4(TOPIC, "", (LongConfigChange(MIRROR_WRITER, "delete"),), level=5))
+    cluster(AlterConfigs(TOPIC, "", (LongConfigChange(MIRROR_WRITER, "delete"),), level=5))
     assert cluster.image.topics["t"].configs == {"retention.ms": "5"}
 
 
 def test_invalid_changes_are_refused_as_a_whole() -> None:
     cluster, good = mirroring(), OriginChange(PLAIN, "", "m", None)
-    cluster(CreateTopic5("__schemas", topic_id(3), 1, 3, level=5))
+    cluster(CreateTopic("__schemas", topic_id(3), 1, 3, level=5))
     assert code(cluster(AlterOrigins((good, OriginChange(TOPIC, "m", "a b", None))))) == "INVALID_CONFIG"
     assert code(cluster(AlterOrigins((good, good)))) == "INVALID_REQUEST"
     assert code(cluster(AlterOrigins((good, OriginChange(topic_id(3), "", "m", None))))) == "INVALID_TOPIC_EXCEPTION"

@@ -9,16 +9,16 @@ from ottla.raft.metadata.commands import (
     AllocateProducerIds,
     AssignNodeId,
     Command,
-    CreateTopic,
     Election,
     ElectLeaders,
-    RegisterBroker3,
+    RegisterBroker,
     Requester,
     UnfenceBroker,
     encode_command,
 )
 from ottla.raft.metadata.image import ANY_REPLICA, MetadataImage, Partition, empty_image
 from ottla.raft.metadata.image_codec import decode_image, encode_image
+from ottla.raft.metadata.legacy import CreateTopic1
 from ottla.raft.metadata.recovered_image import recovered_image
 from ottla.raft.metadata.results import CommandResult, NodeIdAssigned, ProducerIdBlock, Registered, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
@@ -41,7 +41,7 @@ class Quorum:
     def start(self, broker: int, incarnation: str, previous: int | None = None) -> int:
         """Register and unfence. Returns the broker epoch."""
         registered = self.do(
-            RegisterBroker3(
+            RegisterBroker(
                 broker_id=BrokerId(broker),
                 incarnation_id=f"{broker} {incarnation}",
                 directory_id=DirectoryId(f"d{broker}"),
@@ -67,7 +67,7 @@ def old_quorum() -> tuple[Quorum, dict[int, int]]:
     old = Quorum(empty_image("c", 2))
     epochs = {broker: old.start(broker, "first") for broker in (1, 2, 3)}
     old.do(AssignNodeId(DirectoryId("d4"), BrokerId(4)))
-    old.do(CreateTopic("t", TOPIC, partition_count=1, replication_factor=3))
+    old.do(CreateTopic1("t", TOPIC, partition_count=1, replication_factor=3))
     old.do(AllocateProducerIds(1000))
     return old, epochs
 

@@ -10,16 +10,12 @@ from ottla.raft.metadata.commands import (
     AlterPartition,
     AlterPartitionReassignments,
     Body,
-    CreatePartitions,
-    CreateTopic,
     DeleteTopic,
     DrainBroker,
     Election,
     ElectLeaders,
     FenceBroker,
     Reassignment,
-    RegisterBroker,
-    RegisterBroker2,
     ReplicasOffline,
     Requester,
     SetDrained,
@@ -27,6 +23,7 @@ from ottla.raft.metadata.commands import (
 )
 from ottla.raft.metadata.events import PartitionChanged
 from ottla.raft.metadata.image import RESULT_WINDOW, Partition
+from ottla.raft.metadata.legacy import CreatePartitions1, CreateTopic1, RegisterBroker1, RegisterBroker2
 from ottla.raft.metadata.results import (
     CommandResult,
     Done,
@@ -297,7 +294,7 @@ def test_fence_needs_the_current_broker_epoch_and_is_idempotent(three: Cluster) 
 
 
 def test_registration_is_idempotent_by_incarnation(cluster: Cluster) -> None:
-    body = RegisterBroker(BrokerId(1), "inc", DirectoryId("d"), "h", 1, None, False)
+    body = RegisterBroker1(BrokerId(1), "inc", DirectoryId("d"), "h", 1, None, False)
     first = cluster(body)
     assert first == Registered(BrokerEpoch(1))
     cluster.unfence(1)
@@ -315,35 +312,35 @@ def test_registration_is_idempotent_by_incarnation(cluster: Cluster) -> None:
 @pytest.mark.parametrize("name", ["", ".", "..", "a b", "ä", "a/b", "a\n", "x" * 250])
 def test_illegal_names_are_refused(cluster: Cluster, name: str) -> None:
     cluster.start(1)
-    assert code(cluster(CreateTopic(name, TOPIC))) == "INVALID_TOPIC_EXCEPTION"
+    assert code(cluster(CreateTopic1(name, TOPIC))) == "INVALID_TOPIC_EXCEPTION"
 
 
 @pytest.mark.parametrize("name", ["a", "...", "A.b_c-9", "x" * 249])
 def test_legal_names_are_taken_with_the_defaults(cluster: Cluster, name: str) -> None:
     cluster.start(1, 2, 3, 4)
-    assert cluster(CreateTopic(name, TOPIC)) == TopicCreation(name, TOPIC, 6, 3, {}, True)
+    assert cluster(CreateTopic1(name, TOPIC)) == TopicCreation(name, TOPIC, 6, 3, {}, True)
     assert cluster.image.min_insync(cluster.image.topics[name]) == 2
 
 
 @pytest.mark.parametrize(
     ("body", "expected"),
     [
-        (CreateTopic("u", TOPIC), "INVALID_REQUEST"),  # the id is taken by another name
-        (CreateTopic("t", topic_id(2)), "TOPIC_ALREADY_EXISTS"),
-        (CreateTopic("u", topic_id(2), replication_factor=4), "INVALID_REPLICATION_FACTOR"),
-        (CreateTopic("u", topic_id(2), replication_factor=0), "INVALID_REPLICATION_FACTOR"),
-        (CreateTopic("u", topic_id(2), partition_count=0), "INVALID_PARTITIONS"),
-        (CreateTopic("u", topic_id(2), partition_count=10_001), "INVALID_PARTITIONS"),
-        (CreateTopic("u", topic_id(2), configs={"min.insync.replica": "1"}), "INVALID_CONFIG"),
-        (CreateTopic("u", topic_id(2), configs={"min.insync.replicas": "0"}), "INVALID_CONFIG"),
-        (CreateTopic("u", topic_id(2), configs={"segment.bytes": "1e6"}), "INVALID_CONFIG"),
-        (CreateTopic("u", topic_id(2), assignments=()), "INVALID_PARTITIONS"),
-        (CreateTopic("u", topic_id(2), assignments=((BrokerId(9),),)), "INVALID_REPLICA_ASSIGNMENT"),
-        (CreateTopic("u", topic_id(2), assignments=((BrokerId(1), BrokerId(1)),)), "INVALID_REPLICA_ASSIGNMENT"),
-        (CreateTopic("u", topic_id(2), assignments=((BrokerId(1),), ())), "INVALID_REPLICA_ASSIGNMENT"),
-        (CreateTopic("u", topic_id(2), 2, assignments=((BrokerId(1),),)), "INVALID_REQUEST"),
-        (CreatePartitions(TOPIC, 1), "INVALID_PARTITIONS"),
-        (CreatePartitions(topic_id(9), 2), "UNKNOWN_TOPIC_ID"),
+        (CreateTopic1("u", TOPIC), "INVALID_REQUEST"),  # the id is taken by another name
+        (CreateTopic1("t", topic_id(2)), "TOPIC_ALREADY_EXISTS"),
+        (CreateTopic1("u", topic_id(2), replication_factor=4), "INVALID_REPLICATION_FACTOR"),
+        (CreateTopic1("u", topic_id(2), replication_factor=0), "INVALID_REPLICATION_FACTOR"),
+        (CreateTopic1("u", topic_id(2), partition_count=0), "INVALID_PARTITIONS"),
+        (CreateTopic1("u", topic_id(2), partition_count=10_001), "INVALID_PARTITIONS"),
+        (CreateTopic1("u", topic_id(2), configs={"min.insync.replica": "1"}), "INVALID_CONFIG"),
+        (CreateTopic1("u", topic_id(2), configs={"min.insync.replicas": "0"}), "INVALID_CONFIG"),
+        (CreateTopic1("u", topic_id(2), configs={"segment.bytes": "1e6"}), "INVALID_CONFIG"),
+        (CreateTopic1("u", topic_id(2), assignments=()), "INVALID_PARTITIONS"),
+        (CreateTopic1("u", topic_id(2), assignments=((BrokerId(9),),)), "INVALID_REPLICA_ASSIGNMENT"),
+        (CreateTopic1("u", topic_id(2), assignments=((BrokerId(1), BrokerId(1)),)), "INVALID_REPLICA_ASSIGNMENT"),
+        (CreateTopic1("u", topic_id(2), assignments=((BrokerId(1),), ())), "INVALID_REPLICA_ASSIGNMENT"),
+        (CreateTopic1("u", topic_id(2), 2, assignments=((BrokerId(1),),)), "INVALID_REQUEST"),
+        (CreatePartitions1(TOPIC, 1), "INVALID_PARTITIONS"),
+        (CreatePartitions1(topic_id(9), 2), "UNKNOWN_TOPIC_ID"),
         (DeleteTopic(topic_id(9)), "UNKNOWN_TOPIC_ID"),
         (AllocateProducerIds(0), "INVALID_REQUEST"),
     ],
@@ -354,15 +351,15 @@ def test_refusals(three: Cluster, body: Body, expected: str) -> None:
 
 
 def test_a_misspelled_config_gets_the_right_one_suggested(three: Cluster) -> None:
-    refused = three(CreateTopic("u", topic_id(2), configs={"min.insync.replica": "1"}))
+    refused = three(CreateTopic1("u", topic_id(2), configs={"min.insync.replica": "1"}))
     assert isinstance(refused, Refused)
     assert "did you mean min.insync.replicas?" in refused.message
 
 
 def test_topic_creation_is_idempotent_by_id_and_auto_creation_takes_the_winner(three: Cluster) -> None:
-    first = three(CreateTopic("u", topic_id(2), partition_count=2, replication_factor=2))
-    assert first == three(CreateTopic("u", topic_id(2), partition_count=2, replication_factor=2))
-    auto = three(CreateTopic("u", topic_id(3), auto_created=True))
+    first = three(CreateTopic1("u", topic_id(2), partition_count=2, replication_factor=2))
+    assert first == three(CreateTopic1("u", topic_id(2), partition_count=2, replication_factor=2))
+    auto = three(CreateTopic1("u", topic_id(3), auto_created=True))
     assert auto == TopicCreation("u", topic_id(2), 2, 2, {}, False)
 
 
@@ -375,7 +372,7 @@ def test_a_deleted_name_is_free_for_another_id(three: Cluster) -> None:
 
 def test_partitions_are_added_after_the_present_ones(three: Cluster) -> None:
     before = three.partition()
-    assert three(CreatePartitions(TOPIC, 4, placement_seed=5)) == PartitionCreation(TOPIC, 4)
+    assert three(CreatePartitions1(TOPIC, 4, placement_seed=5)) == PartitionCreation(TOPIC, 4)
     topic = three.image.topics["t"]
     assert topic.partitions[0] == before
     assert sorted(p.leader for p in topic.partitions[:3] if p.leader) == [1, 2, 3]
@@ -396,7 +393,7 @@ def test_fenced_replicas_start_outside_the_isr_and_somebody_must_be_there(three:
     assert code(three.create(1, name="v", number=3)) == "INVALID_REPLICA_ASSIGNMENT"
     three.fence(2)
     three.fence(3)
-    assert code(three(CreateTopic("w", topic_id(4)))) == "INVALID_REPLICATION_FACTOR"
+    assert code(three(CreateTopic1("w", topic_id(4)))) == "INVALID_REPLICATION_FACTOR"
 
 
 def test_min_insync_is_at_most_the_replication_factor(cluster: Cluster) -> None:

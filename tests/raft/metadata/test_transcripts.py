@@ -15,18 +15,19 @@ from pathlib import Path
 import msgspec
 import pytest
 
-from ottla.raft.metadata.commands import Body, Command, encode_command
+from ottla.raft.metadata.commands import Body, encode_command
 from ottla.raft.metadata.image import empty_image
+from ottla.raft.metadata.legacy import StoredCommand, Superseded
 from ottla.raft.metadata.results import decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 
 from .transcript_files import TRANSCRIPTS
 
 
-def commands_of(transcript: str) -> Iterator[Command]:
+def commands_of(transcript: str) -> Iterator[StoredCommand]:
     for line in transcript.splitlines():
         if line.startswith("{"):
-            yield msgspec.json.decode(line, type=Command)
+            yield msgspec.json.decode(line, type=StoredCommand)
 
 
 def perform(transcript: str) -> str:
@@ -39,7 +40,7 @@ def perform(transcript: str) -> str:
         lines.append(line)
         if line.startswith("{"):
             index += 1
-            command = msgspec.json.decode(line, type=Command)
+            command = msgspec.json.decode(line, type=StoredCommand)
             result = decode_result(machine.apply(index, 1, encode_command(command)))
             lines.append(f"---- {msgspec.json.encode(result).decode()} {machine.image.digest().hex()[:16]}")
     return "\n".join(lines) + "\n"
@@ -53,4 +54,4 @@ def test_recorded_decisions_still_stand(path: Path) -> None:
 
 def test_the_transcripts_cover_every_kind_of_command() -> None:
     reported = {type(command.body) for path in TRANSCRIPTS for command in commands_of(path.read_text())}
-    assert reported == set(Body.__args__)
+    assert reported == {*Body.__args__, *Superseded.__args__}

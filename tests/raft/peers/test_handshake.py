@@ -148,7 +148,7 @@ def test_a_refusal_reaches_the_other_side_with_its_code() -> None:
 
 def test_a_node_of_the_first_release_reports_no_feature_levels() -> None:
     hello = msgspec.msgpack.decode(pair()[0].hello())
-    assert hello.pop("levels") == [1, KNOWN.newest]
+    assert hello.pop("levels") == [*KNOWN]
     assert _decode(msgspec.msgpack.encode(hello), _Hello).levels == SupportedLevels(1, 1)
 
 
@@ -157,10 +157,12 @@ def test_a_release_that_does_not_know_the_clusters_level_is_refused_by_name(
     old: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """The node that has applied the level refuses the other one."""
-    introduction = ClientHandshake(A, "raft", SECRET, RNG, cluster_level=2 if old == "acceptor" else 1)
-    acceptance = ServerHandshake(B, SECRET, RNG, cluster_level=2 if old == "introducer" else 1)
+    introduction = ClientHandshake(
+        A, "raft", SECRET, RNG, cluster_level=KNOWN.newest if old == "acceptor" else KNOWN.oldest
+    )
+    acceptance = ServerHandshake(B, SECRET, RNG, cluster_level=KNOWN.newest if old == "introducer" else KNOWN.oldest)
     assert converse(introduction, acceptance) == B
-    monkeypatch.setattr(handshake, "KNOWN", SupportedLevels())
+    monkeypatch.setattr(handshake, "KNOWN", SupportedLevels(1, KNOWN.oldest))
     if old == "introducer":
         introduction = ClientHandshake(A, "raft", SECRET, RNG)
     with pytest.raises(HandshakeRefused, match=f"node {1 if old == 'introducer' else 2} cannot take part") as refused:
@@ -168,11 +170,9 @@ def test_a_release_that_does_not_know_the_clusters_level_is_refused_by_name(
     assert refused.value.code == "OTTLA-WRONG-LEVEL"
 
 
-def test_no_level_is_skipped_and_the_release_to_install_first_is_named() -> None:
-    assert SupportedLevels(2, 3).compatibility_error(2) is None
-    assert "Install the release that knows levels 1 and 2 on all nodes first" in (
-        SupportedLevels(2, 3).compatibility_error(1) or ""
-    )
+def test_a_level_before_the_last_releases_needs_a_full_stop() -> None:
+    assert KNOWN.compatibility_error(KNOWN.oldest) is None
+    assert "Stop all nodes" in (KNOWN.compatibility_error(KNOWN.oldest - 1) or "")
 
 
 async def _meet(secret_a: bytes | None, secret_b: bytes | None) -> list[object]:

@@ -12,7 +12,6 @@ from ottla.common.scheduling import in_turns
 from ottla.log.model import TopicId, TopicPartitionKey
 from ottla.protocol.committed_offsets import OffsetDeleteRequest, OffsetDeleteResponse
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.features import SHARE_GROUPS_LEVEL
 from ottla.protocol.groups import GroupResponse
 from ottla.protocol.jobs import OpenQueueRequest, OpenQueueResponse
 from ottla.protocol.message import LEAVE_EPOCH
@@ -28,7 +27,7 @@ from ottla.protocol.share_groups import (
     ShareOffset,
 )
 
-from ....errors import ApiError, level_too_low
+from ....errors import ApiError
 from ...share.interface import SharePartitionKey
 from ..coordinator import CONCURRENT_MAX, GroupCoordinator, GroupCoordinatorContext
 from ..decision import GroupResult, OneGroupRequest, ShareGroupRequest, refusal
@@ -66,8 +65,6 @@ class ShareService:
     async def handle(self, request: ShareGroupRequest) -> GroupResponse:
         """Handle a share group request. An ApiError is returned as an error response."""
         try:
-            if self._level() < SHARE_GROUPS_LEVEL:
-                raise level_too_low("share groups need", SHARE_GROUPS_LEVEL)
             match request:
                 case ShareGroupHeartbeatRequest():
                     return await self._heartbeat(request)

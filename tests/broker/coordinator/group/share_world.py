@@ -110,10 +110,8 @@ class Sharing:
         return Sharing(self.quorum, self.broker, self.progress)
 
 
-async def sharing(*, finalized: bool = True) -> Sharing:
+async def sharing() -> Sharing:
     quorum = SmallQuorum(A)
-    if finalized:
-        quorum.finalize()
     quorum.create(INTERNAL_TOPIC, GROUPS, A)
     quorum.create("jobs", JOBS, A, partitions=3)
     quorum.create("mails", MAILS, A)

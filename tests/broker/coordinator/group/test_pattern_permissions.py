@@ -6,7 +6,6 @@ from typing import Any
 import pytest
 
 from ottla.broker.coordinator.group import targets
-from ottla.broker.coordinator.group.consumer import HeartbeatSender
 from ottla.broker.coordinator.group.shard import GroupCoordinatorShard
 from ottla.broker.security.authorizer import Authorizer
 from ottla.broker.security.visibility import NOTHING, ClientIdentity
@@ -25,8 +24,8 @@ def entry(principal: str, prefix: str, permission: Any = "allow", host: str = "*
 class Secured(World):
     """Members subscribe to ``.*``, and obey each assignment at once."""
 
-    def __init__(self, *acls: AclEntry, is_stored: bool = True) -> None:
-        self.authorizer, self.is_stored = Authorizer(Security(acls=frozenset(acls))), is_stored
+    def __init__(self, *acls: AclEntry) -> None:
+        self.authorizer = Authorizer(Security(acls=frozenset(acls)))
         self.members: dict[str, tuple[ClientIdentity, int, Any]] = {}
         super().__init__(topics={name: (topic_id(name), 2) for name in ("a1", "b1", "c1")})
 
@@ -45,8 +44,8 @@ class Secured(World):
         request = ConsumerGroupHeartbeatRequest(
             GROUP, member, epoch, subscribed_topic_regex=None if epoch else ".*", topic_partitions=owned
         )
-        waiter, sender = object(), HeartbeatSender(who, self.is_stored)
-        self.carry_out(self.shard.handle_consumer(request, waiter, "", self.now_s, None, sender))
+        waiter = object()
+        self.carry_out(self.shard.handle_consumer(request, waiter, "", self.now_s, None, who))
         response: Any = self.responses[waiter]
         owned = owned if response.assignment is None else response.assignment
         self.members[member] = who, response.member_epoch, owned
@@ -82,14 +81,6 @@ def test_roles_count_also_after_a_failover_before_their_member_is_back() -> None
     assert (world.settled(), world.epoch) == ([{"a1"}, {"b1"}], epoch)
     world.set_acls(entry("User:a", "a"), entry("Role:s", "c"))
     assert world.settled() == [{"a1"}, {"c1"}]
-
-
-def test_during_an_upgrade_identities_are_not_stored_but_learned_again() -> None:
-    world = Secured(entry("User:a", "a"), entry("User:b", "b"), is_stored=False)
-    world.beat("m", A), world.beat("n", B)
-    assert not any(b"User:" in (value or b"") for _, value, _ in world.log)
-    world.failover()
-    assert world.settled() == [{"a1"}, {"b1"}]
 
 
 def test_changes_that_a_member_cannot_see_compute_no_target(monkeypatch: pytest.MonkeyPatch) -> None:

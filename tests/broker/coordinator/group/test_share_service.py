@@ -26,7 +26,8 @@ from ottla.protocol.share_groups import (
     ShareGroupHeartbeatRequest,
     ShareStart,
 )
-from ottla.raft.metadata.commands import CreatePartitions, DeleteTopic
+from ottla.raft.metadata.commands import AlterConfigs, ConfigChange, CreatePartitions, DeleteTopic
+from ottla.raft.metadata.feature_levels import NEWEST
 from tests.helpers.polling import until
 
 from .share_world import JOBS, MAILS, Sharing, sharing
@@ -124,6 +125,7 @@ async def test_a_topic_that_another_broker_has_just_created_is_found(here: Shari
 
 async def test_progress_in_deleted_topics_is_removed(here: Sharing) -> None:
     await here.ask(OpenQueueRequest("workers", ("jobs", "mails")))
+    here.quorum.decide(AlterConfigs(None, "", (ConfigChange("trash.retention.ms", "set", "0"),), level=NEWEST))
     here.quorum.decide(DeleteTopic(JOBS))
     await here.see()
     list(here.coordinator.shard_of("workers").sweeping())
@@ -152,13 +154,6 @@ async def test_a_share_group_keeps_its_name_and_progress(here: Sharing) -> None:
     list(here.coordinator.shard_of("workers").sweeping())
     assert (await here.ask(OPEN)).error is ErrorCode.NONE
     assert here.progress.asked == 3
-
-
-async def test_below_level_2_there_are_no_share_groups(monkeypatch: pytest.MonkeyPatch) -> None:
-    here = await sharing(finalized=False)
-    assert (await here.ask(OPEN)).error is ErrorCode.UNSUPPORTED_VERSION
-    assert here.broker.replica(TopicId("G" * 21 + "A")).log.log_end_offset == 0
-    await here.coordinator.stop()
 
 
 async def test_the_deletion_of_a_group_removes_its_progress_first(here: Sharing) -> None:

@@ -11,13 +11,11 @@ from ottla.broker.coordinator.transaction import hanging
 from ottla.broker.kafka.versions import ApiKey
 from ottla.client import sync
 from ottla.client.errors import OttlaError
-from ottla.client.testing import cluster
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import HangingTransaction
 from tests.broker.kafka.kio_bytes import inner, request_class
 from tests.broker.kafka.node import Raw
 from tests.broker.transaction_markers import wait_for_markers
-from tests.helpers.first_level import founding_at_the_first_level
 from tests.helpers.inside_node import OneNode, append, one_node
 
 pytestmark = pytest.mark.slow
@@ -142,11 +140,3 @@ def test_kafkas_request_only_aborts_what_hangs(one: OneNode, client: sync.Client
     assert len(client.admin.list_hanging_transactions().transactions) == 1
     assert write() is ErrorCode.NONE
     assert client.admin.list_hanging_transactions().transactions == ()
-
-
-def test_a_cluster_at_level_1_has_none() -> None:
-    with founding_at_the_first_level(), cluster() as servers, sync.connect(servers) as client:
-        client.admin.create_topic("t", partitions=1)
-        assert client.admin.list_hanging_transactions() == ((), {})
-        code = "OTTLA-TRANSACTIONAL-ID-AUTHORIZATION-FAILED"
-        refused(code, client.admin.abort_hanging_transaction, "t", 0, 900)

@@ -18,7 +18,6 @@ from ottla.client.administration import traffic
 from ottla.client.keys import NEW
 from ottla.client.reports import frequent_keys
 from ottla.client.testing import LocalCluster, cluster
-from tests.helpers.first_level import founding_at_the_first_level
 from tests.helpers.polling import wait_until
 
 from .requests import ask, refused
@@ -316,13 +315,3 @@ def test_without_a_node_figures_are_unknown_or_lower_bounds(capsys: pytest.Captu
         shown = command(capsys, servers, "topic", "show", "spread", code=1)
         assert "The traffic of n3 is unknown" in shown
         assert "at least" in next(line for line in shown.splitlines() if line.startswith("shop"))
-
-
-def test_below_the_level_the_commands_say_what_is_unknown(capsys: pytest.CaptureFixture[str]) -> None:
-    with founding_at_the_first_level(), cluster() as servers:
-        create(servers, "old", replicas=1)
-        assert "level 6" in refused(servers, "/v1/topics/old/clients")[1]
-        shown = json.loads(command(capsys, servers, "topic", "show", "old", "-o", "json"))
-        assert (shown["producers"], shown["partitions"][0]["bytes_in_per_s"]) == (None, None)
-        assert "producers and readers are unknown" in command(capsys, servers, "topic", "show", "old")
-        assert "needs a cluster of level 6" in command(capsys, servers, "top", "-n", "1")
