@@ -281,7 +281,7 @@ class Network:
         self.loop = loop
         self.loss = LOSS
         self.listeners: dict[Address, Listener] = {}
-        self.hosts: dict[str, str] = {}  # address -> host
+        self.hosts: dict[str | Address, str] = {}  # by IP address, or with the port if hosts share one
         self.dark: set[str] = set()  # hosts without power
         self.cuts: set[Pair] = set()
         self.slow: dict[Pair, float] = {}  # extra seconds at most, per direction
@@ -310,7 +310,7 @@ class Network:
 
     async def connect(self, process: str, factory: Any, address: Address) -> Any:
         """Connect like create_connection. Without a way to the host, it tries again until the time is up."""
-        source, target = host_of(process), self.hosts[address[0]]
+        source, target = host_of(process), self.hosts.get(address) or self.hosts[address[0]]
         deadline = self.loop.now + CONNECT_TIMEOUT_S
         while (
             self.is_blocked(source, target) or self.is_blocked(target, source) or self.links.drops_syn((source, target))
