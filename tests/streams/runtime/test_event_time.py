@@ -302,13 +302,13 @@ def test_an_idle_watermark_that_an_older_release_has_saved_closes_no_window() ->
     with minutes(rekeyed=True).test() as world:
         world.send("in", 1, key="a", timestamp_ms=YESTERDAY)
         assert values(world) == []
-        saved = [(log, n) for log in world._topics.logs.values() for n, it in enumerate(log) if it.key == b"times"]
-        channel = "minutes-counts-repartition in 0"
-        for log, n in saved:
-            log[n] = log[n]._replace(value=json.dumps(json.loads(log[n].value) | {channel: IDLE}).encode())
-        assert saved
+        changelog = "minutes-counts-changelog"
+        times = json.loads({it.key: it.value for it in world._topics.logs[changelog, 0]}[b"times"])
+        times["minutes-counts-repartition in 0"] = IDLE
+        world._topics.append(changelog, b"times", json.dumps(times).encode(), (), None, 0)
         world.crash()
         world.send("in", 1, key="a", timestamp_ms=YESTERDAY + 1)
+        assert values(world) == []
         world.send("in", 1, key="a", timestamp_ms=YESTERDAY + MINUTE)
         assert values(world) == [2]
 
