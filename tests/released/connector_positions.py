@@ -3,16 +3,21 @@
 The release runs two rounds, so that its positions are beyond a first snapshot, file or page. Then the recorder makes
 a lost position visible. It deletes the last rows of the sinks that upsert. And where the position is in the
 destination, it moves the group back in one of the two partitions, as if the sink had crashed before its commit.
+
+In some histories, the release also moves to a second cluster, by a restore or by a switch. Neither loses a record.
 """
 
 import json
+import shutil
 import tarfile
 import tomllib
+from contextlib import ExitStack
 from functools import partial
 from operator import eq, ne
 
 from .connector_cases import IN_FILES, Sink, Source, Systems, ids_in, send_rows
-from .workspace import archive_of
+from .mirrors import mirroring, wait_for_cut
+from .releases import archive_of
 
 FILE = "connectors.toml"
 ROWS, RECORDED_ROUNDS = 4, 2
@@ -20,17 +25,27 @@ DELETED_ROWS = range(RECORDED_ROUNDS * ROWS)[-2:]
 """The last recorded row of each partition."""
 MARKER = -1
 """A row that is not counted. Acknowledgements keep their order, so it shields the rows before it from a repetition."""
+HISTORIES = {
+    "connectors": "run run expose",
+    "connectors_restored": "run restore run expose",
+    "connectors_restored_idle": "run run expose restore",
+    "connectors_switched": "run switch run expose",
+    "connectors_switched_idle": "run run expose switch",
+}
+"""The steps of each recording. After an idle one, the positions are still those of the first cluster."""
+FIRST, SECOND = 0, 3
+"""The numbers of the clusters. The cases use the ports between theirs."""
 
 
-def recorded(commit):
+def recorded(commit, recording):
     """Return the cases that the recording of a release has."""
-    with tarfile.open(archive_of(commit, "connectors")) as stored:
+    with tarfile.open(archive_of(commit, recording)) as stored:
         return {name: IN_FILES[name] for name in tomllib.load(stored.extractfile(f"./{FILE}"))}
 
 
 class Connectors:
-    def __init__(self, systems, cases):
-        self.workspace = systems.workspace
+    def __init__(self, systems, cases, recording):
+        self.workspace, self.steps = systems.workspace, HISTORIES[recording].split()
         self.uses = {name: use for name, (use, _) in cases.items()}
         self.cases = {name: case(systems, name) for name, (_, case) in cases.items()}
         self.sources = {name: case for name, case in self.cases.items() if isinstance(case, Source)}
@@ -39,26 +54,64 @@ class Connectors:
     def record(self):
         """Do the work of the release."""
         self._write_settings()
-        with self.workspace.node() as node:
-            node.client.admin.alter_broker_config(None, {"log.retention.ms": -1})
+        with ExitStack() as clusters:
+            node = self._new_cluster(clusters, FIRST)
             node.create(*self.cases, partitions=2)
             for case in self.cases.values():
                 if case.prepare:
                     case.prepare()
-            for number in range(RECORDED_ROUNDS):
-                self._run_round(node, number)
-            for name, sink in self.sinks.items():
-                if sink.stores_position:
-                    self.workspace.ottla(node, f"group seek connect-{name} --to {name}:1:1 -y")
-                for number in DELETED_ROWS if sink.delete_row else ():
-                    sink.delete_row(number)
+            rounds = iter(range(RECORDED_ROUNDS))
+            for step in self.steps:
+                if step == "run":
+                    self._run_round(node, next(rounds))
+                elif step == "expose":
+                    self._expose_lost_positions(node)
+                else:
+                    first, node = node, self._new_cluster(clusters, SECOND)
+                    {"restore": self._restore, "switch": self._switch}[step](first, node)
+        if "restore" in self.steps:
+            shutil.rmtree(self.workspace.directory / f"cluster-{FIRST}")
 
     def assert_continue(self):
-        """Run a round before the finalization, and one after it. No row may be lost or repeated."""
-        with self.workspace.node() as node:
+        """Run a round before the finalization, one after it, and one after a switch back if there is a standby.
+
+        No row may be lost or repeated.
+        """
+        has_moved = not {"restore", "switch"}.isdisjoint(self.steps)
+        with self.workspace.node(SECOND if has_moved else FIRST) as node:
             self._run_round(node, RECORDED_ROUNDS)
             self.workspace.finalize(node)
             self._run_round(node, RECORDED_ROUNDS + 1)
+            if "switch" in self.steps:
+                with self.workspace.node(FIRST) as standby:
+                    self.workspace.finalize(standby)
+                    with mirroring(self.workspace, standby, node):  # it copies in the direction that the roles require
+                        wait_for_cut(self.workspace, standby)
+                        self.workspace.ottla(standby, "mirror switch -y")
+                    self._run_round(standby, RECORDED_ROUNDS + 2)
+
+    def _new_cluster(self, clusters, number):
+        node = clusters.enter_context(self.workspace.node(number))
+        node.keep_records()
+        return node
+
+    def _restore(self, first, second):
+        self.workspace.ottla(first, "backup create backup")
+        self.workspace.ottla(second, "backup restore backup")
+        shutil.rmtree(self.workspace.directory / "backup")
+
+    def _switch(self, first, second):
+        with mirroring(self.workspace, first, second):
+            self.workspace.wait_until(lambda: set(self.cases) <= set(second.topics()), "the copy has begun")
+            wait_for_cut(self.workspace, second)
+            self.workspace.ottla(second, "mirror switch -y")
+
+    def _expose_lost_positions(self, node):
+        for name, sink in self.sinks.items():
+            if sink.stores_position:
+                self.workspace.ottla(node, f"group seek connect-{name} --to {name}:1:1 -y")
+            for number in DELETED_ROWS if sink.delete_row else ():
+                sink.delete_row(number)
 
     def _write_settings(self):
         lines = []
@@ -108,6 +161,6 @@ def _ids(node, topic):
     return ids_in(record.value for record in node.records(topic))
 
 
-def record(workspace):
+def record(recording, workspace):
     with Systems(workspace) as systems:
-        Connectors(systems, IN_FILES).record()
+        Connectors(systems, IN_FILES, recording).record()

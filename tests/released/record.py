@@ -1,4 +1,4 @@
-"""Records work in progress with a release: a standby, a promoted cluster, Streams stores, and connectors' positions.
+"""Records work in progress with a release: mirrors, Streams stores, connectors' positions, queues and credentials.
 
     python -m tests.released.record COMMIT
 
@@ -7,18 +7,23 @@ It takes the release from the project's history, and writes those archives that 
 
 import sys
 import tempfile
+from functools import partial
 from pathlib import Path
 
 from tests.upgrade.releases import Release
 
-from . import connector_positions, mirrors, stores
-from .workspace import archive_of, reserved
+from . import connector_positions, credentials, mirrors, queues, stores, windows
+from .releases import archive_of
+from .workspace import reserved
 
 RECORDERS = {
     "standby": mirrors.record_standby,
     "promoted": mirrors.record_promoted,
     "streams": stores.record,
-    "connectors": connector_positions.record,
+    "windows": windows.record,
+    "queues": queues.record,
+    "credentials": credentials.record,
+    **{name: partial(connector_positions.record, name) for name in connector_positions.HISTORIES},
 }
 
 

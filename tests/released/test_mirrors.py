@@ -5,14 +5,14 @@ import pytest
 from ottla.client import Avro
 
 from .mirrors import AFTER_PROMOTION, BILLED, COPIED, NOT_COPIED, Item, bill, mirroring, numbers_in, send_orders
-from .releases import WITH_RECORDINGS
+from .releases import with_recording
 from .workspace import opened
 
 pytestmark = [
     pytest.mark.slow,
     pytest.mark.processes,
     pytest.mark.quick_cases(commit=1),
-    pytest.mark.parametrize("commit", WITH_RECORDINGS),
+    pytest.mark.parametrize("commit", with_recording("standby")),
 ]
 
 NEW, LAST = range(30, 34), range(40, 44)

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from .releases import LAST, WITH_RECORDINGS
+from .releases import LAST, with_recording
 from .stores import OUTPUTS, process
 from .workspace import opened
 
@@ -37,7 +37,7 @@ NEW_OUTPUTS = {
 QUICK = [(LAST, "files", "recorded"), ("c749584b", "changelogs", "newest")]
 CASES = [
     pytest.param(*case, marks=() if case in QUICK else pytest.mark.nightly)
-    for case in itertools.product(WITH_RECORDINGS, ("files", "changelogs"), ("recorded", "newest"))
+    for case in itertools.product(with_recording("streams"), ("files", "changelogs"), ("recorded", "newest"))
     if case[0] == LAST or case[2] == "newest"
 ]
 

@@ -18,17 +18,33 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import NamedTuple
 
+import pytest
+
 from ottla.client import RequestFailed, sync
 from ottla.raft.peers.feature_levels import KNOWN
 from tests.helpers.polling import DEADLINE_S, wait_until
 from tests.processes.harness import is_ready
 from tests.upgrade.releases import Release
 
-from .releases import HERE
+from .releases import archive_of
 
-FIRST_PORTS = {"standby": 27_500, "promoted": 27_510, "streams": 27_520, "connectors": 27_530}
+FIRST_PORTS = {
+    "standby": 27_500,
+    "promoted": 27_510,
+    "streams": 27_520,
+    "connectors": 27_530,
+    "connectors_restored": 27_540,
+    "connectors_restored_idle": 27_550,
+    "connectors_switched": 27_560,
+    "connectors_switched_idle": 27_570,
+    "queues": 27_580,
+    "windows": 27_590,
+    "credentials": 27_600,
+}
 """For each recording. They are above the ports that tests reserve, and below the ephemeral ones."""
 PORT_COUNT = 10
+LEVELS_OF_TESTS = ["newest", pytest.param("recorded", marks=pytest.mark.nightly)]
+"""Whether a test finalizes the cluster before it continues a recording."""
 OTTLA = ("-P", "-m", "ottla.cli.main")
 NODE_SETTINGS = (
     f"offsets.retention.minutes={2**31 - 1}",  # a recording is opened years later
@@ -45,10 +61,15 @@ class Node(NamedTuple):
     http: str
     kafka: str
     client: sync.Client
+    login: str = ""  # the options with which commands log in
 
     def create(self, *topics, partitions=1):
         for topic in topics:
             self.client.admin.create_topic(topic, partitions=partitions, config={"retention.ms": -1})
+
+    def keep_records(self):
+        """Let the topics that programs create outlast the years too."""
+        self.client.admin.alter_broker_config(None, {"log.retention.ms": -1})
 
     def topics(self):
         return [topic.name for topic in self.client.admin.list_topics(current=True)]
@@ -96,7 +117,7 @@ class Workspace:
         return done.stdout
 
     def ottla(self, node, command, **options):
-        return self.python(*OTTLA, *command.split(), "--servers", node.http, **options)
+        return self.python(*OTTLA, *f"{command} --servers {node.http} {node.login}".split(), **options)
 
     @contextmanager
     def running(self, name, command, *, killed=False):
@@ -118,13 +139,16 @@ class Workspace:
             process.wait()
 
     @contextmanager
-    def node(self, number=0) -> Iterator[Node]:
-        """Run the cluster 0 or 1. They have the first four ports."""
+    def node(self, number=0, flags="", login=dict) -> Iterator[Node]:
+        """Run the cluster with this number, which has two of the ports.
+
+        ``login`` is called when the node is ready, and returns arguments for ``connect``.
+        """
         name, (http, kafka) = f"cluster-{number}", (f"127.0.0.1:{self.ports[2 * number + n]}" for n in (0, 1))
-        settings = " ".join(f"--set {setting}" for setting in NODE_SETTINGS)
+        settings = " ".join([flags, *(f"--set {setting}" for setting in NODE_SETTINGS)])
         with self.running(name, f"start --data {name} --http {http} --kafka {kafka} --log-level warning {settings}"):
             self.wait_until(lambda: is_ready(http), f"{name} is ready")
-            with sync.connect(http) as client:
+            with sync.connect(http, **login()) as client:
                 yield Node(http, kafka, client)
 
     def finalize(self, node):
@@ -153,10 +177,6 @@ class Workspace:
 
         with tarfile.open(archive, "x:gz") as stored:
             stored.add(self.directory, ".", filter=without_local_details)
-
-
-def archive_of(commit, recording):
-    return HERE / commit / f"{recording}.tgz"
 
 
 @contextmanager
