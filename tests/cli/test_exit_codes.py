@@ -17,7 +17,6 @@ from ottla.cli.main import run
 from ottla.cli.schemas import copy
 from ottla.client import connect, sync
 from ottla.client.testing import cluster
-from ottla.protocol.admin import DrainBrokerRequest
 from ottla.protocol.message import INTERNAL_TOPICS
 
 from .command_names import commands_with, without_row
@@ -362,16 +361,6 @@ def test_an_internal_topic_is_refused_with_its_own_reason(ottla: Shell, topic: s
         code, output = ottla(words)
         reason = output.partition("it stores")[2]
         assert (code, [name for name, content in stores.items() if content in reason]) == (1, [topic])
-
-
-def test_an_older_node_makes_no_change_in_a_dry_run(ottla: Shell, monkeypatch: pytest.MonkeyPatch) -> None:
-    class Unknown(DrainBrokerRequest, tag="of_a_later_release"):
-        pass
-
-    monkeypatch.setattr("ottla.client.administration.reassignment.ValidateDrainRequest", Unknown)
-    code, output = ottla("node drain 2 --dry-run")
-    assert (code, "cannot validate this change" in output) == (0, True)
-    assert "drained" not in ottla("node ls")[1]
 
 
 def test_a_backup_of_no_topic_is_no_success(ottla: Shell) -> None:

@@ -159,7 +159,6 @@ class Node:
         self.port = 0
         self.stale: MetadataResponse | None = None
         self.frozen = False  # accepts requests, and answers none
-        self.is_old = False  # it does not know DescribeNodeRequest
         self._runner: web.AppRunner | None = None
         self._streams: set[web.WebSocketResponse] = set()
         self._tasks: set[asyncio.Task[None]] = set()
@@ -217,10 +216,6 @@ class Node:
         parts: list[bytes] = []
         response: Response
         match request:
-            case DescribeNodeRequest() if self.is_old:
-                response = ErrorResponse(
-                    ErrorCode.INVALID_REQUEST, "the frame's header is not a message: 'describe_node'"
-                )
             case MetadataRequest():
                 response = self._metadata(request)
             case InitProducerIdRequest():

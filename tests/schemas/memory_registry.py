@@ -26,7 +26,6 @@ class MemoryRegistry:
         self.log: list[tuple[bytes, bytes | None]] = []
         self.table = SchemaTable()
         self.message = ""
-        self.level = 3
 
     def ask(self, method: str, target: str, body: object = None) -> Any:
         """Return the answer, or the code of the error, whose text is then in ``message``."""
@@ -36,7 +35,7 @@ class MemoryRegistry:
         path = tuple(unquote(part) for part in url.path.split("/") if part)
         request = SchemasRequest(method, path, dict(pairs), json.dumps(body).encode(), properties=properties)
         try:
-            decide = asyncio.run(Preparation(_at_once, lambda: self.level).prepare(self.table, parse_request(request)))
+            decide = asyncio.run(Preparation(_at_once).prepare(self.table, parse_request(request)))
             response = decide(self.table)
         except RegistryError as refusal:
             self.message = f"{refusal} {refusal.hint}"

@@ -5,8 +5,9 @@ from typing import Any
 
 import pytest
 
+from ottla.broker.coordinator.schemas import preparation
 from ottla.schemas import subprocess_runner
-from ottla.schemas.jobs import Compare, RegisteredSchema
+from ottla.schemas.jobs import Compare, Normalize, RegisteredSchema
 from ottla.schemas.json_schema import compare
 from ottla.schemas.json_schema.schema import breaks, stored
 from ottla.schemas.json_schema.values import value_checker
@@ -80,17 +81,18 @@ def test_an_imported_schema_with_a_loose_default_is_found() -> None:
     assert [registry.add("a", loose), registry.add("a", loose.replace('"a"', '"b"'))] == [7, 42201]
 
 
-@pytest.mark.parametrize("level", [2, 3])
-def test_normalize_sorts_inside_properties_and_keeps_old_ids(level: int) -> None:
+@pytest.mark.parametrize("is_old", [True, False])
+def test_normalize_sorts_inside_properties_and_keeps_old_ids(is_old: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     def add(subject: str, names: str) -> int:
         schema = json.dumps({"type": "string", "connect.parameters": dict.fromkeys(names, "")})
         return registry.ask("POST", f"/subjects/{subject}/versions?normalize=true", {"schema": schema})["id"]
 
     registry = MemoryRegistry()
-    registry.level = level
-    assert add("a", "zyx") == 1
-    registry.level = 3
-    assert [add("a", "yxz"), add("b", "zyx"), add("c", "yzx")] == [1, 1, 1 if level == 3 else 2]
+    with monkeypatch.context() as release:
+        if is_old:  # as 0.1.0 has normalized it
+            release.setattr(preparation, "Normalize", lambda *fields, **_: Normalize(*fields, is_legacy=True))
+        assert add("a", "zyx") == 1
+    assert [add("a", "yxz"), add("b", "zyx"), add("c", "yzx")] == [1, 1, 2 if is_old else 1]
 
 
 def test_a_version_stays_while_a_deleted_one_refers_to_it() -> None:
@@ -111,8 +113,6 @@ def test_protobuf_as_java_writes_it() -> None:
     entry = "message ItemsEntry { option map_entry = true; string key = 1; int64 value = 2; }"
     java, ordinary = file(f"repeated .M.ItemsEntry items = 1; {entry}"), file("map<string, int64> items = 1;")
     assert protobuf.stored(java).identity == protobuf.stored(ordinary).identity
-    with pytest.raises(InvalidSchema, match="level 3"):
-        protobuf.stored(java, level_2=True)
     meta = file('int32 a = 1 [(confluent.field_meta) = { params: [ { key: "k", value: "int16" } ] }];')
     assert "int16" in protobuf.stored(meta, normalize=True).schema
     one, two = (

@@ -6,7 +6,6 @@ from unittest import mock
 import pytest
 
 from ottla.broker.cleaning.log_cleaner import LogCleaner
-from ottla.broker.replication.absent_replicas import AbsentReplicas
 from ottla.log.partition.removals import REMOVALS_FILE
 
 from .absent_replicas import LIVE, Scene, parts, play, replica_on
@@ -79,19 +78,6 @@ def test_a_short_absence_costs_no_copy() -> None:
         await returns_and_leads(scene, away, fresh_starts=0)
 
     play(story)
-
-
-def test_without_notices_tombstones_wait_for_every_replica() -> None:
-    async def story(scene: Scene) -> None:
-        leader, _, away = scene.members
-        await scene.outrun(lambda: scene.cluster.kill(away.host))
-        assert held_logs(leader) == 1
-        await returns_and_leads(scene, away, fresh_starts=0)
-        await scene.cluster.until(lambda: held_logs(leader) == 0, "released")
-        assert not leader.storage.exists(replica_on(leader).log.directory / REMOVALS_FILE)
-
-    with mock.patch.object(AbsentReplicas, "has_notices", return_value=False):
-        play(story)
 
 
 def held_logs(member: Member) -> float:

@@ -1,7 +1,6 @@
 """A mirrored topic takes the batches of its writer at their offsets, and nothing from anybody else."""
 
 import asyncio
-from unittest import mock
 
 import pytest
 
@@ -14,7 +13,6 @@ from ottla.protocol.mirrors import (
     MirrorAppendRequest,
     MirroredAppend,
     MirroredLog,
-    ReadQueuesRequest,
     TopicOrigin,
 )
 
@@ -72,17 +70,6 @@ def test_other_writers_are_refused_with_the_name_of_the_mirror_until_the_promoti
         assert await t.read() == records(range(10, 13)) | {13: b"mine"}
         described = await t.ask(DescribeOriginsRequest((t.topic_id, "unknown")))
         assert described.origins == (TopicOrigin("source", "topic", (13,)), None)
-
-    run_mirrored(story, brokers=1)
-
-
-def test_an_older_level_refuses_with_the_remedy() -> None:
-    async def story(t: Mirrored) -> None:
-        with mock.patch("ottla.broker.api.controller_client.level_to_use", return_value=4):
-            for request in (DescribeOriginsRequest(()), ReadQueuesRequest(), MirrorAppendRequest(WRITER, 0, ())):
-                refused = await t.ask_node(1, request)
-                assert refused.error is ErrorCode.UNSUPPORTED_VERSION
-                assert refused.message.endswith("ottla upgrade finalize")
 
     run_mirrored(story, brokers=1)
 

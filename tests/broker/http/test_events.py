@@ -74,9 +74,7 @@ def test_positions_come_back(positions: dict[int, EventPosition], count: int) ->
         assert positions_of(id_of_partition("t", number, position), "t", number, count) == {number: position}
 
 
-def test_ids_of_released_nodes_are_accepted_and_sent_below_level_3() -> None:
-    assert id_of_positions("t", {0: EventPosition(300, 4), 2: EventPosition(0)}, states=False) == "~5H-QQ60CAAE"
-    assert "." not in id_of_partition("t", 1, EventPosition(8, 4), states=False)
+def test_ids_of_released_nodes_are_accepted() -> None:
     assert positions_of("~5H-QQ60CAAE", "t", None, 3) == {0: EventPosition(300), 2: EventPosition(0)}
     assert positions_of("1:7", "t", 1, 3) == {1: EventPosition(8)}
 

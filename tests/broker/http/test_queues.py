@@ -60,7 +60,7 @@ def test_jobs_are_leased_and_settled(servers):
     assert (shown["waiting"], shown["held"], shown["delayed"]) == (0, 0, 0)
 
 
-def test_a_retry_that_does_not_count_uses_no_attempt(servers, monkeypatch):
+def test_a_retry_that_does_not_count_uses_no_attempt(servers):
     def retry(job):
         return post(servers, f"{LEASES}/settle", {"retry": [{"lease": job["lease"], "delay_s": 0, "counts": False}]})
 
@@ -68,11 +68,6 @@ def test_a_retry_that_does_not_count_uses_no_attempt(servers, monkeypatch):
     assert retry(*lease(servers, wait_s=20)) == {"lost": []}
     (job,) = lease(servers, wait_s=20)
     assert job["attempt"] == 1
-    monkeypatch.setattr("ottla.broker.http.sdk_handlers.level_to_use", lambda image: 4)
-    with pytest.raises(urllib.error.HTTPError) as refused:
-        retry(job)
-    with refused.value:
-        assert (refused.value.code, b"ottla upgrade finalize" in refused.value.read()) == (400, True)
     assert post(servers, f"{LEASES}/settle", {"ack": [job["lease"]]}) == {"lost": []}
 
 

@@ -34,8 +34,8 @@ class FakeView:
         self._addresses = {BrokerId(n): a for n, a in (addresses or {1: AdvertisedAddress("h", 9092)}).items()}
         topic = SimpleNamespace(topic_id=TOPIC_ID, name="t", partitions=range(20_000))
         self.image = SimpleNamespace(
-            feature_level=1,
-            open_level=1,
+            feature_level=NEWEST,
+            open_level=NEWEST,
             topics={"t": topic},
             topic_names={TOPIC_ID: "t"},
             brokers={number: SimpleNamespace(rack=None, listeners=()) for number in self._addresses},

@@ -71,15 +71,13 @@ async def test_deleting_a_config_that_cannot_be_set_changes_nothing(kind: int, n
     assert [change.key for change in view.asked[0].changes] == [known]
 
 
-@pytest.mark.parametrize(("level", "asked"), [(1, 0), (2, 1)])
-async def test_a_setting_of_level_2_is_deleted_where_it_can_be_set(level: int, asked: int) -> None:
+async def test_a_setting_with_one_allowed_value_is_deleted() -> None:
     schema = request_class(ApiKey.INCREMENTAL_ALTER_CONFIGS, 1)
     config = inner(schema, "resources", "configs")(name="preallocate", config_operation=1, value=None)
     resource = inner(schema, "resources")(resource_type=2, resource_name="t", configs=(config,))
     view = FakeView(ALTERED)
-    view.image.open_level = level
     await handled(view, schema(resources=(resource,), validate_only=False))
-    assert len(view.asked[0].changes) == asked
+    assert len(view.asked[0].changes) == 1
 
 
 @pytest.mark.parametrize("dry", [True, False])

@@ -193,11 +193,9 @@ async def test_a_commit_to_an_unknown_id_gets_an_error() -> None:
     assert view.asked[0].partitions[0].topic == "t"
 
 
-@pytest.mark.parametrize(("level", "error"), [(2, 42), (3, 0)])
-async def test_a_negative_offset_needs_level_3(level: int, error: int) -> None:
+async def test_a_negative_offset_is_accepted() -> None:
     view = FakeView(OffsetCommitResponse(ErrorCode.NONE))
-    view.image.open_level = level
-    assert code_of(await handled(view, commit(8, offset=-2, name="t"))) == error
+    assert code_of(await handled(view, commit(8, offset=-2, name="t"))) == 0
 
 
 async def test_committed_offsets_all_none_or_some() -> None:

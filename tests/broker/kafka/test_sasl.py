@@ -34,11 +34,10 @@ OTHERS = [key for key in SUPPORTED_VERSIONS if key not in OF_LOGINS and key is n
 class Logins:
     """Logins to a cluster with the users a and b, whose password is "secret"."""
 
-    def __init__(self, session_ms_max: int = 0, level: int = 2) -> None:
+    def __init__(self, session_ms_max: int = 0) -> None:
         self.clock = HandClock()
         expires_at_ms = self.clock.now_ms() + 5_000
         self.image: Any = SimpleNamespace(
-            open_level=level,
             security=Security(
                 users={"a": user("secret"), "b": user("secret")},
                 tokens={hashlib.sha256(RAW).digest(): Token("a", expires_at_ms)},
@@ -160,12 +159,6 @@ async def test_only_clients_of_this_machine_may_send_a_password(logins: Logins) 
 async def test_an_unknown_mechanism_is_refused_with_those_that_are_known(logins: Logins, mechanism: str) -> None:
     response, is_last = await logins.begin(logins.caller(), mechanism)
     assert (response.error_code, list(response.mechanisms), is_last) == (33, ALL, True)
-
-
-async def test_a_cluster_without_users_offers_no_mechanism() -> None:
-    logins = Logins(level=1)
-    response, _ = await logins.begin(logins.caller(), "SCRAM-SHA-256")
-    assert (response.error_code, list(response.mechanisms)) == (33, [])
 
 
 async def test_a_message_without_a_handshake_is_refused(logins: Logins) -> None:

@@ -181,11 +181,8 @@ async def test_only_an_active_controller_reports_the_current_offset(channel, con
         await channel.barrier(0.01)
 
 
-async def test_a_read_index_is_requested_only_from_level_3_on(channel, controllers):
-    controllers.barriers += [7, 8]
-    channel._level = lambda: 2
-    assert await channel.read_index(5) == 7
-    channel._level = lambda: 3
+async def test_a_read_index_needs_no_barrier(channel, controllers):
+    controllers.barriers += [8]
     assert await channel.read_index(5) == READ_INDEX
     assert await channel.barrier(5) == 8
 

@@ -11,7 +11,6 @@ import pytest
 
 from ottla.backup.restored_security import _acls_to_add
 from ottla.broker.api.security import handlers
-from ottla.broker.errors import ApiError
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.security.authorizer import Authorizer
 from ottla.cli.cluster.doctor import WARNING
@@ -77,12 +76,8 @@ def test_other_text_matches_no_client_and_doctor_names_it(host: str) -> None:
 
 
 @pytest.mark.parametrize("host", ["10.0.0.0/8", "0:0:0:0:0:0:0:1", "::ffff:10.0.0.1"])
-def test_what_older_nodes_would_ignore_waits_for_the_upgrade(host: str) -> None:
-    with pytest.raises(ApiError, match="upgrade finalize"):
-        handlers.new_entry(handlers.client_entry(entry(host)), 4)
-    assert handlers.new_entry(handlers.client_entry(entry(host)), 5) == entry(host)
-    for known in ("*", "10.0.0.1", "::1"):
-        assert handlers.new_entry(handlers.client_entry(entry(known)), 4) == entry(known)
+def test_networks_and_other_notations_are_stored_as_given(host: str) -> None:
+    assert handlers.new_entry(handlers.client_entry(entry(host))) == entry(host)
 
 
 def test_a_restore_names_invalid_hosts_and_knows_which_networks_overlap(capsys: pytest.CaptureFixture[str]) -> None:

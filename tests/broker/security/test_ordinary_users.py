@@ -13,7 +13,6 @@ from typing import Any, NamedTuple
 
 import pytest
 
-from ottla.broker.api.security import authorization
 from ottla.broker.security import tokens as session_tokens
 from ottla.broker.security.accounts import Authentication
 from ottla.cli.main import run
@@ -157,11 +156,6 @@ def test_a_slow_body_does_not_outlive_its_login(ann: User) -> None:
             slow.sendall(body)
             assert slow.recv(100) == b""
     assert ann.has_password("reset by the admin")
-
-
-def test_below_level_3_no_node_vouches_for_the_old_password(ann: User, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(authorization, "level_to_use", lambda image: 2)
-    assert ann.http(basic(ann.name, OLD), "PATCH", f"/v1/users/{ann.name}", {"password": NEW})[0] == 403
 
 
 def test_the_old_password_changes_the_password_by_command(ann: User, capsys: pytest.CaptureFixture[str]) -> None:

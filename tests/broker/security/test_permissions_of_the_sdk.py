@@ -35,7 +35,6 @@ TOPICS = {"orders": "id-orders", "secret": "id-secret", "logs-1": "id-logs"}
 IMAGE: Any = SimpleNamespace(
     topics=TOPICS,
     trash={"id-secret": SimpleNamespace(topic=SimpleNamespace(name="secret"))},
-    open_level=4,  # from level 5 on, coordinators resolve patterns with the permissions of their members
     topic_by_id=lambda wanted: next(
         (SimpleNamespace(name=name) for name, id_ in TOPICS.items() if id_ == wanted), None
     ),

@@ -10,7 +10,6 @@ from typing import Any
 import pytest
 
 import ottla.client as ottla
-from ottla.broker.api.security import schema_access
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 
@@ -157,14 +156,6 @@ def test_a_new_subject_and_a_deleted_one_make_a_schema_visible(registry: Registr
     assert registry.ask("reader", path)[0] == 200
     assert registry.ask("admin", subject.format("orders"), method="DELETE")[0] == 200
     assert registry.ask("reader", path)[0] == 200, "old records still have this id"
-
-
-def test_below_level_3_a_schemas_own_subjects_count(registry: Registry, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(schema_access, "level_to_use", lambda image: 2)
-    monkeypatch.setattr(schema_access, "OWNERS", None)  # an older leader does not know this request
-    for path in ("/schemas/ids/{id}", "/schemas/guids/{guid}"):
-        assert registry.visible("nobody", path) == set()
-        assert registry.visible("reader", path) == set(SUBJECTS) - {"layoffs-value", "layoffs-Notice"}
 
 
 @dataclass

@@ -6,7 +6,7 @@ import pytest
 from msgspec.structs import replace
 
 from ottla.broker.coordinator.share.shard import ShareCoordinatorShard, decode_record, encode_record
-from ottla.broker.peers.coordinator_messages import BUCKET_STATES, InitializeState, ReadState, WriteState
+from ottla.broker.peers.coordinator_messages import InitializeState, ReadState, WriteState
 from ottla.broker.share import delay_buckets, in_flight_state
 from ottla.broker.share.in_flight_state import InFlightRecords
 from ottla.broker.share.limits import ShareLimits
@@ -25,9 +25,9 @@ def small_buckets(monkeypatch):
 class Partition:
     """A leader and its share coordinator. ``log`` has each job's key and time, or None for a transaction marker."""
 
-    def __init__(self, log=(), *, ordered=False, stores_buckets=True):
+    def __init__(self, log=(), *, ordered=False):
         self.log, self.log_start, self.now_ms = list(log), 0, 1_000
-        self.limits, self.stores_buckets = ShareLimits(ordered=ordered), stores_buckets
+        self.limits = ShareLimits(ordered=ordered)
         self.coordinator = ShareCoordinatorShard()
         self.execute(InitializeState(KEY, 1, 0))
         self.fail_over()
@@ -52,7 +52,7 @@ class Partition:
         self.replay(self.coordinator.old_snapshots(1 << 60, 1 << 60, [KEY], 1))
         stored = self.execute(ReadState(KEY, 0))
         start = stored.start if cut is None else min(cut, stored.start)
-        self.jobs = InFlightRecords(start, lambda: self.limits, lambda: 0.0, None, lambda: self.stores_buckets)
+        self.jobs = InFlightRecords(start, lambda: self.limits, lambda: 0.0, None)
         self.jobs.restore(stored, cut, 0.0, self.now_ms)
 
     def scan(self, target):
@@ -125,12 +125,6 @@ def test_a_clock_that_is_set_back_repeats_no_finished_job():
     partition.fail_over()
     partition.now_ms = 1_000
     assert partition.work_off() == [4]
-
-
-def test_a_cluster_of_an_older_level_stores_no_buckets():
-    partition = Partition([(None, 5_000), (None, 0)] * 20, stores_buckets=False)
-    assert len(partition.work_off()) == 20
-    assert BUCKET_STATES.isdisjoint(each.state for each in partition.stored.jobs)
 
 
 def test_retention_reports_exactly_the_delayed_jobs_that_it_deletes():

@@ -112,16 +112,13 @@ def test_no_more_is_scanned_than_workers_take():
     assert partition.jobs.end < 30
 
 
-@pytest.mark.parametrize("with_reasons", [True, False])
-def test_a_new_leader_knows_why_a_job_is_dead(with_reasons):
+def test_a_new_leader_knows_why_a_job_is_dead():
     partition = Partition([b"a", b"b"], ordered=False)
     for offset in partition.take():
         partition.settle(offset, REJECT, reason=f"no address {offset}")
-    write = partition.jobs.write
-    partition.jobs.write = lambda: write(with_reasons=with_reasons)
     partition.fail_over()
     reasons = [job.reason for job in partition.jobs.archiving.values()]
-    assert reasons == (["no address 0", "no address 1"] if with_reasons else ["", ""])
+    assert reasons == ["no address 0", "no address 1"]
 
 
 class Model:

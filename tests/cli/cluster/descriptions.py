@@ -1,9 +1,6 @@
 """Descriptions of nodes, topics and clusters, as the commands receive them."""
 
-from dataclasses import replace
 from typing import Any
-
-import msgspec
 
 from ottla.client.admin import ClusterDescription, NodeDescription
 from ottla.protocol.error_codes import ErrorCode
@@ -35,12 +32,3 @@ def topic(
     )
     named = {name.replace("_", "."): value for name, value in configs.items()}
     return TopicMetadata(ErrorCode.NONE, "t", "tid", partitions, named)  # type: ignore[arg-type]
-
-
-def at_level_2(*nodes: NodeDescription) -> ClusterDescription:
-    known = three(*nodes)
-    raised = [
-        each if each.details is None else replace(each, details=msgspec.structs.replace(each.details, open_level=2))
-        for each in known.nodes
-    ]
-    return replace(known, nodes=tuple(raised))

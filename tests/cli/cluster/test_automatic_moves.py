@@ -35,7 +35,7 @@ DEADLINE_S = 60.0
 
 
 def reporting(balance: BalanceDescription, known: ClusterDescription | None = None, **more) -> ClusterDescription:
-    known, fields = known or three(), {"balance": balance, "open_level": 3, **more}
+    known, fields = known or three(), {"balance": balance, **more}
     nodes = (
         replace(each, details=each.details and msgspec.structs.replace(each.details, **fields)) for each in known.nodes
     )
@@ -84,13 +84,12 @@ def test_a_replacement_needs_a_command_only_if_it_is_not_automatic() -> None:
     assert (finding.severity, finding.then) == (ADVICE, "To remove it: ottla node decommission 1")
 
 
-@pytest.mark.parametrize(("level", "advice"), [(3, "ottla node replace 1 --by 3"), (4, "automatically")])
-def test_a_takeover_during_an_upgrade_is_promised_only_under_a_new_leader(level: int, advice: str) -> None:
+def test_a_takeover_during_an_upgrade_is_automatic() -> None:
     known = replaced(1, is_automatic=True)
-    known = reporting(msgspec.structs.replace(known.balance, paused="upgrade"), known, levels=(1, level))
+    known = reporting(msgspec.structs.replace(known.balance, paused="upgrade"), known)
     takeover, *_, behind = examine(known, (topic((2,), replicas=(2, 1), leader=2),), {})
-    assert advice in takeover.then
-    assert ("automatically" in behind.then) == (level == 4)
+    assert "automatically" in takeover.then
+    assert "automatically" in behind.then
     assert order_of(known) == [3, 2]
 
 

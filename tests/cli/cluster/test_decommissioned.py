@@ -44,15 +44,15 @@ def stop(node: subprocess.Popen[str]) -> None:
     node.communicate(timeout=60)
 
 
-def test_a_stopped_voter_can_be_removed_from_level_2_on() -> None:
-    assert removal_blocker(cluster(NEW, None, NEW, open_level=2), 2) is None
-    running = removal_blocker(cluster(NEW, NEW, NEW, open_level=2), 2)
+def test_a_stopped_voter_can_be_removed() -> None:
+    assert removal_blocker(cluster(NEW, None, NEW), 2) is None
+    running = removal_blocker(cluster(NEW, NEW, NEW), 2)
     assert running is not None
     assert "When n2 is stopped" in running
 
 
 @pytest.mark.processes
-def test_a_cluster_at_level_2_forgets_it(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_cluster_forgets_it(tmp_path: Path, capfd: pytest.CaptureFixture[str]) -> None:
     with running_cluster(nodes=1) as running:
         servers = ("--servers", *running)
         with second_node(tmp_path, running) as second:

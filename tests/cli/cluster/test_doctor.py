@@ -17,7 +17,7 @@ from ottla.protocol.metadata import BrokerEndpoint, TopicMetadata
 from ottla.protocol.nodes import TlsDescription
 from ottla.protocol.transactions import ListedTransaction
 
-from .descriptions import VOTERS, at_level_2, node, three, topic
+from .descriptions import VOTERS, node, three, topic
 
 pytestmark = pytest.mark.slow
 
@@ -40,12 +40,12 @@ def test_nodes_that_are_down_fenced_drained_or_full_are_named() -> None:
 
 def test_a_decommissioned_node_that_is_stopped_is_to_be_removed() -> None:
     gone = node(3, runs=False, drained=True, fenced=True)
-    found = examine(at_level_2(gone), (topic((1, 2), replicas=(1, 2)),), {})
+    found = examine(three(gone), (topic((1, 2), replicas=(1, 2)),), {})
     (about,) = (each for each in found if "n3" in each.what)
     assert about.then == "To remove it: ottla node decommission 3"
     assert not any("undrain" in each.then for each in found)
     assert "n3" not in said(examine(three(gone), (), {}), ADVICE), "at level 1, the cluster cannot forget it"
-    (error,) = (each for each in examine(at_level_2(gone), (topic((1, 2)),), {}) if "n3" in each.what)
+    (error,) = (each for each in examine(three(gone), (topic((1, 2)),), {}) if "n3" in each.what)
     assert "ottla node decommission 3" in error.then, "it still has replicas"
 
 

@@ -13,7 +13,7 @@ from ottla.cli.sdk import run_async
 from ottla.client.administration.reassignment import Changed
 from ottla.protocol.metadata import TopicMetadata
 
-from ..cluster.descriptions import at_level_2, node, topic
+from ..cluster.descriptions import node, three, topic
 
 pytestmark = pytest.mark.slow
 
@@ -29,7 +29,7 @@ def serve(monkeypatch: pytest.MonkeyPatch, known: TopicMetadata, drained: TopicM
     steps: list[str] = []
 
     async def describe_cluster() -> Any:
-        return at_level_2(node(3, runs=False, fenced=True))
+        return three(node(3, runs=False, fenced=True))
 
     async def list_topics(current: bool) -> Any:
         return (drained if drained and "drain" in steps else known,)

@@ -18,8 +18,6 @@ from ottla.client.testing import cluster as cluster_of_nodes
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import MetadataRequest
-from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
-from ottla.protocol.requests import ErrorResponse
 from tests.client.fake_broker import FakeCluster
 from tests.helpers.nobody import NOBODY
 
@@ -137,20 +135,6 @@ async def test_a_node_that_has_too_many_connections_reports_it() -> None:
     async with cluster_of_nodes(connections_max=1) as running, connect(running.servers):
         with pytest.raises(ConnectFailed, match=r"serves connections\.max connections already"):
             await connect(running.servers).__aenter__()
-
-
-async def test_a_request_that_old_nodes_do_not_know_goes_to_others() -> None:
-    async with FakeCluster(3) as cluster:
-        for number in (1, 2):
-            cluster.nodes[number].is_old = True
-        for _ in range(5):
-            async with connect(cluster.servers) as client:
-                response, _ = await client.cluster.ask_any(DescribeNodeRequest())
-                assert isinstance(response, DescribeNodeResponse)
-        cluster.nodes[3].is_old = True
-        async with connect(cluster.servers) as client:
-            response, _ = await client.cluster.ask_any(DescribeNodeRequest())
-            assert isinstance(response, ErrorResponse)
 
 
 async def test_many_lookups_at_once_ask_for_each_topic_once() -> None:

@@ -3,11 +3,10 @@
 import pytest
 
 import ottla.client as ottla
-from ottla.broker.coordinator.group.share import service
 from ottla.client.queue.job import JobFields, Lock
 from ottla.client.queue.processes import ProcessPool
 
-from .queues import client as client, dead_letters, put, servers as servers
+from .queues import client as client, put, servers as servers
 
 pytestmark = pytest.mark.slow
 
@@ -34,25 +33,6 @@ async def test_a_job_waits_more_often_than_it_has_attempts(client, way):
         await queue.run(plain if way == "in_thread" else handle, limit=3)
     found = await client.admin.describe_queue(way, way)
     assert (seen, found.delayed, found.waiting) == ([(1, 1), (1, 2), (1, 3)], 1, 0)
-
-
-async def test_an_older_cluster_is_not_sent_what_it_does_not_know(client, monkeypatch, caplog):
-    await put(client, "older", b"a", b"b", partitions=1, **ONCE)
-    replace = service.replace
-    with monkeypatch.context() as older:
-        older.setattr(service, "replace", lambda message, level=0, **rest: replace(message, **rest))
-        async with client.queue("older", group="older") as queue:
-            first, second = await queue.take(), await queue.take()
-            with pytest.raises(ottla.ConfigError, match="ottla upgrade finalize"):
-                await first.retry(counts=False)
-            async with first:
-                raise ottla.Retry(counts=False)
-            assert "needs a cluster of level 5" in caplog.text
-            (letter,) = await dead_letters(client, "older", 1)
-            assert b"needs a cluster of level 5" in dict(letter.headers)["__dlq.errors.message"]
-            older.undo()
-            await second.retry(delay_s=3600, counts=False)
-    assert (await client.admin.describe_queue("older", "older")).delayed == 1
 
 
 async def test_a_child_process_can_postpone_its_job(tmp_path):

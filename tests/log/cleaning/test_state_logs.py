@@ -30,9 +30,7 @@ class State:
         self.storage, self.manager = storage, manager_of(storage, self.clock)
         self.log = self.manager.get_or_create(PARTITION, TOPIC_ID, config)
         self.cleaner = log_cleaner_of(self.manager, storage, lambda log: log.log_end_offset, self.clock)
-        self.cleaner._others = SimpleNamespace(
-            awaited=lambda log: [], has_notices=lambda: True, are_all_in_sync=lambda log: self.in_sync
-        )
+        self.cleaner._others = SimpleNamespace(awaited=lambda log: [], are_all_in_sync=lambda log: self.in_sync)
 
     def write(self, keys: list[int], value: bytes | None = b"v", *, commits: bool = True) -> None:
         for key in keys:

@@ -124,7 +124,7 @@ def test_a_log_outlasts_the_deletion_of_its_old_files(lost_segments: int) -> Non
     manager, log = filled(storage)
     kept = log.segments[lost_segments]
     aborted = log.aborted_transactions(kept.next_offset, log.log_end_offset)
-    manager.write_clean_shutdown(BrokerEpoch(1), with_topic_ids=True)
+    manager.write_clean_shutdown(BrokerEpoch(1))
     for name in storage.listdir(DIRECTORY):
         if name < kept.path.stem or name.endswith((METADATA_FILE, EPOCHS_FILE, ".txnindex", ".txncrc")):
             storage.remove(DIRECTORY / name)
@@ -137,14 +137,14 @@ def test_a_log_outlasts_the_deletion_of_its_old_files(lost_segments: int) -> Non
 
 def test_a_compacted_log_gets_its_mark_back_with_its_topic_id() -> None:
     storage = CrashingStorage()
-    filled(storage)[0].write_clean_shutdown(BrokerEpoch(1), with_topic_ids=True)
+    filled(storage)[0].write_clean_shutdown(BrokerEpoch(1))
     storage.remove(DIRECTORY / METADATA_FILE)
     assert start(storage.kill(), LogConfig(cleanup_policy=frozenset({"compact"})))[1].has_gaps
 
 
 def test_a_log_without_its_topic_id_is_not_given_to_a_later_topic() -> None:
     storage = CrashingStorage()
-    filled(storage)[0].write_clean_shutdown(BrokerEpoch(1), with_topic_ids=True)
+    filled(storage)[0].write_clean_shutdown(BrokerEpoch(1))
     storage.remove(DIRECTORY / METADATA_FILE)
     manager = LogManager(storage.kill(), DATA, HandClock(), SeededRandomSource(), reserve_bytes=0)
     manager.read_clean_shutdown()

@@ -21,7 +21,7 @@ from ..network import host_of
 from ..world import SECRET, Member
 from .signals import SIGNAL_S, Terminal
 
-PREVIOUS = SupportedLevels(KNOWN.oldest, 3)
+PREVIOUS = SupportedLevels(1, KNOWN.oldest)
 """An upgrade from here also turns on the checksums and checkpoints of level 4."""
 
 
@@ -158,8 +158,7 @@ async def upgrade(terminal: Terminal, old_hosts: set[str]) -> None:
         old_hosts.discard(member.host)
         terminal.start(member)
         await terminal.settled(member)
-    for level in range(PREVIOUS.newest + 1, KNOWN.newest + 1):
-        await terminal.command("upgrade finalize", lambda client, to=level: upgrade_check._carry_out(client, to, ()))
+    await terminal.command("upgrade finalize", lambda client: upgrade_check._carry_out(client, KNOWN.newest, ()))
 
 
 def _shuffled(terminal: Terminal, rng: Random) -> list[Member]:
