@@ -12,6 +12,7 @@ from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.security.quotas import QuotaManager
 from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
+from ottla.raft.metadata.feature_levels import NEWEST
 from ottla.raft.metadata.image import KAFKA, NO_SECURITY
 
 TOPIC_ID = TopicId("T" * 21 + "A")
