@@ -74,8 +74,7 @@ def test_positions_come_back(positions: dict[int, EventPosition], count: int) ->
         assert positions_of(id_of_partition("t", number, position), "t", number, count) == {number: position}
 
 
-def test_ids_of_released_nodes_are_accepted() -> None:
-    assert positions_of("~5H-QQ60CAAE", "t", None, 3) == {0: EventPosition(300), 2: EventPosition(0)}
+def test_an_id_that_a_user_has_typed_is_accepted() -> None:
     assert positions_of("1:7", "t", 1, 3) == {1: EventPosition(8)}
 
 

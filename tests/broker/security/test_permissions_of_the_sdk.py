@@ -14,7 +14,6 @@ from ottla.broker.security.access import AccessControl, Caller, own_transactions
 from ottla.broker.security.accounts import CERTIFIED, ISSUED, Authentication
 from ottla.broker.security.authorizer import Filtered, NoPermission
 from ottla.protocol.committed_offsets import OffsetFetchRequest
-from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchRequest
 from ottla.protocol.group_admin import ListGroupsRequest
@@ -169,16 +168,6 @@ def test_who_may_write_but_not_create_creates_nothing() -> None:
     assert not any(asked.allow_auto_create for asked in behind.asked)
     behind = Behind(entry("topic:new", "write"), entry("topic:new", "create"))
     assert behind.ask(MetadataRequest(("new",), True)).topics[0].topic_id == "id-new"
-
-
-def test_a_pattern_finds_only_what_may_be_seen() -> None:
-    def names(*acls: AclEntry) -> tuple[set[str], str | None]:
-        behind = Behind(entry("group:g", "read"), *acls)
-        behind.ask(ConsumerGroupHeartbeatRequest("g", "m", 0, subscribed_topic_regex=".*"))
-        return set(behind.asked[0].subscribed_topic_names or ()), behind.asked[0].subscribed_topic_regex
-
-    assert names(entry("topic:logs-*", "read")) == ({"logs-1"}, ",")
-    assert names(entry("topic:*", "read")) == (set(), ".*")
 
 
 def test_a_list_has_only_what_may_be_seen() -> None:

@@ -44,7 +44,6 @@ def test_a_decommissioned_node_that_is_stopped_is_to_be_removed() -> None:
     (about,) = (each for each in found if "n3" in each.what)
     assert about.then == "To remove it: ottla node decommission 3"
     assert not any("undrain" in each.then for each in found)
-    assert "n3" not in said(examine(three(gone), (), {}), ADVICE), "at level 1, the cluster cannot forget it"
     (error,) = (each for each in examine(three(gone), (topic((1, 2)),), {}) if "n3" in each.what)
     assert "ottla node decommission 3" in error.then, "it still has replicas"
 

@@ -203,6 +203,7 @@ def test_without_a_crc_the_scrub_finds_a_damaged_transaction_index(harm: str) ->
     expire_first(storage, log)
     scrub_all(storage, log)
     storage = stop(manager, storage, True)
+    storage.remove(log.segments[0].aborted.crc_path)
     HARMS[harm](storage, log.segments[0].aborted.path)
     with pytest.raises(CorruptBatch, match="its transaction index lacks the abort"):
         scrub_all(storage, start(storage, config)[1])
