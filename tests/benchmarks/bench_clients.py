@@ -265,7 +265,7 @@ class Confluent:
                     left -= 1
         else:
             while left > 0:
-                left -= len(consumer.consume(at_once, 0.2))
+                left -= len(consumer.consume(min(at_once, left), 0.2))
         speed = meter.speed(count - 1)
         consumer.close()
         return speed
