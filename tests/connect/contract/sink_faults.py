@@ -8,6 +8,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from .destinations import IDENTITY, SINKS, STORED
+from .histories import SINK_EVENTS, directed
 from .sink_rules import FORKS
 
 WITH_IDS = {kind for kind, row in SINKS.items() if row.strategy == IDENTITY}
@@ -21,6 +22,7 @@ class SinkFault(NamedTuple):
     # The sinks that leave a random history, and when: by all its steps, and by those since the sink has caught up.
     kinds: set[str]
     is_possible: Callable[[list[str], list[str]], object]
+    is_nightly: bool = False
 
 
 SINK_FAULTS = {
@@ -47,6 +49,15 @@ SINK_FAULTS = {
         r"\d+ repeated: ",
         WITH_IDS,
         lambda steps, recent: steps[-1] in FORKS - {"fail_back"} and FORKS & {*steps[:-1]},
+    ),
+    "failed_back_twice": SinkFault(
+        "After two failbacks, a sink sends records again under new ids.",
+        "by_id",
+        directed(SINK_EVENTS, "failback+failback"),
+        r"\d+ repeated: ",
+        WITH_IDS,
+        lambda steps, recent: steps[-1] == "promote" and "fail_back" in steps,
+        is_nightly=True,
     ),
     "expired_between_switches": SinkFault(
         "A sink whose commit has expired stops after several switches, although nothing was lost.",

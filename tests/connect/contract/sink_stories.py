@@ -341,7 +341,7 @@ class SinkStory(Story):
             cell.recent += self.steps[self._saved_at :]  # its checkpoint has seen none of them
 
 
-class RandomSinkStory(SinkStory):
+class AvoidingSinkStory(SinkStory):
     """A story that a sink leaves at a step that could cause one of its known faults."""
 
     async def after_step(self):

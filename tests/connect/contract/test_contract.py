@@ -13,7 +13,7 @@ from tests.connect.contract.fixtures import case, families, forks, services
 from tests.connect.contract.histories import SINK_EVENTS, SOURCE_EVENTS, directed, generated
 from tests.connect.contract.origins import SOURCES
 from tests.connect.contract.sink_faults import SINK_FAULTS
-from tests.connect.contract.sink_stories import RandomSinkStory, SinkStory
+from tests.connect.contract.sink_stories import AvoidingSinkStory, SinkStory
 from tests.connect.contract.source_stories import SourceStory
 from tests.soak.known_faults import expected_failure, known_fault
 
@@ -91,7 +91,8 @@ def directed_cases():
         for family, kinds in families(rows).items():
             for name, history in histories.items():
                 if name in FEW or family not in ("dlt", "elasticsearch"):
-                    yield case(kinds, story, history, id=f"{side}-{family}-{name}", nightly=True)
+                    told = AvoidingSinkStory if name == "failback+failback" else story  # it is in SINK_FAULTS
+                    yield case(kinds, told, history, id=f"{side}-{family}-{name}", nightly=True)
 
 
 @pytest.mark.parametrize(("kinds", "story", "history"), list(directed_cases()))
@@ -101,7 +102,11 @@ async def test_an_event_leaves_a_connector_right_or_stops_it(services, forks, tm
 
 @pytest.mark.slow
 @pytest.mark.parametrize(
-    "fault", [pytest.param(each, id=name, marks=known_fault(each.reason)) for name, each in SINK_FAULTS.items()]
+    "fault",
+    [
+        pytest.param(each, id=name, marks=[known_fault(each.reason), *[pytest.mark.nightly] * each.is_nightly])
+        for name, each in SINK_FAULTS.items()
+    ],
 )
 async def test_a_known_fault(services, forks, tmp_path, fault):
     with expected_failure(fault.failure):
@@ -118,6 +123,6 @@ async def test_a_known_fault(services, forks, tmp_path, fault):
     ],
 )
 async def test_a_history_leaves_a_connector_right_or_stops_it(services, forks, tmp_path, kinds, side, workload, seed):
-    story, events = (RandomSinkStory, SINK_EVENTS) if side == "sinks" else (SourceStory, SOURCE_EVENTS)
+    story, events = (AvoidingSinkStory, SINK_EVENTS) if side == "sinks" else (SourceStory, SOURCE_EVENTS)
     history = generated(events, seed, length=2 if kinds == ["dlt"] else 6)  # each run of dlt takes seconds
     await story(services, forks, tmp_path, seed).play(Random(seed).sample(kinds, min(len(kinds), 6)), history)
