@@ -1,10 +1,6 @@
-"""The seeds that have failed in a search. Each is a line of found_seeds.txt, and a case of test_found_seeds.py.
-
-A seed whose fault is not fixed yet follows a line "# Known fault: PATTERN", and must fail with such a message.
-"""
+"""The seeds that have failed in a search. Each is a line of found_seeds.txt, and a case of test_found_seeds.py."""
 
 import os
-import re
 import sys
 from pathlib import Path
 from typing import NamedTuple
@@ -28,11 +24,6 @@ def environment() -> dict[str, str]:
 def read(file: Path = FILE) -> list[Case]:
     rows = [line.split(" ", 1) for line in file.read_text("utf-8").splitlines() if line and not line.startswith("#")]
     return [Case(test, int(seed)) for seed, test in rows]
-
-
-def known_failures(file: Path = FILE) -> dict[Case, str]:
-    rows = re.findall(r"(?m)^# Known fault: (.+)\n(\d+) (.+)$", file.read_text("utf-8"))
-    return {Case(test, int(seed)): pattern for pattern, seed, test in rows}
 
 
 def append(case: Case, file: Path) -> None:
