@@ -21,6 +21,7 @@ from tests.helpers import timeouts
 from tests.helpers.examples import NIGHTLY
 from tests.helpers.forms import select_form
 from tests.helpers.tiers import TIERS, beyond_quick_cases, tier_of
+from tests.processes import nursery
 
 pytest_plugins = ["tests.helpers.delayed_metadata", "tests.soak.seeds"]
 select_form()  # before anything imports the data path
@@ -84,6 +85,12 @@ def pytest_sessionstart() -> None:
     from ottla.client.test_cluster.node_thread import hush_logs
 
     hush_logs()
+    nursery.install()
+
+
+@pytest.hookimpl(tryfirst=True)
+def pytest_runtest_setup(item: pytest.Item) -> None:
+    nursery.is_enabled = item.get_closest_marker("real_executable") is None
 
 
 @pytest.hookimpl(wrapper=True)

@@ -14,7 +14,7 @@ import pytest
 from ottla.cli.main import run
 from ottla.client.testing import LocalCluster, cluster
 
-pytestmark = pytest.mark.slow
+pytestmark = [pytest.mark.slow, pytest.mark.real_executable]
 
 COMMAND = [sys.executable, "-m", "ottla.cli.main"]
 

@@ -1,7 +1,6 @@
 """Starts, kills and stops real nodes on loopback for tests and benchmarks. It ends only processes that it started."""
 
 import asyncio
-import contextlib
 import json
 import os
 import signal
@@ -59,14 +58,25 @@ def is_ready(address: str) -> bool:
         return False
 
 
+async def exit_code_of(process: subprocess.Popen[bytes]) -> int:
+    """Wait until a process has ended. Unlike asyncio's processes, it does not belong to one event loop."""
+    if process.poll() is None:
+        loop, ended, descriptor = asyncio.get_running_loop(), asyncio.Event(), nursery.pidfd_open(process.pid)
+        loop.add_reader(descriptor, ended.set)
+        try:
+            await ended.wait()
+        finally:
+            loop.remove_reader(descriptor)
+            os.close(descriptor)
+    return process.wait()
+
+
 class NodeProcess:
     """One `ottla start`.
 
     In tests, its process is a fork of one that has loaded the code. Benchmarks start it as users do, each in a session:
     Linux shares processors evenly between sessions, and otherwise between threads, of which others have many more.
     """
-
-    forks = "pytest" in sys.modules
 
     def __init__(
         self, number: int, port: int, directory: Path, arguments: list[str], kafka_port: int | None = None
@@ -78,7 +88,7 @@ class NodeProcess:
         self.command: tuple[str, ...] = NODE_COMMAND
         self.environment: dict[str, str] | None = None  # None: that of this process, without OTTLA_*
         self._arguments = arguments
-        self._process: asyncio.subprocess.Process | nursery.Fork | None = None
+        self._process: subprocess.Popen[bytes] | None = None
 
     @property
     def address(self) -> str:
@@ -101,7 +111,7 @@ class NodeProcess:
 
     @property
     def running(self) -> bool:
-        return self._process is not None and self._process.returncode is None
+        return self._process is not None and self._process.poll() is None
 
     @property
     def log(self) -> str:
@@ -114,22 +124,17 @@ class NodeProcess:
         arguments = ["--data", str(self.directory), "--http", self.address, *self._arguments]
         if "--kafka" not in self._arguments:
             arguments += ["--kafka", self.kafka_address]
-        directory = self.directory.parent
+        is_plain = self.command == NODE_COMMAND and self.environment is None
         with self.directory.with_suffix(".log").open("ab") as log:
-            if self.forks and self.command == NODE_COMMAND and self.environment is None:
-                self._process = await asyncio.to_thread(
-                    nursery.fork, ["start", *arguments], directory, environment, log
-                )
-                return
-            self._process = await asyncio.create_subprocess_exec(
-                *self.command,
-                *arguments,
-                stdin=asyncio.subprocess.DEVNULL,
+            self._process = await asyncio.to_thread(  # the first fork waits until the code is loaded
+                subprocess.Popen,
+                [*self.command, *arguments],
+                stdin=subprocess.DEVNULL,
                 stdout=log,
                 stderr=log,
                 env=environment,
-                cwd=directory,
-                start_new_session=True,
+                cwd=self.directory.parent,
+                start_new_session=not (nursery.is_enabled and is_plain),
             )
 
     def log_tail(self) -> str:
@@ -157,9 +162,8 @@ class NodeProcess:
     async def kill(self) -> None:
         """End it with kill -9, and wait until it is gone."""
         assert self._process is not None
-        with contextlib.suppress(ProcessLookupError):
-            self._process.kill()
-        await self._process.wait()
+        self._process.kill()
+        await exit_code_of(self._process)
 
     def signal(self, number: signal.Signals) -> None:
         assert self._process is not None
@@ -171,13 +175,13 @@ class NodeProcess:
         if self.running:
             self.signal(signal.SIGTERM)
         async with asyncio.timeout(STOP_TIMEOUT_S):
-            return await self._process.wait()
+            return await exit_code_of(self._process)
 
     async def ended(self) -> int:
         """Wait until it ends by itself, and return the exit code."""
         assert self._process is not None
         async with asyncio.timeout(STOP_TIMEOUT_S):
-            return await self._process.wait()
+            return await exit_code_of(self._process)
 
     def cpu_seconds(self) -> float:
         """Return the user and system time so far."""

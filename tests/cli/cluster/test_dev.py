@@ -18,7 +18,7 @@ import pytest
 from ottla.cli.cluster.dev_state import require_state
 from tests.helpers.ports import dev_port_options
 
-pytestmark = [pytest.mark.slow, pytest.mark.processes]
+pytestmark = [pytest.mark.slow, pytest.mark.processes, pytest.mark.real_executable]
 
 OTTLA = [sys.executable, "-m", "ottla.cli.main"]
 TIMEOUT_S = 60.0

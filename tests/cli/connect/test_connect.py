@@ -60,6 +60,7 @@ def wait_for(path: Path, text: str) -> None:
 
 
 @pytest.mark.smoke
+@pytest.mark.real_executable
 def test_files_are_copied_through_a_topic_though_the_process_dies(
     servers: LocalCluster, configuration: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
