@@ -25,7 +25,7 @@ endif
 # The parts of test-all. .github/workflows/nightly.yml has a job for each.
 PARTS := test-nightly test-covered test-lowest test-delayed test-clients test-bugs test-faults
 
-.PHONY: check compile demo docs soak test test-systems test-all $(PARTS) upgrade-tools clean
+.PHONY: build-cache check ci ci-background clients compile demo docs soak test test-systems test-all $(PARTS) upgrade-tools clean
 
 demo: $(VENV)/installed
 	$(BIN)/python -m ottla.cli.demo
@@ -45,9 +45,26 @@ test: $(BIN)/tox
 # Outside of tox, which would hide the settings of npm, Maven and Go from their installation.
 CLIENTS := .tox/tests/bin/python -m tests.compatibility $(if $(CLIENTS_DIR),--clients $(CLIENTS_DIR))
 
+# Most of these tests wait for half of their time, so there are more workers than cores.
 test-systems: $(BIN)/tox
-	$(BIN)/tox run -e tests -- -n 4 --failures-at-once -m "smoke or slow or real_system"
+	$(BIN)/tox run -e tests -- -n 8 --failures-at-once -m "smoke or slow or real_system"
 	$(CLIENTS) --ci
+
+# What .ci/run runs. The checks, and what test-systems must build, get the CPU time that `make test` leaves.
+ci: $(BIN)/tox
+	$(MAKE) --jobs --output-sync test ci-background
+	$(MAKE) test-systems
+
+ci-background:
+	nice -n 19 $(MAKE) --jobs --output-sync check build-cache clients
+
+# Fills the cache of object files, from which later installations only link.
+build-cache: $(BIN)/uv
+	OTTLA_REQUIRE_COMPILED=$(or $(OTTLA_REQUIRE_COMPILED),$(OTTLA_REQUIRE_ALL),0) \
+		$(BIN)/uv build --quiet --wheel --python $(BIN)/python --out-dir .tox/build-cache
+
+clients: $(BIN)/python
+	$(BIN)/python -m tests.compatibility.install $(CLIENTS_DIR)
 
 # One workload compares the compiled form with the interpreted one. Only a run that may skip nothing waits for it.
 soak: $(BIN)/tox

@@ -39,7 +39,7 @@ from ottla.client import Client, TopicNotFound, connect
 from ottla.client.reports.mirrors import mirror_names, read_state
 from ottla.protocol.mirror_state import Cut
 from tests.benchmarks.warm_up import warm_up
-from tests.compatibility.__main__ import CACHE
+from tests.compatibility.install import CACHE
 from tests.compatibility.oracle import ApacheKafka
 from tests.connect.connectors.kafka.foreign_cluster import ALONE
 from tests.helpers.polling import until, wait_until

@@ -15,7 +15,7 @@ import sys
 from pathlib import Path
 
 from tests.benchmarks.nats_cluster import nats_server
-from tests.compatibility.__main__ import CACHE
+from tests.compatibility.install import CACHE
 
 COMMANDS = (
     "tests.benchmarks.bench_defaults",

@@ -14,13 +14,12 @@ import sys
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from .install import install
+from .install import CACHE, install
 from .oracle import version
 from .table import ORACLE, document, read_rows, tally
 
 ROOT = Path(__file__).parents[2]
 DOCUMENT = ROOT / "docs/reference/compatibility.md"
-CACHE = Path.home() / ".cache" / "ottla-compatibility"
 # A plain pytest runs the cases that need the tree's own code beside the clients, or Kafka's classes.
 CASES = sorted(str(path) for path in Path(__file__).parent.glob("test_*.py") if "kafka_reads" not in path.name)
 SELECTION = (

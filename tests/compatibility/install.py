@@ -13,6 +13,7 @@ from pathlib import Path
 
 from .registry import HERE, MIDDLE_CONFLUENT
 
+CACHE = Path.home() / ".cache" / "ottla-compatibility"
 APPS = "quixstreams\nfaust-streaming\naiokafka<0.15\n"
 """Faust imports a function that aiokafka 0.15 no longer has."""
 CONSTRAINTS = ("PIP_CONSTRAINT", "UV_CONSTRAINT")
@@ -101,3 +102,7 @@ def _python(directory: Path, requirements: str) -> None:
     create = (sys.executable, "-m", "venv", directory)
     fill = (directory / "bin" / "python", "-m", "pip", "install", "-q", "-r", "requirements.txt")
     _unless_installed(directory, "requirements.txt", requirements, create, fill)
+
+
+if __name__ == "__main__":  # in advance; ``python -m tests.compatibility`` tries again, and judges what is missing
+    install(Path(sys.argv[1]).absolute() if sys.argv[1:] else CACHE, applications=False)
