@@ -16,6 +16,7 @@ import sys
 import threading
 from collections.abc import Iterator
 from importlib import import_module
+from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
@@ -117,7 +118,10 @@ def _inherit_from(parent: int) -> None:
 
 
 def _run(program: list[str], arguments: list[str], directory: str) -> None:
-    sys.argv[:], sys.orig_argv[:] = [program[-1], *arguments], [*program, *arguments]
+    file = find_spec(program[-1]).origin if "-m" in program else program[0]
+    sys.argv[:], sys.orig_argv[:] = [file, *arguments], [*program, *arguments]
+    connection = import_module("ottla.client.cluster.connection")
+    connection.PROGRAM = connection.program(sys.argv)  # the client's name, which is otherwise set by the import
     if "-m" not in program:
         sys.path.insert(0, os.path.dirname(program[0]))
         runpy.run_path(program[0], run_name="__main__")
