@@ -18,7 +18,7 @@ from playwright.sync_api import Browser, Locator, Page, expect  # noqa: E402
 
 from .browser import CHROMIUM, open_page  # noqa: E402
 from .looks import check_looks  # noqa: E402
-from .pages import browser, by_sdk, url  # noqa: E402, F401
+from .pages import browser, by_sdk, messages, url  # noqa: E402, F401
 from .programs import command, running  # noqa: E402
 
 pytestmark = [
@@ -35,12 +35,10 @@ def servers() -> Iterator[LocalCluster]:
 
 
 @pytest.fixture
-def page(browser: Browser) -> Iterator[Page]:  # noqa: F811
-    messages: list[str] = []
+def page(browser: Browser, messages: list[str]) -> Iterator[Page]:  # noqa: F811
     opened = open_page(browser, messages, bypass_csp=True)  # for axe
     yield opened
     opened.close()
-    assert messages == []
 
 
 def fact(page: Page, name: str) -> Locator:
@@ -55,7 +53,11 @@ def shown(capsys: pytest.CaptureFixture[str], servers: LocalCluster, *arguments:
 
 
 def test_a_connector_is_seen_paused_and_removed(
-    page: Page, servers: LocalCluster, tmp_path: Path, capsys: pytest.CaptureFixture[str]
+    page: Page,
+    messages: list[str],  # noqa: F811
+    servers: LocalCluster,
+    tmp_path: Path,
+    capsys: pytest.CaptureFixture[str],
 ) -> None:
     page.goto(url(servers, "connectors"))
     expect(page.get_by_text("No connectors yet")).to_be_visible()
@@ -92,11 +94,17 @@ def test_a_connector_is_seen_paused_and_removed(
         expect(fact(page, "State")).to_have_text("running")
         page.get_by_role("button", name="Remove").click()
         page.get_by_label("Type logs to confirm").fill("logs")
+        assert messages == []
+        not_found: list[str] = []
+        page.on("response", lambda response: not_found.append(response.url) if response.status == 404 else None)
         page.get_by_role("button", name="Remove the connector").click()
         expect(page.get_by_role("heading", name="Connectors", exact=True)).to_be_visible()
         expect(page.get_by_role("link", name="archive")).to_be_visible()
         expect(page.get_by_role("link", name="logs")).to_have_count(0)
     expect(page.get_by_text("No worker runs")).to_be_visible()
+    # The connector's screen may refresh itself between the removal and its response, and Chromium logs each 404.
+    assert [address for address in not_found if "/v1/connectors/logs" not in address] == []
+    messages[:] = [message for message in messages if not (not_found and "status of 404" in message)]
     missing = page.request.post(f"http://{next(iter(servers))}/v1/connectors/logs/restart")
     assert (missing.status, missing.json()["detail"]) == (404, "the workers have no connector logs")
 
