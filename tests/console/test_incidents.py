@@ -8,7 +8,7 @@ from contextlib import ExitStack
 
 import pytest
 
-from ottla.broker.progress import tracker
+from ottla.broker.progress import events, tracker
 from ottla.client.testing import cluster
 from tests.helpers.polling import wait_until
 
@@ -68,6 +68,7 @@ def no_view_is_wrong(scene, incident, names=tuple(VIEWS)):
 @pytest.fixture
 def scene(browser, monkeypatch):  # noqa: F811
     monkeypatch.setattr(tracker, "STUCK_S", 1.0)
+    monkeypatch.setattr(events, "LOSS_ENDED_MS", 1000)  # the first event may have counted only some of the partitions
     monkeypatch.setattr("ottla.client.administration.group_requests.TIMEOUT_S", 3.0)  # of the nodes' own clients
     settings = {"log_retention_check_interval_ms": 500, "offsets_topic_num_partitions": 6}
     with cluster(nodes=3, kafka=True, **settings) as servers, open_page(browser, [], bypass_csp=True) as page:
