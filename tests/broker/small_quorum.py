@@ -18,10 +18,12 @@ from ottla.log.directory.manager import LogManager
 from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, ProducerEpoch, ProducerId, TopicId, TopicIdPartition
 from ottla.protocol.fetch import FetchRequest
 from ottla.raft.metadata.commands import (
+    AlterConfigs,
     AlterPartition,
     Body,
     Command,
     CreateTopic,
+    LongConfigChange,
     OpenLevel,
     RegisterBroker,
     Requester,
@@ -55,7 +57,7 @@ class HandClock:
 
 
 class SmallQuorum:
-    """A quorum that decides at once. ``epochs`` are the brokers' present ones."""
+    """A quorum that decides at once. ``epochs`` are the brokers' present ones. The trash is off."""
 
     def __init__(self, *brokers: BrokerId, racks: dict[BrokerId, str] | None = None, level: int = NEWEST) -> None:
         self.racks = racks or {}
@@ -65,6 +67,7 @@ class SmallQuorum:
         for broker in brokers:
             self.register(broker)
             self.decide(UnfenceBroker(broker, self.epochs[broker]))
+        self.decide(AlterConfigs(None, "", (LongConfigChange("trash.retention.ms", "set", "0"),), level=level))
 
     @property
     def image(self) -> MetadataImage:

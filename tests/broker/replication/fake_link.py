@@ -26,8 +26,7 @@ from ottla.protocol.frames import (
 class FakeLink:
     """A link that shows requests in the short form as if they were in the long one."""
 
-    def __init__(self, *, short: bool) -> None:
-        self.short = short
+    def __init__(self) -> None:
         self.sent: asyncio.Queue[ReplicaFetchRequest] = asyncio.Queue()
         self.receipts: asyncio.Queue[Receipt] = asyncio.Queue()
         self.sent_short = 0
@@ -38,7 +37,6 @@ class FakeLink:
         self.known: dict[TopicIdPartition, FetchPartition] = {}
 
     def send(self, request: ReplicaFetchRequest) -> None:
-        assert request.short == self.short
         for forgotten in request.forgotten:
             self.numbers.forget(TopicIdPartition(*forgotten))
         for asked in request.changed:
@@ -71,7 +69,7 @@ class FakeLink:
         self.closed = True
 
     def handle(self, *results: FetchResult, body: bytes = b"") -> None:
-        if not self.short or any(each.error or each.diverging for each in results):
+        if any(each.error or each.diverging for each in results):
             self.on_response(ResponseFrame(1, FetchResponse(results), memoryview(body)))
             return
         news = []

@@ -85,7 +85,7 @@ async def test_a_follower_acknowledges_once_durable() -> None:
     quorum = SmallQuorum(A, B)
     quorum.create("t", TOPIC, B, A)
     broker = OneBroker(quorum)
-    link = FakeLink(short=True)
+    link = FakeLink()
 
     async def connect() -> FakeLink:
         return link

@@ -23,9 +23,8 @@ from .fake_link import FakeLink, leaders_batch, named
 
 
 class World:
-    def __init__(self, broker: OneBroker, *, short: bool) -> None:
+    def __init__(self, broker: OneBroker) -> None:
         self.broker = broker
-        self.short = short
         self.links: asyncio.Queue[FakeLink] = asyncio.Queue()
         self.made = 0
         self.bugs: asyncio.Queue[BaseException] = asyncio.Queue()
@@ -35,7 +34,7 @@ class World:
         self.made += 1
 
         async def connect() -> FakeLink:
-            link = FakeLink(short=self.short)
+            link = FakeLink()
             self.links.put_nowait(link)
             return link
 
@@ -52,15 +51,15 @@ class World:
         return await asyncio.wait_for(self.links.get(), 10)
 
 
-@pytest.fixture(params=[False, True], ids=["long", "short"])
-async def world(request, monkeypatch):
+@pytest.fixture
+async def world(monkeypatch):
     monkeypatch.setattr(replica_fetcher, "RETRY_S", 0.001)
     monkeypatch.setattr(replica_fetcher, "RECONNECT_S", (0.001, 0.002))
     quorum = SmallQuorum(A, B, C)
     quorum.create("t", TOPIC, B, A, C)
     quorum.create("u", OTHER, B, A, C)
     broker = OneBroker(quorum)
-    world = World(broker, short=request.param)
+    world = World(broker)
     broker.manager.fetchers = world.fetchers
     await broker.start()
     yield world
@@ -104,7 +103,7 @@ async def test_a_partition_that_the_leader_dropped_is_named_in_full(world, bad):
         batch = leaders_batch(offset)
         link.handle(result(size=len(batch), high_watermark=Offset(0)), body=batch)
         await link.next()
-    assert link.sent_short == world.short
+    assert link.sent_short == 1
     link.handle(result(**bad))
     while "T" not in named(asked := await link.next()):
         pass
@@ -361,8 +360,7 @@ async def test_a_request_that_cannot_be_made_ends_the_stream(world, monkeypatch,
     await link.next()
     fetcher = world.fetchers._fetchers[B]
     with monkeypatch.context() as broken:
-        in_short = {"_request": "_continued"} if world.short else {}
-        broken.setattr(ReplicaFetcher, in_short.get(step, step), lambda *_: 1 / 0)
+        broken.setattr(ReplicaFetcher, "_continued" if step == "_request" else step, lambda *_: 1 / 0)
         if step == "_request":
             fetcher.follow(world.broker.replica())
         else:

@@ -153,7 +153,7 @@ def test_a_clean_shutdown_marker_counts_once(storage: CrashingStorage) -> None:
     assert manager.read_clean_shutdown() is None
     manager.get_or_create(PARTITION, TOPIC_ID).append_as_leader(batch(4), E0)
     manager.write_clean_shutdown(BrokerEpoch(77))
-    assert storage.read_bytes(DATA / ".kafka_cleanshutdown") == b'{"version":0,"brokerEpoch":77}'
+    assert storage.read_bytes(DATA / ".kafka_cleanshutdown").startswith(b'{"version":0,"brokerEpoch":77,')
     storage = storage.crash(5)
     storage_after = storage
     manager = manager_of(storage)

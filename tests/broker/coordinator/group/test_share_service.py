@@ -26,8 +26,7 @@ from ottla.protocol.share_groups import (
     ShareGroupHeartbeatRequest,
     ShareStart,
 )
-from ottla.raft.metadata.commands import AlterConfigs, ConfigChange, CreatePartitions, DeleteTopic
-from ottla.raft.metadata.feature_levels import NEWEST
+from ottla.raft.metadata.commands import CreatePartitions, DeleteTopic
 from tests.helpers.polling import until
 
 from .share_world import JOBS, MAILS, Sharing, sharing
@@ -125,7 +124,6 @@ async def test_a_topic_that_another_broker_has_just_created_is_found(here: Shari
 
 async def test_progress_in_deleted_topics_is_removed(here: Sharing) -> None:
     await here.ask(OpenQueueRequest("workers", ("jobs", "mails")))
-    here.quorum.decide(AlterConfigs(None, "", (ConfigChange("trash.retention.ms", "set", "0"),), level=NEWEST))
     here.quorum.decide(DeleteTopic(JOBS))
     await here.see()
     list(here.coordinator.shard_of("workers").sweeping())
