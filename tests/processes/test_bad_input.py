@@ -22,7 +22,7 @@ from ottla.protocol.requests import ErrorResponse
 
 from .harness import Cluster, NodeProcess, is_ready
 
-pytestmark = pytest.mark.processes
+pytestmark = [pytest.mark.processes, pytest.mark.real_executable]  # a fork has more memory in use
 
 MEMORY_BYTES_MAX = 250 << 20
 

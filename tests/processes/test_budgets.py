@@ -19,7 +19,7 @@ from .crowd import KINDS, SINK, kafka_request, prepared, read_kafka, reset_peak,
 from .harness import Cluster, is_ready, ottla, with_file_limit
 from .node_checks import metrics_of
 
-pytestmark = [pytest.mark.slow, pytest.mark.processes]
+pytestmark = [pytest.mark.slow, pytest.mark.processes, pytest.mark.real_executable]  # a fork has more memory in use
 
 MB = 1 << 20
 TIME_S = 240

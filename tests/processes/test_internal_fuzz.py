@@ -20,7 +20,7 @@ from tests.helpers.polling import until
 from ..broker.internal_input import mutate, pickles, raft_message, valid_frames
 from .harness import Cluster, NodeProcess
 
-pytestmark = [pytest.mark.slow, pytest.mark.processes]
+pytestmark = [pytest.mark.slow, pytest.mark.processes, pytest.mark.real_executable]  # a fork has more memory in use
 
 SECRET = b"s" * 32
 PATHS = {"raft": "/internal/raft", "control": "/internal/control", "replica": "/internal/replica"}
