@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.client import Avro
+from ottla.client import Avro, sync
 
 from .mirrors import AFTER_PROMOTION, BILLED, COPIED, NOT_COPIED, Item, bill, mirroring, numbers_in, send_orders
 from .releases import with_recording
@@ -76,11 +76,13 @@ def test_a_promoted_cluster_fails_back_and_is_the_standby_again(commit):
             workspace.wait_until(lambda: primary.end_offsets("orders") == promoted.end_offsets("orders"), "equal ends")
             assert orders(primary) == orders(promoted)
             workspace.ottla(primary, "mirror promote -y")
-        assert removed(primary) == list(NOT_COPIED)
-        assert_clients_continue(primary, [*COPIED, *AFTER_PROMOTION, *NEW])
-        with mirroring(workspace, primary, promoted):
-            workspace.ottla(promoted, "mirror resync --promoted -y")
-            wait_for_copy(workspace, primary, promoted)
+        with sync.connect(primary.http) as client:  # no running client moves to a provisional primary
+            restored = primary._replace(client=client)
+            assert removed(restored) == list(NOT_COPIED)
+            assert_clients_continue(restored, [*COPIED, *AFTER_PROMOTION, *NEW])
+            with mirroring(workspace, restored, promoted):
+                workspace.ottla(promoted, "mirror resync --promoted -y")
+                wait_for_copy(workspace, restored, promoted)
         assert removed(promoted) == []
 
 
