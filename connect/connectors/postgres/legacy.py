@@ -1,40 +1,14 @@
-"""Positions of ``postgres-source`` that lack the names of their slot and publication, or the states of tables.
-
-Those without states count records instead of changes.
-"""
+"""Positions of ``postgres-source`` that lack the states of tables. They count records instead of changes."""
 
 from collections.abc import Callable, Mapping
-from typing import TYPE_CHECKING, Any
+from typing import Any
 
 import msgspec
 from msgspec.structs import replace
 
 from .messages import Relation, RowMessage, TruncateMessage
 from .position import state_of
-from .publication import mark_publication
 from .selection import SourceTable
-
-if TYPE_CHECKING:
-    from .stream import CatalogSnapshot, SourceContext
-
-
-def lacks_names(position: Mapping[str, Any] | None) -> bool:
-    """Whether there is a position, and it names neither its slot nor its publication."""
-    return position is not None and "slot" not in position
-
-
-async def with_own_publication(context: "SourceContext", snapshot: "CatalogSnapshot") -> "CatalogSnapshot":
-    """Take the publication of such a position as the source's own, although it lacks the comment that says so."""
-    if snapshot.publication.comment is not None:
-        return snapshot
-    has_generated = context.session.version >= 180_000
-    return await context.read_catalog(snapshot.publication._replace(is_ours=True, has_generated=has_generated))
-
-
-async def adopt_publication(context: "SourceContext", snapshot: "CatalogSnapshot", name: str, comment: str) -> None:
-    """Give the publication that comment."""
-    if snapshot.publication.is_ours and snapshot.publication.exists:
-        await mark_publication(context.session, name, comment, creates=False)
 
 
 def with_table_states(position: Mapping[str, Any], tables: Mapping[str, SourceTable]) -> Mapping[str, Any]:

@@ -29,7 +29,8 @@ from .catalog import NamePattern, TypeCache, any_of, read_tables
 from .changes import ChangeDecoder, OutputSettings, TableWriter
 from .connection import DATABASE_IDENTITY, OPTIONS, Blocked, SourceConnection, connected
 from .envelope import Envelope
-from .legacy import adopt_publication, lacks_names, with_own_publication, with_table_states
+from .legacy import with_table_states
+from .legacy_names import adopt_publication, lacks_names, with_own_publication
 from .messages import position_of
 from .position import (
     NEW_COPY,
