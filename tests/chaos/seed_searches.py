@@ -64,7 +64,7 @@ MIRRORED_TESTS = {
 
 ABSENCE_TESTS = {
     "compaction_outruns_replica": "test_a_replica_that_was_down_too_long_starts_afresh",
-    "tombstones_wait_for_nobody": "test_without_notices_tombstones_wait_for_every_replica",
+    "tombstones_wait_for_nobody": "test_a_slow_copy_ends_although_keys_are_deleted_and_leaders_change",
     "copy_kept_under_any_leader": "test_a_copy_starts_afresh_if_its_next_leader_has_removed_more",
     "compacted_log_truncated": "test_a_compacted_follower_gets_older_values_back_after_an_unclean_election",
 }

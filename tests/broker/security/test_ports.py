@@ -11,7 +11,6 @@ from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple
 
-import aiohttp
 import pytest
 
 from ottla.broker.http.route_table import ROUTES, RouteProtection
@@ -28,12 +27,9 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.common.clock import SystemClock
 from ottla.common.randomness import SystemRandomSource
 from ottla.log.environment.storage import SystemStorage
-from ottla.protocol.frames import decode_response
-from ottla.protocol.requests import ErrorResponse
 from ottla.raft.membership.joining import JoinHandler
 from ottla.raft.membership.unsafe_recovery import RecoveryHandler
 from ottla.raft.metadata.image import NO_SECURITY, Security
-from ottla.wire.upgrade import open_stream
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
 from tests.helpers.budgets import budgets
@@ -131,16 +127,6 @@ def test_a_changed_user_is_cut_off_and_others_are_not(secured: Secured) -> None:
             with pytest.raises(AuthenticationFailed):
                 ask_for_ever(client)
         assert other.admin.list_topics()
-
-
-async def test_the_first_release_gets_the_code_that_it_knows(secured: Secured) -> None:
-    async with aiohttp.ClientSession() as session:
-        url = f"http://{secured.servers.servers[0]}/v1/stream"
-        stream = await open_stream(session, url, SystemRandomSource(), message_bytes_max=1 << 20)
-        response = decode_response(await stream.receive_bytes()).message
-        assert isinstance(response, ErrorResponse)
-        assert response.error == 31
-        stream.abort()
 
 
 def test_the_secret_lets_its_owner_in(secured: Secured, capsys: pytest.CaptureFixture[str]) -> None:

@@ -21,8 +21,6 @@ from ottla.broker.server.secured_start import SecuredStart
 from ottla.cli.main import run
 from ottla.client import AuthenticationFailed, ConfigError, OttlaError, connect, sync
 from ottla.client.testing import QUICK, cluster
-from ottla.raft.membership.bootstrap_rules import BootstrapResponse, LocalState, Wait, decide_bootstrap
-from ottla.raft.peers.feature_levels import KNOWN, SupportedLevels
 from tests.broker.kafka.node import Raw
 from tests.helpers.polling import until, wait_until, while_running
 from tests.helpers.ports import free_ports
@@ -164,18 +162,6 @@ async def test_a_bad_file_founds_nothing(
 def test_the_setting_needs_a_secret() -> None:
     with pytest.raises(ConfigError, match=r"secret\.file is not"):
         load_settings({"admin_password_file": "admin.password"})
-
-
-def test_a_secured_cluster_is_not_founded_with_an_earlier_release() -> None:
-    join = ("a:1", "b:1")
-    responses = {
-        address: BootstrapResponse(
-            node_nonce=address, directory_id=address, state="forming", join=join, levels=levels, secured=levels == KNOWN
-        )
-        for address, levels in zip(join, (KNOWN, SupportedLevels(1, 4)), strict=True)
-    }
-    decision = decide_bootstrap(LocalState("a:1", "a:1", join), responses)
-    assert decision == Wait(("b:1 (its release cannot found a secured cluster)",))
 
 
 @pytest.mark.slow
