@@ -59,7 +59,6 @@ def test_a_standby_continues_through_an_upgrade_and_is_promoted(commit):
         assert_clients_continue(standby, [*COPIED, *NOT_COPIED, *NEW])
 
 
-@pytest.mark.nightly
 def test_a_standby_is_promoted_at_the_recorded_cut_without_its_primary(commit):
     with opened(commit, "standby") as workspace, workspace.node(1) as standby:
         workspace.ottla(standby, "mirror promote --force -y")
@@ -86,7 +85,6 @@ def test_a_promoted_cluster_fails_back_and_is_the_standby_again(commit):
         assert removed(promoted) == []
 
 
-@pytest.mark.nightly
 @pytest.mark.parametrize("first", [0, 1])
 def test_an_upgraded_standby_has_the_old_drill_and_then_a_switch(commit, first):
     with opened(commit, "standby") as workspace, workspace.node(0) as primary, workspace.node(1) as standby:
@@ -101,7 +99,6 @@ def test_an_upgraded_standby_has_the_old_drill_and_then_a_switch(commit, first):
         assert_clients_continue(standby, [*COPIED, *NOT_COPIED, *NEW])
 
 
-@pytest.mark.nightly
 def test_a_failover_confirms_the_promotion_of_a_release(commit):
     with opened(commit, "promoted") as workspace, workspace.node(0) as primary, workspace.node(1) as promoted:
         workspace.finalize(promoted)

@@ -34,7 +34,12 @@ NEW_OUTPUTS = {
     "window-join": [("prepaid", "o4+p2"), ("open", "o2+p3"), ("last", "o5+p4")],
     "unbounded-join": [("prepaid", "o4+p2"), ("open", "o2+p3"), ("unpaid", "o3+p5"), ("last", "o5+p4")],
 }
-QUICK = [(LAST, "files", "recorded"), ("c749584b", "changelogs", "newest")]
+QUICK = [
+    (LAST, "files", "recorded"),
+    (LAST, "changelogs", "recorded"),
+    ("c749584b", "files", "newest"),
+    ("c749584b", "changelogs", "newest"),
+]
 CASES = [
     pytest.param(*case, marks=() if case in QUICK else pytest.mark.nightly)
     for case in itertools.product(with_recording("streams"), ("files", "changelogs"), ("recorded", "newest"))
