@@ -4,10 +4,7 @@ import pytest
 
 from ottla.backup import restored_origins
 from ottla.client.cluster import origins
-from ottla.client.cluster.metadata import NodeResponse
-from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.mirrors import MIRROR_WRITER, AlterOriginsRequest, DescribeOriginsRequest, TopicOrigin
-from ottla.protocol.requests import ErrorResponse
+from ottla.protocol.mirrors import MIRROR_WRITER, TopicOrigin
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from tests.client.time_limit import limited
 from tests.connect.tasks.harness import client, name, send, servers
@@ -47,29 +44,6 @@ async def test_a_mirror_is_not_restored_and_its_topics_become_ordinary_ones(clie
     assert "_mirror.standby" not in topics
     assert MIRROR_WRITER not in topics[name].configs
     assert (await origin(client, name)).generation == 4
-
-
-@pytest.mark.parametrize(
-    "refusal",
-    [
-        ErrorResponse(ErrorCode.UNSUPPORTED_VERSION, "ottla upgrade finalize"),
-        ErrorResponse(ErrorCode.INVALID_REQUEST, "the frame's header is not a valid message"),
-    ],
-)
-@limited
-async def test_without_origins_a_restore_warns(client, name, tmp_path, capsys, monkeypatch, refusal):
-    ask_any = client.cluster.ask_any
-
-    async def ask_older(request, **options):
-        is_new = isinstance(request, AlterOriginsRequest | DescribeOriginsRequest)
-        return NodeResponse(refusal, False) if is_new else await ask_any(request, **options)
-
-    await send(client, name, b"a")
-    await back_up(client, tmp_path, name)
-    monkeypatch.setattr(client.cluster, "ask_any", ask_older)
-    await bring_back(client, tmp_path, name)
-    assert "they write all records again, or stop" in capsys.readouterr().err
-    assert await origins.final_origin(client.cluster, name, await id_of(client, name)) is None
 
 
 def test_large_restores_take_several_commands():

@@ -191,11 +191,8 @@ async def test_a_source_works_without_the_optional_permissions(client, name, tmp
     async def refuse(*arguments):
         raise NotAuthorized(ErrorCode.TOPIC_AUTHORIZATION_FAILED, "User:u may not")
 
-    async def as_an_earlier_release(*arguments):
-        return None
-
-    monkeypatch.setattr("ottla.connect.capture.registry.connect_access", as_an_earlier_release)
     monkeypatch.setattr("ottla.connect.capture.registry.current_topic_id", refuse)
+    monkeypatch.setattr("ottla.connect.capture.registry.store_through_node", refuse)
     monkeypatch.setattr(type(client.admin), "topic_config", refuse)
     await drain(client, sqlite_source(name, tmp_path / "db", name, USERS))
     assert (await config_of(client, name))["min.compaction.lag.ms"] == str(7 * DAY_MS)
