@@ -8,7 +8,7 @@ import pytest
 from hypothesis import HealthCheck, given, settings, strategies as st
 from msgspec.structs import replace
 
-from ottla.log.model import BrokerEpoch, BrokerId, DirectoryId, TopicId
+from ottla.log.model import BrokerEpoch, BrokerId, TopicId
 from ottla.raft.metadata.array_pieces import PIECE_BYTES
 from ottla.raft.metadata.commands import Command, ConfigChange, Requester, RetireNode, SetLevel, encode_command
 from ottla.raft.metadata.events import PartitionChanged
@@ -150,37 +150,29 @@ def test_an_image_of_a_later_release_is_refused() -> None:
         decode_image(encode_image(replace(empty_image("c"), feature_level=NEWEST + 1)))
 
 
-def test_an_image_without_observers_and_changes_is_one_that_the_release_before_can_hold() -> None:
-    image = empty_image("c")
-    assert msgspec.msgpack.decode(encode_image(image)) == [1, image.index, "c", 1, [], [], 0, []]
-    joined = replace(image, node_ids={DirectoryId("d"): BrokerId(4)})
-    assert msgspec.msgpack.decode(encode_image(joined)) == [2, image.index, "c", 1, [], [], 0, [], [["d", 4]], []]
-    assert decode_image(encode_image(joined)) == joined
-
-
-def test_retired_nodes_are_stored_and_need_a_later_format() -> None:
-    image = replace(empty_image("c"), feature_level=2, retired=frozenset({DirectoryId("e"), DirectoryId("d")}))
-    stored = encode_image(image)
-    assert msgspec.msgpack.decode(stored) == [6, image.index, "c", 2, [], [], 0, [], [], [], [], ["d", "e"]]
-    assert decode_image(stored) == image
-    assert decode_image(stored).digest() != replace(image, retired=frozenset()).digest()
-
-
-def test_a_level_that_is_open_stays_so_in_a_snapshot() -> None:
-    image = replace(empty_image("c"), feature_level=2)
-    opened = replace(image, open_level=2)
-    assert msgspec.msgpack.decode(encode_image(opened)) == [7, 0, "c", 2, [], [], 0, [], [], [], [], [], 2]
-    assert decode_image(encode_image(opened)) == opened
-    assert opened.digest() != image.digest()
-
-
-def test_the_configs_of_groups_are_stored_and_need_a_later_format() -> None:
-    opened = replace(empty_image("c"), feature_level=2, open_level=2)
-    image = replace(opened, group_configs={"b": {"y": "1", "x": "2"}, "a": {"z": "3"}})
-    stored = msgspec.msgpack.decode(encode_image(image))
-    assert (stored[0], stored[-1]) == (8, [["a", {"z": "3"}], ["b", {"x": "2", "y": "1"}]])
+@pytest.mark.parametrize(
+    ("stored", "fields"),
+    [
+        ([1, 0, "c", 1, [], [], 0, []], {}),
+        ([2, 0, "c", 1, [], [], 0, [], [["d", 4]], []], {"node_ids": {"d": 4}}),
+        ([6, 0, "c", 2, [], [], 0, [], [], [], [], ["d", "e"]], {"feature_level": 2, "retired": frozenset("de")}),
+        ([7, 0, "c", 2, [], [], 0, [], [], [], [], [], 2], {"feature_level": 2, "open_level": 2}),
+        (
+            [8, 0, "c", 2, [], [], 0, [], [], [], [], [], 2, [["a", {"z": "3"}]]],
+            {"feature_level": 2, "open_level": 2, "group_configs": {"a": {"z": "3"}}},
+        ),
+    ],
+)
+def test_the_formats_of_earlier_releases_are_read(stored: list[object], fields: dict[str, object]) -> None:
+    image = replace(empty_image("c"), **fields)
+    assert decode_image(msgspec.msgpack.encode(stored)) == image
     assert decode_image(encode_image(image)) == image
-    assert image.digest() != opened.digest()
+
+
+def test_the_digest_covers_retired_nodes_the_open_level_and_the_configs_of_groups() -> None:
+    image = replace(empty_image("c"), feature_level=2)
+    changes = ({}, {"retired": frozenset("d")}, {"open_level": 2}, {"group_configs": {"a": {"z": "3"}}})
+    assert len({replace(image, **fields).digest() for fields in changes}) == len(changes)
 
 
 def test_a_command_above_the_level_is_what_it_is_to_the_release_before() -> None:

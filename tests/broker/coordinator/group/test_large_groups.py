@@ -338,7 +338,7 @@ async def test_many_offsets_are_committed_and_deleted_in_small_decisions(here, m
     response = await answered(here, OffsetCommitRequest(BILLING, None, "", (CommitPartition("t", 0, 1),) * 25))
     assert [each.error for each in response.partitions] == [ErrorCode.NONE] * 25
     assert (await answered(here, DeleteGroupsRequest(("g0",)))).groups[0].error is ErrorCode.NONE
-    assert sizes == [10, 10, 5] * 2
+    assert sizes == [20, 10, 5, 10, 10, 5], "the first step also saves the earlier offsets, for an undo"
     assert [group.group_id for group in (await answered(here, ListGroupsRequest())).groups] == [BILLING]
 
 
