@@ -27,6 +27,7 @@ from ottla.raft.metadata.commands import (
     Body,
     Command,
     LongConfigChange,
+    OpenLevel,
     RegisterBroker,
     RetireNode,
     SetLevel,
@@ -35,7 +36,7 @@ from ottla.raft.metadata.image import empty_image
 from ottla.raft.metadata.legacy import AlterConfigs2, decode_stored, upgraded
 from ottla.raft.metadata.results import CommandResult, Done, Registered, decode_result
 from ottla.raft.metadata.state_machine import MetadataStateMachine
-from ottla.raft.peers.feature_levels import FIRST, KNOWN
+from ottla.raft.peers.feature_levels import KNOWN, SupportedLevels
 from tests.simulation.loop import SimulatedLoop
 
 from .cluster import Boom, CrashingStorage, SeededRandomSource, VirtualClock
@@ -58,7 +59,7 @@ class Host:
     """The real state of a node, whatever a controller believes."""
 
     disk: Any  # has its identity
-    is_new: bool  # it has the release that knows level 2
+    is_new: bool  # it has the release that knows the newest level
     rack: str | None = None
     runs: int = 0
     away_since: float | None = None  # it is down or cut off
@@ -95,6 +96,7 @@ class Node(WatchedVoter):
             voters=lambda: self.voters.keys(),
             voter_manager=VoterManager(self, VoterPolicy(replace_s=REPLACE_S)),
         )
+        self.controller._demote = lambda *_: None  # these nodes do not probe each other, so all would count as new
         for work in (self.controller.run(), self.seal.run(), self._stay_registered()):
             world.watch(world.loop.spawn(self.process, work))
 
@@ -115,7 +117,7 @@ class Node(WatchedVoter):
 
     async def _stay_registered(self) -> None:
         me, epoch = BrokerId(self.id), BrokerEpoch(0)
-        levels = KNOWN if self.host.is_new else FIRST
+        levels = KNOWN if self.host.is_new else SupportedLevels(1, KNOWN.oldest)
         while True:
             await asyncio.sleep(HEARTBEAT_S * self.world.random.uniform(0.5, 1))
             leader = self.kept.active()
@@ -179,14 +181,14 @@ def _opened(disk: Any) -> LockedDirectory:
 
 
 class KeptWorld(WatchedWorld):
-    """``size`` nodes, of which ``voters`` are founders. At level 1 they begin with the older release."""
+    """``size`` nodes, of which ``voters`` are founders. Below the newest level they begin with the older release."""
 
     voters: dict[int, Node]  # type: ignore[assignment]
 
     def __init__(self, loop: SimulatedLoop, seed: int, size: int, voters: int, level: int) -> None:
         self.loop = loop
         self.founded_level = level
-        self.hosts = {node: Host(CrashingStorage(seed), is_new=level > 1) for node in range(1, size + 1)}
+        self.hosts = {node: Host(CrashingStorage(seed), is_new=level > KNOWN.oldest) for node in range(1, size + 1)}
         racks = Random(f"racks {seed}")
         for host in self.hosts.values():
             host.rack = racks.choice("abc") if seed % 5 == 4 else None
@@ -277,9 +279,6 @@ class KeptWorld(WatchedWorld):
         return reason
 
     def _why_unfounded(self, old: frozenset[int], new: frozenset[int]) -> str | None:
-        for node in self.members():
-            if _opened(self.hosts[node].disk).identity.format_version < 2:
-                return f"an older release can start on the disk of node {node}"
         for node in new - old:
             if not self.hosts[node].is_member:
                 return f"node {node} is no member"
@@ -305,7 +304,11 @@ class KeptWorld(WatchedWorld):
         """Check a command that a controller proposes."""
         if isinstance(body, RetireNode):
             self.hosts[body.broker_id].is_member = False
-        if not isinstance(body, SetLevel) or any(node.machine.image.feature_level > 1 for node in self.voters.values()):
+        for node in self.members() if isinstance(body, OpenLevel) else ():
+            if _opened(self.hosts[node].disk).identity.format_version < body.level:
+                self._breaks(Boom(f"the level opens, but an older release can start on the disk of node {node}"))
+        levels = [node.machine.image.feature_level for node in self.voters.values()]
+        if not isinstance(body, SetLevel) or KNOWN.newest in levels:
             return
         if not self.is_finalizing:
             self._breaks(Boom("the level rises, but nobody has asked for that"))
@@ -337,7 +340,7 @@ class Operator:
     async def work(self, scenes: int) -> None:
         world = self.world
         await self._until(lambda: None if world.members() == world.ids else "not all nodes have registered")
-        if world.founded_level == 1:
+        if world.founded_level == KNOWN.oldest:
             await self._upgrade()
         else:
             world.leader_dies_in_change = self.rng.random() < 0.5
@@ -444,7 +447,7 @@ class Operator:
 
         async def finalize(submit: Callable[[Body], Awaitable[object]]) -> None:
             world.is_finalizing = True
-            await submit(SetLevel(2))
+            await submit(SetLevel(KNOWN.newest))
             world.is_finalizing = False
 
         async def install(node: int, *, is_new: bool) -> None:
@@ -471,18 +474,18 @@ class Operator:
 
 
 def live_with_voter_managers(seed: int) -> int:
-    """Run a history of a cluster at level 2. Returns the number of committed records of the voters. Raises Boom."""
+    """Run a history at the newest level. Returns the number of committed records of the voters. Raises Boom."""
     size, voters = ((4, 3), (5, 5), (6, 3), (3, 1), (6, 5), (5, 3))[seed % 6]
-    return _live(seed, size, voters, level=2, scenes=6)
+    return _live(seed, size, voters, level=KNOWN.newest, scenes=6)
 
 
 def live_through_upgrade(seed: int) -> int:
-    """Run a history of a cluster at level 1, which needs more voters.
+    """Run a history of a rolling upgrade, in a cluster that needs more voters.
 
     The result is that of ``live_with_voter_managers``.
     """
     size, voters = ((4, 1), (6, 3), (3, 2), (5, 3))[seed % 4]
-    return _live(seed, size, voters, level=1, scenes=0)
+    return _live(seed, size, voters, level=KNOWN.oldest, scenes=0)
 
 
 def _live(seed: int, size: int, voters: int, *, level: int, scenes: int) -> int:

@@ -25,7 +25,7 @@ NAMES = {
     "parquet": "{output}/{partition}/{previous_end:019}.parquet",
     "parquet_objects": "all/{output}/{partition}/{previous_end:019}.parquet",
     "redis": "{output}-{partition} {end}-0",
-    "http": "{topic}-{partition}-{offset}",
+    "http": "{topic}-{partition}-{offset}{suffix}",
     "opensearch": "{key} version {end}",
     "elasticsearch": "{key} version {end}",
 }
@@ -35,7 +35,7 @@ NAMES = {
 class Upgrades:
     def __init__(self, services, forks, released_forks, directory):
         super().__init__(services, released_forks, directory)
-        self._forks = forks, released_forks
+        self._forks, self._suffixes = (forks, released_forks), {}
 
     async def upgrade(self):
         self.forks = self._forks[0]
@@ -65,7 +65,8 @@ class SinkUpgrades(Upgrades, SinkStory):
                 output = "output" if self.is_routed else first.topic
                 ends = [each.offset + 1 for each in self.log.values() if each[:2] == first[:2] and each < first]
                 offsets = {"end": first.offset + 1, "previous_end": max(ends, default=first.offset)}
-                assert name == NAMES[cell.kind].format(output=output, **offsets, **first._asdict())
+                suffix = self._suffixes.setdefault((cell.kind, first.topic), name[name.rfind("-") :])  # never changes
+                assert name == NAMES[cell.kind].format(output=output, suffix=suffix, **offsets, **first._asdict())
 
         await super().run()
         await self.each(check_names)

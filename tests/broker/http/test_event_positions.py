@@ -67,7 +67,7 @@ async def test_an_id_is_stale_although_the_new_log_has_grown_past_it(tmp_path, m
     async with served(tmp_path) as (node, _), FakeCluster() as cluster:
         topic = cluster.create("t")
         fill(topic, 0, 10)
-        handlers = RecordHandlers(lambda: connect(cluster.servers), "c", SystemClock(), lambda: 3)
+        handlers = RecordHandlers(lambda: connect(cluster.servers), "c", SystemClock())
         app = web.Application(middlewares=[within_budget(node.budgets.memory, 60)])
         app.router.add_get("/v1/topics/{topic}/records", handlers.consume)
         async with TestServer(app) as server, aiohttp.ClientSession() as session:

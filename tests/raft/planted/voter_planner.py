@@ -115,7 +115,7 @@ VOTER_PLANNER = {
     ),
     "voters_change_before_all_seals": _upgrading(
         put(MemberLevels, "all_guarded", _most_are_sealed),
-        "No record of the voters exists until all members are sealed",
+        "A level opens only when all members are sealed",
     ),
     "seal_told_before_written": _upgrading(
         put(

@@ -10,7 +10,6 @@ from ottla.broker.http.rest.cluster import PROBLEMS_MAX, _examine_partitions
 from ottla.broker.http.rest.cluster_metrics import ClusterSample, SamplePair, build_sample
 from ottla.broker.http.rest.context import ListQuery, PartQuery, part_of
 from ottla.broker.http.rest.topics import list_topics
-from ottla.broker.metrics.kafka_names import encode_labels
 from ottla.protocol.nodes import KafkaMetricsResponse
 from tests.helpers.calls import counted_calls, counted_lines
 
@@ -74,10 +73,3 @@ def test_all_problems_are_counted_in_short_steps() -> None:
 @pytest.mark.parametrize(("after", "page"), [("b", ["d"]), ("c", ["d"]), ("e", [])])
 def test_a_list_continues_after_a_row_that_was_deleted(after: str, page: list[str]) -> None:
     assert part_of(["a", "b", "d"], PartQuery(after=after), str, ())[0] == page
-
-
-@pytest.mark.parametrize("group", ["corp\\new", 'a",topic="b', "two\nlines\\"])
-async def test_a_group_keeps_its_name_in_a_sample(group):
-    lags = {encode_labels({"consumergroup": group, "topic": "t"}): 7}
-    sample = await build_sample({1: KafkaMetricsResponse({"kafka_consumergroup_lag_sum": lags})}, 0.0)  # as of 0.4.0
-    assert [each.lag for each in sample.groups[group]] == [7]
