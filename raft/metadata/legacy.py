@@ -261,3 +261,10 @@ def upgraded(stored: StoredCommand) -> Command:
     if isinstance(body, Superseded):
         body = _CONVERSIONS[type(body)](**asdict(body))
     return Command(stored.proposed_at_ms, stored.requester, body, stored.change_id)
+
+
+def released_name(stored: StoredCommand) -> str:
+    """Return the name of a command in the text of a refusal, which is state, and so stays if its class is renamed."""
+    tag = str(stored.body.__struct_config__.tag)
+    irregular = {"CreateTopic/2": "CreateTopicWithConfigs", "CreatePartitions/2": "CreatePartitionsAssigned"}
+    return irregular.get(tag) or tag.removesuffix("/1").replace("/", "")

@@ -67,7 +67,7 @@ from .events import ChangeRecorded, Event, ProducerIdsAllocated, ResultRecorded
 from .feature_levels import level_of
 from .group_configs import alter_group_configs
 from .image import RESULT_WINDOW, MetadataImage, empty_image
-from .legacy import decode_stored, upgraded
+from .legacy import decode_stored, released_name, upgraded
 from .mirror_decisions import (
     alter_origins,
     alter_site,
@@ -176,20 +176,20 @@ class MetadataStateMachine:
         if len(data) > MAX_COMMAND_BYTES:
             return refuse("INVALID_REQUEST", f"a command has at most {MAX_COMMAND_BYTES} bytes")
         try:
-            command = upgraded(decode_stored(data))
+            stored = decode_stored(data)
         except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
             # Without the decoder's message: results are part of the state, and that message may differ between
             # versions.
             return refuse("INVALID_REQUEST", UNKNOWN_COMMAND)
+        command = upgraded(stored)
         if level_of(command.body) > self.image.feature_level:
             return refuse("INVALID_REQUEST", UNKNOWN_COMMAND)  # exactly as a node that does not know it
         try:
             return decide(self.image, index, command, self.replicas)
         except (ArithmeticError, AssertionError, LookupError, TypeError, ValueError) as error:
             # This is a bug, but the same one on every node. A refusal keeps the nodes equal; an exception would stop
-            # them all. The message is state too, so it has the command's tag, which stays if the class is renamed.
-            kind = str(command.body.__struct_config__.tag).removesuffix("/1").replace("/", "")
-            return refuse("UNKNOWN_SERVER_ERROR", f"deciding {kind}: {type(error).__name__}")
+            # them all.
+            return refuse("UNKNOWN_SERVER_ERROR", f"deciding {released_name(stored)}: {type(error).__name__}")
 
 
 def _cached_decision(image: MetadataImage, requester: Requester) -> Decision | None:
