@@ -96,7 +96,8 @@ class Node(WatchedVoter):
             voters=lambda: self.voters.keys(),
             voter_manager=VoterManager(self, VoterPolicy(replace_s=REPLACE_S)),
         )
-        self.controller._demote = lambda *_: None  # these nodes do not probe each other, so all would count as new
+        # These nodes do not probe each other, so all would count as unreachable.
+        self.controller._demote = self.controller._awaits_probes = lambda *_: None
         for work in (self.controller.run(), self.seal.run(), self._stay_registered()):
             world.watch(world.loop.spawn(self.process, work))
 

@@ -106,4 +106,6 @@ def test_a_failover_confirms_the_promotion_of_a_release(commit):
         with mirroring(workspace, primary, promoted):
             workspace.finalize(primary)
             workspace.wait_until(lambda: "standby, term 1" in workspace.ottla(primary, "status"), "the standby")
-        assert (orders(primary), removed(primary)) == (orders(promoted), list(NOT_COPIED))
+        with sync.connect(primary.http) as client:  # the earlier client has followed the failover
+            standby = primary._replace(client=client)
+            assert (orders(standby), removed(standby)) == (orders(promoted), list(NOT_COPIED))

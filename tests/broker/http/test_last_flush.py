@@ -17,7 +17,7 @@ SECONDS_MAX = 15  # half the delivery timeout
 
 async def test_records_that_cannot_be_delivered_do_not_delay_the_end() -> None:
     with cluster(1) as servers:
-        handlers = RecordHandlers(lambda: connect(servers), "", SystemClock(), lambda: 3)
+        handlers = RecordHandlers(lambda: connect(servers), "", SystemClock())
         dead_letters = DeadLetterWriter(handlers.client)
         client = await handlers.client()
         await client.admin.create_topic("a", partitions=1)

@@ -29,7 +29,7 @@ NOT_BEGUN = replace(HEALTHY, is_in_use=False)
             {1: NOT_BEGUN, 2: replace(NOT_BEGUN, store_id="B")},
             [("Tiered storage has not begun: the nodes use different stores.", False)],
         ),
-        ({1: NOT_BEGUN}, [("Tiered storage has not begun: it needs level 3, and every node must run.", False)]),
+        ({1: NOT_BEGUN}, [("Tiered storage has not begun: every node must run.", False)]),
         (
             {1: HEALTHY, 2: replace(HEALTHY, is_available=False, last_error="refused", waiting_leaders=2)},
             [("n2 cannot use the remote store: refused. Partitions that it cannot lead until then: 2.", True)],
