@@ -110,10 +110,10 @@ def test_fetches_get_the_same_bytes_with_and_without_a_cache_and_a_task(
     rng = random.Random(seed + 1)
     for _ in range(300):
         frame = frame_of(any_fetch(filled, rng))
-        cached, counted = paths.exchange(raw, frame, "filled")
         with Raw(servers.kafka_servers[0]) as fresh, pytest.MonkeyPatch.context() as patch:
             patch.setattr(data_path.DataPath, "begin", lambda *_: None)
             general, expected = paths.exchange(fresh, frame, "filled")
+        cached, counted = paths.exchange(raw, frame, "filled")  # second, since an evicted page costs another read
         assert cached == general, frame
         assert counted.pop("reads", 0) <= expected.pop("reads", 0)
         assert counted == expected, frame
