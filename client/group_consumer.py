@@ -14,6 +14,7 @@ from typing import Any
 from ottla.common.durations import Duration
 from ottla.common.tasks import retrieve_exception
 from ottla.log.model import Offset, TopicPartition
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.offsets import EARLIEST, LATEST
 
 from .base_consumer import BaseConsumer
@@ -27,7 +28,7 @@ from .consume.start_offsets import StartOffsets
 from .consume.starts import Start
 from .consume.subscribed import Subscribed
 from .consume.unfinished_records import ColumnDelivery
-from .errors import ConfigError, ConnectFailed, OttlaError
+from .errors import ConfigError, ConnectFailed, OttlaError, RequestFailed
 from .group.commits import OffsetAndMetadata, ToCommit
 from .group.following import FollowingMembership
 from .group.options import GroupOptions
@@ -41,6 +42,9 @@ CANCELLED_COMMIT_S = 2.0
 
 def _bytes_of(columns: RecordColumns[Any, Any]) -> int:
     return sum(map(len, filter(None, columns.values))) + sum(map(len, filter(None, columns.keys)))
+
+
+LOAD_POLL_S = 0.1
 
 
 class GroupConsumer(BaseConsumer[K, V]):
@@ -444,8 +448,18 @@ async def fetch_commits(
 async def fetch_topic_commits(
     consumer: GroupConsumer[Any, Any], topic: str, partitions: int
 ) -> dict[int, tuple[int, str]]:
-    """Return the offset and metadata of the group's commits in a topic, also for the partitions of other members."""
-    found = await consumer._assigned.commits.fetch(pair((topic, number)) for number in range(partitions))
+    """Return the offset and metadata of the group's commits in a topic, also for the partitions of other members.
+
+    It waits while the coordinator loads, which includes the time in which the topic is being undeleted.
+    """
+    while True:
+        try:
+            found = await consumer._assigned.commits.fetch(pair((topic, number)) for number in range(partitions))
+            break
+        except RequestFailed as refused:
+            if refused.error is not ErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
+                raise
+        await asyncio.sleep(LOAD_POLL_S)
     return {key[1]: (commit.offset, commit.metadata) for key, commit in found.items() if commit.offset is not None}
 
 

@@ -3,14 +3,33 @@
 import pytest
 
 from ottla.client import OttlaError
+from ottla.client.errors import error_for
+from ottla.client.group.commits import Commits
 from ottla.connect.configuration import check_connector
 from ottla.connect.tasks.sink.decision import Commit
+from ottla.protocol.error_codes import ErrorCode
 from tests.client.time_limit import limited
 from tests.connect.tasks.harness import Appending, Exact, client, drain, name, of, running, send, servers
 
 pytestmark = pytest.mark.slow
 
 __all__ = ["client", "name", "servers"]  # fixtures
+
+
+@limited
+async def test_a_sink_waits_for_the_commits_of_a_topic_that_is_being_undeleted(client, name, monkeypatch):
+    fetch, refused = Commits.fetch, []
+
+    async def refusing_once(commits, keys, **options):
+        if not options and not refused:
+            refused.append(True)
+            raise error_for(ErrorCode.COORDINATOR_LOAD_IN_PROGRESS, f"{name} is being undeleted")
+        return await fetch(commits, keys, **options)
+
+    monkeypatch.setattr(Commits, "fetch", refusing_once)
+    await send(client, name, b"a")
+    await drain(client, of(name, sink := Appending()))
+    assert (refused, sink.values) == ([True], [b"a"])
 
 
 @pytest.mark.parametrize("is_running", [False, True])
