@@ -47,7 +47,7 @@ CLIENTS := .tox/tests/bin/python -m tests.compatibility $(if $(CLIENTS_DIR),--cl
 
 # Most of these tests wait for half of their time, so there are more workers than cores.
 test-systems: $(BIN)/tox
-	$(BIN)/tox run -e tests -- -n 8 --failures-at-once -m "smoke or slow or real_system"
+	$(BIN)/tox run -e tests -- -n 6 --failures-at-once -m "smoke or slow or real_system"
 	$(CLIENTS) --ci --processes 5
 
 # What .ci/run runs. The checks, and what test-systems must build, get the CPU time that `make test` leaves.

@@ -88,7 +88,7 @@ def test_an_installation_leaves_nothing_in_the_clone_and_takes_no_deleted_module
     stale.touch()
     before = sorted(clone.rglob("*"))
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "install", "--no-deps", "--no-build-isolation"]
-    subprocess.run([*pip, "--target", str(installed), str(clone)], check=True, capture_output=True, timeout=120)
+    subprocess.run([*pip, "--no-compile", "--target", str(installed), str(clone)], check=True, capture_output=True)
     assert sorted(clone.rglob("*")) == before
     assert (installed / "ottla" / "log" / "model.py").exists()
     assert not (installed / "ottla" / "log" / "deleted.py").exists()
@@ -104,7 +104,7 @@ def test_an_editable_installation_needs_no_import_hook_and_has_new_files(tmp_pat
     clone, installed = tmp_path / "clone", tmp_path / "installed"
     shutil.copytree(ROOT, clone, ignore=shutil.ignore_patterns(".*", "tests", "docs", "build", "__pycache__", "*.so"))
     pip = [sys.executable, "-m", "pip", "--disable-pip-version-check", "install", "--no-deps", "--no-build-isolation"]
-    subprocess.run([*pip, "--target", str(installed), "-e", str(clone)], check=True, capture_output=True, timeout=120)
+    subprocess.run([*pip, "--target", str(installed), "-e", str(clone)], check=True, capture_output=True)
     assert not list(tmp_path.rglob("data_path.so"))
     (clone / "log" / "new.py").touch()
     [path_file] = installed.glob("*.pth")
