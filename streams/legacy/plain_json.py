@@ -4,18 +4,18 @@ In plain JSON, a Decimal or a date is a str, and a tuple is a list. ``total`` an
 is decoded. ``comparable`` and ``adopt_key`` cannot, because only a new value of the program shows the type.
 """
 
+from collections.abc import Callable
 from contextlib import suppress
 from datetime import date, time, timedelta
 from decimal import Decimal
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from uuid import UUID
 
 import msgspec
 
-from ..state.codecs import plain_key
+from ottla.client import Codec
 
-if TYPE_CHECKING:
-    from ..state.store import Store
+from ..state.codecs import plain_key
 
 _WRITTEN_AS_TEXT = Decimal, date, time, timedelta, UUID, bytes
 
@@ -46,6 +46,6 @@ def _restored(value: Any, like: Any) -> Any:
     return value
 
 
-def adopt_key(store: "Store[Any, Any]", raw_key: bytes) -> None:
+def adopt_key(codec: Codec[Any] | None, raw_key: bytes, move: Callable[[bytes, bytes], object]) -> None:
     """Give a tagged key that has no entry the one that is stored under its plain JSON, if there is one."""
-    store.move(plain_key(store.spec.key, raw_key), raw_key)
+    move(plain_key(codec, raw_key), raw_key)

@@ -343,7 +343,7 @@ class Store(MutableMapping[K, V]):
         except Exception as error:  # the codec may be the program's and raise anything
             raise StateRefused(f"the store {self.spec.name} cannot have the key {key!r:.100}: {error}") from error
         if self._has_tagged_keys and MARK in raw_key and self._lookup(raw_key) is None:
-            plain_json.adopt_key(self, raw_key)
+            plain_json.adopt_key(self.spec.key, raw_key, self.move)
         return raw_key
 
     def _lookup(self, raw_key: bytes) -> Any:
