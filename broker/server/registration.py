@@ -19,14 +19,18 @@ from ottla.log.partition.partition_log import PartitionLog
 from ottla.protocol.admin import MAX_PARTITION_ENTRIES
 from ottla.raft.metadata.broker_decisions import DECOMMISSIONED
 from ottla.raft.metadata.commands import (
+    MAX_COMMAND_BYTES,
     MAX_DAMAGED,
     MAX_INTACT,
     Election,
     ElectLeaders,
     RegisterBroker,
     RegisterBroker4,
+    RegisterBroker5,
 )
+from ottla.raft.metadata.feature_levels import UNSYNCED_REPLICAS_LEVEL, level_to_use
 from ottla.raft.metadata.image import Listener
+from ottla.raft.metadata.replica_ranges import ranges_of
 from ottla.raft.metadata.results import PartitionsChanged, Refused, Registered
 from ottla.raft.peers.handshake import PeerIdentity
 
@@ -39,6 +43,8 @@ log = structlog.get_logger(__name__)
 
 FULL_PAUSE_S = 1.0
 """Pause between attempts to write while the disk is full."""
+ENVELOPE_BYTES = 1024
+"""Room in a command for what surrounds a registration."""
 
 
 class RunRegistration:
@@ -104,7 +110,7 @@ class RunRegistration:
         The registration reports damaged and offline logs. Raises NodeStopped if the quorum refuses it.
         """
         components = self._components
-        registration = self._with_machine(self._registration(port, listeners, unclean))
+        registration = self._registration(port, listeners, unclean)
         self._returned = self._sole_returned_replicas()
         result, index = await components.channel.register(registration)
         if result == Refused("POLICY_VIOLATION", DECOMMISSIONED):
@@ -182,13 +188,9 @@ class RunRegistration:
             *self._returned_replicas(),
         }
         too_many = max(len(damaged), len(manager.offline)) > MAX_DAMAGED
-        intact = [key for key, replica in sorted(manager.replicas.items()) if replica.log.survives_power_loss]
-        if unclean and len(intact) > MAX_INTACT:
-            hint = "the others must catch up with a leader before they can be elected, as without flush=ack"
-            log.warning("node.too_many_intact_replicas", replicas=len(intact), reported=MAX_INTACT, hint=hint)
         # Without the last run's epoch, the quorum trusts none of the replicas. They are as old as the quorum's log.
         last = None if components.is_old_copy else self._record
-        return RegisterBroker(
+        run = RegisterBroker4(
             broker_id=components.node_id,
             incarnation_id=self._local.incarnation,
             directory_id=DirectoryId(self._local.directory_id),
@@ -198,17 +200,38 @@ class RunRegistration:
             unclean=unclean or too_many,
             damaged=tuple(sorted(damaged))[:MAX_DAMAGED],
             offline=tuple(offline),
-            intact=tuple(intact[:MAX_INTACT]) if unclean and not too_many else (),
             previous_broker_epoch=None if last is None else last.broker_epoch,
             listeners=tuple(listeners),
+            machine=self._settings.machine or "",
+            eligible=self._settings.quorum_eligible,
         )
+        is_unsynced = self._unsynced_replicas(is_any_trusted=not too_many) if run.unclean else {}
+        if level_to_use(components.machine.image) < UNSYNCED_REPLICAS_LEVEL:
+            intact = sorted(key for key, unsynced in is_unsynced.items() if not unsynced)
+            return msgspec.structs.replace(run, intact=tuple(intact[:MAX_INTACT]))
+        room_bytes = MAX_COMMAND_BYTES - ENVELOPE_BYTES - len(msgspec.msgpack.encode(run))
+        return RegisterBroker5(**msgspec.structs.asdict(run), unsynced=ranges_of(is_unsynced, room_bytes))
 
-    def _with_machine(self, plain: RegisterBroker) -> RegisterBroker:
-        """Add ``machine`` and ``quorum.eligible`` to a registration, if set."""
-        machine, eligible = self._settings.machine or "", self._settings.quorum_eligible
-        if not machine and eligible:
-            return plain
-        return RegisterBroker4(**msgspec.structs.asdict(plain), machine=machine, eligible=eligible)
+    def _unsynced_replicas(self, *, is_any_trusted: bool) -> dict[TopicIdPartition, bool]:
+        """Return for each replica of this node, opened or not, whether it must catch up after an unclean stop.
+
+        The metadata is newer than the last run. So a partition that it lacks has no records from that run either.
+        """
+        components = self._components
+        # Without their log start offsets, replicas have all their records, but would serve deleted ones too.
+        doubtful = {manager.path for manager in components.logs.managers if manager.lacks_log_starts}
+        intact = {
+            key
+            for key, replica in components.manager.replicas.items()
+            if is_any_trusted and replica.log.survives_power_loss and replica.log.directory.parent not in doubtful
+        }
+        keys = (
+            TopicIdPartition(topic.topic_id, number)
+            for topic in components.machine.image.topics.values()
+            for number, state in enumerate(topic.partitions)
+            if components.node_id in state.replicas
+        )
+        return {key: key not in intact for key in keys}
 
     async def watch(self) -> None:
         """Raise NodeStopped once this node is decommissioned or replaced, or its metadata diverges."""

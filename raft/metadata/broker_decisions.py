@@ -14,6 +14,7 @@ from .commands import (
     OpenLevel,
     RegisterBroker,
     RegisterBroker4,
+    RegisterBroker5,
     ReplicasOffline,
     ReplicasReturn,
     RetireNode,
@@ -49,6 +50,7 @@ from .events import (
 from .image import ALL_BROKERS, Broker, MetadataImage, Partition, Rules, Topic
 from .legacy import AUTO_BALANCE_LEVEL, HTTP_CERTIFICATES_LEVEL, TRASH_LEVEL, EarlyRegistration
 from .placement import colocation_error
+from .replica_ranges import in_ranges
 from .results import Done, NodeIdAssigned, Registered
 
 MAX_BROKERS = 1000
@@ -303,13 +305,16 @@ class _Copy(NamedTuple):
 
 def _come_back(context: DecisionContext, old: Broker, body: RegisterBroker, brokers: Brokers) -> list[Event]:
     other_disk = _stopped_uncleanly(old, replace(body, unclean=False))
-    intact = set(body.intact)
+    is_intact_by_default = isinstance(body, RegisterBroker5)
+    intact = set() if is_intact_by_default else set(body.intact)
+    unsynced = body.unsynced if isinstance(body, RegisterBroker5) else ()
     same_data = body.directory_id == old.directory_id and not _lost_everything(body)
     damaged = set(body.damaged)
     offline = set(body.offline)
 
     def copy_of(key: TopicIdPartition) -> _Copy:
-        return _Copy(key in intact, key in damaged, key in offline)
+        is_intact = not in_ranges(unsynced, key) if is_intact_by_default else key in intact
+        return _Copy(is_intact, key in damaged, key in offline)
 
     def step(copy: _Copy, partition: Partition, rules: Rules) -> ElectionResult:
         unclean = other_disk or (body.unclean and not copy.intact) or body.broker_id in partition.offline
@@ -329,10 +334,9 @@ def _come_back(context: DecisionContext, old: Broker, body: RegisterBroker, brok
             replace(state, partition_epoch=PartitionEpoch(partition.partition_epoch + 1)), elected_from
         )
 
-    trait = copy_of if intact or damaged or offline else None
-    return moved_each(
-        context, body.broker_id, _Copy(intact=False, damaged=False, offline=False), trait, step_with_offline
-    )
+    trait = copy_of if intact or unsynced or damaged or offline else None
+    default = _Copy(is_intact_by_default, damaged=False, offline=False)
+    return moved_each(context, body.broker_id, default, trait, step_with_offline)
 
 
 def _with(image: MetadataImage, broker: Broker) -> Brokers:

@@ -16,6 +16,7 @@ from ottla.protocol.mirrors import OriginChange, Truncation, Writer
 from ottla.protocol.sites import Site
 
 from .image import Degradation, Listener, MoveReason
+from .replica_ranges import BOUND_CHARACTERS_MAX
 from .security.commands import SecurityCommand
 
 MAX_COMMAND_BYTES = 1024 * 1024
@@ -27,7 +28,7 @@ MAX_LISTENERS = 8
 MAX_DAMAGED = 20_000
 """Limit for the damaged partitions in a registration. With more of them, the disk counts as a new one."""
 MAX_INTACT = 10_000
-"""Limit for the intact partitions in a registration. Others do not count as intact."""
+"""Limit for the intact partitions in a registration before version 5. Others do not count as intact."""
 MAX_CONFIG_VALUE = 300_000
 """Limit for the characters of a config's value: a list with three replicas of each of 10,000 partitions."""
 MAX_PARTITIONS_AT_ONCE = 500
@@ -100,6 +101,16 @@ class RegisterBroker4(RegisterBroker, frozen=True, forbid_unknown_fields=True, t
 
     machine: Annotated[str, msgspec.Meta(max_length=255)] = ""
     eligible: bool = True
+
+
+class RegisterBroker5(RegisterBroker4, frozen=True, forbid_unknown_fields=True, tag="RegisterBroker/5"):
+    """Register a broker. Version 5 ignores ``intact``, and reports the exceptions instead.
+
+    ``unsynced`` has the replicas that may have acknowledged records before their sync, in the form of
+    replica_ranges.py. ``unclean`` applies only to them.
+    """
+
+    unsynced: tuple[Annotated[str, msgspec.Meta(max_length=BOUND_CHARACTERS_MAX)], ...] = ()
 
 
 class AssignNodeId(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AssignNodeId/1"):
@@ -483,6 +494,7 @@ class ExpireTrash(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="
 Body = (
     RegisterBroker
     | RegisterBroker4
+    | RegisterBroker5
     | AssignNodeId
     | FenceBroker
     | UnfenceBroker

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import TypeVar
 
 from ..peers.feature_levels import KNOWN
-from .commands import AlterConfigs, AlterGroupConfigs, Body, CreateTopic
+from .commands import AlterConfigs, AlterGroupConfigs, Body, CreateTopic, RegisterBroker5
 from .image import MetadataImage
 from .legacy import COMMAND_LEVELS, EarlyGrowth
 
@@ -18,8 +18,12 @@ T = TypeVar("T")
 
 NEWEST = KNOWN.newest
 
+UNSYNCED_REPLICAS_LEVEL = 7
+"""A registration names the replicas that a power cut may have harmed, and not those that it has left intact."""
+
 _COMMANDS: Mapping[type, int] = {
     **COMMAND_LEVELS,
+    RegisterBroker5: UNSYNCED_REPLICAS_LEVEL,
     # add new commands here, with the level that is not released yet
 }
 

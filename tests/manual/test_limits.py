@@ -18,7 +18,6 @@ CONSTANTS = {
     "partitions of a cluster, and so topics": "raft.metadata.topic_decisions.MAX_PARTITIONS",
     "partitions of a topic": "raft.metadata.topic_decisions.MAX_PARTITIONS_PER_TOPIC",
     "replicas of a partition": "raft.metadata.commands.MAX_REPLICAS",
-    "`flush=ack` replicas of a node that stay eligible after a power loss": "raft.metadata.commands.MAX_INTACT",
     "characters of a topic's name": "protocol.topic_names.MAX_TOPIC_NAME",
     "configs that one request changes": "raft.metadata.config_decisions.CONFIGS_MAX",
     "bytes of one change of the metadata": "raft.metadata.commands.MAX_COMMAND_BYTES",
