@@ -17,7 +17,6 @@ Invariant: no mirror truncates a cluster that a switch or a failover has made th
 """
 
 import logging
-import math
 from collections.abc import Container
 
 from msgspec.structs import replace
@@ -46,7 +45,7 @@ from .destination import Destination, writer_of
 from .removal import is_saved
 from .source import READING_PROTOCOLS
 from .stored import OwnedState
-from .transactions import STUCK_MS, abort_transactions, has_transactions
+from .transactions import abort_transactions, has_transactions
 
 log = logging.getLogger("ottla.mirror")
 
@@ -142,7 +141,6 @@ class RoleFollower:
         self._destination = destination
         self._source = source
         self._stored = stored
-        self._markers_until_s = math.inf
 
     @property
     def stages(self) -> object:
@@ -195,9 +193,7 @@ class RoleFollower:
             await self._stored.refresh()  # raises Outdated
         for name in await abort_transactions(self._destination.client):
             log.warning("Aborted the open transaction of %s in the deposed cluster.", name)
-        now_s = self._destination.clock.monotonic()
-        self._markers_until_s = min(self._markers_until_s, now_s + STUCK_MS / 1000)
-        if now_s < self._markers_until_s and await has_transactions(self._destination.client, with_stuck=True):
+        if await has_transactions(self._destination.client):
             raise OttlaError("a transaction of this cluster is still ending.", retriable=True)
 
     def _idle(self, state: MirrorState) -> MirrorState:

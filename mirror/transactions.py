@@ -7,9 +7,6 @@ from ottla.client.errors import OttlaError
 from ottla.client.produce.transactional_id import time_out
 from ottla.protocol.error_codes import ErrorCode
 
-STUCK_MS = 15_000
-"""Markers are not awaited for longer. After a power loss of all nodes, a partition may refuse them for good."""
-
 
 async def abort_transactions(client: Client, topics: Collection[str] | None = None) -> list[str]:
     """Abort a cluster's open transactions, or those that write to ``topics``. Returns their ids. Raises OttlaError."""
@@ -25,10 +22,7 @@ async def abort_transactions(client: Client, topics: Collection[str] | None = No
     return aborted
 
 
-async def has_transactions(client: Client, *, with_stuck: bool = False) -> bool:
+async def has_transactions(client: Client) -> bool:
     """Return whether a transaction may be open, or lack some of its markers. Raises OttlaError."""
-    listed, recent_ms = await client.admin.list_transactions(), client.cluster.time.now_ms() - STUCK_MS
-    return bool(listed.unanswered) or any(
-        it.state == "Ongoing" or (it.state.startswith("Prepare") and (with_stuck or it.updated_ms > recent_ms))
-        for it in listed.transactions
-    )
+    listed = await client.admin.list_transactions()
+    return bool(listed.unanswered) or any(it.state.startswith(("Ongoing", "Prepare")) for it in listed.transactions)
