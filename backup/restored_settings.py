@@ -5,7 +5,7 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import TypeVar
 
-from ottla.broker.replication.log_configs import default_setting, topic_settings
+from ottla.broker.replication.log_configs import default_setting, is_fixed, topic_settings
 from ottla.client.administration.configs import CHANGE_TIMEOUT_S, refusal
 from ottla.client.administration.queues import PAUSED
 from ottla.client.client import Client
@@ -86,7 +86,9 @@ def inherited(image: MetadataImage, topic: Topic, own: Mapping[str, str]) -> dic
     nodes = list(dict.fromkeys(node for partition in topic.partitions for node in partition.replicas))
     found = {}
     for name in NEWEST_TABLES.defaults.values():
-        if name in own or (name in (BY_AGE, BY_SIZE) and own.get(RETENTION_GROUPS)):
+        if name in own or is_fixed(topic.name, name):
+            continue
+        if name in (BY_AGE, BY_SIZE) and own.get(RETENTION_GROUPS):
             continue  # with these groups, only a topic's own limits apply
         settings = [default_setting(image, node, name) for node in nodes]
         if name != MIN_INSYNC or settings[0].source != "default":  # that default depends on the replication factor

@@ -52,7 +52,7 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
     # only in a state log: the size from which the active segment is rolled for compaction (cleaning/state_logs.py)
     early_roll_bytes: int | None = None
 
-    flush: Literal["os", "ack"] = "os"  # "ack": a record is acknowledged only after an fsync
+    flush: Literal["ack", "os"] = "ack"  # "os": a record is acknowledged before it is synced
     flush_messages: int | None = None  # flush at the latest after this many records
     flush_ms: int | None = None  # flush at the latest this long after an append
 
@@ -85,8 +85,8 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
 
     @property
     def flushes_before_ack(self) -> bool:
-        """Whether records are synced before their acknowledgement."""
-        return is_flush_before_ack(self.flush, self.flush_messages)
+        """Whether records are synced before their acknowledgement: ``flush=ack``, or Kafka's ``flush.messages=1``."""
+        return self.flush == "ack" or self.flush_messages == 1
 
     @property
     def compression_level(self) -> int | None:
@@ -132,8 +132,3 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
     @property
     def deletes(self) -> bool:
         return "delete" in self.cleanup_policy
-
-
-def is_flush_before_ack(flush: str, flush_messages: int | None) -> bool:
-    """Return whether these configs are ``flush=ack``, or Kafka's ``flush.messages=1``."""
-    return flush == "ack" or flush_messages == 1

@@ -21,6 +21,7 @@ from ottla.raft.metadata.commands import AlterConfigs, AlterGroupConfigs, Body, 
 from ottla.raft.metadata.config_rules import canonical
 from ottla.raft.metadata.config_tables import (
     DELETE_TOPIC_ENABLE,
+    FLUSH,
     INTERNAL_SEGMENT_BYTES,
     NEWEST_TABLES,
     PROTECTED,
@@ -39,7 +40,7 @@ from ottla.raft.metadata.topic_decisions import DEFAULT_REPLICATION_FACTOR
 from ..config import in_milliseconds
 from ..coordinator.group.decision import describe_configs
 from ..errors import ApiError
-from ..replication.log_configs import topic_settings
+from ..replication.log_configs import is_fixed, topic_settings
 from ..replication.replica_manager import ReplicaManager
 from ..settings import Settings, setting_name
 from .controller_client import ControllerClient
@@ -112,6 +113,7 @@ class ConfigsApi:
         if request.group is not None:
             return await self._alter_group(request, request.group)
         _refuse_misplaced(request, tables_at(self._controller.level))
+        _refuse_fixed(request)
         topic = None if request.topic is None else await self._controller.topic(request.topic)
         body = _alteration(request, topic, self._manager.image)
         _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
@@ -174,7 +176,7 @@ class ConfigsApi:
         entries = []
         for key, rule in sorted(tables_at(level_to_use(self._manager.image)).broker.items()):
             source = "broker" if key in own else "cluster" if key in cluster else "default"
-            value = canonical(rule, own.get(key, cluster.get(key, rule.default)))
+            value = canonical(rule, own.get(key, cluster.get(key, NEWEST_TABLES.broker[key].default)))
             if key == DELETE_TOPIC_ENABLE and not self._settings.delete_topic_enable:
                 value, source = "false", "node"
             entries.append(ConfigEntry(key, value, source, rule.kind, rule.description))
@@ -202,12 +204,23 @@ def _refuse_misplaced(request: AlterConfigsRequest, tables: ConfigTables) -> Non
         raise ApiError(ErrorCode.INVALID_CONFIG, misplaced)
 
 
+def _refuse_fixed(request: AlterConfigsRequest) -> None:
+    for change in request.changes:
+        if change.op == "set" and is_fixed(request.topic or "", change.key):
+            rule = NEWEST_TABLES.topic[change.key]
+            if canonical(rule, change.value) != rule.default:
+                message = f"{request.topic} is an internal topic, which always has {change.key}={rule.default}"
+                raise ApiError(ErrorCode.INVALID_CONFIG, message)
+
+
 def _alteration(request: AlterConfigsRequest, topic: Topic | None, image: MetadataImage) -> Body:
     changes = tuple(LongConfigChange(change.key, change.op, change.value) for change in request.changes)
     if request.replace:  # tools that replace all configs know only Kafka's, and only those that they have set
         present = image.broker_configs.get(request.broker, {}) if topic is None else topic.configs
         kept = {PROTECTED, DELETE_TOPIC_ENABLE, TLS_CLIENT_AUTH_HTTP, TRASH_RETENTION, RESTORE_BACKUP}
         kept |= {KEY_INDEX, "retention.bytes", "retention.ms"} if is_indexed(present) else set()
+        if present.get(FLUSH) == "ack" and image.broker_configs.get(ALL_BROKERS, {}).get("log.flush") == "os":
+            kept.add(FLUSH)
         unnamed = sorted((kept & present.keys()) - {change.key for change in changes})
         changes += tuple(LongConfigChange(key, "set", present[key]) for key in unnamed)
     topic_id, broker = (None, request.broker) if topic is None else (topic.topic_id, "")

@@ -9,12 +9,13 @@ from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
-from ottla.log.config import LogConfig, is_flush_before_ack
+from ottla.log.config import LogConfig
 from ottla.log.model import BrokerId
 from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata.config_rules import LONG_MAX, canonical, elements
 from ottla.raft.metadata.config_tables import (
+    FLUSH,
     INTERNAL_SEGMENT_BYTES,
     NEWEST_TABLES,
     REMOTE_ENABLE,
@@ -26,7 +27,7 @@ from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
 
 from .state_topics import early_roll_bytes
 
-_RULES = NEWEST_TABLES.topic  # an older level has no other defaults, and lacks values for the configs of a newer one
+_RULES = NEWEST_TABLES.topic  # the defaults of this release apply at every level, so also during a rolling upgrade
 _BROKER_NAMES: Mapping[str, str] = {topic_name: name for name, topic_name in NEWEST_TABLES.defaults.items()}
 _FIELDS: Mapping[str, str] = {
     name: field for name in _RULES if (field := name.replace(".", "_")) in LogConfig.__struct_fields__
@@ -96,7 +97,18 @@ def role_configs(image: MetadataImage, topic: Topic) -> tuple[str, bool, bool]:
     return site.refusal if is_fenced else "", is_lossless, site.role == "drill" and topic.topic_id in image.origins
 
 
+def is_fixed(topic: str, name: str) -> bool:
+    """Return whether a topic has the default of the config ``name``, whatever is set for the topic or the cluster.
+
+    Internal topics are always synced. A coordinator that lost its last records would contradict its own responses and
+    the markers that it has written, and the audit log would lack changes that the quorum has kept.
+    """
+    return name == FLUSH and topic in INTERNAL_TOPICS
+
+
 def _topic_setting(image: MetadataImage, topic: Topic, broker: BrokerId, name: str) -> EffectiveConfig:
+    if is_fixed(topic.name, name):
+        return EffectiveConfig(_RULES[name].default, "default")
     if name in topic.configs:
         return EffectiveConfig(canonical(_RULES[name], topic.configs[name]), "topic")
     default = default_setting(image, broker, name)
@@ -132,12 +144,6 @@ def retention_ms_of(image: MetadataImage, broker: BrokerId) -> Callable[[Topic],
         return limit if limit >= 0 and "delete" in configs.get("cleanup.policy", policy) else None
 
     return retention_ms
-
-
-def flushes_before_ack(image: MetadataImage, topic: Topic, broker: BrokerId) -> bool:
-    """Return the ``flushes_before_ack`` of a topic's logs. It is far cheaper than ``log_config``."""
-    flush, messages = (_topic_setting(image, topic, broker, name).value for name in ("flush", "flush.messages"))
-    return is_flush_before_ack(flush, int(messages))
 
 
 def _typed(name: str, text: str) -> object:

@@ -32,7 +32,6 @@ from ..coordinator.transaction.coordinator import TRANSACTION_TOPIC, TRANSACTION
 from ..coordinator.transaction.hanging import HangingTransactionMonitor
 from ..coordinator.transaction.markers import MarkerSender
 from ..coordinator.transaction.shard import TransactionLimits
-from ..coordinator.transaction.state_flush import StateFlush
 from ..errors import ApiError
 from ..peers.coordinator_messages import (
     FindEndRequest,
@@ -158,7 +157,6 @@ class TransactionComponents:
             end=self._sender.end,
             new_id=self._new_id,
             confirm=self.confirm,
-            require_flush=StateFlush(manager, lambda body: controller.decide(body, "")).require_for,
             commit_timeout_s=timeout_s,
             sweep_s=TRANSACTION_SWEEP_S,
             hold=hold,

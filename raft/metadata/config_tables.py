@@ -371,8 +371,11 @@ _LEVEL_6 = _LEVEL_5.extended(
 
 # --- the level that is not released yet: add new configs here ---------------------------------------------------------
 
+FLUSH = "flush"
 _LEVEL_7 = _LEVEL_6.extended(
     topic={
+        # No decision reads this default, so a node applies it at every level.
+        FLUSH: one_of("ack os", "ack: a record is acknowledged once it is on disk; os: once it is in the page cache"),
         # name: rule
     },
     broker={},

@@ -9,10 +9,13 @@ from msgspec.structs import replace
 
 from ottla.backup import restored_settings
 from ottla.backup.contents import image_in
-from ottla.backup.restored_settings import _inherited_values, _keeping_most
+from ottla.backup.restored_settings import _inherited_values, _keeping_most, inherited
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.testing import cluster
+from ottla.raft.metadata.commands import AlterConfigs, CreateTopic, LongConfigChange
+from ottla.raft.metadata.feature_levels import NEWEST
+from tests.broker.small_quorum import TOPIC, A, SmallQuorum
 
 from .backed_up import newest
 
@@ -72,6 +75,15 @@ def test_a_topic_keeps_what_it_inherited(client, backup) -> None:
     assert configs(client, "a.old") == {"retention.ms": "-1", "retention.bytes": str(1 << 40)}
     assert f"Set retention.bytes={1 << 40}, retention.ms=-1 for a.old" in messages
     assert "Warning" not in messages
+
+
+def test_the_registry_inherits_no_flush_that_it_would_refuse() -> None:
+    quorum = SmallQuorum(A)
+    quorum.decide(CreateTopic("t", TOPIC, assignments=((A,),), level=NEWEST))
+    quorum.decide(AlterConfigs(None, "", (LongConfigChange("log.flush", "set", "os"),), level=NEWEST))
+    topic = quorum.image.topics["t"]
+    assert inherited(quorum.image, topic, {})["flush"] == "os"
+    assert "flush" not in inherited(quorum.image, replace(topic, name="__schemas"), {})
 
 
 def test_an_inherited_value_that_the_level_lacks_is_named(client, backup, monkeypatch) -> None:

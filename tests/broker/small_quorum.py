@@ -57,9 +57,14 @@ class HandClock:
 
 
 class SmallQuorum:
-    """A quorum that decides at once. ``epochs`` are the brokers' present ones. The trash is off."""
+    """A quorum that decides at once. ``epochs`` are the brokers' present ones. The trash is off.
 
-    def __init__(self, *brokers: BrokerId, racks: dict[BrokerId, str] | None = None, level: int = NEWEST) -> None:
+    ``flush`` sets ``log.flush``. With "os" an append needs no executor, and a single replica commits it at once.
+    """
+
+    def __init__(
+        self, *brokers: BrokerId, racks: dict[BrokerId, str] | None = None, level: int = NEWEST, flush: str = ""
+    ) -> None:
         self.racks = racks or {}
         self.machine = MetadataStateMachine(empty_image(level=level))
         self.index = 0
@@ -68,6 +73,8 @@ class SmallQuorum:
             self.register(broker)
             self.decide(UnfenceBroker(broker, self.epochs[broker]))
         self.decide(AlterConfigs(None, "", (LongConfigChange("trash.retention.ms", "set", "0"),), level=level))
+        if flush:
+            self.decide(AlterConfigs(None, "", (LongConfigChange("log.flush", "set", flush),), level=level))
 
     @property
     def image(self) -> MetadataImage:

@@ -143,7 +143,7 @@ def test_a_second_process_takes_over() -> None:
 def test_a_source_that_has_lost_records_stops_only_that_partition() -> None:
     async def story(s: Sites) -> None:
         await s.a.admin.create_topic("safe", 1, config={"flush": "ack"})
-        await s.a.admin.create_topic("t", 1)
+        await s.a.admin.create_topic("t", 1, config={"flush": "os"})
         await s.a.send("t", b"kept")
         await s.a.cluster.stop("b1")
         await s.a.start()

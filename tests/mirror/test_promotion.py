@@ -374,7 +374,7 @@ def test_a_failback_copies_only_what_came_after_the_fork(monkeypatch) -> None:
 @pytest.mark.usefixtures("rare_syncs")
 def test_an_old_primary_that_has_lost_its_end_saves_what_it_got_instead() -> None:
     async def story(s: Sites) -> None:
-        await s.a.admin.create_topic("t", 1)
+        await s.a.admin.create_topic("t", 1, config={"flush": "os"})
         await s.a.send("t", b"kept")
         await s.a.cluster.stop("b1")
         await s.a.start()

@@ -1,4 +1,7 @@
-"""A power loss splits no transaction of topics with flush=ack. If a coordinator is not synced, its ids stay usable."""
+"""A coordinator that has lost its last records, as in an unclean election, keeps its transactional ids usable.
+
+To lose them while the partitions keep theirs, these tests exempt its topic from the syncs, and cut the power.
+"""
 
 import asyncio
 from contextlib import suppress
@@ -7,9 +10,9 @@ from types import SimpleNamespace
 import pytest
 
 from ottla.broker.api.transactions import TransactionsApi
-from ottla.broker.coordinator.transaction import coordinator, state_flush
+from ottla.broker.coordinator.transaction import coordinator
 from ottla.broker.coordinator.transaction.markers import MarkerSender
-from ottla.broker.security.audit import acting
+from ottla.broker.replication import log_configs
 from ottla.client.client import Client, connect
 from ottla.client.errors import CommitUnknown, TransactionAborted
 from ottla.log.directory import manager
@@ -23,7 +26,6 @@ pytestmark = pytest.mark.slow
 
 TIMEOUT_S = 30
 STATE = coordinator.TRANSACTION_TOPIC
-SYNCED = {"flush": "ack"}
 
 
 async def commit(client: Client, value: bytes) -> None:
@@ -58,6 +60,7 @@ async def lose_power(cluster: SimulatedCluster, seconds: float) -> None:
 @pytest.fixture(autouse=True)
 def rare_syncs(monkeypatch):
     monkeypatch.setattr(manager, "FLUSH_SECONDS", 10_000.0)
+    monkeypatch.setattr(log_configs, "INTERNAL_TOPICS", log_configs.INTERNAL_TOPICS - {STATE})
 
 
 @pytest.fixture
@@ -67,20 +70,11 @@ def warnings(monkeypatch):
     return events
 
 
-def own_flush(cluster: SimulatedCluster, name: str) -> str | None:
-    topic = cluster.members["b1"].node.components.manager.image.topics.get(name)
-    return topic and topic.configs.get("flush")
-
-
-def with_one_node(story, config=SYNCED, flush_of_state="os") -> None:
+def with_one_node(story) -> None:
     async def as_client(cluster: SimulatedCluster) -> None:
         async with connect(cluster.servers) as client:
-            await client.admin.create_topic("t", 1, config=config)
-            if flush_of_state:
-                await client.admin.create_topic("other", 1)
-                async with client.transaction("other") as transaction:
-                    await transaction.send("other", b"creates the coordinator's topic")
-                await client.admin.alter_topic_config(STATE, {"flush": flush_of_state})
+            await client.admin.alter_broker_config(None, {"log.flush": "os"})
+            await client.admin.create_topic("t", 1, config={"flush": "ack"})
             await story(cluster, client)
 
     async def run(cluster: SimulatedCluster) -> None:
@@ -190,66 +184,3 @@ def test_a_commit_without_a_response_is_not_reported_as_aborted(monkeypatch):
         assert await values(client) == [b"before"] * 4 + [b"last"]
 
     with_one_node(story)
-
-
-@pytest.mark.parametrize("is_first", [False, True])
-@pytest.mark.parametrize("config", [SYNCED, {"flush.messages": 1}], ids=str)
-def test_an_open_transaction_of_a_synced_topic_stays_whole(config, is_first):
-    async def story(cluster: SimulatedCluster, client: Client) -> None:
-        await client.admin.create_topic("other", 1)
-        async with client.transaction("id") as transaction:
-            await transaction.send("other" if is_first else "t", b"before")
-        await sync_all_logs(cluster)
-        async with client.transaction("id") as transaction:
-            await transaction.send("t", b"first", partition=0)
-            await lose_power(cluster, 0)
-            await asyncio.sleep(10)
-            await transaction.send("t", b"second", partition=0)
-        assert await values(client) == [b"before", b"first", b"second"][is_first:]
-
-    with_one_node(story, config, flush_of_state=None)
-
-
-@pytest.mark.parametrize(
-    ("config", "chosen", "expected"), [({}, None, None), (SYNCED, None, "ack"), (SYNCED, "os", "os")], ids=str
-)
-def test_the_coordinator_is_synced_only_for_a_synced_topic_and_never_against_the_operator(config, chosen, expected):
-    async def story(cluster: SimulatedCluster, client: Client) -> None:
-        await client.admin.create_topic("without-transactions", 1, config=SYNCED)
-        await commit(client, b"first")
-        assert own_flush(cluster, STATE) == expected
-
-    with_one_node(story, config, flush_of_state=chosen)
-
-
-def test_concurrent_transactions_cause_one_change_by_the_node(monkeypatch):
-    authors = []
-    monkeypatch.setattr(state_flush, "log", SimpleNamespace(info=lambda *_, **__: authors.append(acting.get())))
-
-    async def story(cluster: SimulatedCluster, client: Client) -> None:
-        async def run(name: str) -> None:
-            async with client.transaction(name) as transaction:
-                await transaction.send("t", b"value")
-
-        await asyncio.gather(*(run(f"id-{number}") for number in range(20)))
-
-    with_one_node(story, flush_of_state=None)
-    assert authors == [None]
-
-
-def test_the_temporary_flush_of_an_undelete_does_not_sync_the_coordinator():
-    async def story(cluster: SimulatedCluster, client: Client) -> None:
-        await commit(client, b"before")
-        await asyncio.sleep(1)
-        await client.admin.delete_topic("t")
-        await asyncio.sleep(1)
-        cluster.slow_syncs("b1", 0.1)
-        undelete = asyncio.create_task(client.admin.undelete_topic("t"))
-        await cluster.until(lambda: own_flush(cluster, "t") == "ack", "copying")
-        await asyncio.sleep(0.1)
-        with suppress(TransactionAborted):  # the producer knew the deleted topic
-            await commit(client, b"during")
-        await undelete
-        assert own_flush(cluster, STATE) is None
-
-    with_one_node(story, {}, flush_of_state=None)

@@ -235,8 +235,8 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
     """Coordinates the transactions of this broker's transactional ids.
 
     ``end`` writes the markers of a decided transaction. ``new_id`` returns an unused producer id, or raises ApiError.
-    ``confirm`` returns once this node has applied all earlier changes of the metadata, or raises ApiError.
-    ``require_flush`` is ``StateFlush.require_for``. Commits wait while ``hold`` is active.
+    ``confirm`` returns once this node has applied all earlier changes of the metadata, or raises ApiError. Commits
+    wait while ``hold`` is active.
     """
 
     topic_name = TRANSACTION_TOPIC
@@ -250,7 +250,6 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
         end: CompleteTransaction,
         new_id: Callable[[], Awaitable[ProducerId]],
         confirm: Callable[[], Awaitable[None]],
-        require_flush: Callable[[Iterable[str]], Awaitable[None]],
         commit_timeout_s: float,
         sweep_s: float,
         hold: BackupHold | None = None,
@@ -261,7 +260,6 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
         self._end = end
         self._new_id = new_id
         self._confirm = confirm
-        self._require_flush = require_flush
         self._commit_timeout_s = commit_timeout_s
         self._refilling: asyncio.Task[None] | None = None
         self._ended: Counter[TransactionState] = Counter()  # transactions that ended here, since this node started
@@ -288,7 +286,10 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
         until_s = clock.monotonic() + HOLD_S
         while True:
             try:
-                await self._prepare(request)
+                if isinstance(request, AddToTransactionRequest) and request.verifies:
+                    await self._confirm()  # the response needs no append, which a deposed coordinator could not commit
+                elif isinstance(request, EndTransactionRequest) and any(map(self._is_deleted, request.topic_ids)):
+                    await self._confirm()  # the topic may be new instead
                 shard = self.context(name)
                 # A decision may need a new producer id, but does no I/O and cannot wait for one.
                 await self._give_spare(shard)
@@ -302,15 +303,6 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
                 return await self._confirmed(shard, response)
             if response.error is not ErrorCode.CONCURRENT_TRANSACTIONS or clock.monotonic() >= until_s:
                 return response
-
-    async def _prepare(self, request: TransactionRequest) -> None:
-        """Read or change the metadata that the decision on a request depends on. Raises ApiError."""
-        if isinstance(request, AddToTransactionRequest):
-            await self._require_flush(dict.fromkeys(topic for topic, _ in request.partitions))
-            if request.verifies:
-                await self._confirm()  # the response needs no append, which a deposed coordinator could not commit
-        elif isinstance(request, EndTransactionRequest) and any(map(self._is_deleted, request.topic_ids)):
-            await self._confirm()  # the topic may be new instead
 
     async def _confirmed(
         self, shard: TransactionCoordinatorContext, refusal: TransactionResponse

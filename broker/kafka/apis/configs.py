@@ -29,6 +29,7 @@ from ottla.raft.metadata.image import ALL_BROKERS, KAFKA, KAFKA_EXTERNAL, Metada
 from ottla.raft.metadata.topic_decisions import topic_name_error
 
 from ...errors import ApiError
+from ...replication.log_configs import is_fixed
 from ...settings import Settings, setting_name
 from ..codec.frames import RequestHeader
 from ..codec.messages import ResponseFields, field, in_turns, repeated
@@ -65,11 +66,13 @@ class Synonym(NamedTuple):
     source: str
 
 
-def of_topic(image: MetadataImage, local: BrokerId, config: ConfigEntry) -> list[Synonym]:
+def of_topic(image: MetadataImage, local: BrokerId, topic: str, config: ConfigEntry) -> list[Synonym]:
     """Return the synonyms of a topic's config on this broker."""
     own = [Synonym(config.name, config.value, "topic")] if config.source == "topic" else []
     if (name := _BROKER_NAMES.get(config.name)) is None:
         return own
+    if is_fixed(topic, config.name):
+        return [Synonym(name, config.value, config.source)]
     default = config.value if config.source == "default" else NEWEST_TABLES.broker[name].default
     return own + _dynamic(image, str(local), name, default)
 
@@ -244,7 +247,7 @@ async def _entries(view: BrokerView, caller: KafkaClient, target: _Resource) -> 
 
 async def _synonyms(view: BrokerView, target: _Resource) -> Callable[[ConfigEntry], list[Synonym]]:
     if target.topic is not None:
-        return partial(of_topic, view.image, view.local)
+        return partial(of_topic, view.image, view.local, target.topic)
     if target.group is None:
         return partial(of_broker, view.image, target.broker)
     node = await view.call(DescribeConfigsRequest(None, str(view.local)), DescribeConfigsResponse)

@@ -35,7 +35,7 @@ def set_policy(broker: OneBroker, policy: str) -> None:
 
 @pytest.fixture
 async def broker() -> OneBroker:
-    quorum = SmallQuorum(A)
+    quorum = SmallQuorum(A, flush="os")
     quorum.create("t", TOPIC, A)
     broker = OneBroker(quorum)
     await broker.start()

@@ -18,11 +18,12 @@ from ottla.log.config import LogConfig
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, DescribeConfigsRequest
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata import legacy
 from ottla.raft.metadata.commands import AlterConfigs, ConfigChange, CreateTopic
 from ottla.raft.metadata.config_tables import tables_at
 from ottla.raft.metadata.feature_levels import NEWEST
-from ottla.raft.metadata.results import Refused as QuorumRefused
+from ottla.raft.metadata.results import Done, Refused as QuorumRefused
 from ottla.raft.peers.feature_levels import KNOWN
 
 from ...compatibility.topic_configs import kafka_topic_configs
@@ -46,7 +47,50 @@ def alter(quorum: SmallQuorum, broker: str | None, **configs: str) -> None:
 def test_our_defaults_are_the_rules_defaults(level: int) -> None:
     quorum = SmallQuorum(A, level=level)
     create(quorum, **{key.replace(".", "_"): rule.default for key, rule in tables_at(level).topic.items()})
-    assert log_config(quorum.image, quorum.image.topics["t"], A) == LogConfig()
+    assert log_config(quorum.image, quorum.image.topics["t"], A) == LogConfig(flush="os" if level == 6 else "ack")
+
+
+@pytest.mark.parametrize("level", KNOWN)
+async def test_topics_are_synced_by_default_at_every_level(level: int) -> None:
+    quorum = SmallQuorum(A, level=level)
+    create(quorum)
+    assert log_config(quorum.image, quorum.image.topics["t"], A).flushes_before_ack
+    assert await described(api_of(quorum), "t", "flush") == ("ack", "default")
+    assert await described(api_of(quorum), None, "log.flush") == ("ack", "default")
+
+
+@pytest.mark.parametrize("name", ["t", *sorted(INTERNAL_TOPICS)])
+@pytest.mark.parametrize("source", ["topic", "cluster"])
+async def test_a_stored_flush_os_applies_except_to_internal_topics(name: str, source: str) -> None:
+    quorum = SmallQuorum(A, level=6)
+    quorum.decide(CreateTopic(name, TOPIC, assignments=((A,),), level=6))
+    topic_id, key = (TOPIC, "flush") if source == "topic" else (None, "log.flush")
+    assert quorum.decide(AlterConfigs(topic_id, "", (ConfigChange(key, "set", "os"),), level=6)) == Done()
+    quorum.finalize(NEWEST)
+    assert log_config(quorum.image, quorum.image.topics[name], A).flushes_before_ack == (name != "t")
+    assert await described(api_of(quorum), name, "flush") == (("os", source) if name == "t" else ("ack", "default"))
+
+
+@pytest.mark.parametrize("name", sorted(INTERNAL_TOPICS))
+async def test_an_internal_topic_refuses_flush_os(name: str) -> None:
+    quorum = SmallQuorum(A)
+    quorum.decide(CreateTopic(name, TOPIC, assignments=((A,),), configs={"flush": "os"}, level=NEWEST))
+    api = api_of(quorum)
+    with pytest.raises(ApiError, match=f"{name} is an internal topic, which always has flush=ack") as refused:
+        await api.alter(AlterConfigsRequest(name, "", (ConfigOp("flush", "set", "os"),)))
+    assert refused.value.error is ErrorCode.INVALID_CONFIG
+    for change, stored in ((ConfigOp("flush", "set", " ack"), {"flush": "ack"}), (ConfigOp("flush", "delete"), {})):
+        await api.alter(AlterConfigsRequest(name, "", (change,)))
+        assert quorum.image.topics[name].configs == stored
+
+
+@pytest.mark.parametrize(("default", "kept"), [("os", {"flush": "ack"}), ("ack", {})])
+async def test_replacing_all_configs_does_not_end_the_syncs_of_a_topic(default: str, kept: dict[str, str]) -> None:
+    quorum = SmallQuorum(A)
+    create(quorum, flush="ack")
+    alter(quorum, "", log_flush=default)
+    await api_of(quorum).alter(AlterConfigsRequest("t", "", (ConfigOp("segment.ms", "set", "5"),), replace=True))
+    assert quorum.image.topics["t"].configs == {"segment.ms": "5", **kept}
 
 
 def test_a_boolean_config_reaches_the_log_as_a_bool() -> None:
@@ -131,6 +175,15 @@ def test_the_log_level_follows_the_quorum() -> None:
 def api() -> ConfigsApi:
     quorum = SmallQuorum(A)
     create(quorum)
+    return api_of(quorum)
+
+
+async def described(api: ConfigsApi, topic: str | None, name: str) -> tuple[str, str]:
+    entries = (await api.describe(DescribeConfigsRequest(topic))).configs
+    return next((entry.value, entry.source) for entry in entries if entry.name == name)
+
+
+def api_of(quorum: SmallQuorum) -> ConfigsApi:
     broker = OneBroker(quorum)
     broker.manager.image = quorum.image
 

@@ -32,7 +32,7 @@ from ..small_quorum import OTHER, TOPIC, A, B, C, OneBroker, SmallQuorum, a_batc
 
 @pytest.fixture
 async def broker() -> OneBroker:
-    quorum = SmallQuorum(A, B, C)
+    quorum = SmallQuorum(A, B, C, flush="os")
     quorum.create("t", TOPIC, A, B, C)
     quorum.create("alone", OTHER, A)
     broker = OneBroker(quorum)

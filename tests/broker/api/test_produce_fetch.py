@@ -29,7 +29,7 @@ LONG_MS = 60_000
 
 @pytest.fixture
 async def broker() -> OneBroker:
-    quorum = SmallQuorum(A, B, C)
+    quorum = SmallQuorum(A, B, C, flush="os")
     quorum.create("t", TOPIC, A, B, C)
     quorum.create("alone", OTHER, A)
     broker = OneBroker(quorum)

@@ -34,7 +34,7 @@ D = BrokerId(4)
 
 @pytest.fixture
 async def broker() -> OneBroker:
-    quorum = SmallQuorum(A, B, C, D, racks={A: "a", B: "b", C: "c", D: "b"})
+    quorum = SmallQuorum(A, B, C, D, racks={A: "a", B: "b", C: "c", D: "b"}, flush="os")
     quorum.create("t", TOPIC, A, B, C)
     broker = OneBroker(quorum)
     await broker.start()

@@ -29,7 +29,7 @@ PARTITIONS = 40
 
 @pytest.fixture
 async def broker():
-    quorum = SmallQuorum(A)
+    quorum = SmallQuorum(A, flush="os")
     quorum.create("t", TOPIC, A, partitions=PARTITIONS)
     broker = OneBroker(quorum)
     await broker.start()

@@ -26,7 +26,7 @@ class Node:
     """A broker that leads the partitions of the topic "t" alone."""
 
     async def start(self, partitions, memory_bytes=256 << 20):
-        self.quorum = SmallQuorum(A)
+        self.quorum = SmallQuorum(A, flush="os")
         self.quorum.create("t", TOPIC, A, partitions=partitions)
         self.broker = OneBroker(self.quorum)
         await self.broker.start()

@@ -45,6 +45,15 @@ RETENTION = (
 )
 
 
+def test_an_internal_topic_has_no_synonym_that_it_ignores(servers: LocalCluster) -> None:
+    with sync.connect(servers.servers) as client:
+        client.admin.alter_broker_config(None, {"log.flush": "os"})
+        client.admin.set_offsets("creates-the-topic", {("t", 0): 0})
+    default = ("log.flush", "ack", DEFAULT)
+    assert described(servers, TOPIC, "t")["flush"] == ("os", ("log.flush", "os", OF_CLUSTER), default)
+    assert described(servers, TOPIC, "__consumer_offsets")["flush"] == ("ack", default)
+
+
 def test_a_topics_synonyms_are_in_the_order_of_their_precedence(servers: LocalCluster) -> None:
     configs, ratio = described(servers, TOPIC, "t"), "log.cleaner.min.cleanable.ratio"
     assert configs["retention.ms"] == ("1000", ("retention.ms", "1000", OF_TOPIC), *RETENTION)

@@ -21,7 +21,7 @@ def set_config(broker: OneBroker, **configs: str | None) -> None:
 
 
 async def a_broker(*replicas, **configs: str) -> OneBroker:  # type: ignore[no-untyped-def]
-    quorum = SmallQuorum(*(replicas or (A,)))
+    quorum = SmallQuorum(*(replicas or (A,)), flush="os")
     quorum.create("t", TOPIC, *(replicas or (A,)))
     broker = OneBroker(quorum)
     await broker.start()

@@ -39,7 +39,7 @@ async def test_an_acknowledgement_waits_for_the_sync(config: dict[str, str], ack
 
 
 @pytest.mark.parametrize("acks", [1, -1])
-async def test_by_default_nobody_waits(acks: int) -> None:
+async def test_with_flush_os_nobody_waits(acks: int) -> None:
     broker = await a_broker()
     broker.executor.free.clear()
     (result,) = (await produce(broker, acks)).partitions

@@ -42,7 +42,7 @@ def counting_storage_calls() -> Iterator[Counter[str]]:
 
 async def broker_with(deleted: int, others: int) -> OneBroker:
     """Return a broker with two topics, whose partitions are all in the checkpoints."""
-    quorum = SmallQuorum(A)
+    quorum = SmallQuorum(A, flush="os")
     quorum.create("old", TOPIC, A, partitions=deleted)
     quorum.create("other", OTHER, A, partitions=others)
     broker = OneBroker(quorum)

@@ -55,7 +55,7 @@ class World:
 async def world(monkeypatch):
     monkeypatch.setattr(replica_fetcher, "RETRY_S", 0.001)
     monkeypatch.setattr(replica_fetcher, "RECONNECT_S", (0.001, 0.002))
-    quorum = SmallQuorum(A, B, C)
+    quorum = SmallQuorum(A, B, C, flush="os")
     quorum.create("t", TOPIC, B, A, C)
     quorum.create("u", OTHER, B, A, C)
     broker = OneBroker(quorum)

@@ -31,7 +31,7 @@ from ..small_quorum import OTHER, TOPIC, A, B, C, OneBroker, SmallQuorum, a_batc
 
 @pytest.fixture
 def quorum() -> SmallQuorum:
-    return SmallQuorum(A, B, C)
+    return SmallQuorum(A, B, C, flush="os")
 
 
 async def test_roles_follow_the_image(quorum):

@@ -80,7 +80,7 @@ def form(request) -> None:
 
 @pytest.fixture
 async def broker() -> OneBroker:
-    quorum = SmallQuorum(A, B, C)
+    quorum = SmallQuorum(A, B, C, flush="os")
     quorum.create("t", TOPIC, A, B, C, partitions=3)
     broker = OneBroker(quorum)
     await broker.start()

@@ -19,7 +19,7 @@ def no_jobs() -> InFlightRecords:
 
 
 async def test_all_partitions_share_one_limit_for_each_turn() -> None:
-    quorum = SmallQuorum(A)
+    quorum = SmallQuorum(A, flush="os")
     quorum.create("t", TOPIC, A)
     broker = OneBroker(quorum)
     await broker.start()

@@ -27,7 +27,7 @@ def having_finished(offsets):
 
 async def starts_after_a_trim(policies, **finished):
     """Return the log start offsets of topics with these cleanup policies. ``finished`` has the offsets by group."""
-    quorum = SmallQuorum(A)
+    quorum = SmallQuorum(A, flush="os")
     topics = dict(zip((TOPIC, OTHER), policies, strict=False))
     for topic, policy in topics.items():
         configs = {"cleanup.policy": policy, "retention.groups": ",".join(finished)}

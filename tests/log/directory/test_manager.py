@@ -10,6 +10,7 @@ from typing import TypeVar
 import pytest
 
 from ottla.log.batch.checksum import crc32c
+from ottla.log.config import LogConfig
 from ottla.log.directory.manager import LogManager
 from ottla.log.errors import (
     CorruptCheckpoint,
@@ -269,7 +270,7 @@ async def test_many_logs_leave_new_epochs_to_the_flusher_and_lose_none(storage: 
         return call()
 
     manager, names = manager_of(storage, HandClock()), [TopicPartition("t", n) for n in range(EPOCH_FILES_AT_ONCE + 5)]
-    logs = [manager.get_or_create(name, TOPIC_ID) for name in names]
+    logs = [manager.get_or_create(name, TOPIC_ID, LogConfig(flush="os")) for name in names]
     for epoch in (1, 2):
         await manager._flusher.flush(executor)
         for log in logs:
@@ -285,7 +286,7 @@ async def test_many_logs_leave_new_epochs_to_the_flusher_and_lose_none(storage: 
 def test_many_logs_that_are_truncated_write_few_files_and_recover_their_epochs(storage: CrashingStorage) -> None:
     clock = HandClock()
     manager, names = manager_of(storage, clock), [TopicPartition("t", n) for n in range(EPOCH_FILES_AT_ONCE + 5)]
-    logs = [manager.get_or_create(name, TOPIC_ID) for name in names]
+    logs = [manager.get_or_create(name, TOPIC_ID, LogConfig(flush="os")) for name in names]
     for log in logs:
         clock.seconds += 1
         log.append_as_leader(batch(3), LeaderEpoch(1))

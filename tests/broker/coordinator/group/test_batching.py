@@ -78,6 +78,8 @@ def batches(here: Coordinating) -> list[RecordBatch]:
 
 async def errors(here: Coordinating, futures: list[asyncio.Future]) -> list[ErrorCode]:
     await asyncio.sleep(0)
+    while not here.replica.is_durable:
+        await asyncio.sleep(0)
     here.followers_fetch()
     return [future.result().error for future in futures]
 

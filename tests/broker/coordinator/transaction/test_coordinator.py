@@ -23,6 +23,7 @@ from ottla.protocol.transactions import (
     TransactionRequest,
     TransactionResponse,
 )
+from tests.broker.replication.flushing import idle
 from tests.broker.small_quorum import TOPIC, A, B, OneBroker, SmallQuorum
 
 PARTITIONS = (("t", 0),)
@@ -47,7 +48,6 @@ class Coordinating:
             end=self._end,
             new_id=self._new_id,
             confirm=self._confirm,
-            require_flush=self._require_flush,
             commit_timeout_s=5.0,
             sweep_s=600.0,
             hold=self.hold,
@@ -67,9 +67,6 @@ class Coordinating:
         if not self.is_heard:
             raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "the quorum does not answer")
         await self.broker.see()
-
-    async def _require_flush(self, topics: object) -> None:
-        pass
 
     async def ask(self, request: TransactionRequest) -> TransactionResponse:
         while (response := await self.coordinator.handle(request)).error is ErrorCode.COORDINATOR_LOAD_IN_PROGRESS:
@@ -265,6 +262,7 @@ async def test_commits_wait_until_the_backup_releases_them(here: Coordinating) -
     [committing] = await until_held(here, EndTransactionRequest("id", ProducerId(5), 0, True, 2))
     assert await backups.handle(HoldForBackupRequest(9_000)) == (HeldForBackup(True, True, True), [])
     assert (await committing).error is ErrorCode.NONE
+    await idle()  # until the COMPLETE record is synced
     assert await backups.handle(HoldForBackupRequest(9_000)) == (HeldForBackup(True, False, True), [])
     here.broker.clock.seconds += 9
     assert await backups.handle(HoldForBackupRequest(0)) == (HeldForBackup(False, False, True), [])

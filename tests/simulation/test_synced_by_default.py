@@ -1,0 +1,159 @@
+"""After a power cut that takes every unsynced byte, a node has all that it confirmed, and its replicas may lead."""
+
+import asyncio
+from collections.abc import Awaitable, Callable
+from pathlib import Path
+from types import SimpleNamespace
+
+import pytest
+
+from ottla.client.administration.schemas import ask_registry
+from ottla.client.client import Client
+from ottla.log.directory import manager
+from ottla.log.directory.directory_checkpoints import LOG_START_FILE
+from ottla.raft.metadata.commands import MAX_INTACT
+
+from .clients import values
+from .operator.procedures import previous_release_on
+from .signals import as_client, check, image_of
+from .world import SimulatedCluster
+
+pytestmark = pytest.mark.slow
+
+Step = Callable[[Client], Awaitable[object]]
+
+
+@pytest.fixture(autouse=True)
+def rare_syncs(monkeypatch):
+    monkeypatch.setattr(manager, "FLUSH_SECONDS", 10_000.0)
+
+
+async def cut_power(cluster: SimulatedCluster) -> None:
+    cluster.kill("b1")
+    member = cluster.members["b1"]
+    member.storage = member.storage.crash(SimpleNamespace(randbelow=lambda limit: 0))
+
+
+async def start(cluster: SimulatedCluster) -> None:
+    cluster.start_all()
+    await cluster.until_ready()
+
+
+# --- coordinators -----------------------------------------------------------------------------------------------------
+
+
+async def commit_offset(client: Client) -> None:
+    await client.admin.set_offsets("group", {("t", 0): 1})
+
+
+async def has_offset(client: Client) -> bool:
+    return [each.committed for each in (await client.admin.describe_group("group")).partitions] == [1]
+
+
+async def acknowledge_job(client: Client) -> None:
+    async with client.queue("t", group="workers") as queue:
+        await (await queue.take()).ack()
+
+
+async def has_finished_job(client: Client) -> bool:
+    async with client.queue("t", group="workers") as queue:
+        return (await queue.take()).value == b"second"
+
+
+async def commit_transaction(client: Client) -> None:
+    async with client.transaction("id") as transaction:
+        await transaction.send("t", b"third")
+
+
+async def has_transaction(client: Client) -> bool:
+    await asyncio.sleep(10)
+    return await values(client) == [b"first", b"second", b"third"]
+
+
+async def register_schema(client: Client) -> None:
+    await ask_registry(client.cluster, "POST", "subjects", "s", "versions", body={"schema": '"string"'})
+
+
+async def has_schema(client: Client) -> bool:
+    return await ask_registry(client.cluster, "GET", "subjects") == ["s"]
+
+
+@pytest.mark.parametrize(
+    ("change", "is_kept"),
+    [
+        (commit_offset, has_offset),
+        (acknowledge_job, has_finished_job),
+        (commit_transaction, has_transaction),
+        (register_schema, has_schema),
+    ],
+    ids=["group", "share", "transaction", "schema"],
+)
+def test_the_only_replica_of_a_coordinator_keeps_what_it_confirmed(change: Step, is_kept: Step) -> None:
+    async def prepare(client: Client) -> None:
+        await client.admin.alter_broker_config(None, {"log.flush": "os"})
+        await client.admin.create_topic("t", 1, config={"flush": "ack"})
+        async with client.producer() as producer:
+            for value in (b"first", b"second"):
+                await producer.send("t", value)
+
+    async def story(cluster: SimulatedCluster) -> None:
+        await start(cluster)
+        await as_client(cluster, prepare)
+        cluster.slow_syncs("b1", 0.2)  # so that a response which does not wait for its sync comes long before it
+        await as_client(cluster, change)
+        await cut_power(cluster)
+        await start(cluster)
+        assert await as_client(cluster, is_kept)
+
+    check(story, brokers=1)
+
+
+# --- eligible replicas ------------------------------------------------------------------------------------------------
+
+
+def led_after_a_power_cut(topics: dict[str, tuple[int, str | None]], lost_file: Path | None = None) -> dict[str, int]:
+    """Return how many partitions of each topic a single node leads again. ``topics`` has their sizes and ``flush``."""
+    led: dict[str, int] = {}
+
+    async def create(client: Client) -> None:
+        await client.admin.alter_broker_config(None, {"unclean.recovery": "manual"})
+        for name, (partitions, flush) in topics.items():
+            await client.admin.create_topic(name, partitions, config={"flush": flush} if flush else {})
+
+    async def story(cluster: SimulatedCluster) -> None:
+        await start(cluster)
+        await as_client(cluster, create)
+        await asyncio.sleep(30)
+        await cut_power(cluster)
+        if lost_file is not None:
+            cluster.members["b1"].storage.remove(lost_file)
+        await start(cluster)
+        for name in topics:
+            led[name] = sum(each.leader is not None for each in image_of(cluster, "b1").topics[name].partitions)
+
+    check(story, brokers=1)
+    return led
+
+
+MIXED = {f"t{number}": (2, "os" if number % 2 else None) for number in range(10)}
+SYNCED = {name: 0 if flush else partitions for name, (partitions, flush) in MIXED.items()}
+
+
+def test_only_synced_replicas_stay_eligible() -> None:
+    assert led_after_a_power_cut(MIXED) == SYNCED
+
+
+def test_synced_replicas_stay_eligible_before_an_upgrade_is_finalized() -> None:
+    with previous_release_on({"b1"}):
+        assert led_after_a_power_cut(MIXED) == SYNCED
+
+
+def test_a_replica_that_would_serve_deleted_records_is_not_eligible() -> None:
+    assert led_after_a_power_cut({"t": (2, None)}, Path("/b1/logs") / LOG_START_FILE) == {"t": 0}
+
+
+@pytest.mark.nightly
+def test_any_number_of_synced_replicas_stays_eligible() -> None:
+    half = MAX_INTACT // 2 + 1
+    topics = {"a": (half, None), "b": (half, None), "unsynced": (3, "os")}
+    assert led_after_a_power_cut(topics) == {"a": half, "b": half, "unsynced": 0}
