@@ -38,8 +38,11 @@ def check(settings: Settings) -> None:
             f"group.consumer.migration.policy is {settings.group_consumer_migration_policy!r}, "
             f"not one of {', '.join(MIGRATION_POLICIES)}."
         )
-    if settings.produce_validation not in ("sample", "all"):
-        raise ConfigError(f"produce.validation is {settings.produce_validation!r}, not one of sample, all.")
+    if settings.produce_validation != "all":
+        raise ConfigError(
+            f"produce.validation is {settings.produce_validation!r}, but a node validates all batches.",
+            hint="Remove the setting.",
+        )
     if settings.log_level.lower() not in LOG_LEVELS:
         raise ConfigError(f"log.level is {settings.log_level!r}, not one of {', '.join(LOG_LEVELS)}.")
     _check_message_fields(settings)

@@ -155,7 +155,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     kafka_request_bytes_max: _Bytes = 1 << 20  # of a Kafka request, except Produce and those that grow with a group
     handshake_timeout_ms: _Milliseconds = 10_000  # a new connection that sends nothing for this long is closed
     frame_bytes_max: _Bytes = 32 << 20
-    produce_validation: str = "sample"  # the batches whose records a leader validates: sample or all
+    produce_validation: str = "all"  # the only value
     stream_requests_max: _Count = 1_000  # in-flight requests of a stream; above that, the node stops reading from it
     stream_inflight_bytes_max: _Bytes = 64 << 20  # the same, in bytes
     stream_send_timeout_ms: _Milliseconds = 30_000  # a client that accepts no response for this long is disconnected

@@ -99,18 +99,6 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
     def compacts(self) -> bool:
         return "compact" in self.cleanup_policy
 
-    @property
-    def stores_as_sent(self) -> bool:
-        """Whether the leader can store batches unread: the topic needs no recompression and no record checks."""
-        return self.compression_type == "producer" and not self.has_record_rules
-
-    @property
-    def has_record_rules(self) -> bool:
-        """Whether the topic restricts single records: their age, size, key or schema."""
-        has_limits = self.message_timestamp_before_max_ms < _FOREVER_MS
-        has_limits |= self.max_decompressed_message_bytes < _RECORD_BYTES_MAX
-        return has_limits or self.compacts or self.checks_schemas or self.key_partitions > 1
-
     @cached_property  # read for every produced batch
     def checks_schemas(self) -> bool:
         return self.confluent_key_schema_validation or self.confluent_value_schema_validation

@@ -2,19 +2,8 @@ cimport cython
 
 from ottla.broker.replication.replica cimport Replica
 from ottla.log.batch.records cimport RecordBatch
-from ottla.log.batch.validation cimport BatchRules, needs_validation, validate_records, validated_header
+from ottla.log.batch.validation cimport BatchRules, validate_records, validated_header
 from ottla.log.primitives cimport i64
-
-
-@cython.final
-cdef class RecordSampler:
-    cdef double _budget_ns, _refilled_s
-    cdef bint _validates_all
-    cdef public dict _faulty
-    cdef object _now_s
-
-    @cython.locals(number=i64, now_s=double)
-    cpdef bint selects(self, source, RecordBatch batch)
 
 
 @cython.final
@@ -28,17 +17,19 @@ cdef class _Prepared:
 cdef class BatchValidator:
     cdef public dict counts
     cdef public set _tasks
-    cdef public RecordSampler _sampler
+    cdef public dict _faulty
     cdef i64 _batch_bytes_max
     cdef public object _memory, _run_blocking, _schemas, _clock, _waiting
 
     cpdef admit(self, Replica replica, data, source, i64 now_ms)
-    cdef bint _is_selected(self, Replica replica, RecordBatch batch, BatchRules rules, source, i64 now_ms)
     cdef _count(self, _Prepared prepared, Replica replica, source)
-    cdef _Prepared _prepare_on_loop(self, data, RecordBatch batch, BatchRules rules, partition, i64 now_ms)
+
+    @cython.locals(batch=RecordBatch, max_bytes=i64)
+    cdef _Prepared _prepare_on_loop(self, data, BatchRules rules, partition, i64 now_ms)
 
     @cython.locals(batch=RecordBatch, ready=RecordBatch)
     cdef _Prepared _prepare(self, data, BatchRules rules, partition, i64 now_ms, i64 max_bytes)
 
 
+cdef i64 _on_loop_bytes_max(RecordBatch batch, BatchRules rules)
 cdef RecordBatch _parsed(data)

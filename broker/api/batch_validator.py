@@ -1,8 +1,6 @@
 """Validates the records of produced batches, and encodes them as their topic demands, before they are appended.
 
-A batch is always validated if it must be recompressed, or if its topic has a rule for records: keys for compaction, a
-schema, recent timestamps, or keys in the right partition. The compiled build also validates every uncompressed batch,
-since that costs little. Other batches are validated if their header is suspect, or if RecordSampler selects them.
+Every batch is validated, as in Kafka, because readers stop at a batch that they cannot decode.
 
 A large batch would block the event loop, so it is handled in an executor, one at a time for each partition. Later
 batches of the partition wait behind it, because a partition's batches are appended in the order in which they arrive.
@@ -29,7 +27,6 @@ from ottla.log.batch.validation import (
     RECORD_ERRORS_MAX,
     BatchRules,
     InvalidRecords,
-    needs_validation,
     validate_records,
     validated_header,
 )
@@ -49,35 +46,28 @@ from .schema_validator import InvalidSchema, SchemaIdentifier, SchemaValidator, 
 
 log = structlog.get_logger(__name__)
 
-
-# --- record sampling --------------------------------------------------------------------------------------------------
-# Chooses the produced batches whose records the leader validates. No I/O.
-#
-# Kafka validates every record. Under heavy load, it costs too much to decompress every batch, or to walk over every
-# record in the interpreter. So of those batches, by default a node validates:
-#
-# * every batch while that takes less than about 1 % of a core, which covers moderate traffic,
-# * the first batches of each connection, and a sample of its later ones,
-# * every batch of a client that has sent a wrong one, on all of its connections.
-#
-# A client is a host with a client id. ``produce.validation=all`` validates every batch.
-
-FIRST_BATCHES = 2
-SAMPLE_INTERVAL = 61
-"""One in so many batches is validated. It is a prime, so that the sample does not always hit the same partition."""
-BUDGET_NS_PER_S = 10_000_000
-"""Estimated CPU time for the validation of further batches. Up to a second's worth is saved for bursts."""
-BUDGET_NS_MAX = BUDGET_NS_PER_S
-BATCH_NS, RECORD_NS, BYTE_NS, COMPRESSED_BYTE_NS = 10_000, 700, 2, 20
-"""The estimated CPU time of validation. It is not measured, so that a simulation makes the same choices in every
-run."""
+ON_LOOP_BYTES_MAX = 32 << 10
+"""Records of this size, after decompression, are validated and compressed in about a millisecond."""
+WALKED_BYTES_MAX = 2 << 20
+"""The compiled build validates uncompressed records of this size in about a millisecond."""
+WALKED_KEYS_MAX = 5_000
+"""It finds the partitions of so many keys in about a millisecond too."""
+DECOMPRESSED_BYTES_MAX = 1 << 20
+"""It decompresses and validates records of this size in about a millisecond, with any codec but gzip."""
+RATIO_MAX = 32
+"""A batch that expands more goes to a thread, so that a small request with many batches cannot block the event loop."""
+UNRESERVED_BYTES_MAX = 4 << 20
+WAITING_MAX = 10_000
+"""Limit of a partition's waiting batches. Above it, producers get a retriable error."""
 FAULTY_CLIENTS_MAX = 10_000
+
+_GZIP = Compression.GZIP.value
 
 
 class BatchSource:
     """A connection that sends batches. ``permits`` checks the client's permissions; None allows everything."""
 
-    __slots__ = ("_permits", "batches", "client_id", "has_dropped", "host", "name")
+    __slots__ = ("_permits", "client_id", "has_dropped", "host", "name")
 
     def __init__(
         self,
@@ -89,66 +79,11 @@ class BatchSource:
         self.host = host
         self.client_id = client_id
         self.name: ClientName | None = None  # in the lists of a topic's clients; None for a node
-        self.batches = 0  # the number that the sampler has seen
         self.has_dropped = False  # a batch with acks=0 was refused
 
     def is_permitted(self, operation: Operation, resource_type: ResourceType, name: str) -> bool:
         return self._permits is None or self._permits(operation, resource_type, name)
 
-
-class RecordSampler:
-    """Selects the batches that this node validates. ``now_s`` is a monotonic clock."""
-
-    def __init__(self, now_s: Callable[[], float], *, validates_all: bool = False) -> None:
-        self._now_s = now_s
-        self._validates_all = validates_all
-        self._budget_ns: float = BUDGET_NS_MAX
-        self._refilled_s = now_s()
-        self._faulty: dict[tuple[str, str], None] = {}  # the client that was wrong most recently is the last
-
-    def selects(self, source: BatchSource, batch: RecordBatch) -> bool:
-        """Count a batch, and return whether its records must be validated."""
-        source.batches = number = source.batches + 1
-        if self._validates_all or number <= FIRST_BATCHES or not number % SAMPLE_INTERVAL:
-            return True
-        if self._faulty and (source.host, source.client_id) in self._faulty:
-            return True
-        byte_ns = COMPRESSED_BYTE_NS if batch.attributes & CODEC_MASK else BYTE_NS
-        cost_ns = BATCH_NS + RECORD_NS * max(batch.record_count, 0) + byte_ns * batch.size_bytes
-        if cost_ns > self._budget_ns:
-            now_s = self._now_s()
-            self._budget_ns = min(BUDGET_NS_MAX, self._budget_ns + (now_s - self._refilled_s) * BUDGET_NS_PER_S)
-            self._refilled_s = now_s
-            if cost_ns > self._budget_ns:
-                return False
-        self._budget_ns -= cost_ns
-        return True
-
-    def note_faulty(self, source: BatchSource, partition: str, problem: str) -> None:
-        """Record that a client sent an invalid batch, so that all its later batches are validated."""
-        client = source.host, source.client_id
-        if client in self._faulty:
-            del self._faulty[client]  # so that it becomes the last
-        else:
-            log.warning(
-                "produce.invalid_batch", host=source.host, client=source.client_id, partition=partition, problem=problem
-            )
-        self._faulty[client] = None
-        if len(self._faulty) > FAULTY_CLIENTS_MAX:
-            del self._faulty[next(iter(self._faulty))]
-
-
-# --- batch validation -------------------------------------------------------------------------------------------------
-
-ON_LOOP_BYTES_MAX = 32 << 10
-"""Records of this size, after decompression, are validated and compressed in about a millisecond."""
-WALKED_BYTES_MAX = 2 << 20
-"""The compiled build validates uncompressed records of this size in about a millisecond."""
-WALKED_KEYS_MAX = 5_000
-"""It finds the partitions of so many keys in about a millisecond too."""
-UNRESERVED_BYTES_MAX = 4 << 20
-WAITING_MAX = 10_000
-"""Limit of a partition's waiting batches. Above it, producers get a retriable error."""
 
 OnValidated = Callable[[RecordBatch | ApiError], None]
 
@@ -182,7 +117,7 @@ class _Prepared:
 class _QueuedBatch(NamedTuple):
     batch: Buffer
     source: BatchSource
-    is_selected: bool  # False: the sampler has not seen it yet
+    was_tried: bool  # ``admit`` could not finish it on the event loop
     then: OnValidated
 
 
@@ -198,7 +133,6 @@ class BatchValidator:
         schemas: SchemaValidator,
         clock: Clock,
         *,
-        validates_all: bool = False,
         batch_bytes_max: int = MAX_FRAME_BYTES,
         memory: MemoryBudget | None = None,
     ) -> None:
@@ -207,10 +141,10 @@ class BatchValidator:
         self._schemas = schemas
         self._clock = clock
         self._batch_bytes_max = batch_bytes_max
-        self._sampler = RecordSampler(clock.monotonic, validates_all=validates_all)
+        self._faulty: dict[tuple[str, str], None] = {}  # the hosts and ids of the clients whose fault was logged
         self._waiting: WeakKeyDictionary[Replica, deque[_QueuedBatch]] = WeakKeyDictionary()
         self._tasks: set[asyncio.Task[None]] = set()
-        self.counts = {"valid": 0, "corrected": 0, "refused": 0, "skipped": 0}
+        self.counts = {"valid": 0, "corrected": 0, "refused": 0}
 
     def admit(self, replica: Replica, data: Buffer, source: BatchSource, now_ms: int) -> RecordBatch | ApiError | None:
         """Return the batch to append, or the reason why it is refused. None means that the caller must ``defer`` it.
@@ -219,10 +153,7 @@ class BatchValidator:
         """
         if self._tasks and replica in self._waiting:
             return None
-        batch, rules = _parsed(data), replica.log.rules
-        if batch is not None and not self._is_selected(replica, batch, rules, source, now_ms):
-            return batch
-        prepared = self._prepare_on_loop(data, batch, rules, replica.partition, now_ms)
+        prepared = self._prepare_on_loop(data, replica.log.rules, replica.partition, now_ms)
         if prepared is None or not (prepared.schemas is None or self._schemas.knows(replica, prepared.schemas)):
             return None
         return self._count(prepared, replica, source)
@@ -231,7 +162,7 @@ class BatchValidator:
         """Queue a batch for validation after ``admit`` has returned None. ``then`` is called with the outcome."""
         queue = self._waiting.get(replica)
         if queue is None:
-            queue = self._waiting[replica] = deque([_QueuedBatch(batch, source, is_selected=True, then=then)])
+            queue = self._waiting[replica] = deque([_QueuedBatch(batch, source, was_tried=True, then=then)])
             task = asyncio.create_task(self._drain(replica, queue), name=f"batches-{replica.name}")
             self._tasks.add(task)
             task.add_done_callback(self._tasks.discard)
@@ -239,21 +170,7 @@ class BatchValidator:
             message = f"{replica.name} has {WAITING_MAX} batches that must be checked first; try again"
             then(ApiError(ErrorCode.REQUEST_TIMED_OUT, message))
         else:
-            queue.append(_QueuedBatch(batch, source, is_selected=False, then=then))
-
-    def _is_selected(
-        self, replica: Replica, batch: RecordBatch, rules: BatchRules, source: BatchSource, now_ms: int
-    ) -> bool:
-        if IS_COMPILED and not batch.attributes & CODEC_MASK:
-            return True
-        if not replica.log.stores_as_sent and (
-            rules.config.has_record_rules or _CODECS[rules.config.compression_type] != batch.attributes & CODEC_MASK
-        ):
-            return True
-        if self._sampler.selects(source, batch) or needs_validation(batch, rules, now_ms):
-            return True
-        self.counts["skipped"] += 1
-        return False
+            queue.append(_QueuedBatch(batch, source, was_tried=False, then=then))
 
     async def _drain(self, replica: Replica, queue: deque[_QueuedBatch]) -> None:
         try:
@@ -267,12 +184,9 @@ class BatchValidator:
                 waiting.then(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, message))
 
     async def _outcome(self, replica: Replica, waiting: _QueuedBatch) -> RecordBatch | ApiError:
-        batch, source, is_selected, _ = waiting
+        batch, source, was_tried, _ = waiting
         rules = replica.log.rules  # the topic's configs may have changed since the batch came
-        parsed, now_ms = _parsed(batch), self._clock.now_ms()
-        if not is_selected and parsed is not None and not self._is_selected(replica, parsed, rules, source, now_ms):
-            return parsed
-        prepared = self._prepare_on_loop(batch, parsed, rules, replica.partition, now_ms)
+        prepared = None if was_tried else self._prepare_on_loop(batch, rules, replica.partition, self._clock.now_ms())
         if prepared is None:
             prepared = await self._prepare_in_executor(batch, rules, replica.partition)
         if prepared.schemas is not None and (refused := await self._schemas.check(replica, prepared.schemas)):
@@ -306,23 +220,30 @@ class BatchValidator:
         self.counts["refused" if is_refused else "corrected" if prepared.is_faulty else "valid"] += 1
         if prepared.is_faulty:
             problem = f"refused: {outcome}" if is_refused else "stored, with a corrected timestamp in its header"
-            self._sampler.note_faulty(source, str(replica.name), problem)
+            self._log_fault(source, replica, problem)
         return outcome
 
-    def _prepare_on_loop(
-        self, data: Buffer, batch: RecordBatch | None, rules: BatchRules, partition: int, now_ms: int
-    ) -> _Prepared | None:
+    def _log_fault(self, source: BatchSource, replica: Replica, problem: str) -> None:
+        """Log only a client's first invalid batch, since some clients get every batch wrong."""
+        if (client := (source.host, source.client_id)) in self._faulty:
+            return
+        if len(self._faulty) == FAULTY_CLIENTS_MAX:
+            del self._faulty[next(iter(self._faulty))]
+        self._faulty[client] = None
+        log.warning(
+            "produce.invalid_batch",
+            host=source.host,
+            client=source.client_id,
+            partition=str(replica.name),
+            problem=problem,
+        )
+
+    def _prepare_on_loop(self, data: Buffer, rules: BatchRules, partition: int, now_ms: int) -> _Prepared | None:
         """Validate and encode a batch on the event loop. Returns None if it is so large that it needs a thread."""
-        max_bytes = ON_LOOP_BYTES_MAX
+        batch = _parsed(data)
+        max_bytes = ON_LOOP_BYTES_MAX if batch is None else _on_loop_bytes_max(batch, rules)
         if len(data) > max_bytes:
-            max_bytes = WALKED_BYTES_MAX
-            is_only_walked = (
-                batch is not None
-                and not batch.attributes & CODEC_MASK
-                and (not rules.needs_more or _checks_few_keys(batch, rules))
-            )
-            if not (IS_COMPILED and is_only_walked and len(data) <= max_bytes):
-                return None
+            return None
         try:
             return self._prepare(data if batch is None else batch, rules, partition, now_ms, max_bytes)
         except DecompressionLimitExceeded:
@@ -362,6 +283,18 @@ class BatchValidator:
             return _Prepared(ApiError(ErrorCode.MESSAGE_TOO_LARGE, message))
         ready = batch if stored is batch.buffer else RecordBatch.parse(stored)
         return _Prepared(ready, schemas, checked is not batch.buffer)
+
+
+def _on_loop_bytes_max(batch: RecordBatch, rules: BatchRules) -> int:
+    """Return the size of the records, after decompression, up to which this batch is handled on the event loop."""
+    codec = batch.attributes & CODEC_MASK
+    if not IS_COMPILED or (rules.needs_more and not _checks_few_keys(batch, rules)):
+        return ON_LOOP_BYTES_MAX
+    if not codec:
+        return WALKED_BYTES_MAX
+    if codec == _GZIP:
+        return ON_LOOP_BYTES_MAX
+    return max(ON_LOOP_BYTES_MAX, min(RATIO_MAX * batch.size_bytes, DECOMPRESSED_BYTES_MAX))
 
 
 def _checks_few_keys(batch: RecordBatch, rules: BatchRules) -> bool:

@@ -123,7 +123,6 @@ class Api(Handlers):
             manager.run_blocking,
             SchemaValidator(lambda request: self.schemas(request), self.now_s),
             manager.clock,
-            validates_all=settings.produce_validation == "all",
             batch_bytes_max=settings.frame_bytes_max,
             memory=memory,
         )

@@ -1,6 +1,5 @@
 cimport cython
 
-from ottla.log.batch.compression cimport decompressed_size_bound
 from ottla.log.batch.records cimport RecordBatch, batch_at
 from ottla.log.primitives cimport i64
 
@@ -14,7 +13,6 @@ cdef class BatchRules:
 
 
 cpdef timestamp_error(i64 timestamp_ms, BatchRules rules, i64 now_ms)
-cpdef bint needs_validation(RecordBatch batch, BatchRules rules, i64 now_ms)
 cpdef validate_records(RecordBatch batch, BatchRules rules, i64 now_ms, i64 max_bytes=*)
 
 @cython.locals(

@@ -19,7 +19,7 @@ from .batch_format import (
     TRANSACTIONAL_BIT,
     allow_thread_switch,
 )
-from .compression import Compression, decompress_produced, decompressed_size_bound
+from .compression import Compression, decompress_produced
 from .markers import read_marker
 from .records import RecordBatch, batch_at
 from .varints import decode_varint
@@ -56,10 +56,6 @@ rules_of = lru_cache(maxsize=256)(BatchRules)
 # ``validate_records`` decompresses a batch and walks over its records without copying them. It refuses everything that
 # record_decoder.py cannot read, names the records that break a rule of the topic (KIP-467), and corrects the header's
 # largest timestamp, on which retention and the time index rely.
-#
-# Decompression, or the walk in the interpreter, takes about as long as everything else that a leader does with a large
-# batch. So a busy leader validates only some of these batches (broker/api/batch_validator.py). ``needs_validation``
-# finds those that it must not leave out.
 
 NO_TIMESTAMP = -1
 INT64_MAX = 2**63 - 1
@@ -89,21 +85,6 @@ def timestamp_error(timestamp_ms: int, rules: BatchRules, now_ms: int) -> str | 
     if timestamp_ms < now_ms - rules.before_max_ms:
         return f"timestamp {timestamp_ms} is too far in the past (limit {now_ms - rules.before_max_ms})"
     return None
-
-
-def needs_validation(batch: RecordBatch, rules: BatchRules, now_ms: int) -> bool:
-    """Return whether a batch's header or framing is suspect, so that even a busy leader must check its records."""
-    if not 0 < batch.base_timestamp <= batch.max_timestamp or batch.attributes & LOG_APPEND_TIME_BIT:
-        return True
-    if batch.max_timestamp - now_ms > rules.after_max_ms:
-        return True
-    if not batch.attributes & CODEC_MASK:
-        return batch.size_bytes > MAX_DECOMPRESSED_BYTES
-    try:
-        content = memoryview(batch.buffer)[HEADER_SIZE:]
-        return decompressed_size_bound(batch.compression, content) > MAX_DECOMPRESSED_BYTES
-    except CorruptBatch:
-        return True
 
 
 def validate_records(

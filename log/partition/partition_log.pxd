@@ -22,7 +22,7 @@ cdef class AppendResult:
 @cython.final
 cdef class PartitionLog:
     cdef public i64 log_start_offset, log_end_offset, written_log_start, empty_batches_end
-    cdef public bint may_need_syncs, stores_as_sent, refuses_producers, has_aborted, _is_clean, _flushes_before_ack
+    cdef public bint may_need_syncs, refuses_producers, has_aborted, _is_clean, _flushes_before_ack
     cdef public SegmentList _segments
     cdef public ProducerStateManager _producers
     cdef public DataDirectory _shared

@@ -548,7 +548,6 @@ class PartitionLog:
         """Precompute from ``config`` the values that every append reads."""
         self._flushes_before_ack = config.flushes_before_ack
         self.rules = self._segments.rules
-        self.stores_as_sent = config.stores_as_sent
         self.refuses_producers = config.is_restoring or bool(config.mirror_writer or config.site_refusal)
         if config.flushes_before_ack or config.flush_messages is not None or config.flush_ms is not None:
             self.may_need_syncs = True

@@ -22,7 +22,7 @@ def main() -> int:
     """Return the number of failed seeds."""
     arguments = _arguments()
     ignore_logs()
-    if arguments.hashes:  # the forms differ on purpose in which batches they validate, and which in an executor
+    if arguments.hashes:  # the forms differ on purpose in which batches they validate in an executor
         batch_validator.IS_COMPILED = True
     first, _, last = arguments.seeds.partition(":")
     seeds = range(int(first), int(last) if last else int(first) + 1)

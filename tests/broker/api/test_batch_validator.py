@@ -1,11 +1,13 @@
-"""Compacted topics accept no record without a key, topics with a codec use it, and batches keep their order."""
+"""Every batch is validated, topics with a codec use it, and batches keep their order."""
 
 import asyncio
+import random
 
 import pytest
+from structlog.testing import capture_logs
 
 from ottla.broker.api import batch_validator
-from ottla.broker.api.batch_validator import FIRST_BATCHES, ON_LOOP_BYTES_MAX, BatchSource, BatchValidator
+from ottla.broker.api.batch_validator import ON_LOOP_BYTES_MAX, BatchSource, BatchValidator
 from ottla.broker.api.produce import DelayedProduce
 from ottla.common.compiled import IS_COMPILED
 from ottla.log.batch.batch_builder import BatchBuilder
@@ -18,6 +20,8 @@ from ottla.raft.metadata.commands import AlterConfigs, ConfigChange, LongConfigC
 from ottla.raft.metadata.feature_levels import NEWEST
 from ottla.raft.metadata.results import Done
 
+from ...compatibility.differential.batches import Batch, Record
+from ...log.builders import NOW_MS
 from ..producing import context_of, response_to
 from ..small_quorum import TOPIC, A, OneBroker, SmallQuorum
 
@@ -60,7 +64,7 @@ class Producer:
 
 
 BIG = ON_LOOP_BYTES_MAX + 1
-OFF_LOOP = Compression.ZSTD if IS_COMPILED else Compression.NONE
+OFF_LOOP = Compression.GZIP if IS_COMPILED else Compression.NONE
 """The codec with which a big batch goes to the executor."""
 
 
@@ -80,10 +84,72 @@ async def test_a_record_without_a_key_is_refused(broker: OneBroker, size: int, c
     assert broker.replica().log.log_end_offset == 1
 
 
-async def test_batches_of_an_ordinary_topic_are_not_inspected(broker: OneBroker) -> None:
+async def test_an_ordinary_topic_accepts_records_without_keys(broker: OneBroker) -> None:
     set_policy(broker, "delete")
     producer = Producer(broker)
     assert await producer.errors(producer.send(records(None, size=BIG))) == [ErrorCode.NONE]
+
+
+@pytest.mark.parametrize("count", [2, 3_000])
+@pytest.mark.parametrize("codec", list(Compression))
+async def test_an_unreadable_batch_is_refused_after_many_valid_ones(
+    broker: OneBroker, codec: Compression, count: int
+) -> None:
+    set_policy(broker, "delete")
+    producer, same = Producer(broker), [Record(1, value=bytes(10))] * count
+    good = Batch(same, codec).encode()
+    one_too_many = Batch(same, codec, header={"count": count + 1, "last_offset_delta": count}).encode()
+    pending = [producer.send(data) for data in [*[good] * 20, one_too_many, good]]
+    assert await producer.errors(*pending) == [*[ErrorCode.NONE] * 20, ErrorCode.INVALID_RECORD, ErrorCode.NONE]
+    assert producer.validator.counts == {"valid": 21, "corrected": 0, "refused": 1}
+    assert broker.replica().log.log_end_offset == 21 * count
+
+
+@pytest.mark.parametrize(
+    ("codec", "random_bytes", "zero_bytes", "is_on_loop"),
+    [
+        (Compression.LZ4, 200_000, 700_000, True),
+        (Compression.SNAPPY, 200_000, 700_000, True),
+        (Compression.ZSTD, 200_000, 700_000, True),
+        (Compression.ZSTD, 200_000, 900_000, False),
+        (Compression.ZSTD, 1_000, 700_000, False),
+        (Compression.GZIP, 200_000, 0, False),
+    ],
+)
+async def test_compiled_only_a_batch_that_decompresses_quickly_is_validated_on_the_event_loop(
+    broker: OneBroker, monkeypatch, codec: Compression, random_bytes: int, zero_bytes: int, is_on_loop: bool
+) -> None:
+    monkeypatch.setattr(batch_validator, "IS_COMPILED", True)
+    value = random.Random(0).randbytes(random_bytes) + bytes(zero_bytes)
+    builder, producer = BatchBuilder(codec), Producer(broker)
+    builder.append(b"k", value, timestamp_ms=1)
+    pending = producer.send(builder.build())
+    assert broker.replica().log.log_end_offset == int(is_on_loop)
+    assert await producer.errors(pending) == [ErrorCode.NONE]
+
+
+async def test_only_the_first_invalid_batch_of_a_client_is_logged(broker: OneBroker) -> None:
+    set_policy(broker, "delete")
+    validator, good = Producer(broker).validator, Batch([Record(NOW_MS)] * 2).encode()
+    unset = Batch([Record(NOW_MS)] * 2, header={"max_timestamp": -1}).encode()
+    equal_offsets = Batch([Record(NOW_MS, offset_delta=0)] * 2).encode()
+    with capture_logs() as logs:
+        corrected, *refused = (
+            validator.admit(broker.replica(), memoryview(data), BatchSource("host", client), NOW_MS)
+            for data, client in ((unset, "a"), (equal_offsets, "a"), (equal_offsets, "b"))
+        )
+    assert corrected.buffer == good
+    assert [each.error for each in refused] == [ErrorCode.INVALID_RECORD] * 2
+    assert [(each["event"], each["client"]) for each in logs] == [("produce.invalid_batch", name) for name in "ab"]
+    assert validator.counts == {"valid": 0, "corrected": 1, "refused": 2}
+
+
+async def test_no_batch_is_stored_that_followers_could_not_fetch(broker: OneBroker) -> None:
+    set_codec(broker, "uncompressed")
+    producer = Producer(broker)
+    producer.validator = BatchValidator(None, None, broker.manager.clock, batch_bytes_max=1000)
+    sent = records(b"k", size=1000, codec=Compression.GZIP)
+    assert await producer.errors(producer.send(sent)) == [ErrorCode.MESSAGE_TOO_LARGE]
 
 
 async def test_small_batches_wait_behind_a_large_one(broker: OneBroker) -> None:
@@ -179,16 +245,6 @@ async def test_a_codec_leaves_a_large_batch_to_the_executor(broker: OneBroker) -
     assert broker.replica().log.log_end_offset == 0
     await broker.release()
     assert await producer.errors(*pending) == [ErrorCode.NONE] * 4
-
-
-@pytest.mark.interpreted
-async def test_a_batch_in_the_right_codec_needs_no_executor(broker: OneBroker, monkeypatch) -> None:
-    set_codec(broker, "zstd")
-    broker.executor.free.clear()
-    producer = Producer(broker)
-    producer.source.batches = FIRST_BATCHES
-    monkeypatch.setattr(batch_validator, "BATCH_NS", 10**12)  # the node is too busy to validate it
-    assert await producer.errors(producer.send(records(b"k", size=BIG, codec=Compression.ZSTD))) == [ErrorCode.NONE]
 
 
 async def test_a_damaged_batch_is_refused_and_not_encoded_again(broker: OneBroker) -> None:

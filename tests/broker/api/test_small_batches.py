@@ -38,7 +38,7 @@ async def broker():
 
 def produce_to_all(broker, sequence):
     """Send an idempotent batch to each partition, and return the calls."""
-    validator = BatchValidator(broker.manager.run_blocking, None, broker.clock, validates_all=True)
+    validator = BatchValidator(broker.manager.run_blocking, None, broker.clock)
     batch = a_batch(producer=(7, 0, sequence))
     pending = DelayedProduce(context_of(broker, validator), ProduceRequest(-1, 1000, ()), BatchSource())
     responses = []

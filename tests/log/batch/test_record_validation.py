@@ -8,7 +8,7 @@ from hypothesis import given, strategies as st
 from ottla.log.batch.batch_format import MAX_DECOMPRESSED_BYTES
 from ottla.log.batch.compression import BLOCKS_MAX, LZ4_PLAIN_HEADER, Compression, compress, decompressed_size_bound
 from ottla.log.batch.records import RecordBatch
-from ottla.log.batch.validation import RECORD_ERRORS_MAX, InvalidRecords, needs_validation, rules_of, validate_records
+from ottla.log.batch.validation import RECORD_ERRORS_MAX, InvalidRecords, rules_of, validate_records
 from ottla.log.config import LogConfig
 from ottla.log.errors import DecompressionLimitExceeded, InvalidBatch
 
@@ -100,7 +100,6 @@ def test_invalid_records_are_named(codec):
     assert refusal(LogConfig(), good, keyless, ahead, Record(NOW_MS + 3_600_000)) == ("INVALID_TIMESTAMP", [2])
     recent = LogConfig(message_timestamp_before_max_ms=10)
     assert refusal(recent, good, Record(NOW_MS - 11), Record(NOW_MS - 10), Record(-1)) == ("INVALID_TIMESTAMP", [1])
-    assert not recent.stores_as_sent
 
 
 def test_a_refusal_counts_all_invalid_records_but_names_a_limited_number():
@@ -114,7 +113,6 @@ def test_a_topic_may_limit_the_size_of_compressed_records():
     with pytest.raises(InvalidBatch, match=r"max\.decompressed\.message\.bytes"):
         stored(three(Compression.GZIP), config)
     assert stored(three(Compression.NONE), config).record_count == 3
-    assert not config.stores_as_sent
 
 
 @pytest.mark.parametrize("codec", CODECS)
@@ -128,21 +126,6 @@ def test_records_above_the_limit_are_not_read(codec):
 def test_the_framing_bounds_the_size(codec, size):
     for plain in bytes(size), random.Random(0).randbytes(size):
         assert size <= decompressed_size_bound(codec, memoryview(compress(codec, plain))) < MAX_DECOMPRESSED_BYTES
-
-
-@pytest.mark.parametrize("codec", CODECS)
-def test_a_suspicious_batch_is_never_left_out(codec):
-    def is_needed(batch):
-        return needs_validation(RecordBatch.parse(batch.encode()), rules_of(LogConfig()), NOW_MS)
-
-    assert not is_needed(three(codec))
-    for name in ("largest timestamp unset", "largest timestamp far ahead", "the bit of log append time"):
-        ODDITIES[name](None, batch := three(codec))
-        assert is_needed(batch), name
-    if codec not in (Compression.NONE, Compression.SNAPPY):  # raw Snappy data has no magic number
-        assert is_needed(three(codec, compression=bytes))
-    large = bytes(MAX_DECOMPRESSED_BYTES + 1)
-    assert is_needed(three(codec, compression=lambda plain: compress(Compression(codec), large, 1)))
 
 
 @pytest.mark.parametrize("codec", CODECS[1:])
