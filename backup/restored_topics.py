@@ -24,6 +24,7 @@ from ottla.protocol.backups import DescribedLog, LogRestored, RestoreLogRequest
 from ottla.protocol.message import SCHEMA_TOPIC
 from ottla.raft.metadata.config_tables import NOT_RESTORED, RESTORE_BACKUP, RETENTION_GROUPS, groups_of
 from ottla.raft.metadata.image import Topic
+from ottla.raft.metadata.placement import factor_of_copy
 
 from .contents import BackupDamaged, LogManifest
 from .locations import BackupLocation, read_stored
@@ -68,10 +69,11 @@ async def begin_topics(
         kept = {name: value for name, value in each.topic.configs.items() if name not in NOT_RESTORED}
         if prefix and RETENTION_GROUPS in kept:
             kept[RETENTION_GROUPS] = ",".join(prefix + group for group in groups_of(kept[RETENTION_GROUPS]))
+        factor = factor_of_copy(each.topic.replication_factor, machines, gains_replicas=each.topic.gains_replicas)
         await client.admin.create_topic(
             each.name,
             partitions=len(each.topic.partitions),
-            replication=min(each.topic.replication_factor, machines),
+            replication=factor,
             config={**kept, **({} if each.name == SCHEMA_TOPIC else configs), RESTORE_BACKUP: RESTORING + backup},
         )
 

@@ -187,7 +187,8 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
     ) -> TopicMetadata:
         """Create a topic. None means the cluster's default. Raises TopicExists, ConfigError, RequestFailed.
 
-        With ``exist_ok``, an existing topic is returned as it is, whatever its partitions and config are.
+        Without ``replication``, a topic in a small cluster gains replicas once there are three machines. With
+        ``exist_ok``, an existing topic is returned as it is, whatever its partitions and config are.
 
         Example:
 
@@ -418,8 +419,9 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
     ) -> ReplicasAdded:
         """Start to add replicas to all partitions of a topic, or to ``partitions``, until each has ``replicas``.
 
-        New replicas are spread evenly over machines and racks; automatic balancing may move them. Raises ConfigError,
-        TopicNotFound, RequestFailed, and OttlaError if a partition has more replicas or the machines are too few.
+        New replicas are spread evenly over machines and racks; automatic balancing may move them. The cluster adds no
+        further ones when it grows, even if the number is the present one. Raises ConfigError, TopicNotFound,
+        RequestFailed, and OttlaError if a partition has more replicas or the machines are too few.
         """
         check_topic_name(topic)
         check_integer("replicas", replicas)

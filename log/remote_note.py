@@ -19,7 +19,7 @@ class DeletionNote(msgspec.Struct, frozen=True, omit_defaults=True):
     due_ms: int
     topic: str = ""  # empty if it was deleted below feature level 4; the next four fields are empty then, too
     partitions: int = 0
-    replication: int = 0
+    replication: int = 0  # also 0 if nobody has chosen it
     configs: Mapping[str, str] = {}
     pointers: Mapping[int, RemotePointer] = {}  # by partition; ``newest`` is the last part to bring back
     objects: tuple[str, ...] = ()  # empty for "deleted" and "taken over", which concern whole folders

@@ -38,7 +38,8 @@ from ottla.protocol.mirrors import MIRROR_WRITER, MIRRORED_MS, OriginChange, Top
 from ottla.protocol.trash import UndeleteMark
 from ottla.raft.metadata.config_rules import elements
 from ottla.raft.metadata.config_tables import NEWEST_TABLES
-from ottla.raft.metadata.topic_decisions import DEFAULT_REPLICATION_FACTOR
+from ottla.raft.metadata.image import DEFAULT_REPLICATION_FACTOR
+from ottla.raft.metadata.placement import factor_of_copy
 
 from . import configs as topic_rules
 from .copier import Copier, PartitionCopy
@@ -481,7 +482,7 @@ class TopicFollower:
         If the source's ``factor`` is above three, that is used instead, up to the number of machines.
         """
         client = self._destination.client
-        replicas = min(factor, count_machines(client)) if factor > DEFAULT_REPLICATION_FACTOR else None
+        replicas = factor_of_copy(factor, count_machines(client)) if factor > DEFAULT_REPLICATION_FACTOR else None
         with suppress(TopicExists):  # the next round decides about it
             await client.admin.create_topic(name, count, replicas, configs)
             log.info("Created %s with %s.", name, counted(count, "partition"))

@@ -11,7 +11,7 @@ from ottla.log.model import BrokerId
 REASONS: Mapping[str, str] = {
     "replace": "a node with an empty disk takes over from the lost one at its address",
     "repair": "a node has been away for auto.balance.away.ms",
-    "replication": "an internal topic gets three replicas",
+    "replication": "a topic whose replication factor nobody chose gets three replicas",
     "disk": "a disk is fuller than auto.balance.disk.percent",
     "rack": "the replicas can be in more racks",
     "balance": "a node has more replicas than another",
@@ -57,6 +57,10 @@ OBSTACLES: Mapping[str, tuple[str, str]] = {
     "no_space": (
         "{partitions} of a lost node cannot be repaired: the nodes that could take over lack the disk space.",
         "Add a node or a disk.",
+    ),
+    "too_large": (
+        "{partitions} cannot get three replicas: the nodes that could take them lack the disk space.",
+        "Add a node or a disk. To keep fewer replicas: ottla partition move TOPIC --replicas COUNT",
     ),
     "disk_full": (
         "The disks of {nodes} stay fuller than auto.balance.disk.percent: no replica can move to another node.",

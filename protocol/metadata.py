@@ -65,6 +65,7 @@ class PartitionMetadata(Message):
     removing: tuple[BrokerId, ...] = ()  # replicas that are removed when the reassignment is complete
     pinned: bool = False  # an operator has chosen the replicas, so the cluster does not move them by itself
     move: str = ""  # why the cluster moves it (balance.REASONS); "" for no move, or one that an operator has requested
+    gains_replicas: bool = False  # nobody has chosen the number of replicas, so it rises to three as the cluster grows
 
 
 class TopicMetadata(Message):

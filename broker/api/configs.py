@@ -33,9 +33,8 @@ from ottla.raft.metadata.config_tables import (
 )
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.group_configs import AUTOMATIC
-from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
+from ottla.raft.metadata.image import ALL_BROKERS, DEFAULT_REPLICATION_FACTOR, MetadataImage, Topic
 from ottla.raft.metadata.placement import count_machines
-from ottla.raft.metadata.topic_decisions import DEFAULT_REPLICATION_FACTOR
 
 from ..config import in_milliseconds
 from ..coordinator.group.decision import describe_configs

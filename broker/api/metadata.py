@@ -74,6 +74,7 @@ def describe_topic(topic: Topic, retention_ms: int | None = None) -> TopicMetada
                 removing=state.removing,
                 pinned=state.pinned,
                 move=state.move,
+                gains_replicas=state.gains_replicas,
             )
             for number, state in enumerate(topic.partitions)
         ),

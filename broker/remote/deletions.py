@@ -147,9 +147,8 @@ class DelayedDeletions:
         folder, due_ms = self._folder(topic_id), now_ms + self._grace_for(configs)
         note = DeletionNote(reason, folder, now_ms, due_ms, configs=configs, pointers=pointers, objects=tuple(objects))
         if topic is not None:
-            note = replace(
-                note, topic=topic.name, partitions=len(topic.partitions), replication=topic.replication_factor
-            )
+            factor = 0 if topic.gains_replicas else topic.replication_factor
+            note = replace(note, topic=topic.name, partitions=len(topic.partitions), replication=factor)
         await self._store.verify()  # nothing may be written into an empty mount point
         try:
             await write_note(self._store, note)

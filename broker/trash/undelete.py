@@ -47,8 +47,8 @@ from ottla.protocol.trash import (
 )
 from ottla.raft.metadata.commands import AlterOrigins, Body, NoteRemovals, PurgeTrash, RestoreRemotePointers
 from ottla.raft.metadata.config_tables import NOT_RESTORED, PROTECTED, RESTORE_BACKUP, RETENTION_GROUPS, SCHEMA_CONFIGS
-from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic, TrashEntry
-from ottla.raft.metadata.placement import count_machines
+from ottla.raft.metadata.image import ALL_BROKERS, DEFAULT_REPLICATION_FACTOR, MetadataImage, Topic, TrashEntry
+from ottla.raft.metadata.placement import count_machines, factor_of_copy
 from ottla.raft.metadata.retention import Retention
 
 from ..coordinator.group.decision import INTERNAL_TOPIC
@@ -241,8 +241,9 @@ class Undelete:
             configs = {key: value for key, value in old.configs.items() if key not in dropped}
             configs |= {**(KEEP_ALL if self._request.is_trimmed else {}), RESTORE_BACKUP: str(self._mark)}
             configs["flush"] = "ack"  # so that the copy is durable before it replaces the trash
-            factor = min(old.replication_factor, count_machines(self._manager.image.brokers))
-            self._check_room(factor)
+            machines = count_machines(self._manager.image.brokers)
+            factor = factor_of_copy(old.replication_factor, machines, gains_replicas=old.gains_replicas)
+            self._check_room(factor or min(DEFAULT_REPLICATION_FACTOR, machines))
             creation = CreateTopicRequest(name, len(self._plans), factor, configs, self._request.change_id)
             self._topic_id = (await self._cluster.ask(self._manager.local, creation, TopicChanged)).topic_id
             return

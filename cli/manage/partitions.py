@@ -247,7 +247,10 @@ def add_replicas(
         report(added)
         if output is not Output.table:
             show_document(rows, output)
-        if not added.moves:
+        if not added.moves and added.changed:
+            verb = "would keep" if dry_run else "keeps"
+            eprint(f"Each partition {verb} {counted(count, 'replica')}, also when the cluster grows.")
+        elif not added.moves:
             eprint(f"Nothing changed: each partition has {counted(count, 'replica')}, or is getting them.")
         elif watch and not dry_run:
             await until_moved(client, {move.topic_partition: move.after for move in added.moves})

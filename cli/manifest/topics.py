@@ -69,7 +69,8 @@ def export(present: ClusterTopics, prefixes: tuple[str, ...]) -> Tables:
         topic = present.topics[name]
         values = written(declarable(topic.configs, RULES), RULES)
         values |= {key: DEFAULT for key in INDEX_RETENTION if is_indexed(topic.configs) and key not in values}
-        counts = {"partitions": len(topic.partitions), "replication": _replication(topic)}
+        counts = {"partitions": len(topic.partitions)}
+        counts |= {} if _gains_replicas(topic) else {"replication": _replication(topic)}
         tables.append((("topics", name), counts | values))
     return tables
 
@@ -84,6 +85,10 @@ def _unowned(present: ClusterTopics, names: list[str], note: str) -> list[str]:
 def _replication(topic: TopicMetadata) -> int:
     """Return the lowest count after the running moves, so that an interrupted increase is continued."""
     return min(len(each.replicas) - len(each.removing) for each in topic.partitions)
+
+
+def _gains_replicas(topic: TopicMetadata) -> bool:
+    return any(each.gains_replicas for each in topic.partitions)
 
 
 async def plan(plan: Plan, declared: Mapping[str, Topic], present: ClusterTopics) -> None:
@@ -157,8 +162,9 @@ async def _plan_counts(plan: Plan, topic: Topic, present: TopicMetadata) -> None
         plan.add(table, text, partial(admin.grow_topic, name, count), risk)
         with table.checking("partitions"):
             await change(plan.client.cluster, CreatePartitionsRequest(name, count, validate_only=True), TopicChanged)
-    if (count := topic.replication) and count != _replication(present):
-        plan.add(table, f"~ topic {name}: replication {_replication(present)} -> {count}", partial(add_replicas, count))
+    if (count := topic.replication) and (count != _replication(present) or _gains_replicas(present)):
+        before = "default" if count == _replication(present) else _replication(present)
+        plan.add(table, f"~ topic {name}: replication {before} -> {count}", partial(add_replicas, count))
         with table.checking("replication"):
             await add_replicas(count, validate_only=True)
 

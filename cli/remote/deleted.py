@@ -41,6 +41,7 @@ from ottla.protocol.mirrors import TopicOrigin
 from ottla.raft.metadata.commands import MAX_PARTITIONS_AT_ONCE
 from ottla.raft.metadata.config_tables import DELETE_ON_DISABLE, NOT_RESTORED, REMOTE_ENABLE, RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
+from ottla.raft.metadata.placement import factor_of_copy
 
 from ..output import Output, show_document, show_table, time_cell
 from ..target import SERVERS_OPTION
@@ -238,7 +239,7 @@ async def undelete(client: Client, topic: str, new_name: str | None = None) -> N
         await client.admin.create_topic(
             name,
             partitions=count,
-            replication=min(note.replication or 3, count_machines(client)),
+            replication=factor_of_copy(note.replication, count_machines(client)) if note.replication else None,
             config={**configs, POLICY: "delete", RESTORE_BACKUP: RESTORING + mark},
         )
     topic_id = (await nodes.read_metadata())[1].topics[name].topic_id

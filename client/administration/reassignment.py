@@ -125,7 +125,9 @@ async def add_replicas(
         moves = extend(replicas, racks_of(metadata.brokers), keys, count, machines_of(metadata.brokers))
     except DoesNotFit as reason:
         raise OttlaError(f"{reason}.", code="OTTLA-DOES-NOT-FIT", hint="Add, start or undrain a node.") from reason
-    targets = {each.topic_partition: each.after for each in moves}
+    # Naming the present replicas records that this count was chosen, so that the cluster adds no more by itself.
+    targets = {key: replicas[key] for key in keys if topic.partitions[key[1]].gains_replicas}
+    targets |= {each.topic_partition: each.after for each in moves}
     changed = await move(cluster, targets, placement="keep", validate_only=validate_only)
     return ReplicasAdded(changed.changed, changed.failed, tuple(moves))
 

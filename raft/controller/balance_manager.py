@@ -307,7 +307,7 @@ def _plan_pause_s(index: ReplicaIndex) -> float:
 
 def _only_replacements(facts: ClusterFacts, policy: BalancePolicy) -> tuple[ClusterFacts, BalancePolicy]:
     """Restrict the planner's inputs to ``replace`` moves, the only kind that must continue during an upgrade."""
-    return facts._replace(grown_topics=()), policy._replace(mode="repair", away_s=math.inf)
+    return facts._replace(may_add_replicas=False), policy._replace(mode="repair", away_s=math.inf)
 
 
 def _plan_with_sizes(

@@ -7,7 +7,7 @@ any; the first three reasons are planned together:
 
     replace       a node with an empty disk runs at the address of an absent one, and takes over its replicas
     repair        a node has been away for ``auto.balance.away.ms``, and others rebuild its replicas
-    replication   an internal topic has fewer than three replicas, although there are three machines
+    replication   a partition has fewer than three replicas that nobody chose, although there are three machines
     disk          a node's disks are fuller than ``auto.balance.disk.percent``
     rack          a partition is in fewer racks than it could be
     balance       a node has more replicas than another
@@ -36,18 +36,28 @@ from ottla.log.model import BrokerId, TopicId, TopicIdPartition, new_tuple
 
 from ..metadata.commands import MAX_PARTITIONS_AT_ONCE, AutomaticMove
 from ..metadata.config_tables import AUTO_BALANCE, AWAY_MS, DISK_PERCENT, MOVES_MAX, NEWEST_TABLES
-from ..metadata.image import ALL_BROKERS, REPAIRS, Broker, MetadataImage, MoveReason, Partition, Topic, ordered_topics
+from ..metadata.image import (
+    ALL_BROKERS,
+    DEFAULT_REPLICATION_FACTOR,
+    REPAIRS,
+    Broker,
+    MetadataImage,
+    MoveReason,
+    Partition,
+    Topic,
+    ordered_topics,
+)
 from ..metadata.placement import count_machines, load_of
 from ..metadata.reassignment import move_error
-from .maintenance import REPLICAS
 from .sessions import DiskUsage
 
 Replicas: TypeAlias = tuple[BrokerId, ...]
 Obstacle: TypeAlias = Literal[
-    "no_leader", "pinned", "drained", "no_machine", "no_rack", "no_space", "disk_full", "directory_full"
+    "no_leader", "pinned", "drained", "no_machine", "no_rack", "no_space", "too_large", "disk_full", "directory_full"
 ]
-"""Why a replica cannot leave a lost node. ``disk_full`` is instead a full node that no replica can leave, and
-``directory_full`` is such a log directory, which its broker reports."""
+"""Why a replica cannot leave a lost node. ``too_large`` is instead a partition for whose further replicas there is no
+space, ``disk_full`` a full node that no replica can leave, and ``directory_full`` such a log directory, which its
+broker reports."""
 
 PLAN_MOVES_MAX = 500
 """The most moves of one plan in a small cluster. The next plan has further ones."""
@@ -91,6 +101,7 @@ class ClusterFacts(NamedTuple):
     disks: Mapping[BrokerId, DiskUsage] = {}
     sizes: Mapping[TopicIdPartition, int] = {}  # in bytes; unknown ones count as 0
     grown_topics: Collection[str] = ()  # the internal topics whose number of replicas the operator has not chosen
+    may_add_replicas: bool = True
 
 
 class PlannedMove(NamedTuple):
@@ -265,6 +276,7 @@ class _ClusterLayout:
         self._brokers = image.brokers
         self._willing = sorted(number for number, broker in image.brokers.items() if broker.willing)
         self._unproven = unproven_brokers(image)
+        self._internal = {image.topics[name].topic_id for name in facts.grown_topics if name in image.topics}
         self.lost = lost_brokers(image, facts, policy)
         self.obstacles: Counter[Obstacle] = Counter()
         self.held: Counter[BrokerId] = Counter()
@@ -362,7 +374,10 @@ class _ClusterLayout:
             free = [broker for broker in free if not self._unproven.issuperset((*rest, broker))]
         racks = self._racks(replicas) + (reason == "rack")
         spread = [broker for broker in free if self._racks((*rest, broker)) >= racks]
-        roomy = [broker for broker in spread if self._has_space(broker, self._facts.sizes.get(key, 0), reason)]
+        size = self._facts.sizes.get(key, 0)
+        # A user's topic can be of any size, and copies that nobody has asked for must not fill a disk.
+        is_limited = reason == "replication" and key.topic_id not in self._internal and size >= SMALL_BYTES
+        roomy = [broker for broker in spread if self._has_space(broker, size, "disk" if is_limited else reason)]
         if not roomy:
             return "no_space" if spread else "no_rack" if free else "no_machine"
 
@@ -376,35 +391,35 @@ class _ClusterLayout:
     # --- reasons -----------------------------------------------------------------------------------------------------
 
     def repairs(self) -> Iterator[PlannedMove]:
-        """Yield the moves that replace lost replicas or add replicas to internal topics, smallest ISR first."""
-        topics, willing = self._image.topics, {number: self._brokers[number] for number in self._willing}
-        grown = {topics[name].topic_id for name in self._facts.grown_topics if name in topics}
-        wanted = REPLICAS if count_machines(willing) >= REPLICAS else 0
+        """Yield the moves that replace lost replicas or add replicas, smallest ISR first.
+
+        Users' topics gain replicas last, since copying them can take hours.
+        """
+        willing = {number: self._brokers[number] for number in self._willing}
+        has_machines = self._facts.may_add_replicas and count_machines(willing) >= DEFAULT_REPLICATION_FACTOR
+        wanted = DEFAULT_REPLICATION_FACTOR if has_machines else 0
         if drained := {
             each for each, broker in self._brokers.items() if broker.drained and successor_of(self._image, broker)
         }:
             self.obstacles.update("drained" for each in self._idle.values() if not drained.isdisjoint(each.replicas))
-        needy = [
-            (len(partition.isr), key)
-            for key, partition in self._idle.items()
-            if not self.lost.isdisjoint(partition.replicas)
-            or (len(partition.replicas) < wanted and key.topic_id in grown and not partition.pinned)
-        ]
-        for copies, key in sorted(needy, key=lambda each: each[0]):
+        needy = []
+        for key, partition in self._idle.items():
+            is_short = len(partition.replicas) < wanted and not partition.pinned
+            if not self.lost.isdisjoint(partition.replicas) or (is_short and key.topic_id in self._internal):
+                needy.append((len(partition.isr), key))
+            elif is_short and partition.has_default_factor and self._may_move(key):
+                needy.append((_LATER, key))
+        for priority, key in sorted(needy, key=lambda each: each[0]):
             partition = self._idle[key]
             if partition.leader is None:
                 self.obstacles["no_leader"] += 1
             elif (found := self._repaired(key, partition)) is not None:
-                yield self._move(key, *found, copies)
+                yield self._move(key, *found, priority)
 
     def _repaired(self, key: TopicIdPartition, partition: Partition) -> tuple[Replicas, MoveReason] | None:
         replicas = partition.replicas
         if self.lost.isdisjoint(replicas):
-            while len(replicas) < REPLICAS and isinstance(
-                more := self._target(key, replicas, None, "replication"), int
-            ):
-                replicas = (*replicas, more)
-            return (replicas, "replication") if replicas != partition.replicas and self._may_move(key) else None
+            return self._extended(key, replicas) if self._may_move(key) else None
         obstacle: Obstacle | None = None
         for source in (broker for broker in replicas if broker in self.lost):
             if isinstance(successor := self._successor(key, replicas, source), int):
@@ -418,6 +433,16 @@ class _ClusterLayout:
         if obstacle is not None:
             self.obstacles[obstacle] += 1
         return None
+
+    def _extended(self, key: TopicIdPartition, before: Replicas) -> tuple[Replicas, MoveReason] | None:
+        after = before
+        while len(after) < DEFAULT_REPLICATION_FACTOR:
+            if isinstance(more := self._target(key, after, None, "replication"), str):
+                if more == "no_space":
+                    self.obstacles["too_large"] += 1
+                break
+            after = (*after, more)
+        return (after, "replication") if after != before else None
 
     def _successor(self, key: TopicIdPartition, replicas: Replicas, source: BrokerId) -> BrokerId | Obstacle | None:
         """Return the successor that can take over the replica on ``source``, or the Obstacle that prevents this.

@@ -18,7 +18,7 @@ from ..metadata.commands import (
     ElectLeaders,
     Reassignment,
 )
-from ..metadata.image import MetadataImage
+from ..metadata.image import DEFAULT_REPLICATION_FACTOR, MetadataImage
 from ..metadata.placement import count_machines
 from ..metadata.replica_index import ReplicaIndex
 
@@ -96,7 +96,6 @@ class Balancer:
 # They are created when the first group or transaction needs them. If that happens while there is one node, all groups
 # would depend on it forever.
 
-REPLICAS = 3
 AT_ONCE = 10
 """Partitions that get a replica at the same time."""
 
@@ -108,7 +107,8 @@ def next_replicas(image: MetadataImage, names: Collection[str]) -> AlterPartitio
     """
     able = {broker_id: broker for broker_id, broker in image.brokers.items() if broker.willing}
     topics = [image.topics[name] for name in sorted(names) if name in image.topics]
-    if count_machines(able) < REPLICAS or any(partition.adding for topic in topics for partition in topic.partitions):
+    is_adding = any(partition.adding for topic in topics for partition in topic.partitions)
+    if count_machines(able) < DEFAULT_REPLICATION_FACTOR or is_adding:
         return None
     load = Counter(replica for topic in topics for partition in topic.partitions for replica in partition.replicas)
     changes: list[Reassignment] = []
@@ -124,7 +124,8 @@ def next_replicas(image: MetadataImage, names: Collection[str]) -> AlterPartitio
 
 def awaiting_replicas(image: MetadataImage, names: Collection[str]) -> Iterator[tuple[str, BrokerId]]:
     """Yield the name and leader of each single-replica partition of these topics that is due to get more replicas."""
-    if count_machines({number: broker for number, broker in image.brokers.items() if broker.willing}) < REPLICAS:
+    able = {number: broker for number, broker in image.brokers.items() if broker.willing}
+    if count_machines(able) < DEFAULT_REPLICATION_FACTOR:
         return
     for name in sorted(image.topics.keys() & names):
         for number, partition in enumerate(image.topics[name].partitions):
@@ -136,7 +137,7 @@ def awaiting_replicas(image: MetadataImage, names: Collection[str]) -> Iterator[
 def _extended(image: MetadataImage, replicas: tuple[BrokerId, ...], able: list[BrokerId]) -> tuple[BrokerId, ...]:
     brokers = image.brokers
     for broker_id in able:
-        if len(replicas) < REPLICAS and all(
+        if len(replicas) < DEFAULT_REPLICATION_FACTOR and all(
             brokers[broker_id].failure_domain != brokers[other].failure_domain for other in replicas
         ):
             replicas = (*replicas, broker_id)

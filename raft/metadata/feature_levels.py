@@ -20,6 +20,8 @@ NEWEST = KNOWN.newest
 
 UNSYNCED_REPLICAS_LEVEL = 7
 """A registration names the replicas that a power cut may have harmed, and not those that it has left intact."""
+DEFAULT_FACTOR_LEVEL = 7
+"""A new topic's partitions record that nobody has chosen their number of replicas."""
 
 _COMMANDS: Mapping[type, int] = {
     **COMMAND_LEVELS,

@@ -407,6 +407,7 @@ class Rules(NamedTuple):
 MoveReason = Literal["", "replace", "repair", "replication", "disk", "rack", "balance", "leader"]
 """Why the controller moves a partition by itself; see controller/balance_planner.py."""
 REPAIRS = frozenset({"replace", "repair"})
+DEFAULT_REPLICATION_FACTOR = 3
 
 
 class Partition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache_hash=True):
@@ -425,6 +426,8 @@ class Partition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
     pinned: bool = False  # an operator has chosen the replicas; from level 3, as the next two fields
     move: MoveReason = ""  # of the reassignment in progress; "" if there is none, or if an operator has requested it
     original: tuple[BrokerId, ...] = ()  # the replicas before the reassignment in progress, if it has reordered them
+    # Nobody has chosen the number of replicas, and the cluster was too small for the default; from level 7.
+    has_default_factor: bool = False
     # Invariants: leader is None or in isr; isr and elr are disjoint and within replicas;
     # elr is empty when isr has min.insync members; adding and removing are disjoint and within replicas;
     # offline replicas are in neither isr nor elr.
@@ -448,6 +451,11 @@ class Partition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
     def reassigning(self) -> bool:
         return bool(self.adding or self.removing)
 
+    @property
+    def gains_replicas(self) -> bool:
+        """Whether the controller adds replicas once there are enough machines, unless the partition is pinned."""
+        return self.has_default_factor and len(self.target) < DEFAULT_REPLICATION_FACTOR
+
 
 class Topic(msgspec.Struct, frozen=True):
     """One topic. All its partitions are created with the same number of replicas."""
@@ -460,6 +468,10 @@ class Topic(msgspec.Struct, frozen=True):
     @property
     def replication_factor(self) -> int:
         return len(self.partitions[0].target)
+
+    @property
+    def gains_replicas(self) -> bool:
+        return any(partition.gains_replicas for partition in self.partitions)
 
     @property
     def is_being_undeleted(self) -> bool:

@@ -11,7 +11,7 @@ from typing import NamedTuple
 
 from ottla.log.model import BrokerId
 
-from .image import Broker
+from .image import DEFAULT_REPLICATION_FACTOR, Broker
 
 _MASK = 2**64 - 1
 
@@ -30,6 +30,16 @@ def load_of(partitions: Iterable[tuple[BrokerId, ...]]) -> Load:
     """Count each broker's preferred leaderships and replicas, given the replica list of each partition."""
     lists = list(partitions)
     return Load(Counter(map(itemgetter(0), lists)), Counter(chain.from_iterable(lists)))
+
+
+def factor_of_copy(factor: int, machines: int, *, gains_replicas: bool = False) -> int | None:
+    """Return the replication factor for a topic that is created again, such as by a restore. None is the default.
+
+    A factor that only the size of a small cluster dictates is nobody's choice, so such a copy gains replicas later.
+    """
+    if gains_replicas or machines < min(factor, DEFAULT_REPLICATION_FACTOR):
+        return None
+    return min(factor, machines)
 
 
 def count_machines(brokers: Mapping[BrokerId, Broker]) -> int:

@@ -225,11 +225,22 @@ def _reassigned(
         ):
             # The target has changed the order of the old replicas, which a cancellation must restore.
             requested = replace(requested, original=partition.original_replicas)
+        if not move and _chooses_factor(partition, target):
+            requested = replace(requested, has_default_factor=False)
     requested = replace(requested, pinned=partition.pinned or pins, move=move if requested.reassigning else "")
     rules = image.rules(topic, requested)
     if (reason := _removal_error(partition, requested, rules)) is not None:
         return _Refused("INVALID_REPLICA_ASSIGNMENT", reason)
     return next_state(requested, partition.isr, partition.elr, image.brokers, rules, before=partition)
+
+
+def _chooses_factor(partition: Partition, target: tuple[BrokerId, ...]) -> bool:
+    """Return whether an operator's reassignment states the number of replicas, rather than only moves them.
+
+    It does so if it changes the number, or if it names the present replicas, which can have no other purpose.
+    """
+    present = partition.target, partition.original_replicas  # they differ while the partition moves
+    return target in present or len(target) not in map(len, present)
 
 
 def _target_error(image: MetadataImage, partition: Partition, target: tuple[BrokerId, ...]) -> str | None:

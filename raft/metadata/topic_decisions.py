@@ -19,8 +19,8 @@ from .config_rules import canonical_configs, suggestion, validation_error
 from .config_tables import tables_at
 from .decision import Decision, DecisionContext, refuse
 from .events import PartitionsAdded, TopicCreated, TopicDeleted
-from .feature_levels import level_of
-from .image import MIN_INSYNC_REPLICAS, Broker, MetadataImage, Partition, Topic
+from .feature_levels import DEFAULT_FACTOR_LEVEL, level_of
+from .image import DEFAULT_REPLICATION_FACTOR, MIN_INSYNC_REPLICAS, Broker, MetadataImage, Partition, Topic
 from .legacy import (
     AUTO_BALANCE_LEVEL,
     CANONICAL_CONFIGS_LEVEL,
@@ -42,7 +42,6 @@ from .trash_decisions import undeleted_epoch
 # state. They quote with ascii(), because the output of repr() depends on Python's version of Unicode.
 
 DEFAULT_PARTITIONS = 6
-DEFAULT_REPLICATION_FACTOR = 3
 MAX_PARTITIONS_PER_TOPIC = 10_000
 MAX_PARTITIONS = 250_000
 """Limit for the whole cluster, with its internal topics. Each partition takes memory in every node's image."""
@@ -164,7 +163,10 @@ def create_topic(context: DecisionContext, body: CreateTopic) -> Decision:
         replicas = _placed(replicas, body)
     pinned = body.level >= AUTO_BALANCE_LEVEL and body.assignments is not None
     kept = INDEX_RETENTION if is_indexed(configs) else {}
-    partitions = _new_partitions(image, replicas, undeleted_epoch(image, body.name, configs), pinned=pinned)
+    is_chosen = body.replication_factor is not None or body.assignments is not None
+    by_default = body.level >= DEFAULT_FACTOR_LEVEL and not is_chosen and len(replicas[0]) < DEFAULT_REPLICATION_FACTOR
+    epoch = undeleted_epoch(image, body.name, configs)
+    partitions = _new_partitions(image, replicas, epoch, pinned=pinned, has_default_factor=by_default)
     topic = Topic(body.name, body.topic_id, partitions, {**kept, **configs})
     return Decision([TopicCreated(topic)], _creation(topic, created=True))
 
@@ -192,7 +194,8 @@ def create_partitions(context: DecisionContext, body: CreatePartitions) -> Decis
         replicas = body.assignments
     else:
         replicas = _placed(_added_placement(image, context.replicas, topic, body), body)
-    added = _new_partitions(image, replicas, first_epoch(image), pinned=pinned)
+    by_default = topic.partitions[0].gains_replicas  # the new ones have as many replicas as the first
+    added = _new_partitions(image, replicas, first_epoch(image), pinned=pinned, has_default_factor=by_default)
     return Decision([PartitionsAdded(topic.topic_id, added)], PartitionCreation(topic.topic_id, body.new_count))
 
 
@@ -312,7 +315,7 @@ def _no_active_broker() -> Decision:
 
 
 def _new_partitions(
-    image: MetadataImage, assignments: _Replicas, epoch: int = 0, *, pinned: bool
+    image: MetadataImage, assignments: _Replicas, epoch: int, *, pinned: bool, has_default_factor: bool
 ) -> tuple[Partition, ...]:
     created: dict[tuple[BrokerId, ...], Partition] = {}  # equal partitions share one object
     active = {number for number, broker in image.brokers.items() if broker.active}
@@ -323,7 +326,15 @@ def _new_partitions(
         if not image.brokers[leader].willing:
             leader = next((member for member in isr if image.brokers[member].willing), leader)
         created[replicas] = Partition(
-            replicas, isr, (), None, leader, LeaderEpoch(epoch), PartitionEpoch(epoch), pinned=pinned
+            replicas,
+            isr,
+            (),
+            None,
+            leader,
+            LeaderEpoch(epoch),
+            PartitionEpoch(epoch),
+            pinned=pinned,
+            has_default_factor=has_default_factor,
         )
     return tuple(map(created.__getitem__, assignments))
 

@@ -206,7 +206,9 @@ class Rebuild:
         for topic, count in replaced.items():
             replication = None
             if topic in deployment.present:
-                replication = min(len(each.replicas) for each in (await client.cluster.topic(topic)).partitions)
+                partitions = (await client.cluster.topic(topic)).partitions
+                if not any(each.gains_replicas for each in partitions):
+                    replication = min(len(each.replicas) for each in partitions)
                 await client.admin.delete_topic(topic)
             config = {**internal_configs(graph)[topic], **deployment.configs.get(topic, {})}
             await client.admin.create_topic(topic, count, replication, config)

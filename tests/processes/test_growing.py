@@ -2,9 +2,11 @@
 
 import asyncio
 import shutil
+from contextlib import AsyncExitStack
 
 import pytest
 
+from ottla.cli.main import run
 from ottla.client.client import Client, connect
 from tests.helpers.ports import free_ports
 
@@ -73,3 +75,51 @@ async def until_one_voter(client: Client) -> int:
             if len(reported) == 1 and len(voters := reported.pop()) == 1:
                 return int(voters[0][0])
             await asyncio.sleep(0.1)
+
+
+async def test_topics_whose_factor_nobody_chose_gain_replicas_under_load(tmp_path):
+    ports = free_ports(3)
+    first = NodeProcess(1, ports[0], tmp_path / "n1", [])
+    others = [NodeProcess(i + 2, ports[i + 1], tmp_path / f"n{i + 2}", ["--join", first.address]) for i in range(2)]
+    gaining, staying = ["load", "undeleted", "restored", "exported"], ["chosen", "kept", "declared", "chosen-undeleted"]
+
+    async def ottla(line):
+        assert await asyncio.to_thread(run, [*line.split(), "--servers", first.address]) == 0, line
+
+    async def factors():
+        topics = await client.admin.list_topics(current=True)
+        return {it.name: {len(each.isr) for each in it.partitions} for it in topics if not it.name.startswith("__")}
+
+    async with started(first), AsyncExitStack() as stack:
+        await first.until_ready()
+        client = await stack.enter_async_context(connect([first.address]))
+        await ottla("topic create restored -p 1")
+        await ottla(f"backup create {tmp_path / 'copies'}")
+        await client.admin.delete_topic("restored")
+        await ottla(f"backup restore {tmp_path / 'copies'} --topic restored")
+        for name in ("undeleted", "exported", "kept", "declared", "chosen", "chosen-undeleted"):
+            await client.admin.create_topic(name, 2, 1 if name.startswith("chosen") else None)
+        for name in ("undeleted", "chosen-undeleted"):
+            async with client.producer() as producer:
+                await producer.send(name, b"x")
+            await client.admin.delete_topic(name)
+            await ottla(f"topic undelete {name}")
+        await ottla("partition move kept --replicas 1")
+        (tmp_path / "f.toml").write_text("[topics.declared]\nreplication = 1\n[topics.exported]\npartitions = 3")
+        await ottla(f"apply {tmp_path / 'f.toml'} --allow-key-moves")
+        await ottla(f"apply {tmp_path / 'f.toml'} --check")
+        over = asyncio.Event()
+        writing = asyncio.create_task(keep_writing(client, over))  # its first write creates the topic
+        async with asyncio.timeout(60):
+            while "load" not in await factors():
+                await asyncio.sleep(0.1)
+            async with started(others[0]), started(others[1]):
+                while await factors() != {name: {3 if name in gaining else 1} for name in gaining + staying}:
+                    await asyncio.sleep(0.2)
+                over.set()
+                written = await writing
+                topics = {each.name: each for each in await client.admin.list_topics(current=True)}
+                assert not any(each.gains_replicas for topic in topics.values() for each in topic.partitions)
+                assert (
+                    sum(each.end_offset for each in (await client.admin.describe_topic("load")).partitions) == written
+                )

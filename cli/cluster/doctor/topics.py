@@ -175,7 +175,7 @@ def topic_problems(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, 
 def _few_copies(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[DoctorFinding]:
     """Report the topics with fewer than three replicas, if the cluster has enough machines for more.
 
-    Internal topics with two replicas are named only if automatic moves are off. Otherwise the cluster adds a third.
+    Topics with two replicas are not named if the cluster adds the third by itself.
     """
     replaced = replaced_nodes(cluster)
     nodes = [node.endpoint for node in cluster.nodes if node.endpoint.broker_id not in replaced]
@@ -185,7 +185,9 @@ def _few_copies(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
         for topic in topics
         if topic.partitions
     }
-    growing = INTERNAL_TOPICS if cluster.balance is not None and cluster.balance.mode != "off" else frozenset()
+    growing: set[str] = set()
+    if cluster.balance is not None and cluster.balance.mode != "off":
+        growing = {*INTERNAL_TOPICS, *(topic.name for topic in topics if _gets_third_replica(topic))}
     for count, severity, amount, risk in (
         (1, WARNING, "one replica", "A lost disk loses their records."),
         (2, ADVICE, "two replicas", "While one node is down, new records have a single copy."),
@@ -194,7 +196,17 @@ def _few_copies(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
         if names and count < possible:
             command = f"ottla partition move {names[0] if len(names) == 1 else 'TOPIC'} --replicas {possible}"
             what = f"{few_have(names)} only {amount} in a cluster of {len(nodes)} nodes."
-            yield DoctorFinding(severity, what, f"{risk} To add replicas: {command}")
+            remedy = f"To add replicas: {command}"
+            if possible == REPLICAS_ADVISED and growing.issuperset(names):
+                remedy = f"The cluster adds replicas by itself; see ottla status. {remedy}"
+            yield DoctorFinding(severity, what, f"{risk} {remedy}")
+
+
+def _gets_third_replica(topic: "TopicMetadata") -> bool:
+    return all(
+        len(each.replicas) - len(each.removing) >= REPLICAS_ADVISED or (each.gains_replicas and not each.pinned)
+        for each in topic.partitions
+    )
 
 
 def _acknowledges_alone(topic: "TopicMetadata") -> bool:

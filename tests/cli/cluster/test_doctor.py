@@ -13,6 +13,7 @@ from ottla.cli.main import run
 from ottla.client import connect
 from ottla.client.admin import NodeDescription
 from ottla.client.testing import LocalCluster, cluster
+from ottla.protocol.balance import BalanceDescription
 from ottla.protocol.metadata import BrokerEndpoint, TopicMetadata
 from ottla.protocol.nodes import TlsDescription
 from ottla.protocol.transactions import ListedTransaction
@@ -101,6 +102,18 @@ def test_a_replica_that_is_being_added_is_not_missing() -> None:
 def test_topics_that_one_lost_disk_would_lose_are_named() -> None:
     assert "t has only one replica" in said(examine(three(), (topic((1,), replicas=(1,)),), {}), WARNING)
     assert "min.insync.replicas=1" in said(examine(three(), (topic((1, 2, 3), min_insync_replicas="1"),), {}), ADVICE)
+
+
+def test_two_replicas_are_no_finding_if_the_cluster_adds_the_third() -> None:
+    def findings(mode: str, **state: bool) -> str:
+        two = topic((1, 2), replicas=(1, 2))
+        two = msgspec.structs.replace(two, partitions=(msgspec.structs.replace(two.partitions[0], **state),))
+        details = msgspec.structs.replace(node(1).details, balance=BalanceDescription(mode))
+        return said(examine(three(NodeDescription(node(1).endpoint, details, None)), (two,), {}), ADVICE)
+
+    assert not findings("repair", gains_replicas=True)
+    for found in (findings("off", gains_replicas=True), findings("repair", gains_replicas=True, pinned=True)):
+        assert "t has only two replicas" in found
 
 
 def test_the_quorum_without_leader_and_of_even_size() -> None:

@@ -122,6 +122,18 @@ def on_cluster(story, nodes=1):
     check(whole, settings=SMALL | {"num_partitions": 1}, brokers=nodes)
 
 
+def test_only_a_declared_replication_keeps_a_topic_from_gaining_replicas():
+    async def story(client, ottla):
+        await ottla.apply("[topics.t]")
+        exported = await ottla.export()
+        assert tomllib.loads(exported)["topics"]["t"] == {"partitions": 1}
+        await ottla.apply(exported, "--check")
+        assert "replication default -> 1" in (await ottla.apply("[topics.t]\nreplication = 1")).out
+        assert tomllib.loads(await ottla.export())["topics"]["t"] == {"partitions": 1, "replication": 1}
+
+    on_cluster(story)
+
+
 @pytest.mark.parametrize("options", ["", "--schemas schemas"])
 def test_an_export_recreates_the_setup_in_an_empty_cluster(options):
     files = [WHOLE]

@@ -15,6 +15,7 @@ from ottla.raft.metadata.commands import (
     AlterPartition,
     AlterPartitionReassignments2,
     Command,
+    CreateTopic,
     FenceBroker,
     LongConfigChange,
     MoveReplicas,
@@ -81,6 +82,13 @@ class Cluster:
     def create(self, name, partitions=None, factor=3, size=0, **more):
         topic_id = TopicId(name.ljust(22, "_"))
         self.decide(CreateTopic4(name, topic_id, partitions, None if "assignments" in more else factor, **more))
+        self.sizes |= {key: size for key, _ in self.partitions() if key.topic_id == topic_id}
+        return topic_id
+
+    def create_by_default(self, name, partitions=2, size=0, **more):
+        """Create a topic as this release does, by default without a replication factor."""
+        topic_id = TopicId(name.ljust(22, "_"))
+        self.decide(CreateTopic(name, topic_id, partitions, level=self.image.open_level, **more))
         self.sizes |= {key: size for key, _ in self.partitions() if key.topic_id == topic_id}
         return topic_id
 

@@ -274,3 +274,16 @@ async def test_a_store_after_changed_windows_is_rebuilt_with_them(site):
     await site.send("orders", ("tea", 1, 21))
     await site.run(release("5s"))
     assert await site.values("final") == [1, 3]
+
+
+@pytest.mark.parametrize("is_chosen", [False, True])
+@on_a_site
+async def test_a_replaced_changelog_gains_replicas_unless_their_number_was_chosen(site, is_chosen):
+    await first_release(site)
+    if is_chosen:
+        await site.admin.add_replicas("shop-sums-changelog", 1)
+    before = await site.admin.describe_topic("shop-sums-changelog", current=True)
+    await site.rebuild(revenue("sums", n=Count()))
+    [after] = [each for each in await site.admin.list_topics(current=True) if each.name == before.name]
+    assert after.topic_id != before.topic_id
+    assert {each.gains_replicas for each in after.partitions} == {not is_chosen}
