@@ -12,8 +12,8 @@ from typing import Protocol
 
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound
-from ottla.common.system import sync_file
-from ottla.log.environment.storage import Buffer, SystemStorage
+from ottla.common.durable_files import make_directory, sync_directory, write_new_file
+from ottla.log.environment.storage import Buffer
 
 from .contents import BACKUPS, DAMAGED, DATA, SUFFIX, Backup, BackupDamaged, StoredFile, decode_backup, name_in
 
@@ -34,7 +34,7 @@ class BackupLocation(Protocol):
         """Remove a file. A missing one is no error. Raises OttlaError."""
 
     async def sync(self) -> None:
-        """Make all files written so far durable."""
+        """Make all writes and removals so far durable, also those of an interrupted run. Raises OttlaError."""
 
 
 class DirectoryLocation:
@@ -42,7 +42,7 @@ class DirectoryLocation:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._written: set[Path] = set()  # directories with new names
+        self._made: set[Path] = set()  # directories that are known to be durable
         self._numbers = itertools.count()  # two files with the same name may be written at the same time
 
     def __str__(self) -> str:
@@ -87,25 +87,21 @@ class DirectoryLocation:
             await asyncio.to_thread(self._write, path, parts)
         except OSError as error:
             raise _refused(path, error) from error
-        self._written.add(path.parent)
 
     def _write(self, path: Path, parts: Sequence[Buffer]) -> None:
         for folder in (self._path, path.parent):
             try:
-                folder.mkdir(0o700, parents=True, exist_ok=True)
+                if folder not in self._made:
+                    make_directory(folder, 0o700)
+                    self._made.add(folder)
             except OSError as error:
                 reason = "Not a directory" if isinstance(error, FileExistsError) else error.strerror
                 message = f"the directory {folder} cannot be created: {reason}."
                 raise OttlaError(message, code="OTTLA-UNREADABLE") from error
         temporary = path.with_name(f".{path.name}.{os.getpid()}.{next(self._numbers)}")
         temporary.unlink(missing_ok=True)  # of an earlier process
-        descriptor = os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)
         try:
-            with open(descriptor, "wb") as file:
-                for part in parts:
-                    file.write(part)
-                file.flush()
-                sync_file(descriptor)
+            write_new_file(temporary, parts, 0o600)
             temporary.replace(path)
         finally:
             temporary.unlink(missing_ok=True)
@@ -118,9 +114,13 @@ class DirectoryLocation:
             raise _refused(path, error) from error
 
     async def sync(self) -> None:
-        written, self._written = self._written, set()
-        for path in {each for folder in written for each in (folder, folder.parent)}:
-            await asyncio.to_thread(SystemStorage().sync_directory, path)
+        # A backup reuses the files that it finds, so the folders to which this run has not written count too.
+        for folder in (self._path / DATA, self._path / BACKUPS, self._path / DAMAGED, self._path):
+            try:
+                with suppress(FileNotFoundError):
+                    await asyncio.to_thread(sync_directory, folder)
+            except OSError as error:
+                raise _refused(folder, error) from error
 
 
 def _refused(path: Path, error: OSError) -> OttlaError:

@@ -3,7 +3,6 @@
 The process is ``python -m ottla.broker.tls.issue``, with a CertificateRequest on standard input.
 """
 
-import os
 import subprocess
 import sys
 from datetime import UTC, datetime
@@ -11,7 +10,7 @@ from pathlib import Path
 
 import msgspec
 
-from ottla.common.system import sync_file
+from ottla.common.durable_files import replace_file
 
 CA_FILE, NODE_FILE = "ca.pem", "node.pem"
 TIMEOUT_S = 60.0
@@ -74,19 +73,8 @@ def make(request: CertificateRequest) -> None:
     directory = Path(request.directory)
     directory.mkdir(mode=0o700, exist_ok=True)
     trusted = authority.pem if request.other is None else authority.pem + authority_of(request.other).pem
-    _write(directory / CA_FILE, trusted)
-    _write(directory / NODE_FILE, request.mark.encode() + b"\n" + issued)
-
-
-def _write(path: Path, content: bytes) -> None:
-    """Replace a file atomically. Only its owner can read the new file."""
-    temporary = path.with_name(path.name + ".tmp")
-    temporary.unlink(missing_ok=True)
-    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-        file.write(content)
-        file.flush()
-        sync_file(file.fileno())
-    temporary.replace(path)
+    replace_file(directory / CA_FILE, trusted, 0o600)
+    replace_file(directory / NODE_FILE, request.mark.encode() + b"\n" + issued, 0o600)
 
 
 if __name__ == "__main__":

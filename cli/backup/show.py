@@ -199,8 +199,10 @@ async def loss_of(location: BackupLocation, names: Sequence[str]) -> str:
 async def remove(location: BackupLocation, names: Sequence[str]) -> None:
     """Remove these backups, and all data files that no remaining backup uses. Raises as ``needed_files``."""
     needed = await needed_files(location, names)
+    await location.sync()  # an interrupted run may have left the backups that stay unsynced
     for name in names:  # first, so that no backup is ever without its files
         await location.remove(f"{BACKUPS}{name}{SUFFIX}")
+    await location.sync()
     sizes = await location.sizes(DATA)
     unused = [file for file in sizes if file not in needed]
     await bounded_gather(REMOVALS_AT_ONCE, (partial(location.remove, file) for file in unused))

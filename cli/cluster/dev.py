@@ -13,6 +13,7 @@ import msgspec
 
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import UsageProblem
+from ottla.common.durable_files import make_directory
 from ottla.common.messages import counted, eprint
 from ottla.log.remote.access import LIKE_URL
 from ottla.protocol.addresses import Address
@@ -101,7 +102,7 @@ def run_dev(
 def _directory(data: Path | None, ephemeral: bool) -> Iterator[Path]:
     if not ephemeral:
         directory = data or DEFAULT_DIRECTORY
-        make_directory(directory)
+        _prepare_directory(directory)
         yield directory
         return
     directory = Path(tempfile.mkdtemp(prefix="ottla-dev-"))
@@ -111,10 +112,10 @@ def _directory(data: Path | None, ephemeral: bool) -> Iterator[Path]:
         shutil.rmtree(directory, ignore_errors=True)
 
 
-def make_directory(directory: Path) -> None:
+def _prepare_directory(directory: Path) -> None:
     """Create a directory with its parents, and check that it can be written to. Raises OttlaError."""
     try:
-        directory.mkdir(parents=True, exist_ok=True)
+        make_directory(directory)
         tempfile.TemporaryFile(dir=directory).close()
     except OSError as error:
         raise OttlaError(

@@ -4,7 +4,6 @@ import asyncio
 import atexit
 import os
 import re
-import shutil
 import signal
 import subprocess
 import sys
@@ -18,6 +17,7 @@ from typing import IO
 import msgspec
 
 from ottla.client.errors import OttlaError
+from ottla.common.durable_files import replace_file
 from ottla.common.ports import PortReservation
 from ottla.common.randomness import SystemRandomSource, new_id
 from ottla.common.system import listens, port_owner
@@ -40,8 +40,7 @@ def write_secret(directory: Path) -> None:
 
 
 def _write(path: Path, text: str) -> None:
-    with open(os.open(path, os.O_WRONLY | os.O_CREAT | os.O_TRUNC, 0o600), "w") as file:
-        file.write(text + "\n")
+    replace_file(path, f"{text}\n".encode(), 0o600)
 
 
 def secure_cluster(directory: Path, state: DevState) -> None:
@@ -49,8 +48,8 @@ def secure_cluster(directory: Path, state: DevState) -> None:
     if not (directory / PASSWORD).exists():
         password = new_id(SystemRandomSource())
         _set_up(directory, state, password)
-        _write(directory / PASSWORD, password)
-        shutil.copyfile(directory / "n1" / "tls" / CA, directory / CA)
+        replace_file(directory / CA, (directory / "n1" / "tls" / CA).read_bytes())
+        _write(directory / PASSWORD, password)  # last, since it marks this as done
     os.environ.update({"OTTLA_USER": ADMIN, "OTTLA_PASSWORD_FILE": str(directory / PASSWORD)})
 
 

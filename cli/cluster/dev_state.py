@@ -9,6 +9,7 @@ import msgspec
 
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound
+from ottla.common.durable_files import replace_file
 from ottla.common.messages import counted
 from ottla.common.system import PROC, process_start
 
@@ -151,5 +152,4 @@ def require_state(directory: Path) -> DevState:
 def write_state(directory: Path, state: DevState) -> None:
     """Replace the state file atomically, so that other commands never read half of it."""
     temporary = directory / f"{STATE_FILE}.{os.getpid()}"
-    temporary.write_bytes(msgspec.json.format(msgspec.json.encode(state)))
-    temporary.replace(directory / STATE_FILE)
+    replace_file(directory / STATE_FILE, msgspec.json.format(msgspec.json.encode(state)), temporary=temporary)

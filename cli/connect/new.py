@@ -52,6 +52,8 @@ def test_{name}(tmp_path: Path) -> None:
 SINK = '''\
 """The sink {name}."""
 
+import os
+
 from ottla.connect import Batch, Sink, Strategy
 
 
@@ -63,9 +65,16 @@ class {kind}(Sink):
     checkpoint_strategy = Strategy.GROUP_OFFSETS
 
     async def write(self, batch: Batch) -> None:
-        """Store all records before this returns. If it raises an error, they are redelivered."""
+        """Store all records durably before this returns. If it raises an error, they are redelivered."""
         with open(self.file, "ab") as file:
             file.writelines((record.value or b"") + b"\\n" for record in batch)
+            file.flush()
+            os.fsync(file.fileno())
+        directory = os.open(os.path.dirname(self.file) or ".", os.O_RDONLY)  # the name of a new file needs a sync too
+        try:
+            os.fsync(directory)
+        finally:
+            os.close(directory)
 '''
 SINK_TEST = '''\
 """Kills the sink at every await. Nothing may be lost; records may come twice."""

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 import aiohttp
 import msgspec
 
+from ottla.common.durable_files import make_directory, replace_file
 from ottla.common.randomness import RandomSource
 from ottla.common.text_files import NotText, read_text
 from ottla.protocol.addresses import Address
@@ -383,12 +384,8 @@ def _write_logins(path: Path, logins: list[SavedLogin]) -> None:
 
 
 def _write_privately(path: Path, content: bytes) -> None:
-    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    temporary = path.with_name(path.name + ".tmp")
-    temporary.unlink(missing_ok=True)
-    with open(os.open(temporary, os.O_WRONLY | os.O_CREAT | os.O_EXCL, 0o600), "wb") as file:
-        file.write(content + b"\n")
-    temporary.replace(path)
+    make_directory(path.parent, 0o700)
+    replace_file(path, content + b"\n", 0o600)
 
 
 # --- the current cluster ----------------------------------------------------------------------------------------------

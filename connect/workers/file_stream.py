@@ -7,7 +7,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from ottla.common.system import sync_file
+from ottla.common.durable_files import append_to_file
 
 from ..checkpoints import Strategy
 from ..connector import Sink, Source
@@ -54,7 +54,5 @@ class FileStreamSink(Sink):
     checkpoint_strategy = Strategy.GROUP_OFFSETS
 
     def write(self, batch: Batch) -> None:  # type: ignore[override]
-        with Path(self.file).open("ab") as file:
-            file.write(b"".join((b"null" if record.value is None else record.value) + b"\n" for record in batch))
-            file.flush()
-            sync_file(file.fileno())
+        lines = ((b"null" if record.value is None else record.value) + b"\n" for record in batch)
+        append_to_file(Path(self.file), b"".join(lines))

@@ -17,6 +17,7 @@ from collections.abc import Callable, Iterator, Sequence
 from pathlib import Path
 from typing import NamedTuple, Protocol
 
+from ottla.common.durable_files import make_directory
 from ottla.common.system import boot_id, sync_file
 
 from ..model import Buffer as Buffer
@@ -210,7 +211,9 @@ class SystemStorage:
         return sorted(os.listdir(path))
 
     def mkdir(self, path: Path, *, private: bool = False) -> None:
-        path.mkdir(0o700, parents=True, exist_ok=True)
+        if not path.parent.is_dir():  # callers sync only the parent, and not those above it
+            make_directory(path.parent)
+        path.mkdir(0o700, exist_ok=True)
         if private:
             with contextlib.suppress(PermissionError):  # the directory of another user may be writable, too
                 path.chmod(0o700)

@@ -93,24 +93,28 @@ class DirectoryStore:
             with closing(storage.open(temporary, create=True)) as file:
                 file.append_many(parts)
                 file.sync()
-            self._link(temporary, path)
+            is_new = self._link(temporary, path)
             for folder in self._folders_of(path):  # another writer may have created them, and not synced them yet
                 storage.sync_directory(folder)
+            if not is_new:  # only now, since the caller may rely on the existing object
+                raise ObjectExists(f"{path} exists already")
         finally:
             with suppress(OSError):
                 storage.remove(temporary)
 
-    def _link(self, temporary: Path, path: Path) -> None:
+    def _link(self, temporary: Path, path: Path) -> bool:
+        """Give the file its name. Returns False if that exists."""
         for left in reversed(range(LINK_ATTEMPTS)):
             try:
                 self._storage.mkdir(path.parent)
                 self._storage.link(temporary, path)
-                return
+                break
             except (FileNotFoundError, FileExistsError) as error:  # a deletion may have removed the empty folder
                 if isinstance(error, FileExistsError) and self._storage.exists(path):
-                    raise ObjectExists(f"{path} exists already") from error
+                    return False
                 if not left:
                     raise
+        return True
 
     def _folders_of(self, path: Path) -> Sequence[Path]:
         return [self._root / each for each in path.relative_to(self._root).parents]

@@ -11,7 +11,8 @@ from typing import IO, NamedTuple
 from urllib.parse import quote, unquote
 
 from ottla.client import OttlaError
-from ottla.common.system import boot_id, sync_path
+from ottla.common.durable_files import make_directory, replace_file, sync_directory
+from ottla.common.system import boot_id, sync_file, sync_path
 
 from .task_file import StoreCache, TaskFile
 
@@ -33,8 +34,8 @@ def worker_identity(directory: Path, app: str) -> Iterator[WorkerIdentity]:
     """Lock the first free worker slot in the state directory, and yield its identity. Raises OTTLA-DATA-UNUSABLE."""
     home = directory / quote(app, safe="")
     with usable(home):
-        directory.mkdir(0o700, parents=True, exist_ok=True)  # the mode does not apply to parents
-        home.mkdir(0o700, exist_ok=True)
+        make_directory(directory, 0o700)
+        make_directory(home, 0o700)
         number, file = next((number, file) for number in count(1) if (file := _claimed(home / f"worker-{number}")))
     with file:
         with usable(home):
@@ -44,6 +45,8 @@ def worker_identity(directory: Path, app: str) -> Iterator[WorkerIdentity]:
                 name = uuid.uuid4().hex
                 file.write(name)
                 file.flush()
+            sync_file(file.fileno())
+            sync_directory(home)
         yield WorkerIdentity(f"{app}-{name}", home / f"worker-{number}-stores")
 
 
@@ -95,7 +98,7 @@ def store_files(directory: Path, memory: StoreCache, now_ms: Callable[[], int]) 
     """
     marker = directory / IN_USE_MARKER
     with usable(directory):
-        directory.mkdir(0o700, exist_ok=True)
+        make_directory(directory, 0o700)
         boot = boot_id() or uuid.uuid4().hex  # without an id, every crash may have been one of the machine
         is_intact = marker.exists() and marker.read_text() in ("", boot)
         for file in directory.rglob("*.sqlite*"):
@@ -103,7 +106,7 @@ def store_files(directory: Path, memory: StoreCache, now_ms: Callable[[], int]) 
                 file.unlink()
         for file in directory.rglob(f"*{PART}"):  # a copy that was not complete
             file.unlink()
-        _write(marker, boot)
+        replace_file(marker, boot.encode(), 0o600)  # atomically, since an empty marker vouches for the files
     try:
         yield lambda subtopology, number: TaskFile(
             directory / quote(subtopology, safe="") / f"{number}.sqlite", memory, now_ms
@@ -112,7 +115,8 @@ def store_files(directory: Path, memory: StoreCache, now_ms: Callable[[], int]) 
         with usable(directory):
             for file in directory.rglob("*"):
                 sync_path(file)
-            _write(marker, "")
+            sync_directory(directory)
+            replace_file(marker, b"", 0o600)
 
 
 def copies(directory: Path) -> dict[tuple[str, int], float]:
@@ -122,10 +126,3 @@ def copies(directory: Path) -> dict[tuple[str, int], float]:
         task = unquote(file.parent.name), int(file.name.partition(".")[0])
         found[task] = max(found.get(task, 0.0), file.stat().st_mtime)
     return found
-
-
-def _write(file: Path, text: str) -> None:
-    file.touch(0o600)
-    file.write_text(text)
-    sync_path(file)
-    sync_path(file.parent)

@@ -13,7 +13,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ottla.client import ConfigError
-from ottla.common.system import sync_file
+from ottla.common.durable_files import append_to_file, make_directory, replace_file, sync_directory
 
 from ...checkpoints import Checkpoint, CheckpointUpdate, Strategy
 from ...connector import Sink
@@ -97,6 +97,7 @@ class FileSink(Sink):
     def open(self) -> None:  # type: ignore[override]
         self._directory = Path(self.directory)
         self._complete: dict[str, list[Any]] = {}
+        make_directory(self._directory)
         with self._locked():
             if self._reconcile(list(self._complete)):
                 self._note()
@@ -104,15 +105,16 @@ class FileSink(Sink):
     @contextmanager
     def _locked(self) -> Iterator[None]:
         """Exclude other processes from the directory, and load the state that they have left."""
-        self._directory.mkdir(parents=True, exist_ok=True)
-        self._descriptor = os.open(self._directory, os.O_RDONLY)
+        if not self._directory.is_dir():
+            make_directory(self._directory)
+        descriptor = os.open(self._directory, os.O_RDONLY)
         try:
-            fcntl.flock(self._descriptor, fcntl.LOCK_EX)
+            fcntl.flock(descriptor, fcntl.LOCK_EX)
             state = self._directory / STATE
             self._complete = msgspec.json.decode(state.read_bytes()) if state.exists() else {}
             yield
         finally:
-            os.close(self._descriptor)
+            os.close(descriptor)
 
     def _reconcile(self, names: Iterable[str]) -> bool:
         """Truncate unfinished writes, and record the sizes of new and rotated files. True if the state changed."""
@@ -136,6 +138,7 @@ class FileSink(Sink):
 
     def load_checkpoints(self, partitions: Sequence[tuple[str, int]]) -> list[Checkpoint]:  # type: ignore[override]
         with self._locked():
+            sync_directory(self._directory)  # their writer may have been killed before it did
             return [each for key in partitions for each in self._stored(*key).values()]
 
     def _checkpoints(self) -> dict[str, list[str]]:
@@ -165,7 +168,7 @@ class FileSink(Sink):
             for name, update in updates.items():
                 self._advance(name, update, appends=name in lines)
             for name, some in lines.items():
-                self._complete[name][0] = self._append(self._directory / name, b"".join(some))
+                self._complete[name][0] = append_to_file(self._directory / name, b"".join(some))
             self._note()
 
     def _advance(self, name: str, update: CheckpointUpdate, *, appends: bool) -> None:
@@ -177,21 +180,6 @@ class FileSink(Sink):
         if not new.slot:
             self._complete[name][1:] = new.offset, new.topic_id
 
-    def _append(self, path: Path, data: bytes) -> int:
-        with path.open("ab") as file:
-            file.write(data)
-            file.flush()
-            sync_file(file.fileno())
-            if not os.fstat(file.fileno()).st_nlink:
-                raise FileNotFoundError(f"{path} was removed during a write, which is repeated")
-            return file.tell()
-
     def _note(self) -> None:
         """Replace the state file atomically and durably. This commits a write."""
-        new = self._directory / f"{STATE}.new"
-        with new.open("wb") as file:
-            file.write(msgspec.json.encode(self._complete))
-            file.flush()
-            sync_file(file.fileno())
-        new.replace(self._directory / STATE)
-        sync_file(self._descriptor)
+        replace_file(self._directory / STATE, msgspec.json.encode(self._complete))

@@ -4,7 +4,7 @@ import logging
 import os
 import re
 from collections.abc import Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, field
 from functools import lru_cache, partial
 from io import BufferedWriter, FileIO
@@ -18,17 +18,18 @@ from pyiceberg.catalog.rest import RestCatalog
 from pyiceberg.catalog.sql import SqlCatalog
 from pyiceberg.io import InputFile, OutputFile, OutputStream
 from pyiceberg.io.pyarrow import PyArrowFile, PyArrowFileIO
-from sqlalchemy import inspect
+from sqlalchemy import event, inspect
 from sqlalchemy.exc import ArgumentError, SQLAlchemyError
 
 from ottla.client import ConfigError
+from ottla.common.durable_files import make_directory, sync_directory
 from ottla.common.extras import install_command
-from ottla.common.system import sync_file, sync_path
+from ottla.common.system import sync_file
 from ottla.log.remote.access import BadAccess, is_bucket_url
 
 from ...model import DestinationError
 from ..credentials import parse_credentials
-from ..parquet.folder import make_directory
+from ..durable_commits import POSTGRES_SYNC, SQLITE_SYNC
 from .projection import correct_projection
 
 CATALOG_FILE, CATALOG_NAME = "catalog.db", "ottla"
@@ -87,7 +88,17 @@ def open_catalog(access: CatalogAccess, *, create: bool = False) -> Catalog:
             catalog.close()
             hint = "Give the catalog of the sink, which creates it at its first start."
             raise CatalogMissing(f"there is no catalog in the database {address_of(catalog)}.", hint=hint)
+        event.listen(catalog.engine, "connect", partial(_sync_commits, catalog.engine.dialect.name))
+        catalog.engine.dispose()  # so that every connection is opened after this
         return catalog
+
+
+def _sync_commits(dialect: str, connection: Any, _record: object) -> None:
+    """Make the commits of a catalog's connection durable. Files that an earlier version names are deleted after one."""
+    with closing(connection.cursor()) as cursor:
+        for statement in {"sqlite": SQLITE_SYNC, "postgresql": (POSTGRES_SYNC,)}.get(dialect, ()):
+            cursor.execute(statement)
+    connection.commit()
 
 
 def address_of(catalog: Catalog) -> str:
@@ -148,7 +159,7 @@ def _database_url(catalog: str, location: str, *, create: bool) -> str:
     if url.startswith("sqlite:///"):
         path = Path(url.removeprefix("sqlite:///").partition("?")[0])
         if create:
-            path.parent.mkdir(parents=True, exist_ok=True)
+            make_directory(path.parent)
         elif not path.exists():
             hint = "Give the warehouse and the catalog of the sink. Relative paths begin at the current directory."
             raise CatalogMissing(f"there is no catalog {path}.", hint=hint)
@@ -221,6 +232,6 @@ class _SyncedStream(BufferedWriter):
             if not self.closed:
                 self.flush()
                 sync_file(self.fileno())
-                sync_path(Path(self.name).parent)
+                sync_directory(Path(self.name).parent)
         finally:
             super().close()

@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any, Protocol
 from uuid import uuid4
 
-from ottla.common.system import sync_file, sync_path
+from ottla.common.durable_files import make_directory, replace_file, sync_directory, write_new_file
 
 from ...model import DestinationError
 from ...tasks.calls import call
@@ -93,10 +93,7 @@ class DirectoryFolder:
         self._remove_abandoned()
         hidden = self._temporary / f".{uuid4().hex}"
         try:
-            with hidden.open("xb") as file:
-                file.write(data)
-                file.flush()
-                sync_file(file.fileno())
+            write_new_file(hidden, [data])
             os.link(hidden, path)
         except FileExistsError:
             return False
@@ -120,7 +117,7 @@ class DirectoryFolder:
 
     def _sync_parents(self, path: Path) -> None:
         for parent in path.relative_to(self._directory).parents:
-            sync_path(self._directory / parent)
+            sync_directory(self._directory / parent)
 
     def _names(self, folder: Path) -> list[str]:
         def fail(error: OSError) -> None:
@@ -135,7 +132,9 @@ class DirectoryFolder:
 
 def _content(path: Path) -> bytes | None:
     with suppress(FileNotFoundError):
-        return path.read_bytes()
+        data = path.read_bytes()
+        sync_directory(path.parent)  # as in ``_read``
+        return data
     return None
 
 
@@ -145,18 +144,5 @@ def _replace(path: Path, data: bytes, expected: object) -> bool:
         fcntl.flock(lock, fcntl.LOCK_EX)
         if _content(path) != expected:
             return False
-        with (new := path.with_suffix(".new")).open("wb") as file:
-            file.write(data)
-            file.flush()
-            sync_file(file.fileno())
-        new.replace(path)
-    sync_path(path.parent)
+        replace_file(path, data, temporary=path.with_suffix(".new"))
     return True
-
-
-def make_directory(path: Path) -> None:
-    """Create a directory and its parents durably."""
-    if not path.is_dir():
-        make_directory(path.parent)
-        path.mkdir(exist_ok=True)
-        sync_path(path.parent)

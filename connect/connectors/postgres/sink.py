@@ -10,6 +10,7 @@ from ottla.client.capture.captured_tables import CapturedTable
 from ...checkpoints import Checkpoint
 from ...model import Bad, Batch
 from ...secrets import Secret
+from ..durable_commits import POSTGRES_SYNC
 from ..tables.destination import TableName
 from ..tables.sink import StagedCopy, TableSink
 from ..tables.writer import DatabaseWriter
@@ -56,6 +57,7 @@ class PostgresSink(TableSink):
         self._copied = tables.copied
         with self._timeout():
             await self._database.execute(SETTINGS)
+            await self._database.execute(POSTGRES_SYNC)
             await self._writer.open(tables)
 
     @contextmanager

@@ -5,6 +5,8 @@ from pathlib import Path
 
 from ottla.client import ConfigError
 
+from ..durable_commits import SQLITE_SYNC
+
 WAIT_S = 30.0
 """How long a statement waits while another program writes."""
 
@@ -23,7 +25,8 @@ def open_database(file: str, *, writes: bool) -> sqlite3.Connection:
     )
     try:
         database.execute("SELECT 1 FROM sqlite_master").fetchone()
-        database.execute("PRAGMA fullfsync = ON")  # on macOS, a commit is durable only with it
+        for statement in SQLITE_SYNC:
+            database.execute(statement)
     except sqlite3.DatabaseError as error:
         database.close()
         if error.sqlite_errorname == "SQLITE_NOTADB":

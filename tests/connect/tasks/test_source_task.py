@@ -10,7 +10,7 @@ from ottla.connect import Bad, Record, Source
 from ottla.connect.tasks.encoding import position_of, position_value, unit_key
 from ottla.connect.tasks.source.task import SourceTask
 from ottla.connect.tasks.transforms import AwaitableTransform, chain
-from ottla.connect.testing import MemoryOffsetStore
+from ottla.connect.testing import MemoryOffsetStore, read_source
 from tests.client.time_limit import limited
 
 
@@ -44,6 +44,19 @@ async def test_a_stream_of_which_nothing_is_left_still_moves_on(transform: Any) 
     await asyncio.wait([running])
     assert await offset_store.positions() == {unit_key("", ""): 100}
     assert (offset_store.seen, len(dead)) == ([], 100 if transform is refuse else 0)
+
+
+@limited
+async def test_a_position_is_confirmed_only_once_it_is_stored_with_its_records() -> None:
+    offset_store, confirmed = MemoryOffsetStore(), []
+
+    class Confirming(Numbers):
+        async def confirm(self, unit: Any, position: Any) -> None:
+            confirmed.append((position, len(offset_store.records), *(await offset_store.positions()).values()))
+
+    await read_source(Confirming(), offset_store)
+    assert confirmed[-1] == (100, 100, 100)
+    assert all(position == records == stored for position, records, stored in confirmed)
 
 
 @limited

@@ -153,6 +153,18 @@ async def test_after_a_power_cut_an_object_is_whole_or_missing(crash):
     assert change > 10
 
 
+async def test_an_object_that_is_reported_to_exist_is_durable():
+    for change in range(1, 20):
+        (storage := CrashingStorage()).cut_power_at(change)
+        with contextlib.suppress(PowerCut):
+            await on_disk(storage).create("t/1/a", [b"x"])
+        storage = storage.kill()
+        with contextlib.suppress(ObjectExists):
+            await on_disk(storage).create("t/1/a", [b"x"])
+        for crash in range(4):
+            assert await on_disk(storage.crash(crash)).read("t/1/a") == b"x", change
+
+
 async def test_a_deletion_is_durable_and_removes_empty_folders():
     for crash in range(8):
         store = on_disk(storage := CrashingStorage())

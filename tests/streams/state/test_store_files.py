@@ -16,6 +16,7 @@ from ottla.streams.state.storage import ChangelogBounds
 from ottla.streams.state.store import EntryChange
 from ottla.streams.state.task_file import StoreCache, TaskFile
 from ottla.streams.testing import World
+from tests.helpers.synced_tree import check_durable
 
 from .accounts import play_accounts, transactional_io
 from .stores import SMALL, open_store, opened, spec_of
@@ -257,6 +258,17 @@ def test_a_file_that_does_not_fit_its_changelog_is_emptied(
     assert dict(Store(spec, file.layer(spec)).items()) == ({"a": 0} if is_kept else {})
     assert file.times(spec.changelog) == (b"{}" if is_kept else None)
     file.close()
+
+
+async def test_the_name_of_a_worker_and_the_files_of_a_clean_stop_are_durable(tmp_path: Path) -> None:
+    async def work(root: Path) -> None:
+        with directory.worker_identity(root / "a/state", "app") as worker, opened(worker.stores) as storages:
+            (storage := storages("topic", 0)).open()
+            storage.close()
+
+    tree = await check_durable(tmp_path, work)
+    assert tree.renames[-1] == (directory.IN_USE_MARKER, []), "the marker of a clean stop comes last"
+    assert len(tree.renames) == 2, "a marker that is rewritten in place would be empty for a moment"
 
 
 def test_files_are_deleted_if_the_machine_stopped_while_they_were_in_use(

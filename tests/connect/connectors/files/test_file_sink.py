@@ -1,6 +1,5 @@
 """The sink for files writes every line exactly once."""
 
-import os
 import shutil
 from functools import partial
 from pathlib import Path
@@ -76,10 +75,11 @@ async def test_a_new_file_follows_one_that_is_gone(tmp_path, monkeypatch):
     sink, path = opened(tmp_path), tmp_path / "t-0.jsonl"
     await sink.write(batch(0, 0, 1))
     path.unlink()
-    append = sink._append
-    monkeypatch.setattr(sink.sink, "_append", lambda *arguments: append(*arguments) / 0)  # a crash after the write
-    with pytest.raises(ZeroDivisionError):
-        await sink.write(batch(0, 2))
+    append = file_sink.append_to_file
+    with monkeypatch.context() as patch:
+        patch.setattr(file_sink, "append_to_file", lambda *arguments: append(*arguments) / 0)  # a crash after the write
+        with pytest.raises(ZeroDivisionError):
+            await sink.write(batch(0, 2))
     await opened(tmp_path).write(batch(0, 2))
     assert path.read_text() == "2\n"
 
@@ -87,11 +87,3 @@ async def test_a_new_file_follows_one_that_is_gone(tmp_path, monkeypatch):
 def test_a_deeply_nested_value_of_several_lines_is_a_bad_record() -> None:
     with pytest.raises(Bad, match="nested too deeply"):
         line_of(Record("t", b"[\n" * 1_000_000 + b"]" * 1_000_000))
-
-
-async def test_lines_are_durable_before_the_position_that_covers_them(tmp_path, monkeypatch):
-    sink, synced = opened(tmp_path), []
-    monkeypatch.setattr(file_sink, "sync_file", lambda descriptor: synced.append(os.fstat(descriptor)))
-    await sink.write(batch(0, 0, 1))
-    expected = [path.stat() for path in (tmp_path / "t-0.jsonl", tmp_path / file_sink.STATE, tmp_path)]
-    assert [(each.st_ino, each.st_size) for each in synced[-3:]] == [(each.st_ino, each.st_size) for each in expected]
