@@ -1,7 +1,8 @@
 """Load in the shapes that services have, against Ottla and, in turns, another installation and Apache Kafka.
 
     python -m tests.benchmarks.bench_shapes [--shapes quiet,wide] [--rounds 3] [--seconds 8]
-        [--beside OTTLA] [--beside-set NAME=VALUE] [--jars DIR] [--results FILE] [--profile FILE]
+        [--beside OTTLA] [--beside-set NAME=VALUE] [--jars DIR] [--kafka-sync] [--sync-ms 3] [--results FILE]
+        [--profile FILE]
 
 | shape           | load, with franz-go unless another client is named        | latency                |
 |-----------------|-----------------------------------------------------------|------------------------|
@@ -16,6 +17,9 @@
 | wide-6          | the same in 6 partitions                                  |                        |
 | fanout          | 500 records/s, each to 50 consumers                       | producer to consumer   |
 | requests        | 200 producers that each wait for the acknowledgement      | to the acknowledgement |
+| single          | 1 producer that waits for each acknowledgement            | to the acknowledgement |
+| spread          | 2,000 keyed records/s in 100 partitions                   | to the acknowledgement |
+| spread-1        | the same in 1 partition                                   |                        |
 | commits         | 30 groups that each commit an offset and wait             | to the response        |
 | replay          | 500 records/s: alone, and while 4 consumers read history  | to the acknowledgement |
 |                 | from the page cache and from the disk                     |                        |
@@ -29,6 +33,7 @@ The "limit" of a bulk shape is the rate with librdkafka's mock cluster, and that
 It needs Go. ``--jars`` names Apache Kafka's (``python -m tests.compatibility`` fetches them), which repeats each shape
 until it is warm (warm_up.py). quiet-java needs them, too, or ``--client-jars``. ``--beside`` names the `ottla` program
 of another installation. ``--beside-set`` gives that cluster a setting, or else a second cluster of this installation.
+``--kafka-sync`` also measures Kafka with ``flush.messages=1``. ``--sync-ms`` delays all syncs, and counts them.
 ``--results`` adds each shape to a file for kafka_tables. ``--profile`` samples one node of this installation with
 py-spy, prints the functions with the most samples, and writes the collapsed stacks that flame graph tools read.
 """
@@ -55,7 +60,15 @@ from confluent_kafka import KafkaException
 
 from ottla.broker.coordinator.runtime import partition_of
 from tests.benchmarks.shapes.bulk import Bulk
-from tests.benchmarks.shapes.targets import TIMEOUT_S, Sample, Samples, Target, median_ratio, start_targets
+from tests.benchmarks.shapes.targets import (
+    OFFSETS_TOPIC,
+    TIMEOUT_S,
+    Sample,
+    Samples,
+    Target,
+    median_ratio,
+    start_targets,
+)
 from tests.benchmarks.warm_up import LIMIT_S, warm_up
 from tests.compatibility.registry import HERE as CLIENTS
 from tests.processes.harness import cpu_seconds_of
@@ -72,13 +85,16 @@ PARTITIONS = {
     "wide-6": 6,
     "fanout": 6,
     "requests": 12,
+    "single": 1,
+    "spread": 100,
+    "spread-1": 1,
     "commits": 1,
     "replay": 6,
     "offsets": 50,  # offsetsPerCommit in load.go
 }
 ONLY_OTTLA = ("quiet-sdk", "offsets")  # with these settings, a stopped broker of Kafka does not start again
 READERS = 4
-OFFSETS_TOPIC, OFFSETS_PARTITIONS, GROUPS = "__consumer_offsets", 6, 20
+OFFSETS_PARTITIONS, GROUPS = 6, 20
 
 
 @asynccontextmanager
@@ -112,16 +128,21 @@ class Benchmark:
         subprocess.run(("go", "build", "-o", self.load, PROGRAMS / "load.go"), cwd=CLIENTS / "go", check=True)
 
     async def compare(self, shape: str, targets: list[Target], *, last: bool) -> None:
-        targets = [target for target in targets if target.name != "kafka" or shape not in ONLY_OTTLA]
-        topics = [] if shape in BULK else [shape, *(history_topics() if shape == "replay" else ())]
+        absent = ("kafka", "kafka-sync") if shape in ONLY_OTTLA else ("kafka-sync",) if shape == "replay" else ()
+        targets = [target for target in targets if target.name not in absent]
+        history = history_topics() if shape == "replay" else ()
         samples: dict[str, Samples] = defaultdict(lambda: defaultdict(list))
-        is_warm = False
+        is_warm = True
         for target in targets:
             with target.resumed():
-                await (target.create(topics, PARTITIONS[shape]) if topics else target.settle())
+                await (
+                    target.settle()
+                    if shape in BULK
+                    else target.create([shape + target.suffix, *history], PARTITIONS[shape])
+                )
                 await self.prepare(shape, target)
-                if target.name == "kafka":
-                    is_warm = await self.warm_up(shape, target)
+                if target.is_kafka:
+                    is_warm &= await self.warm_up(shape, target)
         for number in range(self.options.bulk_rounds if shape in BULK else self.options.rounds):
             for target in reversed(targets) if number % 2 else targets:
                 with target.resumed():
@@ -134,16 +155,16 @@ class Benchmark:
             report(case, by_target)
         if self.options.results:
             store(self.options.results, shape, {"is_warm": is_warm, "cases": samples})
-        for target in targets if topics and not last else ():
+        for target in targets if shape not in BULK and not last else ():
             with target.resumed():
-                await target.delete(topics)
+                await target.delete([shape + target.suffix, *history])
 
     async def warm_up(self, shape: str, kafka: Target) -> bool:
         async def step() -> float:
             return sum(sample["CPU us"] for sample in (await self.turn(shape, kafka, self.options.seconds)).values())
 
         began_s = time.monotonic()
-        is_warm = await warm_up(f"Kafka for {shape}", kafka.pids, step, self.warm_up_left_s)
+        is_warm = await warm_up(f"{kafka.name} for {shape}", kafka.pids, step, self.warm_up_left_s)
         self.warm_up_left_s -= time.monotonic() - began_s
         return is_warm
 
@@ -173,16 +194,17 @@ class Benchmark:
         if shape == "replay":
             return await self.replay(target, wait)
         kind, _, variant = shape.partition("-")
-        if variant in ("", "6"):
-            return {shape: await self.measure(target, wait, self.load, kind, target.bootstrap, shape)}
+        topic = shape + target.suffix
+        if variant in ("", "1", "6"):
+            return {shape: await self.measure(target, wait, self.load, kind, target.bootstrap, topic)}
         if variant == "java":
             jars = self.options.client_jars or self.options.jars
             command = ("java", "-cp", f"{jars}/*", PROGRAMS / "QuietConsumers.java", target.bootstrap)
         else:
             servers = ",".join(target.cluster.servers) if variant == "sdk" else target.bootstrap
             command = (sys.executable, "-m", "tests.benchmarks.shapes.quiet_consumers", variant, servers)
-        async with running(self.load, "quiet-producer", target.bootstrap, shape):
-            return {shape: await self.measure(target, wait, *command, shape)}
+        async with running(self.load, "quiet-producer", target.bootstrap, topic):
+            return {shape: await self.measure(target, wait, *command, topic)}
 
     async def measure(self, target: Target, during: Callable[[], Awaitable[object]], *command: object) -> Sample:
         """Run a load program, and measure from the end of its warm-up until ``during`` returns."""
@@ -191,11 +213,12 @@ class Benchmark:
             assert process.stdout is not None
             if await process.stdout.readline() != b"measuring\n":
                 raise RuntimeError(f"{command} failed")
-            started_s, cpu_s = time.monotonic(), target.cpu_seconds()
+            started_s, cpu_s, syncs = time.monotonic(), target.cpu_seconds(), target.syncs()
             async with self.profiled(target):
                 await during()
                 process.stdin.close()
                 seconds, cpu_s = time.monotonic() - started_s, target.cpu_seconds() - cpu_s
+                syncs = target.syncs() - syncs
             result = json.loads(await process.stdout.read())
             await process.wait()
         latencies = sorted(result["latencies"])
@@ -206,6 +229,7 @@ class Benchmark:
             "p50 ms": latencies[(len(latencies) - 1) // 2],
             "p99 ms": latencies[int((len(latencies) - 1) * 0.99)],
             "CPU us": cpu_s / len(latencies) * 1e6,
+            "syncs /s": syncs / seconds,
             "failures": result["failures"],
         }
 
@@ -292,7 +316,7 @@ def report(case: str, samples: Samples) -> None:
 
     for figure in next(iter(samples.values()))[0]:
         values = {name: [sample[figure] for sample in rounds] for name, rounds in samples.items()}
-        if figure == "failures" and not any(map(any, values.values())):
+        if figure in ("syncs /s", "failures") and not any(map(any, values.values())):
             continue
         line = f"{case:18} {figure:9}"
         for name, each in values.items():
@@ -345,6 +369,8 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, default=400, help="of history for each consumer of replay")
     parser.add_argument("--offsets", type=int, default=1_000_000, help="records that the coordinator loads")
     parser.add_argument("--jars", default="")
+    parser.add_argument("--kafka-sync", action="store_true")
+    parser.add_argument("--sync-ms", type=float, default=0)
     parser.add_argument("--client-jars", default="", help="for quiet-java without a cluster of Apache Kafka")
     parser.add_argument("--beside", default="")
     parser.add_argument("--beside-set", default="")

@@ -30,8 +30,8 @@ class Step(NamedTuple):
 
 
 def is_warm(series: Sequence[Step]) -> bool:
-    """Compare the last fifth of the steps with the fifth before it, so that a slow decline does not look level."""
-    window = max(WINDOW_STEPS_MIN, len(series) // 5)
+    """Compare the last third of the steps with the third before it, so that a slow decline does not look level."""
+    window = max(WINDOW_STEPS_MIN, len(series) // 3)
     if len(series) < 2 * window:
         return False
     before, last = series[-2 * window : -window], series[-window:]

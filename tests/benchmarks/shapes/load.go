@@ -226,6 +226,10 @@ func main() {
 	switch os.Args[1] {
 	case "requests":
 		measure(workers{200, synchronousProducer})
+	case "single":
+		measure(workers{1, synchronousProducer})
+	case "spread":
+		measure(workers{1, producer(2000, 0, true)})
 	case "wide":
 		measure(workers{4, producer(5000, 5*time.Millisecond, false)}, workers{1, consumer})
 	case "fanout":

@@ -5,13 +5,15 @@ import asyncio
 import contextlib
 import os
 import signal
+import subprocess
+import sys
 from collections.abc import Iterator
 from contextlib import AsyncExitStack
 from pathlib import Path
 from statistics import median
 from typing import Any
 
-from confluent_kafka.admin import AdminClient
+from confluent_kafka.admin import AdminClient, AlterConfigOpType, ConfigEntry, ConfigResource, ResourceType
 from confluent_kafka.cimpl import NewTopic
 
 from tests.benchmarks.bench_cluster import remove_topic
@@ -30,6 +32,8 @@ SETTINGS = (
 SETTLED_CORES = 0.35
 """A cluster that uses less CPU has opened its logs and caught up."""
 TIMEOUT_S = 600
+OFFSETS_TOPIC = "__consumer_offsets"
+SYNCS_FILE = "syncs"
 
 Sample = dict[str, float]
 Samples = dict[str, list[Sample]]
@@ -44,7 +48,11 @@ class Target:
     """A cluster under test: an Ottla ``Cluster`` or ``ApacheKafka``."""
 
     def __init__(self, name: str, cluster: Any, directory: Path) -> None:
+        """The targets "kafka" and "kafka-sync" share a cluster. The second syncs each record."""
         self.name = name
+        self.is_kafka = name.startswith("kafka")
+        self.suffix = "-sync" if name == "kafka-sync" else ""  # of its topics
+        self._flush = {"flush.messages": "1" if self.suffix else str(2**63 - 1)} if self.is_kafka else {}
         self.cluster = cluster
         self.directory = directory
         self.bootstrap: str = cluster.kafka_servers
@@ -58,6 +66,11 @@ class Target:
 
     def rss_bytes(self) -> int:
         return sum(map(rss_bytes_of, self.pids))
+
+    def syncs(self) -> int:
+        """Return the number of all nodes' syncs so far, if they are delayed, and otherwise 0."""
+        path = self.directory / SYNCS_FILE
+        return path.stat().st_size if path.exists() else 0
 
     def signal(self, number: signal.Signals) -> None:
         for pid in self.pids:
@@ -74,14 +87,15 @@ class Target:
 
     async def create(self, topics: list[str], partitions: int) -> None:
         admin = self.admin()
-        wanted = [NewTopic(topic, partitions, REPLICAS, config={"min.insync.replicas": "2"}) for topic in topics]
+        config = {"min.insync.replicas": "2", **self._flush}
+        wanted = [NewTopic(topic, partitions, REPLICAS, config=config) for topic in topics]
         for created in admin.create_topics(wanted, request_timeout=TIMEOUT_S).values():
             await asyncio.wrap_future(created)
         await self.settle()
 
     async def delete(self, topics: list[str]) -> None:
         """Return when the files are gone too."""
-        if self.name != "kafka":
+        if not self.is_kafka:
             for topic in topics:
                 await remove_topic(self.cluster, topic)
             return
@@ -98,6 +112,12 @@ class Target:
         """Wait until the nodes are nearly idle, and all replicas are in sync."""
         admin = self.admin()
         async with asyncio.timeout(TIMEOUT_S):
+            if self._flush and any(self.directory.glob(f"*/data/{OFFSETS_TOPIC}-0")):
+                entries = [
+                    ConfigEntry(*each, incremental_operation=AlterConfigOpType.SET) for each in self._flush.items()
+                ]
+                offsets = ConfigResource(ResourceType.TOPIC, OFFSETS_TOPIC, incremental_configs=entries)
+                await asyncio.wrap_future(admin.incremental_alter_configs([offsets])[offsets])
             while True:
                 before_s = self.cpu_seconds()
                 await asyncio.sleep(0.5)
@@ -116,6 +136,21 @@ class Target:
                 os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
 
 
+def with_slow_syncs(directory: Path, delay_ms: float) -> tuple[str, ...]:
+    """Return the words before a command whose syncs are to be delayed and counted. This needs a C compiler."""
+    if not delay_ms:
+        return ()
+    directory.mkdir(exist_ok=True)
+    library = directory / "slow_syncs.so"
+    subprocess.run(("cc", "-shared", "-fPIC", "-o", library, Path(__file__).with_name("slow_syncs.c")), check=True)
+    return (
+        "env",
+        f"LD_PRELOAD={library}",
+        f"SYNC_DELAY_US={delay_ms * 1000:.0f}",
+        f"SYNC_COUNT={directory / SYNCS_FILE}",
+    )
+
+
 async def start_targets(options: argparse.Namespace, directory: Path, stack: AsyncExitStack) -> list[Target]:
     """Start the clusters one after the other, and pause each."""
     targets = []
@@ -123,18 +158,23 @@ async def start_targets(options: argparse.Namespace, directory: Path, stack: Asy
         (directory / name).mkdir()
         settings = (*SETTINGS, *((options.beside_set,) if options.beside_set and name == "beside" else ()))
         cluster = Cluster(directory / name, 3, *(word for each in settings for word in ("--set", each)), kafka=True)
-        for node in cluster if options.beside and name == "beside" else ():
-            node.command = (str(Path(options.beside).absolute()), "start")
+        is_other = options.beside and name == "beside"
+        program = Path(options.beside).absolute() if is_other else Path(sys.executable).with_name("ottla")
+        for node in cluster:
+            node.command = (*with_slow_syncs(directory / name, options.sync_ms), str(program), "start")
         targets.append(Target(name, await stack.enter_async_context(cluster), directory / name))
         targets[-1].signal(signal.SIGSTOP)
     if options.jars:
         settings = (*SETTINGS, "log.segment.delete.delay.ms=500")
         kafka = ApacheKafka(directory / "kafka", Path(options.jars), more="\n".join(settings))
         for broker in kafka.nodes:
-            broker._java = ("java", "-Xmx1g", "-cp", f"{options.jars}/*")  # all of Java's compilers, as in production
+            java = "java", "-Xmx1g", "-cp", f"{options.jars}/*"  # all of Java's compilers, as in production
+            broker._java = (*with_slow_syncs(directory / "kafka", options.sync_ms), *java)
         stack.push_async_exit(kafka.__aexit__)
         await kafka.start()
         targets.append(Target("kafka", kafka, directory / "kafka"))
         await targets[-1].settle()
         targets[-1].signal(signal.SIGSTOP)
+        if options.kafka_sync:
+            targets.append(Target("kafka-sync", kafka, directory / "kafka"))
     return targets
