@@ -110,6 +110,7 @@ class Node:
         can_use_tls: bool = True,
         files_max: int = LIMIT_MAX,
         remote_store: "RemoteStore | None" = None,
+        workers: Executors | None = None,
     ) -> None:
         self.settings = settings
         self.clock = ClusterClock(clock or SystemClock(), settings.clock_jump_grace_ms / 1000)
@@ -135,7 +136,7 @@ class Node:
         self._incarnation = new_id(self.rng)
         self._stack = contextlib.ExitStack()
         self._tasks: list[asyncio.Task[None]] = []
-        self._workers = Executors()
+        self._workers = workers or Executors()
         self._remote_store = remote_store
         self.certificates = Certificates() if can_use_tls else None
         self._peer_tls: TlsBetweenNodes | None = None
@@ -458,6 +459,7 @@ class Node:
             time.process_time,
             self._workers.run_for_history,
             self._workers.run_for_syncs,
+            self._workers.run_for_journals,
         )
         self.components = components = Components(
             settings=self.settings,

@@ -2,7 +2,7 @@ cimport cython
 
 from ottla.log.primitives cimport i64
 
-cpdef bytes encode_short_request(list positions)
+cpdef bytes encode_short_request(list positions, bint is_fetch=*)
 
 @cython.locals(at=i64)
 cpdef list decode_short_request(message)

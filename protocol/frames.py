@@ -168,17 +168,20 @@ def request_batches(request: Request, body: memoryview) -> list[memoryview]:
 #     request    | 0x81000000 | number: u32, fetch offset: i64 | ...
 #     response   | 0x82000000 + n | n * (number: u32, leader epoch: u32, size: u32, high watermark: i64, log start: i64)
 #                | batches ... |
+#     synced     | 0x86000000 | number: u32, durable end offset: i64 | ...
 #
 # A request continues partitions that the follower has named on the same stream, as in an incremental fetch session
 # (KIP-227). Only their offsets have changed. A response has partitions without errors. Both ends number the partitions
 # in the order in which they were first named (``PartitionNumbers``). All other messages are frames, which begin with a
 # smaller number, their length.
 #
-# Integers are big-endian.
+# A fetch offset acknowledges the records below it, unless its number has the bit UNSYNCED. The follower then
+# acknowledges them with a later message "synced", which gets no response. Integers are big-endian.
 
 SHORT = 0x80
 """The first byte of a short message is at least this."""
-_REQUEST = b"\x81\x00\x00\x00"
+SYNCED, UNSYNCED = 0x86, 1 << 31
+_REQUEST, _SYNCED = b"\x81\x00\x00\x00", b"\x86\x00\x00\x00"
 _RESPONSE, _COUNT = 0x82000000, 0x00FFFFFF
 _HEAD = Struct(">I")
 _POSITION = Struct(">Iq")
@@ -197,18 +200,18 @@ ShortResponse = list[tuple[int, int, Buffer, Offset, Offset]]
 """The results of a decoded response. Each has its batches in place of their size."""
 
 
-def encode_short_request(positions: list[ShortPosition]) -> bytes:
-    """Return a replica fetch request in the short binary encoding, which has only partition numbers and offsets."""
-    parts = [_REQUEST]
+def encode_short_request(positions: list[ShortPosition], is_fetch: bool = True) -> bytes:
+    """Return a replica fetch request in the short binary encoding, or else a message "synced"."""
+    parts = [_REQUEST if is_fetch else _SYNCED]
     for number, offset in positions:
         parts.append(_POSITION.pack(number, offset))
     return b"".join(parts)
 
 
 def decode_short_request(message: Buffer) -> list[ShortPosition]:
-    """Decode a replica fetch request from the short binary encoding into (number, offset) pairs. Raises BadFrame."""
+    """Decode a short replica fetch request, or a message "synced", into (number, offset) pairs. Raises BadFrame."""
     size = len(message)
-    if size % _POSITION_BYTES != _HEAD_BYTES or message[:_HEAD_BYTES] != _REQUEST:
+    if size % _POSITION_BYTES != _HEAD_BYTES or message[:_HEAD_BYTES] not in (_REQUEST, _SYNCED):
         raise BadFrame(f"a short request of {size} bytes begins with {bytes(message[:4])!r}")
     positions: list[Any] = []
     for at in range(_HEAD_BYTES, size, _POSITION_BYTES):

@@ -522,6 +522,8 @@ class LogCleaner:
         if await self._run_blocking(self._logs.usable_bytes) < needed:
             log.warning("cleaning.no_room", partition=str(partition_log.topic_partition), needed_bytes=needed)
             return False
+        if partition_log.is_journaled:  # a replay must not write into the segment that takes the name of an old one
+            await self._run_blocking(partition_log.releasing())
         interval, moves = partition_log.config.index_interval_bytes, partition_log.moves
         rewriting = SegmentRewriter(self._storage, [CleanableSegment.of(s) for s in group], rules, interval, stats)
         stats.forget_removals()

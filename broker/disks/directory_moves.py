@@ -166,5 +166,6 @@ class DirectoryMoves:
         finally:
             if self._manager.active:
                 replica.on_growth(replica)  # repeats the syncs that were held
+                self._manager.store_flush_policy(replica)
         if move.has_switched:
             await move.confirm()

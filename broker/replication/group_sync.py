@@ -1,82 +1,197 @@
-"""Syncs logs as their topics demand (``flush=ack``, ``flush.messages`` and ``flush.ms``).
+"""Makes appends durable before they are acknowledged (group commit), and applies the other flush settings of topics.
 
-With ``flush=ack`` an append is acknowledged only once it is synced. A log has one sync at a time, and records appended
-meanwhile wait for the next one (group commit).
+The appends of one turn of the event loop are committed together, after they were sent to the followers. Each log takes
+one of the two ways that log/partition/log_tail.py describes:
+
+| replica    | meaning                                          | next state                                   |
+|------------|--------------------------------------------------|----------------------------------------------|
+| grown      | its log has grown in this turn                   | queued or syncing; none, while it is held    |
+| queued     | its directory's journal is being synced          | grown, when that sync ends                   |
+| committing | it has an entry in that sync                     | its waiters are released                     |
+| syncing    | a thread syncs its segments                      | the same; then grown, if it has grown since  |
+
+So a write waits for the rest of one sync at most, and then for its own. No task is involved.
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
+from functools import partial
+from typing import Any
 
 import structlog
 
 from ottla.common.scheduling import RunBlocking
-from ottla.log.errors import LogError
+from ottla.log.errors import LogError, StorageFull
+from ottla.log.model import Offset
+from ottla.log.partition.journal import Journal
 
 from ..resources.background_tasks import BackgroundTasks, OnBug
 from .replica import Replica
 
 log = structlog.get_logger(__name__)
 
+Commit = tuple[Replica, int, Offset]
+"""A replica, with the number of its log's cuts and its end offset at the beginning of a commit."""
+
 
 class GroupSync:
-    """Syncs the logs of all replicas of a node."""
+    """Syncs the logs of all replicas of a node. ``run_for_journals`` has threads that no other work delays.
 
-    def __init__(self, run_blocking: RunBlocking, on_failure: Callable[[], None], on_bug: OnBug) -> None:
-        """``on_failure`` is called when a sync failed; the log directory is marked as failed by then."""
-        self._run_blocking = run_blocking
-        self._on_failure = on_failure
-        self._wanted: dict[Replica, bool] = {}  # replicas being synced, and whether another sync is needed afterwards
+    ``wake_flusher`` is called when a journal needs it, or when a sync has failed its log directory.
+    """
+
+    def __init__(
+        self, run_for_syncs: RunBlocking, run_for_journals: RunBlocking, wake_flusher: Callable[[], None], on_bug: OnBug
+    ) -> None:
+        self._run_for_syncs = run_for_syncs
+        self._run_for_journals = run_for_journals
+        self._wake_flusher = wake_flusher
+        self._on_bug = on_bug
+        self._grown: dict[Replica, None] = {}  # unless it is empty, a commit is scheduled
+        self._queued: dict[Journal, dict[Replica, None]] = {}  # for each journal that is being synced
+        self._syncing: dict[Replica, bool] = {}  # True: it has grown meanwhile
+        self._flushing: dict[Replica, bool] = {}  # True: another flush must follow
         self._timers: dict[Replica, asyncio.TimerHandle] = {}
         self._tasks = BackgroundTasks(on_bug)
+        self._is_stopped = False
 
     def appended(self, replica: Replica) -> None:
         """Sync the replica's log if its topic demands it, now or after ``flush.ms``. Call this after each append."""
-        if not replica.log.may_need_syncs:
-            return
-        config = replica.log.config
-        limit = config.flush_messages
-        if replica.log.counts_once_durable or (limit is not None and _unsynced_records(replica) >= limit):
-            self.want(replica)
-        elif config.flush_ms is not None and replica not in self._timers:
-            loop = asyncio.get_running_loop()
-            self._timers[replica] = loop.call_later(config.flush_ms / 1000, self._due, replica)
-
-    def want(self, replica: Replica) -> None:
-        """Sync the replica's log as soon as possible, and then call ``PartitionLog.store_flush_policy``."""
-        if replica in self._wanted:
-            # The running sync covers only what was appended before it began, so another one must follow.
-            self._wanted[replica] = True
-            return
-        self._wanted[replica] = False
-        self._tasks.begin(self._drive(replica), f"sync-{replica.name}")
+        own = replica.log
+        if own.counts_once_durable:
+            if not self._grown:
+                asyncio.get_running_loop().call_soon(self._commit_soon)
+            self._grown[replica] = None
+        elif own.config.flush_messages is not None and _unsynced_records(replica) >= own.config.flush_messages:
+            self.flush(replica)
+        elif own.config.flush_ms is not None and replica not in self._timers:
+            self._timers[replica] = asyncio.get_running_loop().call_later(
+                own.config.flush_ms / 1000, self._due, replica
+            )
 
     async def stop(self) -> None:
+        self._is_stopped = True
         for timer in self._timers.values():
             timer.cancel()
         await self._tasks.stop()
 
+    # --- commits ------------------------------------------------------------------------------------------------------
+
+    def _commit_soon(self) -> None:
+        try:
+            self._commit()
+        except Exception as bug:
+            self._fail_node(bug)
+
+    def _commit(self) -> None:
+        if not self._grown or self._is_stopped:
+            return
+        grown, self._grown = self._grown, {}
+        journaled: dict[Journal, list[Commit]] = {}
+        for replica in grown:
+            tail = replica.log.tail
+            if replica in self._syncing:
+                self._syncing[replica] = True
+            elif tail.is_held() or tail.durable_end >= replica.log.log_end_offset:
+                continue
+            elif not tail.fits_journal():
+                self._syncing[replica] = False
+                commit = replica, tail.cuts, replica.log.log_end_offset
+                self._when_done(self._run_for_syncs(tail.begin_sync()), self._synced, commit)
+            elif tail.journal in self._queued:
+                self._queued[tail.journal][replica] = None
+            else:
+                tail.add_to_journal()
+                if tail.journal not in journaled:
+                    journaled[tail.journal] = []
+                journaled[tail.journal].append((replica, tail.cuts, replica.log.log_end_offset))
+        for journal, commits in journaled.items():
+            self._queued[journal] = {}
+            self._when_done(self._run_for_journals(journal.commit), self._journaled, journal, commits)
+
+    def _when_done(self, work: Awaitable[object], then: Callable[..., None], *arguments: object) -> None:
+        asyncio.ensure_future(work).add_done_callback(partial(self._done, then, arguments))
+
+    def _done(self, then: Callable[..., None], arguments: tuple[object, ...], work: asyncio.Future[Any]) -> None:
+        if work.cancelled():
+            return
+        error = work.exception()
+        if self._is_stopped:
+            return
+        try:
+            if error is None or isinstance(error, StorageFull):
+                then(*arguments, error is None and work.result() is not False)
+            elif isinstance(error, LogError):  # the log directory has failed, and reports it everywhere
+                self._failed(error)
+            else:
+                raise error
+        except Exception as bug:
+            self._fail_node(bug)
+
+    def _fail_node(self, bug: Exception) -> None:
+        log.critical("task.failed", task="group-commit", exc_info=bug)
+        self._on_bug(bug)
+
+    def _journaled(self, journal: Journal, commits: list[Commit], is_durable: bool) -> None:
+        self._grown.update(self._queued.pop(journal))
+        self._finish(commits, is_durable)
+        if journal.needs_flush():
+            self._wake_flusher()
+
+    def _synced(self, commit: Commit, is_durable: bool) -> None:
+        if self._syncing.pop(commit[0]):
+            self._grown[commit[0]] = None
+        self._finish([commit], is_durable)
+
+    def _finish(self, commits: list[Commit], is_durable: bool) -> None:
+        for replica, cuts, end in commits:
+            if is_durable:
+                replica.log.tail.committed(cuts, end)
+            else:
+                replica.log.tail.forget()
+                self._grown[replica] = None
+        self._commit()  # first, so that the disk works while the responses are sent
+        for replica, _, _ in commits:
+            replica.synced()
+
+    def _failed(self, error: LogError) -> None:
+        log.error("log.sync.failed", problem=str(error))
+        self._wake_flusher()
+
+    # --- flushes ------------------------------------------------------------------------------------------------------
+
+    def flush(self, replica: Replica) -> None:
+        """Sync the replica's log with the files beside it soon, and then call ``PartitionLog.store_flush_policy``."""
+        if replica in self._flushing:
+            # The running sync covers only what was appended before it began, so another one must follow.
+            self._flushing[replica] = True
+            return
+        self._flushing[replica] = False
+        self._tasks.begin(self._flush(replica), f"sync-{replica.name}")
+
     def _due(self, replica: Replica) -> None:
         del self._timers[replica]
-        self.want(replica)
+        self.flush(replica)
 
-    async def _drive(self, replica: Replica) -> None:
+    async def _flush(self, replica: Replica) -> None:
+        own = replica.log
         try:
             again = True
             while again:
-                self._wanted[replica] = False
-                if replica.log.unsynced_bytes:  # they may be from before the topic had flush=ack
-                    replica.log.save_epochs()
-                await self._run_blocking(replica.log.sync)
+                self._flushing[replica] = False
+                if own.unsynced_bytes:  # they may be from before the topic had flush=ack
+                    own.save_epochs()
+                await self._run_for_syncs(own.sync)
                 # After the sync, because the flush marker asserts that all acknowledged records are durable.
-                if not replica.log.is_flush_policy_stored:
-                    await self._run_blocking(replica.log.store_flush_policy)
+                if not own.is_flush_policy_stored:
+                    await self._run_for_syncs(own.store_flush_policy)
+                own.flushed()
                 replica.synced()
-                again = self._wanted[replica]
-        except LogError as error:  # the log directory has failed, and reports it everywhere
-            log.error("log.sync.failed", partition=str(replica.name), problem=str(error))
-            self._on_failure()
+                again = self._flushing[replica]
+        except LogError as error:
+            self._failed(error)
         finally:
-            del self._wanted[replica]
+            del self._flushing[replica]
 
 
 def _unsynced_records(replica: Replica) -> int:

@@ -42,6 +42,8 @@ cdef class Replica:
     cdef _note_growth(self, PartitionLeader leader)
     cpdef when_committed(self, required, waiter)
     cpdef when_durable(self, required, waiter)
+    cpdef synced(self)
+    cpdef i64 held(self)
     cpdef follower_fetched(self, replica, i64 offset, SessionClock session, log_start=*)
     cdef _committed(self)
     cpdef replicate(self, batches, i64 committed, log_start, now_ms)

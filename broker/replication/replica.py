@@ -200,7 +200,7 @@ class Replica:
             min_insync=min_insync,
             high_watermark=max(self._high_watermark, uploaded_end),
             log_end=self.log.log_end_offset,
-            held=self._held,
+            held=self.held(),
             now_s=now_s,
             lag_s_max=lag_s_max,
             adding=state.adding,
@@ -398,7 +398,7 @@ class Replica:
 
     def _note_growth(self, leader: PartitionLeader) -> None:
         may_need_syncs = self.log.may_need_syncs
-        advanced = leader.appended(self.log.log_end_offset, self._held if may_need_syncs else None)
+        advanced = leader.appended(self.log.log_end_offset, self.held() if may_need_syncs else None)
         for reader in self._log_readers:
             reader.readable(self)
         if may_need_syncs:
@@ -415,7 +415,7 @@ class Replica:
 
     def when_durable(self, required: Offset, waiter: AckWaiter) -> None:
         """Call ``waiter.committed`` at once or, with ``flush=ack``, when the records below ``required`` are synced."""
-        if self._held >= required:
+        if self.held() >= required:
             waiter.committed(self)
         else:
             self._durable.add(required, waiter)
@@ -427,7 +427,7 @@ class Replica:
 
     def synced(self) -> None:
         """Release waiting requests after the log was synced, or after the topic's flush setting changed."""
-        held = self._held
+        held = self.held()
         if self.leader is not None and self.leader.synced(held):
             self._committed()
         for waiter in self._durable.release(held):
@@ -437,12 +437,11 @@ class Replica:
     def is_durable(self) -> bool:
         """Whether the whole log may be acknowledged: it is synced, or the topic does not demand that."""
         log = self.log
-        return not log.counts_once_durable or log.recovery_point >= log.log_end_offset
+        return not log.counts_once_durable or log.tail.durable_end >= log.log_end_offset
 
-    @property
-    def _held(self) -> Offset:
-        """The offset up to which this replica may acknowledge: its recovery point with flush=ack, else its log end."""
-        return self.log.recovery_point if self.log.counts_once_durable else self.log.log_end_offset
+    def held(self) -> Offset:
+        """The offset up to which this replica may acknowledge: its durable end with flush=ack, else its log end."""
+        return self.log.tail.durable_end if self.log.counts_once_durable else self.log.log_end_offset
 
     def follower_fetched(
         self, replica: BrokerId, offset: Offset, session: SessionClock, log_start: Offset | None = None

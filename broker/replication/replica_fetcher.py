@@ -9,12 +9,12 @@ NAMED_AT_ONCE partitions are named in several requests, one after the other.
 |-----------|--------------------------------------------|-----------------------------------------------------|
 | to fetch  | the next request names it                  | waiting                                             |
 | waiting   | the leader knows its position              | after an append or truncation: to fetch, or syncing |
-| syncing   | with ``flush=ack``, its log is not durable | to fetch, after the sync                            |
+| syncing   | it needs the full form, and is not durable | to fetch, after the sync                            |
 | paused    | after an error, or by a throttle           | to fetch or syncing, after a delay                  |
 
-A fetch acknowledges the data received before, so it is sent in the same step that appends a response. A second request
-may be sent while one waits at the leader. The leader then completes the waiting one at once, so that a new partition
-does not wait for a long poll.
+A fetch is sent in the same step that appends a response. It acknowledges the data received before or, if that is not
+durable yet, a separate message does so after the sync. A second request may be sent while one waits at the leader.
+The leader then completes the waiting one at once, so that a new partition does not wait for a long poll.
 
 The leader also pushes backlogs without a fetch (push_sender.py). Each push gets a receipt, and then a fetch.
 
@@ -24,7 +24,7 @@ get no fetch and no receipt, so the leader sends no more.
 Invariants:
 
 * At most two requests are outstanding, or OUTSTANDING_MAX to acknowledge pushes. Responses come in order.
-* The fetch offset is the log's end. With ``flush=ack`` it is sent only when the log is durable up to there.
+* The fetch offset is the log's end. With ``flush=ack``, only offsets up to the durable end are acknowledged.
 * A response is applied in one step, so no role changes in between. Data of another leader epoch is dropped.
 * Damaged batches are not appended. The first time, the stream is replaced. The second time, the leader is told.
 """
@@ -49,6 +49,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, RemovalNotice, ReplicaFetchRequest
 from ottla.protocol.frames import (
     SHORT,
+    UNSYNCED,
     BadFrame,
     PartitionNumbers,
     ResponseFrame,
@@ -140,6 +141,10 @@ class ReplicaLink:
         """Send a fetch in the short form, which has only partition numbers and offsets. Raises LinkLost."""
         self._send(encode_short_request(positions))
 
+    def send_synced(self, positions: list[ShortPosition]) -> None:
+        """Acknowledge records that were not synced at their fetch. Raises LinkLost."""
+        self._send(encode_short_request(positions, is_fetch=False))
+
     def send_receipt(self, receipt: Receipt) -> None:
         """Raises LinkLost."""
         self._send(encode_receipt(receipt))
@@ -166,7 +171,7 @@ class ReplicaFetcher:
     """Fetches from one leader. ``connect`` opens a stream to it, and raises LinkLost.
 
     ``on_bug`` is called if fetching ends because of a bug, since the node would silently fall behind.
-    All fetchers of a node share ``senders``.
+    All fetchers of a node share ``senders``. ``fetches_unsynced`` returns whether the leader knows the bit UNSYNCED.
     """
 
     def __init__(
@@ -183,8 +188,11 @@ class ReplicaFetcher:
         guard: TruncationGuard | None = None,
         disk: DiskBackpressure | None = None,
         senders: ActiveSenders | None = None,
+        fetches_unsynced: Callable[[], bool] = lambda: True,
     ) -> None:
         self.leader = leader
+        self._fetches_unsynced = fetches_unsynced
+        self._synced: dict[_Named, None] = {}  # to be acknowledged; unless it is empty, a call is scheduled
         self._disk = disk
         self._has_capacity = None if disk is None else disk.capacity_check()
         self._held: deque[LeaderMessage] = deque()  # they wait for the disk
@@ -383,15 +391,38 @@ class ReplicaFetcher:
     def _send_changes(self) -> None:
         """Send a second fetch for changed partitions now, without waiting for the pending long poll to return."""
         self._send_scheduled = False
-        live = self._lost is not None and not self._lost.done() and self._link is not None
-        if live and self._outstanding == 1 and self._to_fetch:
-            assert self._link is not None
-            try:
+        if self._outstanding == 1 and self._to_fetch:
+            self._send_safely(is_fetch=True)
+
+    def synced(self, named: "_Named") -> None:
+        """Acknowledge a partition's durable end soon, together with the others of the same sync."""
+        if not self._synced:
+            asyncio.get_running_loop().call_soon(self._acknowledge_synced)
+        self._synced[named] = None
+
+    def _acknowledge_synced(self) -> None:
+        self._send_safely(is_fetch=False)
+        self._synced.clear()
+
+    def _send_synced(self, link: ReplicaLink) -> None:
+        positions: list[ShortPosition] = []
+        for named in self._synced:
+            if self._named.get(named.number) is named and named.replica.follower is named.follower:
+                positions.append((named.number, min(named.replica.held(), named.fetch_offset)))
+        link.send_synced(positions)
+
+    def _send_safely(self, is_fetch: bool) -> None:
+        try:
+            if self._lost is None or self._lost.done() or self._link is None:
+                return
+            if is_fetch:
                 self._send(self._link)
-            except LinkLost as lost:
-                self._end(lost)
-            except Exception as error:
-                self._fail_stream(error)
+            else:
+                self._send_synced(self._link)
+        except LinkLost as lost:
+            self._end(lost)
+        except Exception as error:
+            self._fail_stream(error)
 
     def _send(self, link: ReplicaLink) -> None:
         positions = self._continued() if not self._forget else None
@@ -411,13 +442,20 @@ class ReplicaFetcher:
                 named = self._named.get(self._numbers.get(key))
             if named is None or (self._damaged and key in self._damaged) or not named.is_continued():
                 return None
+            if not named.replica.is_durable and not self._fetches_unsynced():
+                return None
             continued.append(named)
         # Positions are noted only now that the short form is certain. The long form notes them itself, and a position
         # that is noted twice counts as a repeated fetch.
         for named in continued:
             log_end = named.replica.log.log_end_offset
+            named.fetch_offset = log_end
             named.follower.note_position(log_end)
-            positions.append((named.number, log_end))
+            if named.replica.is_durable:
+                positions.append((named.number, log_end))
+            else:
+                positions.append((named.number + UNSYNCED, log_end))
+                named.replica.when_durable(log_end, named)
         return positions
 
     def _send_long(self, link: ReplicaLink) -> None:
@@ -430,7 +468,7 @@ class ReplicaFetcher:
                 fetch = self._request(key, replica, replica.follower)
                 changed.append(fetch)
                 number = self._numbers.name(key)
-                self._named[number] = _Named(key, number, replica, replica.follower, fetch.last_fetched_epoch)
+                self._named[number] = _Named(self, key, number, replica, replica.follower, fetch.last_fetched_epoch)
             elif replica is not None:
                 unsynced.append(key)
         forgotten = _taken(self._forget)
@@ -520,8 +558,8 @@ class ReplicaFetcher:
         if self._damaged:
             self._damaged.discard(named.key)
         if batches or follower.reported_log_start != own.durable_log_start():  # the leader must learn what changed
-            if replica.is_throttled or own.may_need_syncs:
-                if replica.is_throttled and own.log_end_offset >= high_watermark:
+            if replica.is_throttled:
+                if own.log_end_offset >= high_watermark:
                     self._caught_up.setdefault(named.key, False)
                 self._continue_fetching(named.key, replica, len(batches))
             else:
@@ -664,7 +702,7 @@ class ReplicaFetcher:
 
     def _acknowledge(self, key: TopicIdPartition, replica: Replica) -> None:
         """Queue the next fetch, which acknowledges the received data. With ``flush=ack``, it waits for a sync."""
-        if not replica.log.may_need_syncs or replica.is_durable:
+        if replica.is_durable:
             self._to_fetch[key] = None
         else:
             replica.when_durable(replica.log.log_end_offset, _FetchWhenDurable(self, key))
@@ -707,16 +745,19 @@ class ReplicaFetcher:
 class _Named:
     """A partition as the last full fetch described it to the leader. Short fetches use its ``number``."""
 
-    __slots__ = ("follower", "is_dropped", "key", "last_epoch", "number", "replica")
+    __slots__ = ("fetch_offset", "fetcher", "follower", "is_dropped", "key", "last_epoch", "number", "replica")
 
     def __init__(
         self,
+        fetcher: ReplicaFetcher,
         key: TopicIdPartition,
         number: int,
         replica: Replica,
         follower: PartitionFollower,
         last_epoch: LeaderEpoch | None,
     ) -> None:
+        self.fetcher = fetcher
+        self.fetch_offset = replica.log.log_end_offset
         self.key = key
         self.number = number
         self.replica = replica
@@ -733,8 +774,14 @@ class _Named:
             and not self.is_dropped
             and log.latest_epoch == self.last_epoch
             and follower.reported_log_start == log.durable_log_start()
-            and (not log.may_need_syncs or replica.is_durable)
         )
+
+    def committed(self, replica: Replica) -> None:
+        """Acknowledge the records of an earlier fetch, which are durable now."""
+        self.fetcher.synced(self)
+
+    def lost(self, replica: Replica, error: ErrorCode) -> None:
+        pass
 
 
 def _taken(keys: dict[TopicIdPartition, Any]) -> list[TopicIdPartition]:

@@ -154,6 +154,7 @@ LEADERSHIPS_LOGGED = 100
 """If another broker dies, this one may lead thousands of partitions at once. A line for each would block the node."""
 ROLES_AT_ONCE = 500
 """Most partitions whose changes are applied in one turn of the event loop."""
+GROUP_COMMIT_LEVEL = 7
 RETRY_S = 1.0
 """Pause between attempts to open a log while the disk is full, or the limit of open files is reached."""
 
@@ -194,6 +195,7 @@ class ReplicaManager:
         lag_s_max: float,
         run_for_reads: RunBlocking | None = None,
         run_for_syncs: RunBlocking | None = None,
+        run_for_journals: RunBlocking | None = None,
     ) -> None:
         self.loader = PageLoader(run_for_reads, clock.monotonic)
         self.local = local
@@ -240,7 +242,12 @@ class ReplicaManager:
         self._deletions = DeletionWriter(self._tasks, self._write_log_starts, self._report)
         self._truncations = MirrorTruncations(self, self._tasks)
         self._checkpointing = asyncio.Lock()
-        self._group_sync = GroupSync(run_for_syncs or run_blocking, logs.wake_flusher, lambda error: self.on_bug(error))
+        self._group_sync = GroupSync(
+            run_for_syncs or run_blocking,
+            run_for_journals or run_blocking,
+            logs.wake_flusher,
+            lambda error: self.on_bug(error),
+        )
 
     # --- lookups -----------------------------------------------------------------------------------------------------
 
@@ -296,6 +303,10 @@ class ReplicaManager:
         replica = self.replicas.get(TopicIdPartition(partition_log.topic_id, partition_log.topic_partition.partition))
         if replica is not None:
             replica.wake_readers()
+
+    def uses_group_commit(self) -> bool:
+        """Return whether every release that may run in the cluster replays journals, and takes unsynced fetches."""
+        return level_to_use(self.image) >= GROUP_COMMIT_LEVEL
 
     def may_join_isr(self, broker: BrokerId) -> bool:
         """Return whether ``broker`` may join an ISR now (KIP-841)."""
@@ -412,6 +423,8 @@ class ReplicaManager:
         """
         before, self.image = self.image, image
         self._confirmed.clear()
+        if self.uses_group_commit():
+            self.logs.enable_journal()
         if before.brokers is not image.brokers or not self._took_roles:
             self.health.degraded = frozenset(number for number, each in image.brokers.items() if each.degradation)
             self.health.is_degraded = self.local in self.health.degraded
@@ -554,8 +567,12 @@ class ReplicaManager:
     def _configure(self, replica: Replica, config: LogConfig) -> None:
         replica.log.config = config
         self.on_configured(replica)
+        self.store_flush_policy(replica)
+
+    def store_flush_policy(self, replica: Replica) -> None:
+        """Begin to write or remove a log's flush marker, unless it is up to date."""
         if not replica.log.is_flush_policy_stored or replica.log.lacks_txn_crcs:
-            self._group_sync.want(replica)
+            self._group_sync.flush(replica)
 
     def _take_role(self, replica: Replica, state: Partition, min_insync: int) -> None:
         self._unfollow(replica)

@@ -194,7 +194,7 @@ class PartitionLeader:
         self.high_watermark = high_watermark  # first offset not yet on every replica of the maximal ISR
         self.log_end = log_end  # next offset to be assigned
         # The leader's own acknowledged offset, which limits the high watermark like that of a follower. With flush=ack
-        # it is the recovery point, else the log end. Invariant: held <= log_end.
+        # it is the durable end, else the log end. Invariant: held <= log_end.
         self.held = log_end if held is None else held
         self.epoch_start = log_end  # first offset of this epoch
         # Every follower gets a full lag period from the start of the epoch before it counts as slow.

@@ -33,9 +33,12 @@ cdef class ReplicaSession:
     cdef i64 _out_of_sync_bytes
     cdef object _find, _time, _absent, _let_go, _numbers
 
-    @cython.locals(entry=CachedPartition)
+    @cython.locals(entry=CachedPartition, acknowledges=bint)
     cpdef receive_short(self, list positions)
-    cdef _acknowledge(self, CachedPartition entry, i64 offset, log_start)
+
+    @cython.locals(entry=CachedPartition)
+    cpdef receive_synced(self, list positions)
+    cdef _continue(self, CachedPartition entry, i64 offset, log_start, bint acknowledges)
 
     @cython.locals(entry=CachedPartition, size=i64)
     cpdef tuple collect_short(self, i64 budget)

@@ -5,8 +5,11 @@ response contains only partitions with new data, offsets or errors. So idle part
 
     idle    the follower has the whole log; an append makes the partition ready
     ready   the next response reads it
-    sent    its batches are in flight; the follower's next fetch offset acknowledges them, and makes it idle or ready
+    sent    its batches are in flight; the follower's next fetch offset makes it idle or ready
     pushed  it has a backlog, which push_sender.py sends; a fetch after the last push makes it idle or ready
+
+A fetch offset acknowledges the records below it. A follower that has not synced them yet says so, and acknowledges them
+in a later message. So the next records travel while its disk works.
 
 A new high watermark makes no partition ready. It is sent with the next response, even one for another partition. An
 error removes the partition from the session, and the follower names it again.
@@ -30,6 +33,8 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
 from ottla.protocol.frames import (
     SHORT,
+    SYNCED,
+    UNSYNCED,
     BadFrame,
     PartitionNumbers,
     ShortPosition,
@@ -190,16 +195,26 @@ class ReplicaSession:
         """Apply a fetch in the compact encoding, which has only new offsets for partitions already in the session."""
         self.clock.heard_at_s = self._time.monotonic()
         for number, offset in positions:
-            entry = self._entries.get(number)
+            acknowledges = number < UNSYNCED
+            entry = self._entries.get(number if acknowledges else number - UNSYNCED)
             if entry is None:
                 continue  # an error is in flight, after which the follower names the partition again
             fetch, replica = entry.fetch, entry.replica
             fetch.fetch_offset = offset  # the other fields were checked when the partition was named
             epoch = fetch.last_fetched_epoch  # None: its log is empty, and may have to begin after restored parts
             if replica.leader is entry.leader and epoch is not None and is_in_newest_epoch(replica.log, offset, epoch):
-                self._acknowledge(entry, offset, None)
+                self._continue(entry, offset, None, acknowledges)
             else:
-                self._name(fetch)
+                self._name(fetch, acknowledges)
+
+    def receive_synced(self, positions: list[ShortPosition]) -> None:
+        """Apply the acknowledgements of records that the follower had not synced at their fetch."""
+        self.clock.heard_at_s = self._time.monotonic()
+        for number, offset in positions:
+            entry = self._entries.get(number)
+            # Only up to the fetch offset is the follower's log known to agree with this one.
+            if entry is not None and entry.replica.leader is entry.leader and offset <= entry.fetch.fetch_offset:
+                entry.replica.follower_fetched(self.follower, offset, self.clock)
 
     def receive_receipt(self, receipt: Receipt) -> None:
         """Raises BadFrame."""
@@ -209,7 +224,7 @@ class ReplicaSession:
         if receipt.confirms:
             self.pushes.confirm(receipt)
 
-    def _name(self, fetch: FetchPartition) -> None:
+    def _name(self, fetch: FetchPartition, acknowledges: bool = True) -> None:
         """Add a fetched partition to the session or update it, or queue an error if the fetch is invalid."""
         key = TopicIdPartition(fetch.topic_id, fetch.partition)
         number, replica = self._numbers.name(key), self._find(key)
@@ -241,13 +256,14 @@ class ReplicaSession:
             replica.watch_log(entry)
         entry.fetch = fetch
         log_start = None if fetch.log_start_offset is None else Offset(fetch.log_start_offset)
-        self._acknowledge(entry, Offset(fetch.fetch_offset), log_start)
+        self._continue(entry, Offset(fetch.fetch_offset), log_start, acknowledges)
 
-    def _acknowledge(self, entry: CachedPartition, offset: Offset, log_start: Offset | None) -> None:
+    def _continue(self, entry: CachedPartition, offset: Offset, log_start: Offset | None, acknowledges: bool) -> None:
         """Apply a fetch: the follower has everything below ``offset``."""
         backlog, entry.sent_end = entry.backlog, -1
         entry.sent = backlog is not None and self.pushes is not None and self.pushes.continues(backlog, offset)
-        entry.replica.follower_fetched(self.follower, offset, self.clock, log_start)
+        if acknowledges:
+            entry.replica.follower_fetched(self.follower, offset, self.clock, log_start)
         if offset < entry.leader.log_end and not entry.sent:
             self.ready[entry] = None
         elif self.ready:
@@ -474,8 +490,12 @@ class FollowerStream:
             return
         try:
             kind = message[0] if message else 0
-            if kind == RECEIPT:
-                self._take_receipt(decode_receipt(message))
+            if self._session.clock.closed:
+                self._end(CloseCode.OK)
+            elif kind == RECEIPT:
+                self._session.receive_receipt(decode_receipt(message))
+            elif kind == SYNCED:
+                self._session.receive_synced(decode_short_request(message))
             elif kind >= SHORT:
                 self._session.receive_short(decode_short_request(message))
                 self._await_response()
@@ -487,27 +507,17 @@ class FollowerStream:
         except Exception:
             self._fail()
 
-    def _take_receipt(self, receipt: Receipt) -> None:
-        if self._session.clock.closed:
-            self._end(CloseCode.OK)
-        else:
-            self._session.receive_receipt(receipt)
-
     def _receive(self, request: object) -> None:
         if not isinstance(request, ReplicaFetchRequest):
             raise BadFrame(f"{type(request).__name__} is not a request for this stream")
         self._wait_s, self._is_short = request.max_wait_ms / 1000, request.short
         self._bytes_max = min(request.max_bytes, RESPONSE_BYTES_MAX)
-        if not self._session.clock.closed:
-            if request.pushes and self._session.pushes is None:
-                self._session.pushes = PushSender(self._session, self._push, self._fail)
-            self._session.receive(request)
+        if request.pushes and self._session.pushes is None:
+            self._session.pushes = PushSender(self._session, self._push, self._fail)
+        self._session.receive(request)
         self._await_response()
 
     def _await_response(self) -> None:
-        if self._session.clock.closed:
-            self._end(CloseCode.OK)
-            return
         if self._due_s < _NEVER:
             self._respond()
         if self._session.ready or self._session.errors:

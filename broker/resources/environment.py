@@ -15,6 +15,7 @@ from ottla.raft.peers.session import PeerSession, PeerTls
 
 from ..tls.certificates import Certificates
 from .file_budget import Budgets
+from .sync_threads import SyncThreads
 
 if TYPE_CHECKING:
     from ottla.log.remote.store import RemoteStore
@@ -41,6 +42,7 @@ class Environment:
     cpu_s: Callable[[], float] = lambda: 0.0  # the CPU time that the process has used
     run_for_history: RunBlocking | None = None  # one call at a time; None: ``run_for_logs``
     run_for_syncs: RunBlocking | None = None  # those that a topic's flush settings demand; None: ``run_for_logs``
+    run_for_journals: RunBlocking | None = None  # None: ``run_for_logs``
 
 
 # --- Thread pools -----------------------------------------------------------------------------------------------------
@@ -61,10 +63,11 @@ UPLOAD_WORKERS = 2
 class Executors:
     """A node's threads for blocking work: one each for the Raft log and the history, and pools for the rest."""
 
-    def __init__(self) -> None:
+    def __init__(self, sync_threads: Callable[[int, str], SyncThreads] = SyncThreads) -> None:
         self._raft = ThreadPoolExecutor(1, "raft-wal")
         self._logs = ThreadPoolExecutor(LOG_WORKERS, "log")
-        self._syncs = ThreadPoolExecutor(SYNC_WORKERS, "sync")
+        self.run_for_syncs = sync_threads(SYNC_WORKERS, "sync")
+        self.run_for_journals = sync_threads(SYNC_WORKERS, "journal")  # one for each log directory
         self._reads = ThreadPoolExecutor(READ_WORKERS, "read", initializer=lower_priority)
         self._schemas = ThreadPoolExecutor(SCHEMA_WORKERS, "schemas")
         self._uploads = ThreadPoolExecutor(UPLOAD_WORKERS, "upload", initializer=schedule_as_batch)
@@ -75,9 +78,6 @@ class Executors:
 
     def run_for_logs(self, call: Callable[[], T]) -> Awaitable[T]:
         return asyncio.get_running_loop().run_in_executor(self._logs, call)
-
-    def run_for_syncs(self, call: Callable[[], T]) -> Awaitable[T]:
-        return asyncio.get_running_loop().run_in_executor(self._syncs, call)
 
     def run_for_reads(self, call: Callable[[], T]) -> Awaitable[T]:
         return asyncio.get_running_loop().run_in_executor(self._reads, call)
@@ -99,6 +99,7 @@ class Executors:
         self._schemas.shutdown(wait=True, cancel_futures=True)
         self._uploads.shutdown(wait=True, cancel_futures=True)
         self._reads.shutdown(wait=True, cancel_futures=True)
-        self._syncs.shutdown(wait=True)
+        self.run_for_syncs.shutdown()
+        self.run_for_journals.shutdown()
         self._logs.shutdown(wait=True)
         self._raft.shutdown(wait=True)

@@ -62,4 +62,5 @@ class ReplicationComponents:
             guard=self.truncation_guard,
             disk=self._logs,
             senders=self._active_senders,
+            fetches_unsynced=self._manager.uses_group_commit,
         )

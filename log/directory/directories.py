@@ -496,8 +496,12 @@ class LogDirectories:
                 if not self.healthy:
                     raise
 
+    def enable_journal(self) -> None:
+        for manager in self.managers:
+            manager.enable_journal()
+
     def wake_flusher(self) -> None:
-        """Wake the flushers, because an fsync outside them has failed."""
+        """Wake the flushers, because an fsync outside them has failed, or a journal needs one."""
         for manager in self.managers:
             manager.wake_flusher()
 

@@ -4,8 +4,8 @@ A copy of the log's files follows the log. Then, in one step of the event loop, 
 continues in the copy's files. The log remains the same object, so its producers, epochs and readers are not affected.
 interrupted_moves.py has the steps on disk.
 
-Invariant: at the switch, the copy has every record in the page cache, and all below the recovery point on disk. So the
-log is not synced between the copy's last sync and the switch. That delays only topics with ``flush=ack``.
+Invariant: at the switch, the copy has every record in the page cache, and all that count as durable on disk. So the
+log is not committed between the copy's last sync and the switch, which delays its acknowledgements.
 """
 
 import asyncio

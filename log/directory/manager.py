@@ -10,9 +10,8 @@ directories.py combines several of them. Each partition has a subdirectory, whos
 
 A quarantined or missing log counts as lost until ``damage_reported`` confirms that the quorum knows of the loss.
 
-Appends go to the page cache. The flusher syncs all logs with unsynced bytes about once a second, and then checkpoints
-their recovery points. If the directory has too many unsynced bytes, ``wait_for_capacity`` applies backpressure.
-The flusher also takes the logs' restart points (partition/restart_points.py).
+Appends go to the page cache, and flusher.py syncs them in the background. The directory's journal
+(partition/journal.py) is replayed when the manager is created.
 
 The directory is healthy or *failed*. An I/O error other than a full disk fails it, and it then accepts no appends. A
 failed fsync is never retried, because the kernel has dropped the pages that it could not write.
@@ -25,23 +24,19 @@ Invariants:
 - Removing a partition only renames its directory, because missing or late metadata must not destroy records.
 """
 
-import asyncio
 import errno
 import hashlib
-import math
 import re
-from collections import deque
-from collections.abc import Callable, Container, Iterable, Mapping, Sequence
+from collections.abc import Callable, Container, Mapping, Sequence
 from contextlib import AbstractContextManager, closing, suppress
 from functools import partial
-from itertools import islice
 from pathlib import Path
 from typing import NamedTuple
 
 from ottla.common.clock import Clock
 from ottla.common.failpoints import failpoint
 from ottla.common.randomness import RandomSource
-from ottla.common.scheduling import RunBlocking, in_turns, until_tick_s
+from ottla.common.scheduling import RunBlocking
 
 from ..environment.storage import File, Storage
 from ..errors import CorruptCheckpoint, CorruptLog, FirstSegmentMissing, InconsistentTopicId, LogError, StorageFailed
@@ -56,131 +51,14 @@ from ..partition.checkpoint import (
     write_clean_shutdown,
 )
 from ..partition.damage import restore_topic_id
-from ..partition.data_directory import EPOCH_FILES_AT_ONCE, NO_SPACE, UNSYNCED_BYTES_MAX, DataDirectory
+from ..partition.data_directory import NO_SPACE, UNSYNCED_BYTES_MAX, DataDirectory
+from ..partition.durability import FlushMarker
 from ..partition.partition_log import LogConfig, PartitionLog
 from ..partition.producer_state import EXPIRATION_MIN_MS, EXPIRATION_MS
 from ..partition.recent_batches import RecentBudget
 from .directory_checkpoints import DirectoryCheckpoints, LogOffsets
+from .flusher import Flusher
 from .trash import NOT_TRASHED, UNKNOWN, Extent, Kind, TrashDirectory, Trashed
-
-# --- flusher ----------------------------------------------------------------------------------------------------------
-# Background flushing of a data directory, and the limit on its unsynced bytes.
-
-FLUSH_SECONDS = 1.0
-LOGS_PER_CALL = 16
-"""The logs that one call in the executor syncs. A call costs as much CPU time as the sync of a few records."""
-RESTART_POINTS_AT_ONCE = 16
-"""The logs that get a restart point in one flush."""
-RESTART_POINT_SYNCS = 6
-"""A restart point costs so many syncs, and counts as that many more logs, or a slow disk's call would seem to hang."""
-
-
-class Flusher:
-    """Syncs the logs of a data directory. Set the event ``wanted`` to start a flush at once."""
-
-    def __init__(
-        self,
-        shared: DataDirectory,
-        rng: RandomSource,
-        logs: Callable[[], Iterable[PartitionLog]],
-        find: Callable[[TopicPartition], PartitionLog | None],
-        checkpoint: Callable[[], None],
-        unsynced_bytes_max: int,
-    ) -> None:
-        """``checkpoint`` writes the recovery points. It runs in an executor and may raise OSError."""
-        self._shared = shared
-        self._rng = rng
-        self._logs = logs
-        self._find = find
-        self._checkpoint = checkpoint
-        shared.unsynced_bytes_max = unsynced_bytes_max
-        self.wanted = asyncio.Event()
-        self._is_idle = False  # the last flush found nothing to sync
-        self._owes_checkpoint = False
-        self._flushed = asyncio.Event()
-
-    async def run(self, run_in_executor: RunBlocking) -> None:
-        """Flush about every second until the directory fails. See ``LogManager.run_flusher``."""
-        loop, checkpointed_s = asyncio.get_running_loop(), -math.inf
-        while self._shared.failed is None:
-            if self._is_idle:
-                pause_s = until_tick_s(loop.time(), FLUSH_SECONDS)
-            else:  # the pause varies, so that the nodes of one machine do not all sync at the same moment
-                pause_s = FLUSH_SECONDS * (0.9 + 0.2 * self._rng.random())
-            timer = loop.call_later(pause_s, self.wanted.set)
-            try:
-                await self.wanted.wait()
-            finally:
-                timer.cancel()
-            self.wanted.clear()
-            is_due = loop.time() - checkpointed_s >= FLUSH_SECONDS / 2
-            if is_due:
-                checkpointed_s = loop.time()
-            await self.flush(run_in_executor, checkpoint=is_due)
-
-    async def flush(self, run_in_executor: RunBlocking, *, checkpoint: bool = True) -> None:
-        """Sync every log that has unsynced bytes, then write the recovery points.
-
-        If ``checkpoint`` is false, a later call writes the recovery points. This saves writes under heavy load.
-        """
-        dirty = deque(log for log in self._logs() if log.unsynced_bytes)
-        # Only with a checkpoint, so that of a log's two restart points, the older is below its recovery point.
-        with_points = self._take_restart_points() if checkpoint else []
-        dirty.extend([log for log in with_points if log not in dirty])
-        self._is_idle = not dirty
-        self._owes_checkpoint |= bool(dirty)
-        async for logs in in_turns((log for log in dirty if log.has_unsaved_epochs), EPOCH_FILES_AT_ONCE):
-            for log in logs:
-                log.save_epochs()
-        with suppress(StorageFailed):  # the error is in ``failed``
-            try:
-                while dirty:
-                    await run_in_executor(partial(_sync_some, dirty, with_points))
-            finally:
-                dirty.clear()  # after a cancellation, the thread begins no further sync
-            if checkpoint and self._owes_checkpoint:
-                self._owes_checkpoint = False
-                await run_in_executor(self._try_to_checkpoint)
-        self._shared.unsynced_bytes = sum(log.unsynced_bytes for log in self._logs())
-        self._flushed.set()
-
-    def _take_restart_points(self) -> list[PartitionLog]:
-        """Take restart points in the logs of which recovery would read the most, and return these logs."""
-        changed = self._shared.changed_logs
-        names = [changed.popitem()[0] for _ in range(len(changed))]
-        lagging = [log for log in map(self._find, names) if log is not None and log.restart_lag_bytes]
-        for log in lagging:
-            log.note_changed()  # it may have to wait for a later flush
-        lagging.sort(key=lambda log: log.restart_lag_bytes, reverse=True)
-        return list(islice((log for log in lagging if log.take_restart_point()), RESTART_POINTS_AT_ONCE))
-
-    async def wait_for_capacity(self) -> None:
-        """Wait until unsynced bytes are below the limit. See ``LogManager.wait_for_capacity``."""
-        while not self._shared.has_capacity() and self._shared.failed is None:
-            self.wanted.set()
-            self._flushed.clear()
-            await self._flushed.wait()
-        if self._shared.failed is not None:
-            raise StorageFailed(f"{self._shared.path}: {self._shared.failed}")
-
-    def _try_to_checkpoint(self) -> None:
-        """Checkpoint the recovery points and ignore errors: an outdated checkpoint only prolongs the next recovery."""
-        with suppress(OSError):
-            self._checkpoint()
-
-
-def _sync_some(logs: deque[PartitionLog], with_points: Container[PartitionLog]) -> None:
-    left = LOGS_PER_CALL
-    while left > 0:
-        try:
-            log = logs.popleft()
-        except IndexError:
-            return
-        log.sync()
-        left -= 1 + RESTART_POINT_SYNCS * (log in with_points)
-
-
-# --- manager ----------------------------------------------------------------------------------------------------------
 
 RESERVE_BYTES = 128 << 20
 """Free space that appends do not use. It is left to the Raft log, snapshots and checkpoints when the disk is full."""
@@ -264,6 +142,9 @@ class LogManager:
             recent_budget,
             producer_expiration_min_ms,
         )
+        self.journal = self._shared.journal
+        self._lost_entries: list[str] = []
+        self.journal.recover(rng, self._note_lost_entries)
         self._logs: dict[TopicPartition, PartitionLog] = {}
         self._checkpoints = DirectoryCheckpoints(storage, data_directory, self.logs)
         self._flusher = Flusher(
@@ -275,9 +156,16 @@ class LogManager:
         self._ids_at_stop: dict[str, TopicId] = {}  # from the clean-shutdown file, until each log is opened
         self.power_was_lost = True  # whether unsynced data of the last run may be lost; set before logs are opened
         self.quarantined: list[Quarantined] = []  # since the node started
-        self.damaged_files = self._checkpoints.damaged  # the problem of each one that is written anew
+        self.damaged_files = self._lost_entries + self._checkpoints.damaged  # the problem of each one written anew
         self.trash = TrashDirectory(storage, data_directory, names := storage.listdir(data_directory))
         self._strays = {stray.path: stray for name in names if (stray := Stray.at(data_directory / name)) is not None}
+
+    def _note_lost_entries(self) -> None:
+        """Remove all flush markers, because any log may lack acknowledged records. Blocks. Raises OSError."""
+        self._lost_entries.append(f"{self.path}: the journal is damaged")
+        for name in self.on_disk():
+            if (marker := FlushMarker(self._storage, self.path / str(name))).exists:
+                marker.remove()
 
     @property
     def failed(self) -> LogError | None:
@@ -286,7 +174,7 @@ class LogManager:
 
     @property
     def unsynced_bytes(self) -> int:
-        """Bytes of all logs that were appended but are not yet known to be durable."""
+        """Bytes that were appended to all logs above their recovery points."""
         return self._shared.unsynced_bytes
 
     @property
@@ -336,6 +224,8 @@ class LogManager:
         except CorruptLog as error:
             self._quarantine(topic_partition, topic_id, error)
             log = self._open_as_it_is(directory, topic_partition, topic_id, config)
+        if log.cut_bytes:  # after damage, the cut may be below entries
+            self.journal.release(log.tail.name, partial(self.journal.sync_log, log.tail.name))
         self._closed_cleanly.discard(topic_partition)
         log = self._logs.setdefault(topic_partition, log)
         log.note_changed()
@@ -344,6 +234,8 @@ class LogManager:
     def _open_as_it_is(
         self, directory: Path, topic_partition: TopicPartition, topic_id: TopicId, config: LogConfig
     ) -> PartitionLog:
+        if not self._storage.exists(directory):
+            self._release(topic_partition)
         return PartitionLog.open(
             self._storage,
             directory,
@@ -358,6 +250,10 @@ class LogManager:
             data_directory=self._shared,
             power_was_lost=self.power_was_lost,
         )
+
+    def _release(self, topic_partition: TopicPartition) -> None:
+        """Cancel the journal's entries of an earlier log of this name, whose files are gone."""
+        self.journal.release(str(topic_partition).encode(), lambda: None)
 
     def on_disk(self) -> dict[TopicPartition, TopicId | None]:
         """Return the partitions that have a directory, with the topic id stored there (None if unreadable)."""
@@ -458,6 +354,8 @@ class LogManager:
 
     @failpoint("log.set_aside")
     def _rename_to_stray(self, topic_partition: TopicPartition, topic_id: TopicId | None, trashed: Trashed) -> Path:
+        with suppress(StorageFailed):  # the journal is not replayed into a directory with another name
+            self.journal.sync_log(str(topic_partition).encode())
         log = self._close_log(topic_partition)
         if topic_id is not None and (extent := trashed.get(TopicIdPartition(topic_id, topic_partition.partition))):
             return self.trash.add_log(topic_partition, topic_id, self._completed(topic_partition, extent, log))
@@ -574,7 +472,8 @@ class LogManager:
     # Moves between directories (log_move.py)
 
     def expect(self, topic_partition: TopicPartition, offsets: LogOffsets) -> None:
-        """Write the checkpoints of a log that is about to move here. Blocks. Raises OSError."""
+        """Write the checkpoints of a log that is about to move here. Blocks. Raises OSError, LogError."""
+        self._release(topic_partition)
         self._checkpoints.expect(topic_partition, offsets)
 
     def expect_start(self, topic_partition: TopicPartition, log_start: Offset) -> None:
@@ -640,6 +539,7 @@ class LogManager:
             log.prepare_clean_stop()
         if self.failed is not None:
             raise StorageFailed(f"{self.path}: this stop is not clean, because the directory has failed: {self.failed}")
+        self.journal.empty()
         self._checkpoints.write_recovery_points()
         self.checkpoint_log_starts()
         topic_ids = {log.directory.name: log.topic_id for log in self.logs()}
@@ -648,6 +548,7 @@ class LogManager:
 
     def close(self) -> None:
         """Close all files without syncing them."""
+        self.journal.close()
         for log in self.logs():
             log.close()
         self._logs.clear()
@@ -682,8 +583,12 @@ class LogManager:
         """Wait until the unsynced bytes are below their limit. Raises StorageFailed if the directory has failed."""
         await self._flusher.wait_for_capacity()
 
+    def enable_journal(self) -> None:
+        """Let logs use the journal from now on. No release that ignores it may open this directory again."""
+        self.journal.is_enabled = True
+
     def wake_flusher(self) -> None:
-        """Wake the flusher, because an fsync outside it has failed."""
+        """Wake the flusher, because an fsync outside it has failed, or the journal needs it."""
         self._flusher.wanted.set()
 
 

@@ -38,7 +38,7 @@ class DiskSpace(NamedTuple):
 
 
 class File(Protocol):
-    """An open file with appends and positional reads. All calls are blocking."""
+    """An open file with appends, and positional reads and writes. All calls are blocking."""
 
     def append(self, data: Buffer) -> None:
         """Write all of ``data`` at the end. On OSError (ENOSPC, EIO) a part of it may have been written."""
@@ -46,6 +46,10 @@ class File(Protocol):
 
     def append_many(self, parts: Sequence[Buffer]) -> None:
         """Write all ``parts`` at the end, in order, with one gathered write. Errors are those of ``append``."""
+        ...
+
+    def write(self, position: int, data: Buffer) -> None:
+        """Write all of ``data`` at ``position``, which is at most the size. Errors are those of ``append``."""
         ...
 
     def read(self, position: int, size: int) -> bytes:

@@ -24,8 +24,8 @@ RECENT_BYTES = 8 << 20
 class SystemFile:
     """A file of the operating system. Reads do not move the append position.
 
-    Only ``sync`` and loads run outside the event loop. ``close`` leaves a descriptor open while they or a FileRegion
-    need it; otherwise its number could be reused for another file.
+    For a segment, only ``sync`` and loads run outside the event loop. ``close`` leaves a descriptor open while they
+    or a FileRegion need it; otherwise its number could be reused for another file.
     """
 
     def __init__(self, descriptor: int) -> None:
@@ -41,10 +41,14 @@ class SystemFile:
         self._size = self._opened_size = os.fstat(descriptor).st_size
 
     def append(self, data: Buffer) -> None:
+        self.write(self._size, data)
+
+    def write(self, position: int, data: Buffer) -> None:
         view = memoryview(data).cast("B")
         while view:
-            written = os.pwrite(self.descriptor, view[:WRITE_BYTES_MAX], self._size)
-            self._size += written
+            written = os.pwrite(self.descriptor, view[:WRITE_BYTES_MAX], position)
+            position += written
+            self._size = max(self._size, position)
             view = view[written:]
 
     def append_many(self, parts: Sequence[Buffer]) -> None:

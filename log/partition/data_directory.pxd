@@ -10,7 +10,7 @@ cdef class DataDirectory:
     cdef public i64 appended_bytes, unsynced_bytes, unsynced_bytes_max, _unchecked_bytes, _checked_at_ms
     cdef i64 _epoch_files, _epoch_files_second
     cdef public object failed, path, recent_budget, producer_expiration_ms, reserve_bytes, _storage, _clock
-    cdef public object producer_expiration_min_ms, unwritten_limits, changed_logs
+    cdef public object producer_expiration_min_ms, unwritten_limits, changed_logs, journal
     cdef public object on_flush_wanted, before_recovery_point_falls, on_synced, on_low_space, trash_bytes
 
     # callbacks: has_capacity

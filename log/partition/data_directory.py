@@ -11,6 +11,7 @@ from ottla.common.clock import Clock
 from ..environment.storage import Storage
 from ..errors import CorruptLog, LogError, StorageFailed, StorageFull
 from ..model import Offset, TopicPartition
+from .journal import Journal
 from .producer_state import EXPIRATION_MIN_MS, EXPIRATION_MS
 from .recent_batches import RecentBudget
 
@@ -44,7 +45,7 @@ class DataDirectory:
     """Decides whether a data directory accepts an append.
 
     ``failed`` is the error after which nothing may be appended until the node restarts; None while the disk is healthy.
-    ``unsynced_bytes`` counts the bytes of all logs that were appended but are not yet known to be durable.
+    ``unsynced_bytes`` counts the bytes that were appended to all logs above their recovery points.
     """
 
     def __init__(
@@ -73,7 +74,8 @@ class DataDirectory:
         self.before_recovery_point_falls: Callable[[], None] = _nothing
         self.unwritten_limits: deque[CheckpointLimit] = deque()  # the event loop appends, and executors remove
         self.appended_bytes = 0  # by this process
-        self.on_synced: Callable[[float], None] | None = None  # gets the seconds of each sync of a log, in its thread
+        self.on_synced: Callable[[float], None] | None = None  # gets the seconds of each sync, in its thread
+        self.journal = Journal(storage, self)
         self._storage = storage
         self._clock = clock
         self._unchecked_bytes = 0  # bytes that may be appended before free space is checked again
@@ -107,12 +109,11 @@ class DataDirectory:
         if point.appended_total - point.synced_total >= FLUSH_LOG_BYTES:
             self.on_flush_wanted()
 
-    @contextmanager
-    def timing_sync(self) -> Iterator[None]:
-        """Report the duration of the block to ``on_synced``, also if the sync fails."""
+    def timed_sync(self, sync: Callable[[], None]) -> None:
+        """Call ``sync``, and report its duration to ``on_synced``, also if it fails."""
         began_s = self._clock.monotonic()
         try:
-            yield
+            sync()
         finally:
             if self.on_synced is not None:
                 self.on_synced(self._clock.monotonic() - began_s)

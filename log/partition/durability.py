@@ -3,6 +3,7 @@
 import threading
 from collections.abc import Callable
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 
 from ..environment.storage import Storage
@@ -61,7 +62,7 @@ class Durability:
 
     Invariant: the recovery point passes a record only when the leader epochs, producer snapshots and indexes that
     recovery needs for it are durable, too.
-    ``sync``, ``store_flush_policy`` and ``wait_for_syncs`` run in executors, everything else on the event loop.
+    The syncs, ``store_flush_policy`` and ``wait_for_syncs`` run in executors, everything else on the event loop.
     """
 
     def __init__(
@@ -84,10 +85,13 @@ class Durability:
         self.restart_points = restart_points
         self.flush_marker = FlushMarker(storage, directory)
         self._synced_acks_from = self._end  # records below may have been acknowledged without a sync
-        self._sync_lock = threading.Lock()  # the background flush and acknowledgements sync from two executors
+        self._sync_lock = threading.Lock()  # the background flush and a topic's flush settings use two executors
+        # Taken inside the other, or alone: an acknowledgement does not wait for the syncs of the files beside the log.
+        self._records_lock = threading.Lock()
         self.closed = False
         self.checkpoint_limit: CheckpointLimit | None = None
-        self.held = False  # syncs and changes of the marker do nothing while this is true
+        self.held = False  # while this is true, the recovery point and the marker stay as they are
+        self.is_paused = False  # since ``wait_for_syncs``; while the log is held, too, no sync uses its files
 
     @property
     def _end(self) -> Offset:
@@ -110,23 +114,42 @@ class Durability:
         if not self._epochs.is_saved:  # recovery must not trust the old file
             return point.recovery_point
         end = self._segments.durable_up_to(end)
-        try:
-            with self._shared.timing_sync():
-                self._sync_beside()
-                self._segments.sync_above(point.recovery_point)
-                self.restart_points.write(self._directory, restart_points)
-        except OSError as error:
-            if self.closed:  # by another thread, meanwhile
-                return point.recovery_point  # type: ignore[unreachable]
-            # A failed sync is not retried: the kernel may have dropped the pages, and would then report success.
-            failure = StorageFailed(f"{self._directory}: sync failed: {error}")
-            self._shared.fail(failure)
-            raise failure from error
-        point.reached(began, end)
+        self._unless_closed(self._sync_beside)
+        if self.sync_records():
+            self._unless_closed(partial(self.restart_points.write, self._directory, restart_points))
+            if not self.closed:
+                point.reached(began, end)
         return point.recovery_point
 
+    def sync_records(self) -> bool:
+        """Make the batches durable that were appended so far. Returns False if the log is closed or paused."""
+        with self._records_lock:  # the kernel reports a failed write to only one of two concurrent syncs
+            if self._shared.failed is not None:
+                raise StorageFailed(f"{self._directory}: {self._shared.failed}")
+            if self.closed or (self.held and self.is_paused):
+                return False
+            sealed = self._shared.journal.sealed_logs()
+            self._shared.timed_sync(self._sync_segments)
+            sealed.pop(self._directory.name.encode(), None)
+            return not self.closed
+
+    def _sync_segments(self) -> None:
+        self._unless_closed(partial(self._segments.sync_above, self._sync_point.recovery_point))
+
+    def _unless_closed(self, sync: Callable[[], None]) -> None:
+        """Call ``sync``. An error fails the directory, unless another thread has closed the log meanwhile."""
+        try:
+            sync()
+        except OSError as error:
+            if not self.closed:
+                # It is not retried: the kernel may have dropped the pages, and would then report success.
+                failure = StorageFailed(f"{self._directory}: sync failed: {error}")
+                self._shared.fail(failure)
+                raise failure from error
+
     def _sync_beside(self) -> None:
-        """Sync the epoch file and the producer snapshots, before the recovery point passes their records."""
+        """Sync indexes, the epoch file and producer snapshots, before the recovery point passes their records."""
+        self._segments.sync_indexes()
         if not self._epochs.is_synced:
             self._segments.note_names_changed()
             self._epochs.sync()
@@ -140,9 +163,14 @@ class Durability:
             self._segments.note_names_changed()
 
     def wait_for_syncs(self) -> None:
-        """Wait until a running sync, or a running change of the flush marker, has ended."""
-        with self._sync_lock:
-            pass
+        """Wait until a running sync, or a running change of the flush marker, has ended.
+
+        A log that is held gets no new entries in the journal, and its earlier ones are made needless here.
+        """
+        if self.held:
+            self._shared.journal.sync_log(self._directory.name.encode())
+        with self._sync_lock, self._records_lock:
+            self.is_paused = True
 
     def continue_in(self, directory: Path, shared: DataDirectory) -> None:
         """Switch to ``directory`` after the log has moved there. The caller must have suspended syncs (``held``)."""

@@ -3,6 +3,7 @@ cimport cython
 from ottla.log.batch.records cimport RecordBatch
 from ottla.log.batch.validation cimport BatchRules, validated, validated_from_leader
 from ottla.log.partition.data_directory cimport DataDirectory, SyncPoint
+from ottla.log.partition.log_tail cimport LogTail
 from ottla.log.partition.producer_state cimport ProducerStateManager
 from ottla.log.partition.recent_batches cimport RecentBatches
 from ottla.log.primitives cimport i64
@@ -22,12 +23,13 @@ cdef class AppendResult:
 @cython.final
 cdef class PartitionLog:
     cdef public i64 log_start_offset, log_end_offset, written_log_start, empty_batches_end
-    cdef public bint may_need_syncs, refuses_producers, has_aborted, _is_clean, _flushes_before_ack
+    cdef public bint may_need_syncs, refuses_producers, has_aborted, _is_clean, counts_once_durable
     cdef public SegmentList _segments
     cdef public ProducerStateManager _producers
     cdef public DataDirectory _shared
     cdef public SyncPoint _sync_point
     cdef public RecentBatches recent
+    cdef public LogTail tail
     cdef readonly BatchRules rules
     cdef public object latest_epoch, _saved_epoch, remote, removals, _epochs, _clock
     cdef public object topic_partition, topic_id, directory, cut_bytes, first_dirty_offset, missing_from, cuts, moves

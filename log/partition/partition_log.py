@@ -5,10 +5,11 @@ appends with ``append_as_follower``, which stores the leader's bytes unchanged, 
 Unlike UnifiedLog, this class does not know the high watermark: each read is given its upper bound. A leader's
 newest batches are also in ``recent``, where readers look before they ``read`` the files.
 
-Four offsets describe the log::
+Five offsets describe the log::
 
     log_start_offset    the first readable offset; retention and DeleteRecords raise it
-    recovery_point      all records below it are durable; ``sync`` raises it, truncation lowers it
+    recovery_point      the records below it and the files beside them are synced; ``sync`` raises it
+    tail.durable_end    the records below it survive a power cut, if only in the journal (log_tail.py)
     local_start_offset  the first offset in the segments; in a tiered log, ``remote`` has the records below it
     log_end_offset      the next offset to be assigned; appends raise it, truncation lowers it
 
@@ -21,12 +22,13 @@ Invariants:
 - log_start_offset <= log_end_offset, and recovery_point <= log_end_offset.
 - Each segment starts where the previous one ends. The last one is the active segment, and only it is appended to.
 - An append records a new leader epoch first, then writes the batch, and then updates the state in memory.
-- Truncation lowers the recovery point before it removes data, and then rebuilds the producer state if necessary.
+- Truncation releases the log's entries in the journal and lowers the recovery point before it removes data. Then it
+  rebuilds the producer state if necessary.
 
 Methods run on the event loop's thread and wait only for the page cache, unless they are documented as blocking. Reads
 block unless they are attempts of a PageLoader. Truncation does wait for the disk, so that a power failure cannot bring
-removed records back among newer ones. It waits for the checkpoint unless ``prepare_truncation`` has written it, and for
-a directory sync if it deletes segments. A segment roll soon after a truncation waits for one sync.
+removed records back among newer ones. It waits for the journal and the checkpoint unless ``prepare_truncation`` has
+written them, and for a directory sync if it deletes segments. A roll soon after a truncation waits for one sync.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -56,9 +58,10 @@ from ..segment.segments import SegmentList
 from ..segment.txn_index import AbortedTransaction
 from .checkpoint import bind_to_topic
 from .damage import mark_corrupt, refuse_if_marked_corrupt
-from .data_directory import DataDirectory, SyncPoint
+from .data_directory import FLUSH_LOG_BYTES, DataDirectory, SyncPoint
 from .durability import Durability
 from .leader_epochs import EpochStart, LeaderEpochCache
+from .log_tail import LogTail
 from .producer_replay import ON_LOOP_ITEMS_MAX, PreparedReplay, replayed
 from .producer_state import OpenTransaction, ProducerStateManager
 from .recent_batches import BATCH_BYTES_MAX, RecentBatches
@@ -170,8 +173,11 @@ class PartitionLog:
             self._sync_point,
             recovered.restart_points,
         )
-        # False as long as the log has had neither a flush setting nor a marker since it was opened.
-        self.may_need_syncs = self._durability.flush_marker.exists
+        name = directory.name.encode()
+        self.tail = LogTail(name, segments, self._durability, data_directory.journal, self.recovery_point)
+        # Whether records may be acknowledged only below the durable end. This is so while the topic requires it, and
+        # afterwards until the flush marker is durably removed.
+        self.counts_once_durable = self._durability.flush_marker.exists
         self._derive_from(config)
 
     @classmethod
@@ -239,7 +245,7 @@ class PartitionLog:
 
     @property
     def recovery_point(self) -> Offset:
-        """Offset below which every record is durable."""
+        """Offset below which the records and the files beside them are synced."""
         return self._sync_point.recovery_point
 
     @property
@@ -546,11 +552,11 @@ class PartitionLog:
 
     def _derive_from(self, config: LogConfig) -> None:
         """Precompute from ``config`` the values that every append reads."""
-        self._flushes_before_ack = config.flushes_before_ack
         self.rules = self._segments.rules
         self.refuses_producers = config.is_restoring or bool(config.mirror_writer or config.site_refusal)
-        if config.flushes_before_ack or config.flush_messages is not None or config.flush_ms is not None:
-            self.may_need_syncs = True
+        self.counts_once_durable |= config.flushes_before_ack
+        has_limits = config.flush_messages is not None or config.flush_ms is not None
+        self.may_need_syncs = self.counts_once_durable or has_limits
 
     def append_as_leader(
         self,
@@ -655,7 +661,7 @@ class PartitionLog:
         next record, before the recovery point passes that record. On a full disk, too, the epoch stays in memory,
         because the leader must still serve reads, and accept writes again once there is space.
         """
-        if self.unsynced_bytes:
+        if self.unsynced_bytes and self._shared.admit_epoch_file():
             with suppress(StorageFull), self._shared.guarded():
                 self._assign_epochs([(epoch, self.log_end_offset)])
                 return
@@ -665,10 +671,12 @@ class PartitionLog:
     def prepare_truncation(self, offset: Offset | None) -> Callable[[], None] | None:
         """Return the next slow step of a truncation, to be run in an executor beforehand, or None if none is left.
 
-        A step rebuilds the producer state, or writes the checkpoint. ``offset`` is the argument for ``truncate_to``, or
-        None for ``truncate_fully_and_start_at``. Call ``end_truncation`` afterwards in any case. This method and the
-        steps raise StorageFull and StorageFailed.
+        A step releases entries of the journal, rebuilds the producer state, or writes the checkpoint. ``offset`` is the
+        argument for ``truncate_to``, or None for ``truncate_fully_and_start_at``. Call ``end_truncation`` afterwards in
+        any case. This method and the steps raise StorageFull and StorageFailed.
         """
+        if self.is_journaled and (offset is None or offset < self.log_end_offset):
+            return self.releasing()
         if offset is None or offset < self.local_start_offset:
             offset = Offset(0)
         elif offset < self.log_end_offset:
@@ -678,6 +686,18 @@ class PartitionLog:
                 self._replay = PreparedReplay(self._storage, self._snapshots, self.segments, offset)
                 return partial(self._replay.run, self._clock.now_ms())
         return self._durability.limit_checkpoint(offset) if self._durability.must_checkpoint_for(offset) else None
+
+    @property
+    def is_journaled(self) -> bool:
+        """Whether the journal has entries of this log, which a start would write into its segments."""
+        return self.tail.journal.has_entries(self.tail.name)
+
+    def releasing(self) -> Callable[[], None]:
+        """Return a blocking call that cancels the log's present entries in the journal. It raises as ``sync`` does."""
+        tail, active = self.tail, self._segments.active
+        return partial(
+            tail.journal.release, tail.name, self._durability.sync_records, active.base_offset, active.size_bytes
+        )
 
     def _has_long_replay(self, end: Offset) -> bool:
         if not self._producers.holds_from(end) or (self._replay is not None and self._replay.end == end):
@@ -719,6 +739,7 @@ class PartitionLog:
                 self.log_end_offset = self._segments.active.next_offset
             # again, because a sync may have begun before the cut
             self._sync_point.set(min(offset, self.recovery_point))
+            self.tail.cut(min(offset, self.tail.durable_end))
             self._forget_from(offset)
 
     def truncate_fully_and_start_at(self, offset: Offset) -> None:
@@ -732,6 +753,7 @@ class PartitionLog:
             if offset:  # a checkpoint may store the new recovery point before the next sync
                 self._storage.sync_directory(self.directory)
             self._sync_point.set(offset)
+            self.tail.cut(offset)
             self.missing_from = None
             self._snapshots.drop_all()
             self._forget_from(Offset(0))
@@ -764,6 +786,7 @@ class PartitionLog:
             self.log_start_offset = start
             self._storage.sync_directory(self.directory)
             self._sync_point.set(offset)
+            self.tail.cut(offset)
             self._producers.restore(producers, self._clock.now_ms(), offset)
             self.cuts += 1
 
@@ -881,6 +904,8 @@ class PartitionLog:
                 active.aborted.append(aborted)
                 self.has_aborted = True
         self._shared.note_appended(size, self._sync_point)
+        if self.counts_once_durable:
+            self.tail.appended(parts, size)
 
     def _note_rolled(self) -> None:
         self.recent.clear()  # as in Kafka, a read ends with its segment
@@ -897,7 +922,7 @@ class PartitionLog:
         """
         self._is_clean = False
         known = [(epoch, start) for epoch, start in starts if epoch is not None]
-        if self.may_need_syncs or self._shared.admit_epoch_file():
+        if self._shared.admit_epoch_file():
             self._epochs.assign(known)
         else:
             self._epochs.assign_later(known)
@@ -907,6 +932,7 @@ class PartitionLog:
         self.latest_epoch, self._saved_epoch, self._is_clean = self._epochs.cache.latest, -1, False
 
     def _begin_cut(self) -> None:
+        self.releasing()()
         self.cuts += 1
         self.recent.clear()
         self._swap.forget()
@@ -942,17 +968,9 @@ class PartitionLog:
     # --- retention, compaction, moves and syncs -----------------------------------------------------------------------
 
     @property
-    def counts_once_durable(self) -> bool:
-        """Whether records may be acknowledged only once they are synced, that is, below the recovery point.
-
-        This is so while the topic requires it, and afterwards until the log's file ``flush.ack`` is durably removed.
-        """
-        return self._flushes_before_ack or self._durability.flush_marker.exists
-
-    @property
     def is_flush_policy_stored(self) -> bool:
         """Whether the flush marker file is up to date: it must exist exactly if the topic syncs before it acks."""
-        return self._durability.flush_marker.exists == self.config.flushes_before_ack
+        return self._durability.flush_marker.exists == self.counts_once_durable == self.config.flushes_before_ack
 
     @property
     def lacks_txn_crcs(self) -> bool:
@@ -1019,6 +1037,7 @@ class PartitionLog:
     def prepare_swap(self, old: Sequence[Segment], new: Segment) -> bool:
         """Prepare to replace the segments ``old`` by the synced segment ``new``.
 
+        The journal must have no entries of ``old``; see ``releasing``.
         Returns False, with no change, if ``old`` is no longer in the log as it was. Once the directory is synced, the
         replacement takes place even after a crash.
         """
@@ -1058,7 +1077,7 @@ class PartitionLog:
 
         Once ``wait_for_syncs`` has returned, the recovery point does not rise, and no sync uses the log's files.
         """
-        self._durability.held = True
+        self._durability.is_paused, self._durability.held = False, True
         try:
             yield
         finally:
@@ -1084,6 +1103,8 @@ class PartitionLog:
         self._snapshots.continue_in(directory)
         self._swap = PendingSwap(self._storage, directory, shared, self._segments)
         self._durability.continue_in(directory, shared)
+        self.tail.forget()
+        self.tail.journal = shared.journal
         self.note_changed()
         shared.unsynced_bytes += self.unsynced_bytes
         shared.note_appended(0, self._sync_point)  # they may need a flush now
@@ -1101,6 +1122,16 @@ class PartitionLog:
         """Try to write the unsaved leader epochs to disk. Until that succeeds, ``sync`` does nothing."""
         if not self._durability.closed:
             self._epochs.try_to_save()
+
+    @property
+    def may_defer_flush(self) -> bool:
+        """Whether the flusher may leave this log unsynced until the journal is sealed.
+
+        Compaction and uploads wait for the recovery point of a closed segment, and the first one that is checkpointed
+        shows that the log has existed.
+        """
+        is_recent = self.recovery_point > self._segments.active.base_offset and self.unsynced_bytes < FLUSH_LOG_BYTES
+        return self.counts_once_durable and is_recent and self.is_journaled
 
     def note_changed(self) -> None:
         """Have the next flush check whether this log needs a restart point. Any thread may call it."""
@@ -1155,6 +1186,12 @@ class PartitionLog:
         Raises StorageFailed or StorageFull.
         """
         self._durability.store_flush_policy(self.config.flushes_before_ack)
+
+    def flushed(self) -> None:
+        """Apply the results of ``sync`` and ``store_flush_policy``. Call it while the latter is not running."""
+        self.tail.committed(self.tail.cuts, self.recovery_point)
+        self.counts_once_durable = self._durability.flush_marker.exists
+        self._derive_from(self.config)
 
     def close(self) -> None:
         """Write the indexes and close all files. Nothing is synced; call ``prepare_clean_stop`` first."""

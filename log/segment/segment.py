@@ -138,6 +138,7 @@ class Segment:
         self.index_bytes = 0  # size that the larger index would have with one more entry
         self.indexes_unsynced = False  # the segment is sealed, but its index files may not be durable
         self.cut_unsynced = False  # bytes that were cut off may come back after a power failure
+        self._synced_bytes = -1  # the size at the start of the last sync
         self.is_sealed = False  # the index files are complete
         if create:
             self.reset_indexes()  # index files left by an earlier segment of this name are invalid
@@ -520,13 +521,17 @@ class Segment:
         self.next_offset = next_offset
 
     def sync(self) -> None:
-        """Sync the file. Call it from an executor; if the file is closed meanwhile, an error is ignored."""
+        """Sync the file, if it has changed. Blocks. If the file is closed meanwhile, an error is ignored."""
+        if self.size_bytes == self._synced_bytes and not self.cut_unsynced:
+            return
         self.cut_unsynced = False  # set first, because the file may be cut during the sync
+        size_bytes = self.size_bytes
         try:
             self._file.sync()
         except OSError:
             if not self.closed:
                 raise
+        self._synced_bytes = size_bytes
 
     def seal(self) -> None:
         """Complete the indexes and write them without a sync. After an OSError they may be incomplete."""
@@ -592,7 +597,7 @@ class Segment:
 
     def continue_in(self, directory: Path, file: File) -> None:
         """Switch to the copies of ``written_files`` in ``directory``. ``file`` is the opened ``.log`` file there."""
-        old, self._file = self._file, file
+        old, self._file, self._synced_bytes = self._file, file, -1
         self.path = directory / self.path.name
         self._set_paths()
         self.aborted.lacks_crc = self.aborted.exists

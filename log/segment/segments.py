@@ -179,6 +179,7 @@ class SegmentList:
             # close it first, so that a sync in progress, which opens files by name, ignores the rename
             self._segments[0].close()
             self._segments[0].rename(DELETED)
+            self._names_unsynced = True
             gone.append(self._segments.pop(0))
         return gone
 
@@ -220,23 +221,25 @@ class SegmentList:
         """Return the sealed segments whose transaction index needs a new CRC."""
         return [segment for segment in tuple(self._segments) if segment.aborted.lacks_crc and segment.is_sealed]
 
+    def sync_indexes(self) -> None:
+        """Sync the indexes of sealed segments, and write their CRCs. ``sync_above`` must follow for their names."""
+        for segment in self.without_txn_crc():
+            segment.write_txn_crc()
+            self._names_unsynced = True
+        while self._sealed_unsynced:
+            self._sealed_unsynced.popleft().sync_indexes()
+
     def sync_above(self, recovery_point: Offset) -> None:
-        """Sync the directory, all segments that reach above ``recovery_point``, and the indexes of sealed segments.
+        """Sync all segments that reach above ``recovery_point``, and the directory.
 
         Called from executors, so it works on a copy of the segment list.
         """
-        segments, names_unsynced = tuple(self._segments), self._names_unsynced
-        for segment in self.without_txn_crc():
-            segment.write_txn_crc()
-            names_unsynced = True
-        if names_unsynced:
-            self._names_unsynced = False
-            self._storage.sync_directory(self._directory)
-        for segment in segments:
+        for segment in tuple(self._segments):
             if segment.next_offset > recovery_point or segment.cut_unsynced:
                 segment.sync()
-        while self._sealed_unsynced:
-            self._sealed_unsynced.popleft().sync_indexes()
+        if self._names_unsynced:  # read last: a segment that was closed meanwhile must not come back unsynced
+            self._names_unsynced = False
+            self._storage.sync_directory(self._directory)
 
     @failpoint("log.roll")
     def _new(self, base_offset: Offset) -> Segment:

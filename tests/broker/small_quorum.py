@@ -170,7 +170,7 @@ class OneBroker:
         self.executor = Executor()
         self.disk = Executor()  # loads into the page cache
         self.fetchers = Following()
-        self.logs = LogManager(self.storage, Path("/data/logs"), self.clock, SeededRandomSource(1))
+        self.logs = LogManager(self.storage, Path("/data/logs"), self.clock, SeededRandomSource(self.storage.restarts))
         self.manager = ReplicaManager(
             local=A,
             logs=self.logs,

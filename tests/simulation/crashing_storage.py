@@ -91,7 +91,7 @@ class _FileNode:
         content = bytearray(self.durable)
         kept = rng.randbelow(len(self.pending) + 1)
         for change in self.pending[:kept]:
-            _apply(content, _with_hole(change, rng) if holes else change)
+            _apply(content, _with_hole(change, content, rng) if holes else change)
         if kept < len(self.pending) and isinstance(torn := self.pending[kept], _Write):
             _apply(content, _Write(torn.position, torn.data[: rng.randbelow(len(torn.data) + 1)]))
         self.durable = bytes(content)
@@ -112,13 +112,14 @@ def _apply(content: bytearray, change: _Write | _Cut) -> None:
         content[change.position : change.position + len(change.data)] = change.data
 
 
-def _with_hole(change: _Write | _Cut, rng: RandomSource) -> _Write | _Cut:
-    """Return the change with a sector of zeros: the disk has the file's new length, but not this part of its data."""
+def _with_hole(change: _Write | _Cut, content: bytearray, rng: RandomSource) -> _Write | _Cut:
+    """Return the change without one sector, which keeps its old content, or has zeros if the file has grown."""
     if isinstance(change, _Cut) or not change.data or rng.random() < 0.7:
         return change
     start = rng.randbelow(len(change.data))
     data = bytearray(change.data)
-    data[start : start + SECTOR] = bytes(len(data[start : start + SECTOR]))
+    size, at = len(data[start : start + SECTOR]), change.position + start
+    data[start : start + size] = content[at : at + size].ljust(size, b"\0")
     return _Write(change.position, bytes(data))
 
 
@@ -169,10 +170,14 @@ class CrashingFile:
         self._open = True
 
     def append(self, data: Buffer) -> None:
+        self.write(len(self._node.current), data)
+
+    def write(self, position: int, data: Buffer) -> None:
         self._check_open()
-        wanted = bytes(data)
-        allowed, error = self._storage._admit_write(self._path, len(wanted))
-        self._node.apply(_Write(len(self._node.current), wanted[:allowed]))
+        wanted, allocated = bytes(data), len(self._node.current) - position
+        assert allocated >= 0
+        allowed, error = self._storage._admit_write(self._path, len(wanted), allocated)
+        self._node.apply(_Write(position, wanted[:allowed]))
         self._node.modified_ms = self._storage.now_ms()
         self._storage._changed()
         if error is not None:
@@ -266,6 +271,7 @@ class CrashingStorage:
 
     ``capacity``: bytes all files together may hold, None for no limit (ENOSPC beyond, with a partial write);
     ``changes``: how many changes (writes, cuts, syncs, names) have been made: the clock of ``cut_power_at``;
+    ``restarts``: how often it was killed or crashed before;
     ``holes``: whether a crash may also leave zero-filled sectors inside unsynced writes;
     ``on_power_cut``: called as the power goes, before PowerCut is raised;
     ``on_wait``: called with operation and path when the caller has to wait for the disk;
@@ -276,7 +282,7 @@ class CrashingStorage:
 
     def __init__(self, seed: int = 0, capacity: int | None = None, holes: bool = False) -> None:
         self.capacity = capacity
-        self.changes = 0
+        self.changes = self.restarts = 0
         self.holes = holes
         self.on_power_cut: Callable[[], None] = lambda: None
         self.on_wait: Callable[[str, Path], None] = lambda operation, path: None
@@ -538,7 +544,7 @@ class CrashingStorage:
     def _reborn(self) -> "CrashingStorage":
         successor = CrashingStorage(self._seed, self.capacity, self.holes)
         successor._root = self._root
-        successor._boot = self._boot
+        successor._boot, successor.restarts = self._boot, self.restarts + 1
         successor.now_ms = self.now_ms
         successor.on_wait = self.on_wait
         successor.is_short_of_memory = self.is_short_of_memory
@@ -572,13 +578,13 @@ class CrashingStorage:
                     return fault
         return None
 
-    def _admit_write(self, path: Path, size: int) -> tuple[int, OSError | None]:
+    def _admit_write(self, path: Path, size: int, allocated: int) -> tuple[int, OSError | None]:
         """Return how many bytes of a write succeed, and the error that follows if not all of them do."""
         fault = self._due("write", path)
         if fault is not None:
             keep = size // 2 if fault.keep is None else min(fault.keep, size)
             return keep, OSError(fault.error, os.strerror(fault.error), str(path))
-        free = self.free_bytes(path)
+        free = self.free_bytes(path) + allocated
         if size > free:
             return free, OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(path))
         return size, None
@@ -603,6 +609,13 @@ class CrashingStorage:
         if not isinstance(node, _DirectoryNode):
             raise NotADirectoryError(errno.ENOTDIR, os.strerror(errno.ENOTDIR), str(path))
         return node
+
+
+def count_syncs(storage: CrashingStorage) -> list[str]:
+    """Return a list that gets the name of each file or directory that is synced from now on."""
+    synced: list[str] = []
+    storage.on_wait = lambda operation, path: synced.append(path.name) if operation == "sync" else None
+    return synced
 
 
 def _parts(path: Path) -> tuple[str, ...]:

@@ -17,6 +17,19 @@ if TYPE_CHECKING:
 Pool = tuple[str, int]  # a process, and the number of one of its executors
 
 
+class SimulatedThreads:
+    """Replaces a node's SyncThreads by an executor of the simulated loop."""
+
+    def __init__(self, threads_max: int, name: str) -> None:
+        self._max_workers = threads_max
+
+    def __call__(self, call: Callable[[], object]) -> asyncio.Future:
+        return asyncio.get_running_loop().run_in_executor(self, call)
+
+    def shutdown(self) -> None:
+        pass
+
+
 class Disk:
     """The waits of one host for its disk. ``delays_s`` has the time of a "sync" and a "read", which may be infinite."""
 

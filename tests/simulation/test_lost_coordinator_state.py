@@ -15,7 +15,7 @@ from ottla.broker.coordinator.transaction.markers import MarkerSender
 from ottla.broker.replication import log_configs
 from ottla.client.client import Client, connect
 from ottla.client.errors import CommitUnknown, TransactionAborted
-from ottla.log.directory import manager
+from ottla.log.directory import flusher
 from ottla.protocol.transactions import EndTransactionRequest
 
 from .clients import values
@@ -59,7 +59,7 @@ async def lose_power(cluster: SimulatedCluster, seconds: float) -> None:
 
 @pytest.fixture(autouse=True)
 def rare_syncs(monkeypatch):
-    monkeypatch.setattr(manager, "FLUSH_SECONDS", 10_000.0)
+    monkeypatch.setattr(flusher, "FLUSH_SECONDS", 10_000.0)
     monkeypatch.setattr(log_configs, "INTERNAL_TOPICS", log_configs.INTERNAL_TOPICS - {STATE})
 
 

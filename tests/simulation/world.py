@@ -28,13 +28,14 @@ from typing import Any
 import structlog
 
 from ottla.broker.node import Node
+from ottla.broker.resources.environment import Executors
 from ottla.broker.server.startup import RestartRequired
 from ottla.broker.settings import Settings
 from ottla.client.errors import OttlaError
 from ottla.client.testing import _forget_handlers
 
 from .crashing_storage import CrashingStorage, SeededRandomSource
-from .hardware import Disk, Processor
+from .hardware import Disk, Processor, SimulatedThreads
 from .links import Link
 from .loop import SimulatedLoop
 from .network import Pair, host_of
@@ -211,6 +212,7 @@ class SimulatedCluster:
             clock=clock,
             rng=SeededRandomSource(f"{self.seed} {seed}"),
             remote_store=self.store,
+            workers=Executors(SimulatedThreads),
         )
         starting = asyncio.create_task(node.start())
         await asyncio.wait([starting, node.failed], return_when=asyncio.FIRST_COMPLETED)

@@ -12,7 +12,8 @@ from ottla.broker.api.produce import DelayedProduce
 from ottla.broker.kafka.apis.produce import decode_produce, encode_produce
 from ottla.broker.kafka.codec.frames import RequestHeader, read_header
 from ottla.broker.kafka.versions import ApiKey
-from ottla.log.directory.manager import LOGS_PER_CALL, LogManager
+from ottla.log.directory.flusher import LOGS_PER_CALL
+from ottla.log.directory.manager import LogManager
 from ottla.log.model import TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.primitives import NO_TAGS, Malformed
@@ -120,7 +121,7 @@ async def test_a_follower_appends_a_run_of_batches_with_few_calls_for_each(broke
         follower.append_as_follower(data)
     assert follower.read(0, 1 << 20, 22) == leader.read(0, 1 << 20, 22)
     assert calls["Segment.append"] == 1
-    assert calls.total() <= 7 * 20 + 27  # for each batch, and for the run, half of those in the simulated disk
+    assert calls.total() <= 7 * 20 + 29  # for each batch, and for the run, half of those in the simulated disk
 
 
 @pytest.mark.parametrize("offsets", [(2,), (1, 3)])

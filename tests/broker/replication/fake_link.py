@@ -11,6 +11,7 @@ from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.model import LeaderEpoch, Offset, TopicIdPartition
 from ottla.protocol.fetch import FetchPartition, FetchResponse, FetchResult, ReplicaFetchRequest
 from ottla.protocol.frames import (
+    UNSYNCED,
     BadFrame,
     PartitionNumbers,
     ResponseFrame,
@@ -30,6 +31,7 @@ class FakeLink:
         self.sent: asyncio.Queue[ReplicaFetchRequest] = asyncio.Queue()
         self.receipts: asyncio.Queue[Receipt] = asyncio.Queue()
         self.sent_short = 0
+        self.acknowledged: dict[int, int] = {}  # by the number of the partition
         self.closed = False
         self.on_response: Callable[[ResponseFrame | ShortResponse], None] | None = None
         self.on_end: Callable[[str], None] | None = None
@@ -41,7 +43,7 @@ class FakeLink:
             self.numbers.forget(TopicIdPartition(*forgotten))
         for asked in request.changed:
             key = TopicIdPartition(asked.topic_id, asked.partition)
-            self.numbers.name(key)
+            self.acknowledged[self.numbers.name(key)] = asked.fetch_offset
             self.known[key] = asked
         self.sent.put_nowait(request)
 
@@ -49,9 +51,14 @@ class FakeLink:
         self.sent_short += 1
         asked = []
         for number, offset in decode_short_request(encode_short_request(positions)):
-            before = next(fetch for key, fetch in self.known.items() if self.numbers.get(key) == number)
+            before = next(fetch for key, fetch in self.known.items() if self.numbers.get(key) == number % UNSYNCED)
             asked.append(msgspec.structs.replace(before, fetch_offset=offset))
+            if number < UNSYNCED:
+                self.acknowledged[number] = offset
         self.sent.put_nowait(ReplicaFetchRequest(0, 0, tuple(asked)))
+
+    def send_synced(self, positions: Sequence[ShortPosition]) -> None:
+        self.acknowledged.update(positions)
 
     def deliver(self, on_response: Callable[..., None], on_end: Callable[[str], None]) -> None:
         self.on_response, self.on_end = on_response, on_end

@@ -1,6 +1,7 @@
 """Flush policies: records that count only when they are durable, requests that wait for that, and power cuts."""
 
 import asyncio
+import errno
 from pathlib import Path
 
 import msgspec
@@ -12,9 +13,10 @@ from ottla.log.model import LeaderEpoch
 from ottla.log.partition.durability import FLUSH_MARKER_FILE
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchResult, ReplicaFetchRequest
+from ottla.protocol.frames import UNSYNCED
 from ottla.raft.metadata.commands import UnfenceBroker
 
-from ...simulation.crashing_storage import CrashingStorage
+from ...simulation.crashing_storage import CrashingStorage, count_syncs
 from ..small_quorum import TOPIC, A, B, OneBroker, SmallQuorum
 from .fake_link import FakeLink, leaders_batch, named
 from .flushing import a_broker, idle, produce, set_config
@@ -34,7 +36,7 @@ async def test_an_acknowledgement_waits_for_the_sync(config: dict[str, str], ack
     await broker.release()
     (result,) = (await task).partitions
     assert result.error is ErrorCode.NONE
-    assert broker.replica().log.recovery_point == 1
+    assert broker.replica().log.tail.durable_end == 1
     assert broker.replica().high_watermark == 1
 
 
@@ -46,25 +48,47 @@ async def test_with_flush_os_nobody_waits(acks: int) -> None:
     assert (result.error, broker.replica().log.recovery_point) == (ErrorCode.NONE, 0)
 
 
-@pytest.mark.interpreted
 async def test_what_comes_during_a_sync_shares_the_next() -> None:
     broker = await a_broker(flush="ack")
+    await produce(broker)
+    await produce(broker)
+    synced = count_syncs(broker.storage)
     broker.executor.free.clear()
-    calls = 0
-    sync = broker.replica().log.sync
-
-    def counted() -> int:
-        nonlocal calls
-        calls += 1
-        return sync()
-
-    broker.replica().log.sync = counted  # type: ignore[method-assign]
-    tasks = [produce(broker)]
-    await idle()
-    tasks += [produce(broker) for _ in range(10)]
+    tasks = []
+    for _ in range(11):
+        tasks.append(produce(broker))
+        await idle()
     await broker.release()
     await asyncio.gather(*tasks)
-    assert calls == 2
+    assert synced == ["journal.0"] * 2
+
+
+async def test_a_commit_that_the_journal_has_no_space_for_is_made_in_the_segment() -> None:
+    broker = await a_broker(flush="ack")
+    await produce(broker)
+    broker.storage.fail("write", error=errno.ENOSPC, name_contains="journal")
+    synced = count_syncs(broker.storage)
+    assert (await produce(broker)).partitions[0].error is ErrorCode.NONE
+    assert synced[-1] == f"{0:020}.log"
+
+
+async def test_a_fetch_of_an_unsynced_follower_gets_records_and_acknowledges_none() -> None:
+    broker = await a_broker(A, B, flush="ack")
+    session = ReplicaSession(B, broker.quorum.epochs[B], broker.manager.find, broker.clock)
+    epoch = broker.replica().leader_epoch
+    session.receive(ReplicaFetchRequest(0, 1, (FetchPartition(TOPIC, 0, 0, epoch, epoch),)))
+    tasks = []
+    for offset in (1, 2):
+        tasks.append(produce(broker))
+        assert len(session.collect_short(1 << 20)[1]) == 1
+        session.receive_short([(UNSYNCED, offset)])
+    tasks.append(produce(broker))
+    await idle()
+    for offset, done in ((0, 0), (1, 1), (3, 1), (2, 2)):  # it has not fetched at 3
+        session.receive_synced([(0, offset)])
+        await idle()
+        assert sum(task.done() for task in tasks) == done
+    tasks[-1].cancel()
 
 
 async def test_the_leaders_own_copy_counts_once_durable_as_the_followers_do() -> None:
@@ -81,7 +105,8 @@ async def test_the_leaders_own_copy_counts_once_durable_as_the_followers_do() ->
     assert (await task).partitions[0].error is ErrorCode.NONE
 
 
-async def test_a_follower_acknowledges_once_durable() -> None:
+@pytest.mark.parametrize("is_leader_old", [False, True])
+async def test_a_follower_acknowledges_once_durable(is_leader_old: bool) -> None:
     quorum = SmallQuorum(A, B)
     quorum.create("t", TOPIC, B, A)
     broker = OneBroker(quorum)
@@ -93,7 +118,13 @@ async def test_a_follower_acknowledges_once_durable() -> None:
     await broker.start()
     set_config(broker, flush="ack")
     fetcher = ReplicaFetcher(
-        B, connect, clock=broker.clock, wait_s_max=60, partition_bytes_max=1 << 20, on_bug=broker.manager.on_bug
+        B,
+        connect,
+        clock=broker.clock,
+        wait_s_max=60,
+        partition_bytes_max=1 << 20,
+        on_bug=broker.manager.on_bug,
+        fetches_unsynced=lambda: not is_leader_old,
     )  # type: ignore[arg-type]
     fetcher.follow(broker.replica())
     assert named(await link.next()) == {"T": 0}
@@ -110,12 +141,14 @@ async def test_a_follower_acknowledges_once_durable() -> None:
     link.handle()
     broker.executor.free.clear()
     link.handle(FetchResult(TOPIC, 0, ErrorCode.NONE, size=len(data), leader_epoch=0), body=leaders_batch(1))
-    assert named(await link.next()) == {}
+    assert named(await link.next()) == ({} if is_leader_old else {"T": 2})
     fetcher.follow(broker.replica())  # as after a deletion of records
-    assert named(await link.next()) == {}, "a short request for another reason does not acknowledge the record either"
+    await idle()
+    assert link.acknowledged == {0: 1}
     link.handle()
     await broker.release()
-    assert named(await link.next()) == {"T": 2}
+    await idle()
+    assert link.acknowledged == {0: 2}
     await fetcher.stop()
 
 

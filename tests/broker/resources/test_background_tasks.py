@@ -8,7 +8,7 @@ import pytest
 
 from ottla.broker.replication.alter_partition_manager import AlterPartitionManager
 from ottla.broker.resources.background_tasks import BackgroundTasks
-from ottla.log.partition.partition_log import PartitionLog
+from ottla.log.segment.segments import SegmentList
 
 from ..replication.flushing import a_broker, idle, produce
 from ..small_quorum import TOPIC, A, B, OneBroker, SmallQuorum, a_batch
@@ -39,7 +39,7 @@ async def test_a_failure_is_reported_and_an_end_or_a_cancellation_is_not() -> No
 
 
 async def syncs(broker: OneBroker, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(PartitionLog, "sync", failing)
+    monkeypatch.setattr(SegmentList, "sync_above", failing)
     produce(broker)
 
 

@@ -32,9 +32,8 @@ CHANGING = (*GROWING, *GROWING, "cut", "retain")
 
 
 def opened(storage: CrashingStorage, *paths: Path) -> LogDirectories:
-    return LogDirectories.open(
-        storage, DATA, paths or (SOURCE, TARGET), DirectoryOwner("c", 1), HandClock(), SeededRandomSource(1), 0
-    )
+    rng = SeededRandomSource(storage.restarts)  # each run has other nonces
+    return LogDirectories.open(storage, DATA, paths or (SOURCE, TARGET), DirectoryOwner("c", 1), HandClock(), rng, 0)
 
 
 def started(storage: CrashingStorage, *paths: Path, power_was_lost: bool = True) -> LogDirectories:

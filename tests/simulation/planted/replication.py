@@ -40,11 +40,11 @@ def _to_high_watermark(replica: Replica, state: Any, *, follow: Any = Replica.fo
         replica.log.truncate_to(replica.high_watermark)
 
 
-_acknowledge: Any = getattr(ReplicaSession, "_acknowledge", None)  # compiled nodes import this too, and lack C methods
+_continue: Any = getattr(ReplicaSession, "_continue", None)  # compiled nodes import this too, and lack C methods
 
 
-def _fetch_counts_after_append(session: ReplicaSession, entry: Any, offset: Any, log_start: Any) -> None:
-    _acknowledge(session, entry, offset, log_start)
+def _fetch_counts_after_append(session: ReplicaSession, entry: Any, *position: Any) -> None:
+    _continue(session, entry, *position)
     entry.replica.follower_fetched(session.follower, entry.leader.log_end, session.clock)
 
 
@@ -85,7 +85,7 @@ def _unbounded_high_watermark(
 REPLICATION = {
     "ack_before_sync": Bug(
         together(
-            put(Replica, "_held", property(lambda replica: replica.log.log_end_offset)),
+            put(Replica, "held", lambda replica: replica.log.log_end_offset),
             put(Replica, "is_durable", property(lambda replica: True)),
         ),
         "Under flush=ack a record counts once it is durable",
@@ -133,7 +133,7 @@ REPLICATION = {
         "KIP-320",
     ),
     "sent_is_held": Bug(
-        put(ReplicaSession, "_acknowledge", _fetch_counts_after_append),
+        put(ReplicaSession, "_continue", _fetch_counts_after_append),
         "A follower's fetch offset acknowledges records; sending them does not",
         "Kafka design, replication",
     ),

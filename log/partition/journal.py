@@ -1,0 +1,285 @@
+"""A data directory's journal: one write and one sync make the small appends of all its logs durable.
+
+It corresponds to BookKeeper's journal; Kafka has none. An append goes to its segment as always, and a copy of its bytes
+becomes an entry here. The segment is synced seconds later. At a start, the entries are written into their segments
+again before any log is opened, so recovery need not know of the journal. journal_format.py has the format.
+
+Two files take turns. Each is overwritten in place by one *generation* of entries, so that its syncs need not store a
+new size:
+
+| generation | meaning                    | next state                                            |
+|------------|----------------------------|-------------------------------------------------------|
+| current    | it gets the new entries    | sealed, when it is old or large                       |
+| sealed     | the flusher syncs its logs | retired: the start of its file is zeroed, and synced  |
+
+Invariants:
+
+- Before an entry is added, its segment's name and all earlier bytes of its log are durable or in the journal.
+- Before a segment's bytes are truncated or replaced, or its name is used again, its entries are released durably.
+- The older generation is retired first, since the newer one may release its entries.
+- The journal is never needed for progress. Without room in it, logs are synced in their segments.
+
+``add`` and ``seal`` run on the event loop. The blocking methods run in executors, or before logs are opened.
+"""
+
+import threading
+from collections.abc import Callable, Iterable
+from contextlib import AbstractContextManager, closing, suppress
+from functools import partial
+from pathlib import Path
+from typing import Protocol
+
+from ottla.common.randomness import RandomSource
+
+from ..environment.storage import File, Storage
+from ..errors import LogError, StorageFailed, StorageFull
+from ..model import Offset
+from .journal_format import (
+    ENTRY,
+    NO_FRAME,
+    NONCE_BYTES,
+    Writes,
+    collect,
+    encode_frame,
+    generation_of,
+    new_tag,
+    read_frames,
+    replay,
+)
+
+JOURNAL_FILES = ("journal.0", "journal.1")
+SEAL_BYTES, GENERATION_BYTES_MAX = 8 << 20, 16 << 20
+"""A generation is sealed at the first size, and accepts nothing beyond the second. That limits the time of a replay."""
+GROWTH_BYTES_MIN, GROWTH_BYTES_MAX = 16 << 10, 1 << 20
+"""A file that is too short is extended with zeros by its size, within these limits."""
+ALL_SEGMENTS = Offset((1 << 63) - 1)
+
+
+class Disk(Protocol):
+    """What the journal needs of a ``DataDirectory``."""
+
+    path: Path
+    failed: LogError | None
+
+    def guarded(self, fatal: bool = False) -> AbstractContextManager[None]: ...
+
+    def translate_error(self, error: OSError, *, fatal: bool = False) -> StorageFull | StorageFailed: ...
+
+    def timed_sync(self, sync: Callable[[], None]) -> None: ...
+
+
+class Generation:
+    """The entries of one of the journal's files."""
+
+    def __init__(self, file_number: int, tag: bytes, written_bytes: int = 0) -> None:
+        self.file_number = file_number
+        self.tag = tag
+        self.size_bytes = self.written_bytes = written_bytes  # with and without ``pending``
+        self.pending: list[bytes] = []  # the loop appends whole entries, and ``Journal.commit`` removes them
+        self.unsynced: dict[bytes, Callable[[], object]] = {}  # for each log, the call that syncs its segments
+        # A log has entries here while these differ: ``size_bytes`` after its last entry, and that at its last release.
+        self.last: dict[bytes, int] = {}
+        self.released: dict[bytes, int] = {}
+
+
+class Journal:
+    """The journal of one data directory. Logs are identified by the names of their directories.
+
+    Blocking methods raise StorageFull, after which nothing is lost, and StorageFailed.
+    """
+
+    def __init__(self, storage: Storage, disk: Disk) -> None:
+        self.is_enabled = False  # an older release would ignore the journal
+        self.is_full = False  # the disk has refused a write of the current generation
+        self._is_closed = False
+        self._storage = storage
+        self._disk = disk
+        self._rng: RandomSource | None = None
+        self._files: dict[int, File] = {}
+        self._lock = threading.Lock()  # for the files, and for the removal of pending entries
+        self._current = Generation(0, b"")
+        self._sealed: Generation | None = None
+
+    def recover(self, rng: RandomSource, on_damage: Callable[[], None]) -> None:
+        """Replay the entries of the last run, and continue after them. Call it first. Blocks. Raises OSError.
+
+        ``on_damage`` is called if entries are lost, while a crash would still leave the evidence.
+        """
+        self._rng, directory = rng, self._disk.path
+        numbers = [number for number, name in enumerate(JOURNAL_FILES) if self._storage.exists(directory / name)]
+        for number in numbers:
+            self._file(number).sync()  # a killed process may have left a release or a retirement unsynced
+        stored = [(frames, number) for number in numbers if (frames := read_frames(self._file(number)))]
+        generations: list[Generation] = []
+        writes: Writes = {}
+        for frames, number in sorted(stored, key=lambda each: each[0].tag):
+            generations.append(Generation(number, frames.tag, frames.end))
+            generations[-1].last = dict.fromkeys(collect(frames.bodies, writes), frames.end)
+        self._current = generations[-1] if generations else self._new_generation(0, 1)
+        self._sealed = generations[0] if len(generations) > 1 else None
+        is_whole = not any(frames.is_damaged for frames, _ in stored)
+        if not is_whole:
+            on_damage()
+        for name, own in writes.items():
+            paths, has_fitted = replay(self._storage, directory / name.decode(), own)
+            is_whole &= has_fitted
+            first = next(each for each in generations if name in each.last)
+            first.unsynced[name] = partial(self._sync_files, paths)
+        if not is_whole:  # recovery may cut such a log below its entries
+            try:
+                self.empty()
+            except LogError as error:
+                raise OSError(str(error)) from error
+
+    def _sync_files(self, paths: Iterable[Path]) -> None:
+        for path in paths:
+            with self._disk.guarded(), suppress(FileNotFoundError), closing(self._storage.open(path)) as file:
+                self._sync(file)
+
+    # --- entries ------------------------------------------------------------------------------------------------------
+
+    def has_room(self) -> bool:
+        return self.is_enabled and not self.is_full and self._current.size_bytes < GENERATION_BYTES_MAX
+
+    def add(self, name: bytes, base: Offset, position: int, data: bytes, sync: Callable[[], object]) -> None:
+        """Add the bytes at this position of a segment to the next commit. ``sync`` makes them durable there."""
+        current = self._current
+        entry = ENTRY.pack(base, position, len(data), len(name)) + name + data
+        current.size_bytes += len(entry)
+        current.last[name], current.unsynced[name] = current.size_bytes, sync
+        current.pending.append(entry)
+
+    def commit(self) -> None:
+        """Make all entries durable that were added before this call. Blocks."""
+        with self._lock:
+            self._commit()
+
+    def _commit(self) -> None:
+        if self._disk.failed is not None:
+            raise StorageFailed(f"{self._disk.path}: {self._disk.failed}")
+        current, sealed = self._current, self._sealed  # in this order, since ``seal`` may run in between
+        if sealed is not None and sealed.pending:
+            self._write(sealed)
+        if current.pending:
+            self._write(current)
+
+    def _write(self, generation: Generation) -> None:
+        entries, position = generation.pending[:], generation.written_bytes
+        frame = encode_frame(generation.tag, b"".join(entries))
+        end = position + len(frame)
+        try:
+            file = self._file(generation.file_number)
+            if end > file.size():
+                frame += bytes(min(max(end, GROWTH_BYTES_MIN), GROWTH_BYTES_MAX))
+            file.write(position, frame)
+        except OSError as error:
+            self.is_full = True
+            raise self._disk.translate_error(error) from error
+        self._disk.timed_sync(partial(self._sync, file))
+        generation.written_bytes = end
+        del generation.pending[: len(entries)]
+
+    def _sync(self, file: File) -> None:
+        try:
+            file.sync()
+        except OSError as error:  # it is not repeated: the kernel may have dropped the pages
+            raise self._disk.translate_error(error, fatal=True) from error
+
+    def _file(self, number: int) -> File:
+        if (file := self._files.get(number)) is None:
+            file = self._storage.open(self._disk.path / JOURNAL_FILES[number], create=True)
+            try:
+                self._storage.sync_directory(self._disk.path)
+            except OSError:
+                file.close()
+                raise
+            self._files[number] = file
+        return file
+
+    def has_entries(self, name: bytes) -> bool:
+        """Return whether a start would write into this log's segments."""
+        return any(each.last.get(name) != each.released.get(name) for each in self._generations())
+
+    def _generations(self) -> list[Generation]:
+        current, sealed = self._current, self._sealed
+        return [current] if sealed is None else [sealed, current]
+
+    def sync_log(self, name: bytes) -> None:
+        """Sync the segments in which a log has entries. Blocks."""
+        for generation in self._generations():
+            if (sync := generation.unsynced.get(name)) is not None:
+                sync()
+
+    def release(self, name: bytes, sync: Callable[[], object], base: Offset = ALL_SEGMENTS, position: int = 0) -> None:
+        """Cancel a log's entries up to this position, after ``sync`` has made them needless. Blocks."""
+        if not self.has_entries(name):
+            return
+        seen = [(each, each.last[name]) for each in self._generations() if name in each.last]
+        sync()
+        with self._lock:
+            self._current.pending.append(ENTRY.pack(base, position, 0, len(name)) + name)
+            self._commit()
+        for generation, last in seen:
+            generation.released[name] = last
+
+    # --- generations --------------------------------------------------------------------------------------------------
+
+    @property
+    def is_empty(self) -> bool:
+        return self._sealed is None and not self._current.size_bytes and not self._current.written_bytes
+
+    def needs_flush(self) -> bool:
+        """Return whether the flusher should seal the current generation now, whatever its age."""
+        return self.is_full or self._current.size_bytes >= SEAL_BYTES
+
+    def seal(self) -> None:
+        """Begin a new generation, unless the last one is not retired yet."""
+        if self._sealed is None:
+            sealed = self._sealed = self._current
+            self._current = self._new_generation(1 - sealed.file_number, generation_of(sealed.tag) + 1)
+
+    def _new_generation(self, file_number: int, generation: int) -> Generation:
+        assert self._rng is not None
+        return Generation(file_number, new_tag(generation, self._rng.token_bytes(NONCE_BYTES)))
+
+    def sealed_logs(self) -> dict[bytes, Callable[[], object]]:
+        """Return the logs that ``retire`` must sync. A sync that begins after this call may remove its log from it."""
+        sealed = self._sealed
+        return {} if sealed is None else sealed.unsynced
+
+    def retire(self) -> None:
+        """Sync the logs of the sealed generation, and free its file. Blocks."""
+        if (sealed := self._sealed) is None:
+            return
+        for sync in list(sealed.unsynced.values()):
+            sync()
+        with self._lock:
+            if sealed is not self._sealed or self._is_closed:  # closed logs have not been synced
+                return
+            if self._disk.failed is not None:
+                raise StorageFailed(f"{self._disk.path}: {self._disk.failed}")
+            if (file := self._files.get(sealed.file_number)) is not None:
+                self._erase(file)
+            self._sealed, self.is_full = None, False
+
+    def _erase(self, file: File) -> None:
+        with suppress(StorageFull), self._disk.guarded():
+            if not self.is_full:
+                file.write(0, NO_FRAME)
+                self._sync(file)
+                return
+        with self._disk.guarded(fatal=True):  # this needs no space, and returns some
+            file.truncate(0)
+            file.sync()
+
+    def empty(self) -> None:
+        """Retire all entries, while none are being added. Blocks."""
+        while not self.is_empty and not self._is_closed:
+            self.seal()
+            self.retire()
+
+    def close(self) -> None:
+        """Close the files. Call this before the logs are closed."""
+        self._is_closed = True
+        for file in list(self._files.values()):
+            file.close()
