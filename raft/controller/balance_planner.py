@@ -355,6 +355,12 @@ class _ClusterLayout:
             return reason in REPAIRS or reason == "replication"
         return disk.free_bytes - self._arriving[broker] - size >= _reserve(disk, self._policy, reason)
 
+    def _can_take(self, broker: BrokerId, key: TopicIdPartition, reason: MoveReason) -> bool:
+        size = self._facts.sizes.get(key, 0)
+        # A user's topic can be of any size, and copies that nobody has asked for must not fill a disk.
+        is_limited = reason == "replication" and key.topic_id not in self._internal and size >= SMALL_BYTES
+        return self._has_space(broker, size, "disk" if is_limited else reason)
+
     def _share(self, broker: BrokerId) -> float:
         """Return how full a broker's disks will be, as a fraction. Unreported disks count as full."""
         disk = self._facts.disks.get(broker)
@@ -374,10 +380,7 @@ class _ClusterLayout:
             free = [broker for broker in free if not self._unproven.issuperset((*rest, broker))]
         racks = self._racks(replicas) + (reason == "rack")
         spread = [broker for broker in free if self._racks((*rest, broker)) >= racks]
-        size = self._facts.sizes.get(key, 0)
-        # A user's topic can be of any size, and copies that nobody has asked for must not fill a disk.
-        is_limited = reason == "replication" and key.topic_id not in self._internal and size >= SMALL_BYTES
-        roomy = [broker for broker in spread if self._has_space(broker, size, "disk" if is_limited else reason)]
+        roomy = [broker for broker in spread if self._can_take(broker, key, reason)]
         if not roomy:
             return "no_space" if spread else "no_rack" if free else "no_machine"
 
@@ -391,30 +394,32 @@ class _ClusterLayout:
     # --- reasons -----------------------------------------------------------------------------------------------------
 
     def repairs(self) -> Iterator[PlannedMove]:
-        """Yield the moves that replace lost replicas or add replicas, smallest ISR first.
+        """Yield the moves that replace lost replicas or add replicas."""
+        if drained := {
+            each for each, broker in self._brokers.items() if broker.drained and successor_of(self._image, broker)
+        }:
+            self.obstacles.update("drained" for each in self._idle.values() if not drained.isdisjoint(each.replicas))
+        for priority, key in sorted(self._needy(), key=lambda each: each[0]):
+            partition = self._idle[key]
+            if partition.leader is None:
+                self.obstacles["no_leader"] += 1
+            elif (found := self._repaired(key, partition)) is not None:
+                yield self._move(key, *found, priority)
+
+    def _needy(self) -> Iterator[tuple[int, TopicIdPartition]]:
+        """Yield the partitions that lack replicas, each after its priority: the size of its ISR.
 
         Users' topics gain replicas last, since copying them can take hours.
         """
         willing = {number: self._brokers[number] for number in self._willing}
         has_machines = self._facts.may_add_replicas and count_machines(willing) >= DEFAULT_REPLICATION_FACTOR
         wanted = DEFAULT_REPLICATION_FACTOR if has_machines else 0
-        if drained := {
-            each for each, broker in self._brokers.items() if broker.drained and successor_of(self._image, broker)
-        }:
-            self.obstacles.update("drained" for each in self._idle.values() if not drained.isdisjoint(each.replicas))
-        needy = []
         for key, partition in self._idle.items():
             is_short = len(partition.replicas) < wanted and not partition.pinned
             if not self.lost.isdisjoint(partition.replicas) or (is_short and key.topic_id in self._internal):
-                needy.append((len(partition.isr), key))
+                yield len(partition.isr), key
             elif is_short and partition.has_default_factor and self._may_move(key):
-                needy.append((_LATER, key))
-        for priority, key in sorted(needy, key=lambda each: each[0]):
-            partition = self._idle[key]
-            if partition.leader is None:
-                self.obstacles["no_leader"] += 1
-            elif (found := self._repaired(key, partition)) is not None:
-                yield self._move(key, *found, priority)
+                yield _LATER, key
 
     def _repaired(self, key: TopicIdPartition, partition: Partition) -> tuple[Replicas, MoveReason] | None:
         replicas = partition.replicas

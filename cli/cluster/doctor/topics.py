@@ -185,9 +185,7 @@ def _few_copies(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
         for topic in topics
         if topic.partitions
     }
-    growing: set[str] = set()
-    if cluster.balance is not None and cluster.balance.mode != "off":
-        growing = {*INTERNAL_TOPICS, *(topic.name for topic in topics if _gets_third_replica(topic))}
+    growing = _growing(cluster, topics)
     for count, severity, amount, risk in (
         (1, WARNING, "one replica", "A lost disk loses their records."),
         (2, ADVICE, "two replicas", "While one node is down, new records have a single copy."),
@@ -200,6 +198,13 @@ def _few_copies(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...
             if possible == REPLICAS_ADVISED and growing.issuperset(names):
                 remedy = f"The cluster adds replicas by itself; see ottla status. {remedy}"
             yield DoctorFinding(severity, what, f"{risk} {remedy}")
+
+
+def _growing(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> set[str]:
+    """Return the topics to which the cluster adds replicas by itself, once it has three machines."""
+    if cluster.balance is None or cluster.balance.mode == "off":
+        return set()
+    return {*INTERNAL_TOPICS, *(topic.name for topic in topics if _gets_third_replica(topic))}
 
 
 def _gets_third_replica(topic: "TopicMetadata") -> bool:
