@@ -34,3 +34,11 @@ def test_results_are_compared_with_the_inputs(changes, found) -> None:
     history = History(lambda: 0)
     history.complete(history.invoke(1, "results", {}), "ok", RIGHT | changes)
     assert check_calculated(history.ops).errors.keys() == found
+
+
+@pytest.mark.parametrize(("outcome", "found"), [("ok", {"lost-number"}), ("info", set())])
+def test_an_acknowledged_number_is_among_the_inputs(outcome, found) -> None:
+    history = History(lambda: 0)
+    history.complete(history.invoke(2, "number", {"key": 1, "value": 12}), outcome)
+    history.complete(history.invoke(1, "results", {}), "ok", RIGHT)
+    assert check_calculated(history.ops).errors.keys() == found

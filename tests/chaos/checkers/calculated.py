@@ -20,11 +20,16 @@ Pairs = list[tuple[int, int]]
 def check_calculated(ops: Iterable[Op]) -> Findings:
     """``wrong-count``, ``wrong-sum``, ``wrong-window``, ``wrong-store``: an output or a store has other values.
 
-    The expected ones are those of a program that reads the inputs once.
+    The expected ones are those of a program that reads the inputs once. ``lost-number``: the inputs lack an
+    acknowledged record.
     """
     findings = Findings()
-    for pair in paired(op for op in ops if op.f in CALCULATED_F):
-        if pair.begin.f == "results" and pair.type == "ok":
+    done = [pair for pair in paired(op for op in ops if op.f in CALCULATED_F) if pair.type == "ok"]
+    acknowledged = {pair.begin.value["value"] for pair in done if pair.begin.f == "number"}
+    for pair in done:
+        if pair.begin.f == "results":
+            for value in sorted(acknowledged.difference(value for _, value in pair.value["numbers"])):
+                findings.fault("lost-number", value=value)
             _check(pair.value, findings)
     return findings
 

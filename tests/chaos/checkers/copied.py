@@ -15,16 +15,22 @@ COPY_F = frozenset(("original", "compare"))
 def check_copy(ops: Iterable[Op]) -> Findings:
     """Judge a history.
 
+    * ``lost-original``: an acknowledged record is not among the originals;
     * ``lost-copy``: a record was not copied;
     * ``second-copy``: a record was copied twice;
     * ``invented-copy``: nobody wrote the record;
     * ``disorderly-copy``: the copies have another order than the originals.
     """
     findings = Findings()
-    for pair in paired(op for op in ops if op.f in COPY_F):
-        if pair.begin.f != "compare" or pair.type != "ok":
+    done = [pair for pair in paired(op for op in ops if op.f in COPY_F) if pair.type == "ok"]
+    acknowledged = [pair.begin.value for pair in done if pair.begin.f == "original"]
+    for pair in done:
+        if pair.begin.f != "compare":
             continue
         for partition, (originals, copies) in enumerate(pair.value["partitions"]):
+            written = {each["value"] for each in acknowledged if each["partition"] == partition}
+            for value in sorted(written.difference(originals)):
+                findings.fault("lost-original", partition=partition, value=value)
             _compare(partition, originals, copies, findings)
     return findings
 
