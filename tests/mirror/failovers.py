@@ -170,7 +170,7 @@ class History(promotions.Failover):
     async def run(self) -> None:
         a, b, rng = self._sites.a, self._sites.b, self._rng
         for name in TOPICS:
-            await a.admin.create_topic(name, len(PARTITIONS), config={"flush": "ack"})
+            await a.admin.create_topic(name, len(PARTITIONS))
         await b.next_cut()
         writers = [asyncio.create_task(self._order()), *(self._supervised(it, self._produce) for it in self._both)]
         writers += [self._supervised(it, partial(self._work, partition=n)) for n, it in enumerate(self._both)]

@@ -24,6 +24,7 @@ from .sites import Process, Site, Sites, two_sites
 
 TOPICS = ("in", "out")
 PARTITIONS = range(2)
+FAULTS = ("kill", "power_loss", "pause", "isolate", "mirror", "power_of_site", "all_power")
 
 
 class Failover:
@@ -80,15 +81,21 @@ class Failover:
     # --- faults ------------------------------------------------------------------------------------------------------
 
     async def _faults(self, mirror: Process, source: Site, seconds: float) -> Process:
-        """Fail single nodes of both clusters, and the mirror's process. Returns the process that runs at the end."""
+        """Fail nodes of both clusters, and the mirror's process. Returns the process that runs at the end."""
         rng, loop = self._rng, source.cluster.loop
         until = loop.now + seconds
         while loop.now < until:
-            cluster = rng.choice([self._sites.a, self._sites.b]).cluster
-            host, fault = rng.choice(cluster.hosts), rng.choice(["kill", "power_loss", "pause", "isolate", "mirror"])
-            if fault == "power_loss" and len(cluster.hosts) == 1:
-                fault = "kill"  # a cluster that loses unsynced commits is not exact, whatever a mirror does
-            if fault != "mirror":
+            site, other = rng.sample([self._sites.a, self._sites.b], 2)
+            cluster, fault = site.cluster, rng.choice(FAULTS)
+            host = rng.choice(cluster.hosts)
+            if fault == "power_of_site":
+                await cluster.lose_all_power(rng)
+            elif fault == "all_power":
+                other.cluster.tear_writes(rng)
+                await cluster.lose_all_power(rng, lambda: (other.lose_power(), mirror.kill()))  # noqa: B023
+                other.cluster.start_all()
+                mirror = self._mirror(source)
+            elif fault != "mirror":
                 getattr(cluster, fault)(host)
             else:
                 old = mirror
@@ -97,7 +104,8 @@ class Failover:
                 loop.call_later(rng.uniform(0, 15), old.resume)
             await asyncio.sleep(rng.uniform(0.5, 4))
             cluster.mend()
-            await cluster.until(cluster.in_sync, "in sync")
+            for each in (cluster, other.cluster):
+                await each.until(each.in_sync, "in sync")
             if mirror.task.done():  # it could not start, or was replaced by a process that was paused at its start
                 mirror = self._mirror(source)
         return mirror
@@ -132,7 +140,7 @@ class Failover:
     async def run(self) -> None:
         a, b, rng = self._sites.a, self._sites.b, self._rng
         for name in TOPICS:
-            await a.admin.create_topic(name, len(PARTITIONS), config={"flush": "ack"})
+            await a.admin.create_topic(name, len(PARTITIONS))
         mirror, (forgotten, *workers) = self._mirror(a), self._clients(a)
         await b.next_cut()
         mirror = await self._faults(mirror, a, rng.uniform(3, 15))

@@ -24,10 +24,10 @@ from .harness import Cluster
 from .load import Load, LoadReport, verify
 
 POLICIES: Mapping[str, Mapping[str, object]] = {
-    "os": {},
-    "ack": {"flush": "ack"},
-    "messages": {"flush.messages": 10},
-    "ms": {"flush.ms": 50},
+    "os": {"flush": "os"},
+    "ack": {},
+    "messages": {"flush": "os", "flush.messages": 10},
+    "ms": {"flush": "os", "flush.ms": 50},
 }
 SEGMENT_BYTES = 64 << 10
 PRODUCERS = 3

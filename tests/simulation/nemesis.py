@@ -1,8 +1,7 @@
 """Faults on a schedule that one seed decides.
 
 Each seed prefers some kinds of fault and never has others, because an even mix of all reaches less. Some faults are
-scenes of several acts, because many mistakes of protocols depend on the order. At most one host at a time loses its
-unsynced data, and the next only after every partition has all its replicas, because no more is promised to survive.
+scenes of several acts, because many mistakes of protocols depend on the order.
 """
 
 import asyncio
@@ -28,6 +27,7 @@ class Nemesis:
             "kill": self._kill,
             "kill_all": self._kill_all,
             "power": self._power,
+            "power_all": self._power_all,
             "pause": self._pause,
             "isolate": self._isolate,
             "isolate_leader": self._isolate_leader,
@@ -58,7 +58,6 @@ class Nemesis:
             self._weights = {name: int(name in only) for name in self._faults}
         if not any(self._weights.values()):
             self._weights["kill"] = 1
-        self._wounded: str | None = None  # the host whose disk lost data, until it surely has it back
         self._pause_s = self._rng.choice((0.5, 2.0, 5.0))
 
     async def run_for(self, seconds: float) -> None:
@@ -103,25 +102,20 @@ class Nemesis:
 
     async def _power(self) -> None:
         host = self._any()
-        self._lose_power(host)
+        self._cluster.power_loss(host)
         await self._wait(0, 5)
         if self._cluster.members[host].process is None:
             self._cluster.start(host)
 
-    def _lose_power(self, host: str) -> None:
-        """Cut a host's power, or only kill its process if another host has not recovered yet."""
-        if self._wounded is not None and self._cluster.in_sync():
-            self._wounded = None
-        if self._wounded in (None, host):
-            self._wounded = host
-            self._cluster.power_loss(host)
-        else:
-            self._cluster.kill(host)
+    async def _power_all(self) -> None:
+        await self._cluster.lose_all_power(self._rng)
+        await self._wait(0, 2)
+        await self._mend()
 
     def _end(self, host: str) -> None:
         """End a host by a kill or a power cut."""
         if self._rng.random() < 0.5:
-            self._lose_power(host)
+            self._cluster.power_loss(host)
         else:
             self._cluster.kill(host)
 
@@ -173,12 +167,8 @@ class Nemesis:
 
     async def _power_in_write(self) -> None:
         """Cut the power after one of the next changes of a disk, perhaps in the middle of a series of writes."""
-        host = self._any()
-        if self._wounded is not None and self._cluster.in_sync():
-            self._wounded = None
-        if self._wounded in (None, host):
-            self._wounded = host
-            self._cluster.cut_power_at(host, self._rng.randrange(1, 60))
+        self._cluster.tear_writes(self._rng)
+        self._cluster.cut_power_at(self._any(), self._rng.randrange(1, 60))
         await self._wait(0.5, 4)
 
     async def _slow_disk(self) -> None:
@@ -277,7 +267,7 @@ class Nemesis:
             for inside in (common, *first):
                 self._cluster.partition(_both(outside, inside))
         await self._wait(0.1, 4)
-        self._lose_power(common)
+        self._cluster.power_loss(common)
         for host in first:
             self._cluster.kill(host)
         self._cluster.heal()

@@ -46,6 +46,9 @@ PORT = 7080
 KAFKA_PORT = 9092
 CLIENT = "client"
 READY_S_MAX = 60.0
+CHANGES_TO_CUT_MAX = 20
+CUT_S_MAX = 1.0
+"""A power cut that waits for a write comes after this time anyway."""
 DEFAULTS = {"disk_ballast_bytes": 0, "offsets_topic_num_partitions": 6}
 """A simulated disk is in memory, and each further log slows all runs."""
 SECRET_FILE = Path("/secret/cluster.key")
@@ -265,9 +268,40 @@ class SimulatedCluster:
         """Cut a host's power. Its disk loses a part of its unsynced data, and no other host is informed."""
         return self._die(host, power=True)
 
+    async def lose_all_power(self, rng: Random, beside: Callable[[], object] = lambda: None) -> bool:
+        """Cut the power of all hosts at one moment, and call ``beside`` then. Returns whether any node ran.
+
+        A call in an executor is one step here, so most cuts wait for a change of a disk, to come before its sync.
+        """
+        ran: list[bool] = []
+
+        def go_dark() -> None:
+            ran.extend([self.power_loss(host) for host in self.hosts])
+            beside()
+
+        self.tear_writes(rng)
+        member = self.members[rng.choice(self.hosts)]
+        if member.process is not None and rng.random() < 0.7:
+            storage, until_s = member.storage, self.loop.now + CUT_S_MAX
+            storage.on_power_cut = go_dark
+            storage.cut_power_at(rng.randint(1, CHANGES_TO_CUT_MAX))
+            while not ran and self.loop.now < until_s:
+                await asyncio.sleep(0.01)
+            storage.cut_power_at(None)
+        if not ran:
+            go_dark()
+        return any(ran)
+
+    def tear_writes(self, rng: Random) -> None:
+        """Choose the disks on which later power cuts leave out sectors in the middle of unsynced writes."""
+        for member in self.members.values():
+            member.storage.holes = rng.random() < 0.5
+
     def _die(self, host: str, *, power: bool) -> bool:
         member = self.members[host]
         if member.process is None:
+            if power:  # a killed node has left its page cache
+                member.storage = member.storage.crash()
             return False
         process = member.process
         self.loop.trace.record("power" if power else "kill", process, shown=True)
