@@ -81,6 +81,7 @@ def _settings(parser: argparse.ArgumentParser, act: object) -> None:
     parser.add_argument("--observers", type=int, default=0)
     parser.add_argument("--remote", action="store_true", help="tiered topics, with tiny parts and a faulty store")
     parser.add_argument("--age", choices=AGES, help="days pass in the middle, or one clock is wrong for a while")
+    parser.add_argument("--flush", choices=("ack", "os"), default="ack", help="os: one host at a time loses power")
     parser.add_argument("--bug", choices=sorted(PLANTED), help="plant it (tests.simulation.planted)", metavar="NAME")
     parser.add_argument("--set", action="append", default=[], help="a number of the nodes' settings, NAME=VALUE")
     parser.add_argument("--out", type=Path, default=Path("store"))

@@ -48,6 +48,13 @@ class Arena(Protocol):
 
     async def lose_power(self, host: str) -> bool: ...
 
+    async def lose_all_power(self, rng: Random, *, programs: bool) -> bool:
+        """Cut the power of all hosts at one moment.
+
+        With ``programs``, the hired members and the standby lose it too. Their machines boot again at once.
+        """
+        ...
+
     async def pause(self, host: str) -> bool: ...
 
     async def resume(self, host: str) -> None: ...

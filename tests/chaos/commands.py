@@ -9,12 +9,11 @@ from typing import Any
 import msgspec
 
 from .checkers.verdict import read_verdict
-from .faults.kinds import ALL_KINDS, DURABLE_KINDS, KINDS
+from .faults.kinds import ALL_KINDS, KINDS
 from .faults.plan import AT, Act
 from .judge import judge_directory
-from .proc import sandbox
 from .proc.__main__ import show
-from .proc.story import run_real
+from .proc.story import run_real, why_not
 from .report import write_report
 from .run import ACTS_FILE, SeedReport, Tally, directory_of, run_many, write_run
 from .shrink import shrink
@@ -27,7 +26,7 @@ ALL = "all"
 def default_kinds(workload: str) -> tuple[str, ...]:
     """Return every kind of fault that a workload must survive."""
     kind = WORKLOADS[workload]
-    kinds = (*KINDS, *(DURABLE_KINDS if getattr(kind, "durable", False) else ()), *getattr(kind, "kinds", ()))
+    kinds = (*KINDS, *getattr(kind, "kinds", ()))
     return tuple(each for each in kinds if each not in getattr(kind, "not_kinds", ()))
 
 
@@ -53,6 +52,7 @@ def config_of(arguments: argparse.Namespace) -> Config:
         observers=arguments.observers,
         remote=arguments.remote,
         age=arguments.age,
+        flush=arguments.flush,
         bug=arguments.bug,
         settings={name: int(value) for name, _, value in (word.partition("=") for word in arguments.set)},
     )
@@ -79,7 +79,7 @@ def run(arguments: argparse.Namespace) -> int:
 
 def _run_really(seeds: range, config: Config, out: Path) -> int:
     """Run seeds on real processes, one after another. Returns the number of failed ones, or 100 if none can run."""
-    reason = sandbox.why_not()
+    reason = why_not(config.nemeses)
     if reason is not None:
         print(f"no runs on real processes here: {reason}")
         return 100
@@ -118,6 +118,8 @@ def replay_command(seed: int, config: Config) -> str:
         words.append(f"--observers {config.observers}")
     if config.age:
         words.append(f"--age {config.age}")
+    if config.flush == "os":
+        words.append("--flush os")
     if config.remote:
         words.append("--remote")
     if config.nemeses != default_kinds(config.workload):

@@ -19,7 +19,7 @@ from .failpoints import names
 from .faults.plan import AT, Act
 from .seed_searches import SNAPSHOTS
 from .story import Config, Lived, run_seed
-from .workloads.remake import RemakeFlushWorkload
+from .workloads.remake import RemakeWorkload
 
 SEEDS = 6
 """The number of runs of a kind that passes the place. Each other kind has one."""
@@ -32,7 +32,7 @@ KINDS: Mapping[str, Config] = {  # the cheaper first
     "cut off": Config(nemeses=("comeback", "frozen-view")),
     "meta": Config(workload="meta", settings=SNAPSHOTS, nemeses=("rolling", "kill", "partition", "depose")),
     "observer": Config(observers=1, nemeses=("rolling", "kill")),
-    "remake": Config(workload="remake-flush", settings=FREQUENT_DELETIONS, nemeses=("rolling", "kill")),
+    "remake": Config(workload="remake", settings=FREQUENT_DELETIONS, nemeses=("rolling", "kill")),
     "compact": Config(workload="compact", nemeses=("rolling", "kill")),
     "txn": Config(workload="txn", nemeses=("rolling", "kill")),
     "corrupt": Config(nemeses=("corrupt", "torn")),
@@ -53,7 +53,7 @@ class Death(NamedTuple):
 
 def _run(kind: str, seed: int, acts: Sequence[Act] | None = None) -> Lived:
     """Run one seed. Deleted topics bypass the trash, so that their files are deleted within the run."""
-    with mock.patch.dict(RemakeFlushWorkload.topic_config, {"file.delete.delay.ms": 0}):
+    with mock.patch.dict(RemakeWorkload.topic_config, {"file.delete.delay.ms": 0}):
         return run_seed(seed, msgspec.structs.replace(KINDS[kind], seconds=SECONDS), acts)
 
 

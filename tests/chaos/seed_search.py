@@ -23,6 +23,7 @@ class SeedSearch(msgspec.Struct, frozen=True):
     nodes: int = 3
     observers: int = 0
     remote: bool = False
+    flush: str = "ack"
     settings: dict[str, int] = {}
 
     @property
@@ -39,6 +40,7 @@ class SeedSearch(msgspec.Struct, frozen=True):
             nodes=self.nodes,
             observers=self.observers,
             remote=self.remote,
+            flush=self.flush,
             settings=self.settings,
             bug=bug,
             punctual=False,  # with few kinds there is no variety to lose

@@ -109,7 +109,8 @@ SEARCHES: dict[str, SeedSearch] = {
     "deleted_topic_stays_on_disk": SeedSearch(
         "kill", workload="deletion", seed=2, found_by="files of removed replicas"
     ),
-    "ack_before_sync": SeedSearch("power-all,slowdisk", workload="flush", seed=1, found_by="leader completeness"),
+    "ack_before_sync": SeedSearch("power-all", seed=0, found_by="leader completeness"),
+    "unsynced_by_default": SeedSearch("power-all", workload="connect", seed=0, found_by="leader completeness"),
     "ack_early": SeedSearch("kill,partition", seed=0, found_by="ISR completeness", median=1.0),
     "below_min_insync": SeedSearch("fall,last-one", nodes=5, seed=0, found_by="ISR completeness", median=1.0),
     "read_past_high_watermark": SeedSearch(
@@ -141,8 +142,10 @@ SEARCHES: dict[str, SeedSearch] = {
         "stale-join", seconds=30.0, seed=4, found_by="ISR completeness", median=3.0
     ),
     "isr_takes_fenced": SeedSearch("kill,pause,stale-join,delay", seed=10, found_by="ISR completeness", median=4.0),
-    "no_unclean_shutdown_check": SeedSearch("power,last-one", seed=8, found_by="inconsistent-offsets", median=4.0),
-    "boot_id_ignored": SeedSearch("power,last-one", seed=8, found_by="inconsistent-offsets"),
+    "no_unclean_shutdown_check": SeedSearch(
+        "power,last-one", flush="os", seed=8, found_by="inconsistent-offsets", median=4.0
+    ),
+    "boot_id_ignored": SeedSearch("power,last-one", flush="os", seed=8, found_by="inconsistent-offsets"),
     "elr_not_kept": SeedSearch(
         "fall",
         nodes=5,

@@ -41,7 +41,9 @@ class Killed(BaseException):
 class SimulatedStage:
     """The stage for workloads in the simulation."""
 
-    def __init__(self, cluster: SimulatedCluster, *, rate: float, clients: int) -> None:
+    has_threads = False
+
+    def __init__(self, cluster: SimulatedCluster, *, rate: float, clients: int, directory: Path | None = None) -> None:
         self.servers = cluster.servers
         self.kafka_servers = cluster.kafka_servers
         self.seed = cluster.seed
@@ -49,7 +51,10 @@ class SimulatedStage:
         self.clients = clients
         self.counts_days = False
         self.history = History(self.history_ns)
-        self.members: dict[str, asyncio.Event] = {}  # an event for each hired member, by host, which is set at its end
+        self.directory = directory
+        self.standbys: list[SimulatedCluster] = []
+        self._hands: list[SimulatedHand] = []
+        self._cluster = cluster
         self._loop = cluster.loop
 
     def spawn(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]":
@@ -66,8 +71,28 @@ class SimulatedStage:
 
     async def hire(self, order: Order, hear: Hear) -> SimulatedHand:
         hand = SimulatedHand(self._loop, order, hear)
-        self.members[hand.host] = hand.ended
+        self._hands.append(hand)
         return hand
+
+    def members(self) -> list[SimulatedHand]:
+        return [hand for hand in self._hands if not hand.ended.is_set()]
+
+    async def start_standby(self) -> list[str]:
+        standby = SimulatedCluster(self._loop, self.seed + 1_000_000, 1, kafka=True, site=1)
+        standby.violations = self._cluster.violations
+        self.standbys.append(standby)
+        standby.start_all()
+        await standby.until_ready()
+        return standby.servers
+
+    def lose_power(self) -> None:
+        """Cut the power of the members and of the standby, which starts again."""
+        for hand in self.members():
+            hand.lose_power()
+        for standby in self.standbys:
+            for host in standby.hosts:
+                standby.power_loss(host)
+            standby.start_all()
 
 
 class SimulatedArena:
@@ -105,6 +130,12 @@ class SimulatedArena:
 
     async def lose_power(self, host: str) -> bool:
         return self._count("power", self._cluster.power_loss(host))
+
+    async def lose_all_power(self, rng: Random, *, programs: bool) -> bool:
+        for standby in self._stage.standbys:
+            standby.tear_writes(rng)
+        beside = self._stage.lose_power if programs else lambda: None
+        return self._count("power-all", await self._cluster.lose_all_power(rng, beside))
 
     async def pause(self, host: str) -> bool:
         return self._count("pause", self._cluster.pause(host))
@@ -167,7 +198,7 @@ class SimulatedArena:
         self._cluster.partition(pairs)
 
     def members(self) -> list[str]:
-        return [host for host, ended in self._stage.members.items() if not ended.is_set()]
+        return [hand.host for hand in self._stage.members()]
 
     async def reset(self, first: str, second: str) -> bool:
         before = self._cluster.faults

@@ -2,8 +2,11 @@
 
 import asyncio
 from collections.abc import Coroutine
+from pathlib import Path
 from random import Random
 from typing import Any, Protocol
+
+from ottla.client import connect
 
 from .group.messages import Order
 from .group.runners import Hand, Hear
@@ -19,6 +22,8 @@ class Stage(Protocol):
     rate: float  # operations per second, of all clients together
     clients: int
     history: History
+    has_threads: bool  # in the simulation, a call in an executor cannot wait for the event loop
+    directory: Path | None  # the disk of the programs, which only real processes lose with their power
 
     def spawn(self, work: Coroutine[Any, Any, Any]) -> "asyncio.Task[Any]": ...
 
@@ -26,6 +31,10 @@ class Stage(Protocol):
 
     async def hire(self, order: Order, hear: Hear) -> Hand:
         """Start a member of a group in a process of its own."""
+        ...
+
+    async def start_standby(self) -> list[str]:
+        """Start a second cluster of one node on a machine of the programs, and return its address."""
         ...
 
     @property
@@ -40,8 +49,8 @@ class Workload(Protocol):
     name: str
     expected_f: tuple[str, ...]  # operations of which some must succeed
     facts: dict[str, object]  # fields of RunFacts, which are not in a history
-    # Some workloads also have: ``durable``; ``settings``, numbers of the nodes' settings;
-    # ``serves_kafka``, whether simulated nodes serve Kafka clients; ``kinds``, faults of its own; ``check_every_s``,
+    # Some workloads also have: ``settings``, numbers of the nodes' settings;
+    # ``serves_kafka``, whether the nodes serve Kafka clients; ``kinds``, faults of its own; ``check_every_s``,
     # how often invariants are checked; ``read_s_max``, how long a real run may ``verify``; and ``compacted``, the
     # topics whose files a real run does not compare.
 
@@ -50,6 +59,12 @@ class Workload(Protocol):
     async def stop(self) -> None: ...
 
     async def verify(self) -> None: ...
+
+
+async def acknowledge_without_syncs(stage: Stage) -> None:
+    """Make ``flush=os`` the cluster's default."""
+    async with connect(stage.servers) as client:
+        await client.admin.alter_broker_config(None, {"log.flush": "os"})
 
 
 def rng(stage: Stage, purpose: str) -> Random:

@@ -3,6 +3,8 @@
 import asyncio
 import contextlib
 from collections.abc import Sequence
+from pathlib import Path
+from tempfile import TemporaryDirectory
 from typing import Any
 from unittest import mock
 
@@ -31,6 +33,7 @@ from .faults.player import Player
 from .history import Fault, History
 from .judge import HEAL, judge_run
 from .sim import SimulatedArena, SimulatedStage
+from .stage import acknowledge_without_syncs
 from .workloads import WORKLOADS
 
 CHECK_EVERY_S = 0.05
@@ -60,6 +63,7 @@ class Config(msgspec.Struct, frozen=True, kw_only=True):
     observers: int = 0
     remote: bool = False  # topics are tiered, and the store has faults (tiering.py)
     age: str | None = None  # one of AGES
+    flush: str = "ack"  # the default, or "os"
     bug: str | None = None
     punctual: bool = True  # see Player.play
     settings: dict[str, int] = {}  # of the nodes, beside the defaults
@@ -92,6 +96,7 @@ def run_seed(seed: int, config: Config, acts: Sequence[Act] | None = None) -> Li
         planted.__enter__()
     try:
         with (
+            TemporaryDirectory() as directory,
             armed(story.hit),
             aging(config.age),
             small_key_indexes(),
@@ -102,7 +107,7 @@ def run_seed(seed: int, config: Config, acts: Sequence[Act] | None = None) -> Li
         ):
             outcome = simulate(
                 seed,
-                story.live,
+                lambda cluster: story.live(cluster, Path(directory)),
                 brokers=config.nodes,
                 settings=_settings(config),
                 observers=config.observers,
@@ -148,20 +153,21 @@ class _Story:
         if self._arena is not None:
             self._arena.hit(place)
 
-    async def live(self, cluster: SimulatedCluster) -> None:
+    async def live(self, cluster: SimulatedCluster, directory: Path) -> None:
         config = self._config
-        stage = self._stage = SimulatedStage(cluster, rate=config.rate, clients=config.clients)
+        stage = self._stage = SimulatedStage(cluster, rate=config.rate, clients=config.clients, directory=directory)
         arena = self._arena = SimulatedArena(cluster, stage)
         workload = WORKLOADS[config.workload](stage)
         stage.counts_days = getattr(workload, "counts_days", False)
-        durable = getattr(workload, "durable", False)
-        player = Player(Nemesis(arena, names(), durable=durable), stage.history.faults.append)
+        player = Player(Nemesis(arena, names(), durable=config.flush == "ack"), stage.history.faults.append)
         tiered = self._tiering = tiering.Tiering(cluster) if config.remote else None
         invariants = [Invariants(cluster), *([] if tiered is None else [tiered.invariants])]
         every_s = getattr(workload, "check_every_s", CHECK_EVERY_S)
         cluster.loop.every(every_s, lambda: [each.check() for each in invariants])
         cluster.start_all()
         await cluster.until_ready()
+        if config.flush == "os":
+            await stage.spawn(acknowledge_without_syncs(stage))
         if tiered is not None:
             await tiered.begin(calm=not self._acts)
         await workload.start()
@@ -192,7 +198,7 @@ class _Story:
         if self._config.age is not None:
             from_s = seconds / 2
             await player.play([act for act in acts if act.at_s < from_s], from_s, punctual=self._punctual)
-            await pass_time(cluster)
+            await pass_time(cluster, *self._stage.standbys)
             if cluster.loop.passed_s and self._config.workload == "group":
                 self._stage.history.note(days_ns=int(cluster.loop.passed_at_s * 1e9))
         await player.play([act for act in acts if act.at_s >= from_s], seconds, punctual=self._punctual, from_s=from_s)

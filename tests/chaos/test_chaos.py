@@ -31,6 +31,14 @@ def test_what_is_promised_holds_under_faults(workload: str, seed: int) -> None:
     assert lived.verdict.valid is True, (lived.verdict.bad_error_types, lived.verdict.invalid_because)
 
 
+@pytest.mark.quick_cases(workload=3)
+@pytest.mark.parametrize("workload", ["connect", "streams", "mirror", "txn", "jobs", "keys", "group"])
+def test_nothing_is_lost_or_repeated_when_all_power_fails(workload: str) -> None:
+    lived = run_seed(0, Config(workload=workload, seconds=6.0, nemeses=("power-all",)))
+    assert lived.verdict.valid is True, (lived.verdict.bad_error_types, lived.verdict.invalid_because)
+    assert lived.effects["power-all"]
+
+
 @pytest.mark.quick_cases(workload=2)
 @pytest.mark.parametrize("workload", ["txn", "deletion", "queue", "idem"])
 @pytest.mark.parametrize("seed", range(1))

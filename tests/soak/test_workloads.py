@@ -8,8 +8,6 @@ from random import Random
 import pytest
 from msgspec.structs import replace
 
-from tests.chaos import story as chaos
-from tests.chaos.commands import default_kinds, replay_command
 from tests.chaos.workloads import WORKLOADS
 from tests.mirror import failovers, promotions
 from tests.simulation import balancing, recovery, run as cluster, schemas, story
@@ -18,6 +16,7 @@ from tests.simulation.damage.cells import all_runs, run_cells
 from tests.simulation.operator.run import Plan, run_plan
 from tests.simulation.quorum import story as quorum
 
+from .fault_tests import config, judge
 from .inconclusive import require_coverage
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly]
@@ -29,11 +28,6 @@ DELETION = "kill,kill-all,comeback,rolling,power,failpoint,partition,pause,diskf
 """No clocks jump in these, because they decide when records expire."""
 
 
-def config(workload, faults="", seconds=30, **options):
-    kinds = tuple(faults.split(",")) if faults else default_kinds(workload)
-    return chaos.Config(workload=workload, nemeses=kinds, seconds=seconds, **options)
-
-
 SETUPS = {
     **{name: config(name) for name in WORKLOADS},
     "compact": config("compact", CLEANING, 40),
@@ -41,14 +35,9 @@ SETUPS = {
     "deletion": config("deletion", DELETION, 40),
     "damaged-disks": config("queue", ROT, 40),
     "five-nodes": config("queue", seconds=60, nodes=5),
+    **{f"unsynced-{name}": config(name, flush="os") for name in ("queue", "txn", "streams", "jobs", "keys")},
     **{f"tiered-{name}": config(name, remote=True) for name in ("queue", "idem", "txn", "deletion")},
 }
-
-
-def judge(seed, setup):
-    verdict, history = chaos.run_seed(seed, setup).verdict, replay_command(seed, setup)
-    assert verdict.valid is not False, f"{verdict.bad_error_types}: {str(verdict.errors)[:2000]}\nhistory: {history}"
-    require_coverage(verdict.valid is True, verdict.invalid_because)
 
 
 @pytest.mark.parametrize("workload", SETUPS)

@@ -173,7 +173,9 @@ def _fault_model(facts: RunFacts) -> str:
         return "acks 0 and 1: loss is allowed and counted; order, copies and what was once read are judged"
     if facts.loss_allowed:
         return "more replicas lost power than min.insync.replicas - 1: loss is allowed and counted, the rest is judged"
-    return "at most min.insync.replicas - 1 replicas lost power at a time: nothing acknowledged may be lost"
+    if facts.config.get("flush") == "os":
+        return "at most min.insync.replicas - 1 replicas lost power at a time: nothing acknowledged may be lost"
+    return "any hosts lost power at any time: nothing acknowledged may be lost"
 
 
 def write_verdict(directory: Path, verdict: Verdict) -> None:

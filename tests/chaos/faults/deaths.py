@@ -30,14 +30,25 @@ async def power(nemesis: Nemesis) -> bool:
 
 
 async def power_all(nemesis: Nemesis) -> bool:
-    """Cut the power of all nodes at once. They return in some order, some of them only to lose it again."""
-    done = False
-    for _ in range(nemesis.rng.choice((1, 1, 2))):
-        for host in nemesis.some_order():
-            done |= await nemesis.lose_power(nemesis.aim(host))
+    """Cut the power of all nodes at once, and mostly that of the programs too.
+
+    The nodes return in some order, some of them only to lose it again. A slow disk leaves more that is not synced.
+    """
+    if not nemesis.durable:
+        return await power(nemesis)
+    arena, rng, done = nemesis.arena, nemesis.rng, False
+    if rng.random() < 0.7:  # or few cuts of a series would meet any work
+        await nemesis.recover()
+        await nemesis.wait(1, 5)
+    for _ in range(rng.choice((1, 1, 2))):
+        if rng.random() < 0.3:
+            await arena.slow_disk(await nemesis.anybody(), 0.1)
+            await nemesis.wait(0.1, 0.5)
+        done |= await arena.lose_all_power(rng, programs=rng.random() < 0.6)
+        await arena.heal()
         await nemesis.wait(0, 2)
         for host in nemesis.some_order():
-            await nemesis.start(host)
+            await nemesis.start(nemesis.aim(host))
             await nemesis.wait(0, 1)
     return done
 

@@ -21,6 +21,7 @@ KINDS: dict[str, Kind] = {
     "kill": deaths.kill,
     "kill-all": deaths.kill_all,
     "power": deaths.power,
+    "power-all": deaths.power_all,
     "pause": deaths.pause,
     "partition": network.partition,
     "oneway": network.one_way,
@@ -54,9 +55,6 @@ KINDS: dict[str, Kind] = {
 }
 """The faults that any workload may have."""
 
-DURABLE_KINDS: dict[str, Kind] = {"power-all": deaths.power_all}
-"""The faults that only durable data survives."""
-
 ROT_KINDS: dict[str, Kind] = {
     "corrupt": rot.corrupt,
     "torn": rot.torn,
@@ -89,7 +87,6 @@ CLIENT_KINDS: dict[str, Kind] = {"client-cut": clients.client_cut}
 
 ALL_KINDS = {
     **KINDS,
-    **DURABLE_KINDS,
     **ROT_KINDS,
     **GROUP_KINDS,
     **TRANSACTION_KINDS,

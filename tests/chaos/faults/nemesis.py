@@ -1,8 +1,8 @@
 """The tools of all kinds of fault: to choose targets, limit losses, cut, wait, start and mend.
 
-A target is chosen when an act begins: one host, the controller, a partition's leader, a minority, or all. At most one
-host at a time loses its unsynced data, and the next only after the cluster has recovered, because no more is promised
-to survive with the page cache's flush policy.
+A target is chosen when an act begins: one host, the controller, a partition's leader, a minority, or all. With
+``flush=os``, at most one host at a time loses its unsynced data, and the next only after the cluster has recovered,
+because no more is promised to survive.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ class Nemesis:
     be drained.
     """
 
-    def __init__(self, arena: Arena, failpoints: Collection[str], *, durable: bool = False) -> None:
+    def __init__(self, arena: Arena, failpoints: Collection[str], *, durable: bool) -> None:
         """With ``durable``, all acknowledged data is on the disks, so that any host may lose its power at any time."""
         self.arena = arena
         self.failpoints = sorted(failpoints)
@@ -127,10 +127,15 @@ class Nemesis:
 
     async def wound(self, host: str) -> bool:
         """Return whether this host may lose data, because the cluster has recovered, perhaps after some mending."""
+        if is_whole := await self.recover():
+            self.wounded = host
+        return is_whole
+
+    async def recover(self) -> bool:
+        """Mend everything, and return whether the cluster has recovered in time."""
         await self.mend()
         for _ in range(WHOLE_LOOKS_MAX):
             if await self.arena.is_whole():
-                self.wounded = host
                 return True
             await asyncio.sleep(0.5)
         return False

@@ -17,16 +17,7 @@ SEND_TIMEOUT_S = 10.0
 AGAIN_S = 0.3
 
 
-async def copy(order: Order, stopping: asyncio.Event) -> None:
-    """Copy until the end is requested, which may be in the middle of a transaction."""
-    copying = asyncio.create_task(_copy_again_and_again(order))
-    await stopping.wait()
-    copying.cancel()
-    with contextlib.suppress(asyncio.CancelledError):
-        await copying
-
-
-async def _copy_again_and_again(order: Order) -> None:
+async def copy(order: Order) -> None:
     dice = Random(f"copier {order.seed}")
     while True:
         with contextlib.suppress(sdk.OttlaError):

@@ -5,7 +5,7 @@ import contextlib
 import signal
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Coroutine, Iterable
 from random import Random
 from typing import Any
 
@@ -29,6 +29,7 @@ from ottla.protocol.error_codes import ErrorCode
 
 from .copier import copy
 from .messages import BEATS, COMMITS, FETCHES, HANDLER, MemberEvent, Order
+from .services import run_connectors, run_mirror
 from .streamer import calculate
 
 HANDLE_S = (0.0, 0.02)
@@ -50,11 +51,8 @@ Tell = Callable[[MemberEvent], None]
 
 async def live(order: Order, on_done: Tell, stopping: asyncio.Event) -> None:
     """Be a member until the end is requested, and then commit and leave."""
-    if order.is_streams:
-        await calculate(order, stopping)
-        return
-    if order.transactional_id is not None:
-        await copy(order, stopping)
+    if (program := _program_of(order)) is not None:
+        await _work(program, stopping)
         return
     member = _Member(order, on_done)
     while not stopping.is_set():
@@ -63,6 +61,26 @@ async def live(order: Order, on_done: Tell, stopping: asyncio.Event) -> None:
                 await member.read(client, stopping)
         if not stopping.is_set():
             await asyncio.sleep(AGAIN_S)
+
+
+def _program_of(order: Order) -> Coroutine[Any, Any, None] | None:
+    if order.is_streams:
+        return calculate(order)
+    if order.connectors:
+        return run_connectors(order)
+    if order.source is not None:
+        return run_mirror(order)
+    return None if order.transactional_id is None else copy(order)
+
+
+async def _work(program: Coroutine[Any, Any, None], stopping: asyncio.Event) -> None:
+    """Run a program until the end is requested, which may be in the middle of a transaction."""
+    tasks = [asyncio.create_task(program), asyncio.create_task(stopping.wait())]
+    await asyncio.wait(tasks, return_when=asyncio.FIRST_COMPLETED)
+    for task in tasks:
+        task.cancel()
+    with contextlib.suppress(asyncio.CancelledError):
+        await tasks[0]
 
 
 def _passed_s() -> float:

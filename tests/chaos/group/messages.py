@@ -28,6 +28,9 @@ class Order(msgspec.Struct, frozen=True):
     slow_share: float  # of the records that take a second
     transactional_id: str | None = None  # of a member that copies its records
     is_streams: bool = False  # whether it is a worker of a streams application, with this id
+    data: str | None = None  # the directory of such a worker, which then has its stores and its id there
+    connectors: dict[str, dict[str, Any]] = {}  # the settings by name, if it runs connectors
+    source: str | None = None  # the Kafka addresses of the cluster that it copies, if it is a mirror
 
     def process(self, lane: int) -> int:
         """Return the process of the history that stands for a lane."""

@@ -26,6 +26,7 @@ class Hand(Protocol):
 
     ended: asyncio.Event
     failure: str | None
+    has_lost_power: bool  # a fault has ended it, and not its workload
 
     def stop(self) -> None:
         """Let it commit and leave."""
@@ -43,6 +44,7 @@ class SimulatedHand:
     def __init__(self, loop: SimulatedLoop, order: Order, hear: Hear) -> None:
         self.ended = asyncio.Event()
         self.failure: str | None = None
+        self.has_lost_power = False
         self._loop = loop
         self._process = self.host = f"m{order.number}"
         self._stopping = asyncio.Event()
@@ -68,6 +70,11 @@ class SimulatedHand:
         self._loop.trace.record("member killed", self._process, shown=True)
         self._end()
 
+    def lose_power(self) -> None:
+        self.has_lost_power = True
+        self._loop.network.power_off(self.host)
+        self.kill()
+
     def pause(self) -> None:
         self._loop.trace.record("member paused", self._process, shown=True)
         self._loop.stop_process(self._process)
@@ -82,6 +89,7 @@ class RealHand:
     def __init__(self, process: asyncio.subprocess.Process, hear: Hear, began_ns: int) -> None:
         self.ended = asyncio.Event()
         self.failure: str | None = None
+        self.has_lost_power = False
         self._process = process
         self._watching = asyncio.create_task(self._watch(hear, began_ns))
         self._expected = False
@@ -116,6 +124,10 @@ class RealHand:
     def kill(self) -> None:
         self._expected = True
         self._signal(signal.SIGKILL)
+
+    def lose_power(self) -> None:
+        self.has_lost_power = True
+        self.kill()
 
     def pause(self) -> None:
         self._signal(signal.SIGSTOP)

@@ -30,17 +30,9 @@ def calculator() -> App:
     return app
 
 
-async def calculate(order: Order, stopping: asyncio.Event) -> None:
-    """Work until the end is requested, which may be in the middle of a transaction."""
-    working = asyncio.create_task(_work_again_and_again(order))
-    await stopping.wait()
-    working.cancel()
-    with contextlib.suppress(asyncio.CancelledError):
-        await working
-
-
-async def _work_again_and_again(order: Order) -> None:
+async def calculate(order: Order) -> None:
+    own = {"identity": order.transactional_id} if order.data is None else {"data": order.data}
     while True:
         with contextlib.suppress(sdk.OttlaError):
-            await ApplicationWorker(calculator(), ",".join(order.servers), None, identity=order.transactional_id).run()
+            await ApplicationWorker(calculator(), ",".join(order.servers), None, **own).run()
         await asyncio.sleep(AGAIN_S)

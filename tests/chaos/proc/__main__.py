@@ -13,9 +13,8 @@ from random import Random
 
 from ..faults.plan import Act
 from ..story import Config, Lived
-from . import sandbox
 from .arena import ProcessArena
-from .story import run_real
+from .story import run_real, why_not
 
 
 def main() -> int:
@@ -36,7 +35,7 @@ def main() -> int:
     unable = sorted(set(kinds) - ProcessArena.able)
     if unable:
         parser.error(f"not on real processes here: {', '.join(unable)}")
-    reason = sandbox.why_not()
+    reason = why_not(kinds)
     if reason is not None:
         print(reason, file=sys.stderr)
         return 2

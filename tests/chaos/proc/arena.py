@@ -1,8 +1,8 @@
 """The real arena: `ottla start` processes on 127.0.1.n, kernel signals, packet filters, small disks, libfaketime.
 
-Some faults are only possible in the simulation, and not ``able`` here. The kernel keeps its page cache, so
-``lose_power`` is kill -9. Slow links need netem, which not every kernel has. Clients cannot be cut off, because all of
-them are at 127.0.0.1, like the process that watches the run.
+Some faults are only possible in the simulation, and not ``able`` here. Slow links need netem, which not every kernel
+has. Clients cannot be cut off, because all of them are at 127.0.0.1, like the process that watches the run. Only a
+run with one of ``DISK_KINDS`` has its own disks. In others the page cache survives, so ``lose_power`` is kill -9.
 """
 
 import asyncio
@@ -16,9 +16,11 @@ from ottla.protocol.metadata import MetadataResponse, PartitionMetadata
 from ..arena import Pair, Place
 from ..coordinated import coordinated
 from ..faults.kinds import GROUP_KINDS, KEY_KINDS, KINDS
+from ..group.runners import RealHand
 from ..members import administer, undrain_all
-from .host import PORT, RESERVE_BYTES, Host, faketime_library
-from .network import Network
+from .disk import Disk, new_boot_id
+from .host import KAFKA_PORT, PORT, RESERVE_BYTES, Host, faketime_library
+from .network import Network, address_of
 from .view import View, trouble
 
 STOP_S_MAX = 20.0
@@ -27,9 +29,10 @@ SYNC_S_MAX = 4.0
 END_S_MAX = 3.0
 LOOK_S = 0.1
 SECRET = "only the nodes of one run know this"
+STANDBY = "b9"
+DISK_KINDS = frozenset({"power", "power-all", "diskfull"})
 IMPOSSIBLE = frozenset(
     {
-        "power",
         "delay",
         "reconnect-reorder",
         "stale-join",
@@ -59,6 +62,8 @@ class ProcessArena:
         observers: int = 0,
         kinds: frozenset[str] = frozenset(),
         bug: str | None = None,
+        kafka: bool = False,
+        seed: int = 0,
         settings: tuple[str, ...] = (),
     ) -> None:
         self.directory = directory
@@ -66,9 +71,17 @@ class ProcessArena:
         self.effects: Counter[str] = Counter()
         self.died_at: Counter[str] = Counter()
         self.passed: Counter[str] = Counter()  # nobody counts here
-        small_disk = "diskfull" in kinds
+        self.kafka_servers = [(address_of(host), KAFKA_PORT) for host in self.hosts if kafka]
+        self.programs = directory / "programs"  # their disk
+        self.hands: list[RealHand] = []
+        self.hiring = asyncio.Lock()  # no program starts during a power cut
+        self._has_disks = bool(kinds & DISK_KINDS)
+        self._programs_disk: Disk | None = None
+        self._standbys: list[Host] = []
+        self._bug = bug
+        self._tearing = Random(f"tearing {seed}")
         join = ",".join(f"127.0.1.{number}:{PORT}" for number in range(1, size + 1))
-        sets = [*settings, *([f"disk.reserve.bytes={RESERVE_BYTES}"] if small_disk else [])]
+        sets = [*settings, *([f"disk.reserve.bytes={RESERVE_BYTES}"] if "diskfull" in kinds else [])]
         self._secret = directory / "cluster.key"
         arguments = [
             "--join",
@@ -82,7 +95,8 @@ class ProcessArena:
                 name,
                 directory,
                 arguments,
-                small_disk=small_disk,
+                own_disk=self._has_disks,
+                kafka=kafka,
                 skewable="clock" in kinds,
                 bug=bug,
                 failpoints=any(kind.startswith("failpoint") for kind in kinds),
@@ -103,10 +117,13 @@ class ProcessArena:
         self._secret.write_text(SECRET)
         for member in self._members.values():
             member.prepare()
+        self.programs.mkdir()
+        if self._has_disks:
+            self._programs_disk = Disk(self.programs)
         return self
 
     async def __aexit__(self, *exception: object) -> None:
-        for member in self._members.values():
+        for member in (*self._members.values(), *self._standbys):
             await member.kill()
         await self._view.__aexit__()
 
@@ -117,7 +134,7 @@ class ProcessArena:
     @property
     def surprises(self) -> list[str]:
         """Return the events on nodes that no fault explains."""
-        return [surprise for member in self._members.values() for surprise in member.surprises]
+        return [surprise for member in (*self._members.values(), *self._standbys) for surprise in member.surprises]
 
     def member(self, host: str) -> Host:
         return self._members[host]
@@ -137,7 +154,37 @@ class ProcessArena:
         return self._count("kill", await self._members[host].kill())
 
     async def lose_power(self, host: str) -> bool:
-        return await self.kill(host)
+        return self._count("power" if self._has_disks else "kill", await self._members[host].lose_power(self._tearing))
+
+    async def lose_all_power(self, rng: Random, *, programs: bool) -> bool:
+        hosts = [*self._members.values(), *(self._standbys if programs else ())]
+        async with self.hiring:
+            hands = [hand for hand in self.hands if programs and not hand.ended.is_set()]
+            for host in hosts:  # or one would see another die
+                host.pause()
+            for hand in hands:
+                hand.lose_power()
+            ran = await asyncio.gather(*(host.kill() for host in hosts))
+            await asyncio.gather(*(hand.ended.wait() for hand in hands))
+            seed = rng.random()  # all lose a like share, or one replica would mostly have everything
+            for host in hosts:
+                host.boot(Random(seed))
+            if programs and self._programs_disk is not None:
+                self._programs_disk.lose_power(rng)
+                new_boot_id(self.directory)
+        for standby in self._standbys:
+            await standby.start()
+        return self._count("power-all", any(ran))
+
+    async def start_standby(self) -> list[str]:
+        options = {"own_disk": self._has_disks, "kafka": True, "skewable": False, "failpoints": False}
+        self._standbys.append(standby := Host(STANDBY, self.directory, [], bug=self._bug, **options))
+        standby.prepare()
+        await standby.start()
+        while not await self._view.ready(standby.address):
+            assert standby.up, standby.surprises
+            await asyncio.sleep(LOOK_S)
+        return [standby.address]
 
     async def pause(self, host: str) -> bool:
         return self._count("pause", self._members[host].pause())
@@ -264,7 +311,9 @@ class ProcessArena:
         return None if partition is None else _place(partition).leader
 
     async def survives_power(self, host: str) -> bool:
-        return True  # a power cut is a kill here
+        response = await self.newest()
+        partitions = [] if response is None else [each for topic in response.topics for each in topic.partitions]
+        return all(len(each.replicas) > 2 for each in partitions if host in _place(each).replicas)
 
     async def is_whole(self) -> bool:
         return await self.why_not_whole() is None

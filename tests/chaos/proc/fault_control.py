@@ -118,9 +118,13 @@ class FaultyFile(SystemFile):
 class FaultyStorage(SystemStorage):
     """The system's files, with the fault control of this process."""
 
-    def __init__(self, fault_control: FaultControl) -> None:
+    def __init__(self, fault_control: FaultControl, boot_id: str | None = None) -> None:
         super().__init__()
         FaultyFile.fault_control = fault_control
+        self._boot_id = boot_id
+
+    def boot_id(self) -> str | None:
+        return self._boot_id or super().boot_id()
 
     def open(self, path: Path, *, create: bool = False) -> FaultyFile:
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)

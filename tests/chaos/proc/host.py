@@ -5,22 +5,23 @@ import contextlib
 import os
 import shutil
 import signal
-import subprocess
 import sys
 from pathlib import Path
+from random import Random
 
 import msgspec
 
 from tests.helpers import forms
 
+from .disk import Disk
 from .fault_control import NodeReport, Order
 from .network import address_of
-from .node import BUG
+from .node import BOOT, BUG
 from .sandbox import ROOT
 
 PORT = 7080
+KAFKA_PORT = 9092
 OBEYED_S_MAX = 1.0
-DISK_MIB = 96
 RESERVE_BYTES = 8 << 20
 LEFT_BYTES = 4096
 """The free space of a filled disk."""
@@ -37,7 +38,8 @@ def faketime_library() -> str | None:
 class Host:
     """``surprises`` are events that were not ordered. If it is ``excused``, its process may end by itself.
 
-    ``small_disk``: the data directory is a file system of its own; ``skewable``: the wall clock can be changed.
+    ``own_disk``: the data directory is on a disk that can be filled and lose its power; ``skewable``: the wall clock
+    can be changed.
     With a ``bug`` or ``failpoints``, the node runs interpreted.
     """
 
@@ -47,7 +49,8 @@ class Host:
         directory: Path,
         arguments: list[str],
         *,
-        small_disk: bool,
+        own_disk: bool,
+        kafka: bool,
         skewable: bool,
         bug: str | None,
         failpoints: bool,
@@ -65,7 +68,10 @@ class Host:
         self._bug = bug
         self._is_patched = failpoints or bug is not None
         self._clock = directory / f"{name}.clock" if skewable else None
-        self._small_disk = small_disk
+        self._has_own_disk = own_disk
+        self._own_disk: Disk | None = None
+        self._boots = 0
+        self._kafka = f"{address_of(name)}:{KAFKA_PORT}" if kafka else "off"
         self._process: asyncio.subprocess.Process | None = None
         self._watching: asyncio.Task[None] | None = None
         self._orders = 0
@@ -75,9 +81,8 @@ class Host:
     def prepare(self) -> None:
         """Make its disk and its clock. Raises CalledProcessError."""
         self.disk.mkdir(parents=True)
-        if self._small_disk:
-            mount = ["mount", "-t", "tmpfs", "-o", f"size={DISK_MIB}m", "tmpfs", str(self.disk)]
-            subprocess.run(mount, check=True)
+        if self._has_own_disk:
+            self._own_disk = Disk(self.disk)
         if self._clock is not None:
             self._clock.write_text("+0\n")
 
@@ -105,7 +110,7 @@ class Host:
             self._begins = log.tell()
             self._process = await asyncio.create_subprocess_exec(
                 *(sys.executable, "-m", "tests.chaos.proc.node"),
-                *("--data", str(self.data), "--http", self.address, "--kafka", "off", *self._arguments),
+                *("--data", str(self.data), "--http", self.address, "--kafka", self._kafka, *self._arguments),
                 stdin=asyncio.subprocess.PIPE,
                 stdout=asyncio.subprocess.PIPE,
                 stderr=log,
@@ -118,6 +123,7 @@ class Host:
         environment = {key: value for key, value in os.environ.items() if not key.startswith("OTTLA_")}
         environment["PYTHONPATH"] = str(ROOT)
         environment[forms.VARIABLE] = "0" if self._is_patched else "auto"
+        environment[BOOT] = f"boot-{self._boots}"
         if self._bug is not None:
             environment[BUG] = self._bug
         library = faketime_library()
@@ -167,6 +173,18 @@ class Host:
         assert self._watching is not None
         await self._watching
         return True
+
+    async def lose_power(self, rng: Random) -> bool:
+        """Kill it, and take its unsynced data if it has a disk of its own. Returns whether there was a process."""
+        ran = await self.kill()
+        self.boot(rng)
+        return ran
+
+    def boot(self, rng: Random) -> None:
+        """Let it find its disk as after a power cut. No process may run."""
+        if self._own_disk is not None:
+            self._own_disk.lose_power(rng)
+            self._boots += 1
 
     def pause(self) -> bool:
         """Send SIGSTOP. Returns whether it ran before."""
@@ -231,7 +249,7 @@ class Host:
 
     def fill_disk(self) -> bool:
         """Fill the disk nearly completely. Returns whether there is a disk to fill."""
-        if not self._small_disk:
+        if self._own_disk is None:
             return False
         free = shutil.disk_usage(self.disk).free
         with self._ballast.open("wb") as ballast, contextlib.suppress(OSError):
@@ -248,5 +266,6 @@ class Host:
 
     def keep_data(self) -> None:
         """Copy the data to a lasting directory, because a disk in memory disappears with the room."""
-        if self._small_disk:
+        if self._own_disk is not None:
+            self.free_disk()
             shutil.copytree(self.disk, self.disk.with_name(f"{self.name}-disk"), dirs_exist_ok=True)

@@ -19,7 +19,7 @@ from ..faults.plan import Act
 from ..faults.player import Player
 from ..history import Fault
 from ..judge import HEAL, facts_of
-from ..stage import Workload
+from ..stage import Workload, acknowledge_without_syncs
 from ..story import Config
 from ..workloads import WORKLOADS
 from . import sandbox
@@ -29,7 +29,7 @@ from .stage import ProcessStage
 
 ORDER_FILE = "run.json"
 RESULT_FILE = "result.json"
-SPARE_S = 110.0
+SPARE_S = 170.0
 """A run fails if it takes so much longer than its schedule."""
 READY_S_MAX = 40.0
 WHOLE_S_MAX = 40.0
@@ -78,6 +78,8 @@ class Life:
             observers=config.observers,
             kinds=kinds,
             bug=config.bug,
+            kafka=getattr(WORKLOADS[config.workload], "serves_kafka", False),
+            seed=order.seed,
             settings=tuple(f"{name.replace('_', '.')}={value}" for name, value in {**own, **config.settings}.items()),
         )
         self._stage = ProcessStage(self.arena, order.seed, rate=config.rate, clients=config.clients)
@@ -91,6 +93,8 @@ class Life:
         for host in arena.hosts:
             await arena.start(host)
         await arena.until_whole(READY_S_MAX)
+        if config.flush == "os":
+            await acknowledge_without_syncs(self._stage)
         await workload.start()
         await asyncio.sleep(1)
         await self._suffer()
@@ -121,8 +125,8 @@ class Life:
         if not self._order.acts:
             return
         faults = self._stage.history.faults
-        player = Player(Nemesis(self.arena, names()), faults.append)
         order = self._order
+        player = Player(Nemesis(self.arena, names(), durable=order.config.flush == "ack"), faults.append)
         self._played = player.played
         await player.play(order.acts, order.faults_s, punctual=order.punctual)
         faults.append(Fault(int(self.arena.now_s() * 1e9), HEAL, "end"))

@@ -27,6 +27,8 @@ from tests.simulation.small_key_indexes import small_key_indexes
 from .fault_control import FaultControl, FaultyStorage
 
 BUG = "OTTLA_BUG"
+BOOT = "CHAOS_BOOT_ID"
+"""The nodes of a run share a kernel, but each has the boot id of a machine of its own."""
 
 
 def come_from(host: str) -> None:
@@ -55,7 +57,7 @@ def serve(arguments: list[str]) -> None:
     bug = os.environ.pop(BUG, None)
     fault_control = FaultControl()
     come_from(arguments[arguments.index("--http") + 1].rpartition(":")[0])
-    run.Node = partial(Node, storage=FaultyStorage(fault_control))  # type: ignore[misc, assignment]
+    run.Node = partial(Node, storage=FaultyStorage(fault_control, os.environ.get(BOOT)))  # type: ignore[misc, assignment]
     fault_control.listen()
     with armed(fault_control.hit), small_key_indexes(), PLANTED[bug]() if bug else contextlib.nullcontext():
         main(["start", *arguments])

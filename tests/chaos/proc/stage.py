@@ -5,6 +5,8 @@ import time
 from collections.abc import Coroutine
 from typing import Any
 
+from msgspec.structs import replace
+
 from ..group.messages import Order
 from ..group.runners import Hear, RealHand
 from ..history import History
@@ -14,9 +16,12 @@ from .arena import ProcessArena
 class ProcessStage:
     """Clients run in the runner's process, at 127.0.0.1. The only fault of the network that reaches them is loss."""
 
+    has_threads = True
+
     def __init__(self, arena: ProcessArena, seed: int, *, rate: float, clients: int) -> None:
         self.servers = arena.servers
-        self.kafka_servers: list[tuple[str, int]] = []
+        self.kafka_servers = arena.kafka_servers
+        self.directory = arena.programs
         self.seed = seed
         self.rate = rate
         self.clients = clients
@@ -33,4 +38,11 @@ class ProcessStage:
 
     async def hire(self, order: Order, hear: Hear) -> RealHand:
         began_ns = time.monotonic_ns() - int(self._arena.now_s() * 1e9)
-        return await RealHand.hire(order, hear, began_ns, self._arena.directory / "members.log")
+        order = replace(order, data=str(self.directory / "stores"))
+        async with self._arena.hiring:
+            hand = await RealHand.hire(order, hear, began_ns, self._arena.directory / "members.log")
+            self._arena.hands.append(hand)
+        return hand
+
+    async def start_standby(self) -> list[str]:
+        return await self._arena.start_standby()

@@ -1,7 +1,7 @@
 """One run on real processes: the same schedule, loads and checkers as a simulated one, in a room of its own."""
 
 import shutil
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from pathlib import Path
 
 import msgspec
@@ -11,10 +11,11 @@ from ..faults.plan import Act, plan
 from ..history import FAULTS_FILE, OPS_FILE, History, read_faults, read_ops
 from ..story import Config, Lived
 from . import sandbox
-from .arena import ProcessArena
+from .arena import DISK_KINDS, ProcessArena
+from .disk import why_no_disks
 from .live import ORDER_FILE, RESULT_FILE, RunOrder, RunResult
 
-LIMIT_S = 120.0
+LIMIT_S = 180.0
 """The time beyond that of the schedule, after which everything in the room is killed."""
 ACT_S_MAX = 30.0
 """The time for one act of a given schedule."""
@@ -22,14 +23,19 @@ OUTPUT_FILE = "runner.log"
 NODES = "nodes"
 
 
+def why_not(kinds: Iterable[str]) -> str | None:
+    """Return the reason why there can be no run with these faults here, or None if there can."""
+    return sandbox.why_not() or (why_no_disks() if DISK_KINDS.intersection(kinds) else None)
+
+
 def run_real(seed: int, config: Config, acts: Sequence[Act] | None = None, *, directory: Path) -> Lived:
     """Run one seed on real processes, with ``acts`` in place of the seed's own schedule if they are given.
 
     Kinds that this backend cannot cause are left out. ``directory`` is created, and has history, verdict and the nodes'
     logs afterwards, and also their data unless the verdict is good. Raises RuntimeError if there can be no room
-    (room.why_not).
+    (why_not).
     """
-    reason = sandbox.why_not()
+    reason = why_not(config.nemeses if acts is None else [act.kind for act in acts])
     if reason is not None:
         raise RuntimeError(reason)
     chosen = plan(seed, config.seconds, ProcessArena.able & set(config.nemeses)) if acts is None else acts

@@ -15,12 +15,14 @@ from tests.chaos.story import Config
 from . import sandbox
 from .dumps import dump_node
 from .fault_control import FaultControl, FaultyStorage, NodeReport, Order
-from .story import run_real
+from .story import run_real, why_not
 
 pytestmark = pytest.mark.slow
 
 SUFFERED = (("kill", 3), ("pause", 5), ("partition", 37), ("kill", 29))
 """Faults with seeds that take some 15 s together. The first one kills the quorum's leader."""
+POWER_CUT = [Act(5.0, "power-all", 0, True)]
+"""With this seed, the connectors lose their power too."""
 
 
 @pytest.fixture
@@ -28,6 +30,35 @@ def a_room() -> None:
     reason = sandbox.why_not()
     if reason is not None:
         pytest.skip(reason)
+
+
+@pytest.fixture
+def disks() -> None:
+    reason = why_not(["power-all"])
+    if reason is not None:
+        pytest.skip(reason)
+
+
+@pytest.mark.real_system
+def test_a_disk_loses_only_unsynced_data(disks, tmp_path):
+    code = sandbox.run_inside("tests.chaos.proc.disk_check", [str(tmp_path)], limit_s=60, output=tmp_path / "output")
+    assert code == 0, (tmp_path / "output").read_text()
+
+
+@pytest.mark.real_system
+@pytest.mark.processes
+def test_nodes_and_connectors_survive_a_power_cut(disks, tmp_path):
+    lived = run_real(1, Config(workload="connect"), POWER_CUT, directory=tmp_path)
+    assert lived.verdict.valid is True, (lived.verdict.bad_error_types, lived.verdict.invalid_because)
+    assert lived.effects["power-all"]
+
+
+@pytest.mark.real_system
+@pytest.mark.nightly
+@pytest.mark.processes
+def test_a_power_cut_finds_an_acknowledgement_before_the_sync(disks, tmp_path):
+    lived = run_real(1, Config(workload="connect", bug="unsynced_by_default"), POWER_CUT, directory=tmp_path)
+    assert lived.verdict.errors.keys() & {"lost-copy", "invented-copy"}, lived.verdict.bad_error_types
 
 
 @pytest.mark.nightly

@@ -7,16 +7,17 @@ from .access import AccessWorkload
 from .acks01 import Acks01Workload
 from .compact import CompactWorkload
 from .compact_txn import CompactTxnWorkload
+from .connect import ConnectWorkload
 from .copy import CopyWorkload
 from .deletion import DeletionWorkload
-from .flush import FlushWorkload
 from .group import GroupWorkload
 from .idem import IdemWorkload
 from .jobs import JobsWorkload, OrderedJobsWorkload
 from .keys import KeysWorkload
 from .meta import MetaWorkload
+from .mirror import MirrorWorkload
 from .queue import QueueWorkload
-from .remake import RemakeFlushWorkload, RemakeWorkload
+from .remake import RemakeWorkload
 from .streams import StreamsWorkload
 from .txn import TxnWorkload
 
@@ -26,8 +27,6 @@ WORKLOADS: dict[str, Callable[[Stage], Workload]] = {
     "acks01": Acks01Workload,
     "meta": MetaWorkload,
     "remake": RemakeWorkload,
-    "remake-flush": RemakeFlushWorkload,
-    "flush": FlushWorkload,
     "compact": CompactWorkload,
     "compact-txn": CompactTxnWorkload,
     "deletion": DeletionWorkload,
@@ -35,6 +34,8 @@ WORKLOADS: dict[str, Callable[[Stage], Workload]] = {
     "txn": TxnWorkload,
     "copy": CopyWorkload,
     "streams": StreamsWorkload,
+    "connect": ConnectWorkload,
+    "mirror": MirrorWorkload,
     "jobs": JobsWorkload,
     "ordered-jobs": OrderedJobsWorkload,
     "keys": KeysWorkload,

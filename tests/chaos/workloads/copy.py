@@ -17,7 +17,6 @@ from ..group.runners import Hand
 from ..stage import Stage, rng
 
 ORIGINAL, PARTITIONS = "original", 4
-COPIERS = 3
 CHANGE_EVERY_S = 4.0
 SESSION_S = 6.0
 SEND_TIMEOUT_S = 10.0
@@ -31,7 +30,10 @@ class CopyWorkload:
     expected_f = ("original", "compare")
     facts: ClassVar[dict[str, object]] = {}
     kinds = ("coordinator", "slow-load", "member-cut", "held-request", "last-epochs")
-    read_s_max = COPY_S_MAX
+    read_s_max = COPY_S_MAX + STOP_S_MAX
+    names: ClassVar[tuple[str, ...]] = ("copier-0", "copier-1", "copier-2")
+    writers = PARTITIONS
+    overlaps = True  # a successor may start while its predecessor runs
     topics: ClassVar[tuple[str, ...]] = (ORIGINAL, COPY)
     settings: ClassVar[dict[str, int]] = {"group_consumer_session_timeout_ms": int(SESSION_S * 1000)}
 
@@ -42,14 +44,15 @@ class CopyWorkload:
         self._numbers = itertools.count(1)
         self._values = itertools.count()
         self._copiers: dict[str, Hand] = {}  # by transactional id, which a successor takes over
+        self._hired: list[Hand] = []
         self._tasks: list[asyncio.Task[None]] = []
         self._stopping = False
 
     async def start(self) -> None:
         await self._stage.spawn(self._prepare())
-        for number in range(COPIERS):
-            await self._hire(f"copier-{number}")
-        self._tasks = [self._stage.spawn(self._write(partition)) for partition in range(PARTITIONS)]
+        for name in self.names:
+            await self._hire(name)
+        self._tasks = [self._stage.spawn(self._write(partition)) for partition in range(self.writers)]
         self._tasks.append(self._stage.spawn(self._replace()))
 
     async def stop(self) -> None:
@@ -65,7 +68,7 @@ class CopyWorkload:
             copier.stop()
         async with asyncio.timeout(STOP_S_MAX):
             await asyncio.gather(*(copier.ended.wait() for copier in self._copiers.values()))
-        failures = [copier.failure for copier in self._copiers.values() if copier.failure is not None]
+        failures = [copier.failure for copier in self._hired if copier.failure is not None]
         assert not failures, failures
 
     async def _prepare(self) -> None:
@@ -80,6 +83,7 @@ class CopyWorkload:
 
     async def _hire(self, transactional_id: str) -> None:
         self._copiers[transactional_id] = await self._stage.hire(self.order(transactional_id), lambda reported: None)
+        self._hired.append(self._copiers[transactional_id])
 
     def order(self, transactional_id: str) -> Order:
         number = next(self._numbers)
@@ -99,18 +103,24 @@ class CopyWorkload:
         )
 
     async def _replace(self) -> None:
-        """Kill a copier, or let it leave, and start another with its transactional id."""
-        while not self._stopping:
+        """Kill a copier, or let it leave, and start another with its transactional id. Start all after a power cut."""
+        while not self._stopping or any(copier.has_lost_power for copier in self._copiers.values()):
             await asyncio.sleep(self._dice.uniform(0, 2 * CHANGE_EVERY_S))
+            if unpowered := [name for name, copier in self._copiers.items() if copier.has_lost_power]:
+                for name in unpowered:
+                    await self._hire(name)
+                continue
             name = self._dice.choice(sorted(self._copiers))
             copier = self._copiers[name]
             if self._dice.random() < 0.6:
                 copier.kill()
-            elif self._dice.random() < 0.5:
+            elif self._dice.random() < 0.5 or not self.overlaps:
                 copier.stop()
                 with contextlib.suppress(TimeoutError):
                     async with asyncio.timeout(STOP_S_MAX):
                         await copier.ended.wait()
+                if not self.overlaps:
+                    copier.kill()
             # Otherwise both run, and the newer one fences the older one.
             await self._hire(name)
 
@@ -138,8 +148,7 @@ class CopyWorkload:
         """Read both topics. The result counts if the copy is complete, or has had all the time that it may take."""
         process = PARTITIONS + 1
         try:
-            async with connect(self._stage.servers) as client:
-                found = [[await _values(client, each, p) for each in (ORIGINAL, COPY)] for p in range(PARTITIONS)]
+            found = await self._read()
         except OttlaError:
             return False
         if not final and any(len(copies) < len(originals) for originals, copies in found):
@@ -148,7 +157,12 @@ class CopyWorkload:
         self._stage.history.complete(op, "ok", {"partitions": found})
         return True
 
+    async def _read(self) -> list[list[list[int]]]:
+        """Return the originals and the copies of each partition."""
+        async with connect(self._stage.servers) as client:
+            return [[await values_of(client, each, p) for each in (ORIGINAL, COPY)] for p in range(PARTITIONS)]
 
-async def _values(client: Client, topic: str, partition: int) -> list[int]:
+
+async def values_of(client: Client, topic: str, partition: int) -> list[int]:
     async with client.consumer(topic, partitions=[partition], request_timeout_s=SEND_TIMEOUT_S) as consumer:
         return [int(record.value or b"-1") async for record in consumer.read_to_end()]

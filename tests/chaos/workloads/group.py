@@ -68,6 +68,7 @@ class GroupWorkload:
         self._members: list[_Member] = []
         self._instances: list[str] = []  # of static members that are away, and will return
         self._tasks: list[asyncio.Task[None]] = []
+        self._power_watches: list[asyncio.Task[None]] = []
         self._settling: asyncio.Task[None] | None = None
         self._event: dict[str, Any] = {}
         self._changed = asyncio.Event()
@@ -179,6 +180,12 @@ class GroupWorkload:
         for reported in early:
             self._hear(member[0], reported)
         self._happened("join", 0.0)
+        self._power_watches.append(self._stage.spawn(self._watch_power(member[0])))
+
+    async def _watch_power(self, member: _Member) -> None:
+        await member.hand.ended.wait()
+        if member.hand.has_lost_power and not member.leaving:
+            await self._crash(member)
 
     async def _leave(self, member: _Member) -> None:
         member.leaving = True
@@ -191,13 +198,20 @@ class GroupWorkload:
             self._failures.append(f"member {member.order.number} does not end")
             member.hand.kill()
         self._gone(member)
+        if member.hand.has_lost_power:
+            self._tell_change("crash", member.order.number, member.order.instance_id)
+            self._happened("crash", self._grace_s)
+            return
         self._tell_change("left", member.order.number, member.order.instance_id)
         # A static member's place is kept for a session.
         self._happened("leave", self._grace_s if member.order.instance_id else 0.0)
 
     async def _crash(self, member: _Member) -> None:
-        member.hand.kill()
+        if not member.hand.ended.is_set():
+            member.hand.kill()
         await member.hand.ended.wait()
+        if member not in self._members:  # it has lost its power meanwhile
+            return
         self._gone(member)
         self._tell_change("crash", member.order.number, member.order.instance_id)
         self._happened("crash", self._grace_s)

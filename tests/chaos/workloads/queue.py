@@ -67,7 +67,6 @@ class QueueWorkload:
     sends_last = True  # acknowledged values stay, so every process must read them in the end
     expected_f = ("send", "poll", "assign")
     facts: ClassVar[dict[str, object]] = {}
-    durable = False  # whether acknowledged values survive the loss of power everywhere
     topic_config: ClassVar[dict[str, object]] = {}
 
     def __init__(self, stage: Stage, **producer: object) -> None:

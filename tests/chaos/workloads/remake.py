@@ -114,10 +114,3 @@ class RemakeWorkload:
 
     def _fail(self, op: Op, error: OttlaError) -> None:
         self._stage.history.complete(op, "info", op.value, error=f"{error.code}: {error}"[:200])
-
-
-class RemakeFlushWorkload(RemakeWorkload):
-    """In each life, records are acknowledged only after they are durable."""
-
-    name = "remake-flush"
-    topic_config: ClassVar[dict[str, object]] = {"flush": "ack"}

@@ -5,7 +5,9 @@ At the end its outputs and a store must be those of a program that reads the num
 
 import asyncio
 import contextlib
-from typing import Any, ClassVar
+from typing import ClassVar
+
+from msgspec.structs import replace
 
 from ottla.client.client import Client, connect
 from ottla.client.errors import OttlaError
@@ -25,7 +27,7 @@ class StreamsWorkload(CopyWorkload):
     topics = (NUMBERS, COUNTS, SUMS, WINDOWS, LATE)
 
     def order(self, transactional_id: str) -> Order:
-        return Order(**{**_fields(super().order(transactional_id)), "topic": NUMBERS, "is_streams": True})
+        return replace(super().order(transactional_id), topic=NUMBERS, is_streams=True)
 
     async def _write(self, partition: int) -> None:
         dice, process = rng(self._stage, f"numbers {partition}"), partition + 1
@@ -62,10 +64,6 @@ class StreamsWorkload(CopyWorkload):
         op = self._stage.history.invoke(PARTITIONS + 1, "results", {})
         self._stage.history.complete(op, "ok", found)
         return True
-
-
-def _fields(order: Order) -> dict[str, Any]:
-    return {name: getattr(order, name) for name in order.__struct_fields__}
 
 
 async def _pairs(client: Client, topic: str) -> list[tuple[int | None, int | None]]:

@@ -71,8 +71,8 @@ def aborting(file, change):
 class ExternalSystem:
     """A new destination or origin, with a directory and a name of its own."""
 
-    def __init__(self, services, parent):
-        self.services, self.name = services, f"system{next(NUMBERS)}"
+    def __init__(self, services, parent, name=None):
+        self.services, self.name = services, name or f"system{next(NUMBERS)}"
         self.directory = parent / self.name
         self.directory.mkdir()
         self.environment = {}

@@ -8,6 +8,7 @@ from typing import NamedTuple
 from urllib.parse import urlsplit
 
 from ottla.client import Outbox, sync
+from ottla.common.system import sync_path
 from tests.helpers.polling import DEADLINE_S
 from tests.helpers.ports import free_ports
 from tests.released.connector_cases import DLT_RESOURCE, SINGER_TAP, request
@@ -31,6 +32,10 @@ class Origin(ExternalSystem):
     keeps_rows = True
     needs_worker = False
 
+    def sync(self):
+        """Let the added rows survive a power cut. SQLite commits by removing its journal, and does not sync that."""
+        sync_path(self.directory)
+
     def replace(self):
         for file in self.directory.iterdir():
             file.unlink()
@@ -49,6 +54,9 @@ class Files(Origin):
     def add(self, rows, topic):
         with self.file.open("a") as file:
             file.writelines(f"{line(row)}\n" for row in rows)
+
+    def sync(self):
+        sync_path(self.file)
 
 
 class OneFile(Files):

@@ -6,6 +6,7 @@ from ottla.broker.replication.replica import Replica, read_data
 from ottla.broker.replication.replica_manager import ReplicaManager
 from ottla.broker.replication.replica_roles import InSyncReplicas, PartitionFollower, PartitionLeader
 from ottla.broker.replication.replica_session import ReplicaSession
+from ottla.log.config import LogConfig
 from ottla.log.model import Offset
 
 from .base import Bug, put, put_at, together
@@ -90,6 +91,11 @@ REPLICATION = {
         ),
         "Under flush=ack a record counts once it is durable",
         "Kafka flush.messages=1",
+    ),
+    "unsynced_by_default": Bug(
+        put(LogConfig, "flushes_before_ack", property(lambda config: False)),
+        "With default settings, an acknowledged record survives a power cut of all nodes",
+        "Jepsen on NATS",
     ),
     "ack_early": Bug(
         put(PartitionLeader, "_advance", _ack_early), "An acknowledged record is on every in-sync replica", "KIP-497"
