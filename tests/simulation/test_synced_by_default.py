@@ -9,7 +9,7 @@ import pytest
 
 from ottla.client.administration.schemas import ask_registry
 from ottla.client.client import Client
-from ottla.log.directory import manager
+from ottla.log.directory import flusher
 from ottla.log.directory.directory_checkpoints import LOG_START_FILE
 from ottla.raft.metadata.commands import MAX_INTACT
 
@@ -25,7 +25,7 @@ Step = Callable[[Client], Awaitable[object]]
 
 @pytest.fixture(autouse=True)
 def rare_syncs(monkeypatch):
-    monkeypatch.setattr(manager, "FLUSH_SECONDS", 10_000.0)
+    monkeypatch.setattr(flusher, "FLUSH_SECONDS", 10_000.0)
 
 
 async def cut_power(cluster: SimulatedCluster) -> None:

@@ -52,7 +52,7 @@ def calls_of(paths, raw, requests):
 
 
 def test_a_produce_and_a_fetch_take_few_calls(servers, monkeypatch):
-    topic_id, paths = create(servers, "counted"), Paths(monkeypatch)
+    topic_id, paths = create(servers, "counted", config={"flush": "os"}), Paths(monkeypatch)
     with ExitStack() as stack:
         connections = [stack.enter_context(Raw(address)) for address in servers.kafka_servers]
         first = produce("counted", a_batch())

@@ -18,6 +18,7 @@ from ottla.broker.replication.replica_roles import PartitionFollower, PartitionL
 from ottla.broker.replication.replica_session import ReplicaSession
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.records import batches_in
+from ottla.log.config import LogConfig
 from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition, TopicPartition
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.protocol.error_codes import ErrorCode
@@ -216,6 +217,7 @@ class World:
             topic_partition=NAME,
             topic_id=TOPIC_ID,
             clock=self.clock,
+            config=LogConfig(flush="os"),  # these histories cover replicas that lose acknowledged records
         )
         node.incarnation += 1
         previous = node.epoch

@@ -20,6 +20,7 @@ from ottla.broker.peers.coordinator_messages import (
 from ottla.log.model import LeaderEpoch, Offset, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from tests.broker.coordinator.group.coordinating import Coordinating, here
+from tests.broker.replication.flushing import idle
 
 pytestmark = pytest.mark.slow
 
@@ -108,6 +109,7 @@ async def test_records_are_deleted_only_after_their_replacement_is_committed(
         return future
 
     written = [write(InitializeState(KEY, 5, Offset(0))), write(ReadState(KEY, LeaderEpoch(3)))]
+    await idle()  # for the sync
     here.followers_fetch()
     assert [future.result()[0].error for future in written] == [ErrorCode.NONE] * 2
     if replacement is None:
@@ -117,7 +119,9 @@ async def test_records_are_deleted_only_after_their_replacement_is_committed(
     for _ in range(3):
         list(context.sweeping())
         context.flush()
+        await idle()
         assert (log.log_start_offset, here.replica.high_watermark, log.log_end_offset) == (0, 2, 3)
+    await idle()  # for the sync
     here.followers_fetch()
     list(context.sweeping())
     assert log.log_start_offset == (3 if isinstance(replacement, DeleteState) else 2)
@@ -140,6 +144,7 @@ async def test_an_idle_state_does_not_keep_the_log_from_being_trimmed(here, monk
     for epoch in range(9):
         write(InitializeState(SharePartitionKey("busy", KEY.topic_id, 0), epoch, Offset(0)))
     for _ in range(4):
+        await idle()  # for the sync
         here.followers_fetch()
         list(context.sweeping())
         context.flush()
