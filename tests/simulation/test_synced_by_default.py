@@ -28,7 +28,7 @@ def rare_syncs(monkeypatch):
     monkeypatch.setattr(flusher, "FLUSH_SECONDS", 10_000.0)
 
 
-async def cut_power(cluster: SimulatedCluster) -> None:
+def cut_power(cluster: SimulatedCluster) -> None:
     cluster.kill("b1")
     member = cluster.members["b1"]
     member.storage = member.storage.crash(SimpleNamespace(randbelow=lambda limit: 0))
@@ -101,9 +101,29 @@ def test_the_only_replica_of_a_coordinator_keeps_what_it_confirmed(change: Step,
         await as_client(cluster, prepare)
         cluster.slow_syncs("b1", 0.2)  # so that a response which does not wait for its sync comes long before it
         await as_client(cluster, change)
-        await cut_power(cluster)
+        cut_power(cluster)
         await start(cluster)
         assert await as_client(cluster, is_kept)
+
+    check(story, brokers=1)
+
+
+def test_a_transaction_that_is_open_at_a_power_cut_commits_as_a_whole() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        async def commit(client: Client) -> list[bytes]:
+            await client.admin.alter_broker_config(None, {"log.flush": "os"})
+            await client.admin.create_topic("t", 1, config={"flush": "ack"})
+            async with client.transaction("id") as transaction:
+                await transaction.send("t", b"first")
+                await transaction.flush()
+                cut_power(cluster)
+                await start(cluster)
+                await asyncio.sleep(10)  # a new leader aborts the transactions that no coordinator knows
+                await transaction.send("t", b"second")
+            return await values(client)
+
+        await start(cluster)
+        assert await as_client(cluster, commit) == [b"first", b"second"]
 
     check(story, brokers=1)
 
@@ -123,8 +143,16 @@ def led_after_a_power_cut(topics: dict[str, tuple[int, str | None]], lost_file: 
     async def story(cluster: SimulatedCluster) -> None:
         await start(cluster)
         await as_client(cluster, create)
-        await asyncio.sleep(30)
-        await cut_power(cluster)
+        replicas = cluster.members["b1"].node.components.manager.replicas
+        total = sum(partitions for partitions, _ in topics.values())
+        for _ in range(1_000):  # a new replica writes its flush marker in the background
+            await asyncio.sleep(5)
+            if (
+                sum(each.name.topic in topics and each.log.is_flush_policy_stored for each in replicas.values())
+                == total
+            ):
+                break
+        cut_power(cluster)
         if lost_file is not None:
             cluster.members["b1"].storage.remove(lost_file)
         await start(cluster)
