@@ -109,14 +109,16 @@ SEARCHES: dict[str, SeedSearch] = {
     "deleted_topic_stays_on_disk": SeedSearch(
         "kill", workload="deletion", seed=2, found_by="files of removed replicas"
     ),
-    "ack_before_sync": SeedSearch("power-all", seed=0, found_by="leader completeness"),
+    "ack_before_sync": SeedSearch("power-all", seed=3, found_by="leader completeness"),
     "unsynced_by_default": SeedSearch("power-all", workload="connect", seed=0, found_by="leader completeness"),
     "ack_early": SeedSearch("kill,partition", seed=0, found_by="ISR completeness", median=1.0),
     "below_min_insync": SeedSearch("fall,last-one", nodes=5, seed=0, found_by="ISR completeness", median=1.0),
     "read_past_high_watermark": SeedSearch(
         "kill,partition,frozen-view", seed=2, found_by="duplicate, inconsistent-offsets", median=2.0
     ),
-    "no_maximal_isr": SeedSearch("stale-join", seconds=30.0, seed=10, found_by="ISR completeness", median=1.0),
+    "no_maximal_isr": SeedSearch(
+        "stale-join", seconds=30.0, flush="os", seed=10, found_by="ISR completeness", median=1.0
+    ),
     "isr_counted_before_committed": SeedSearch("lagging-leader", seed=2, found_by="ISR completeness", median=3.0),
     "isr_joins_behind": SeedSearch("kill-while-cut,kill,slowdisk", seed=39, found_by="ISR completeness", median=1.0),
     "truncate_to_high_watermark": SeedSearch(
@@ -139,7 +141,7 @@ SEARCHES: dict[str, SeedSearch] = {
     "latest_before_epoch_start": SeedSearch("kill,pause,partition", seed=0, found_by="latest offset", median=1.0),
     "isr_no_cas": SeedSearch("lagging-leader,kill-while-cut,stale-join"),
     "isr_takes_stale_incarnation": SeedSearch(
-        "stale-join", seconds=30.0, seed=4, found_by="ISR completeness", median=3.0
+        "stale-join", seconds=30.0, flush="os", seed=4, found_by="ISR completeness", median=3.0
     ),
     "isr_takes_fenced": SeedSearch("kill,pause,stale-join,delay", seed=10, found_by="ISR completeness", median=4.0),
     "no_unclean_shutdown_check": SeedSearch(
@@ -204,8 +206,15 @@ SEARCHES: dict[str, SeedSearch] = {
     ),
     "dedup_off_by_one": SeedSearch("kill,delay", workload="idem", seed=2, found_by="duplicate"),
     "log_ends_at_recovery_point": SeedSearch("kill-all,kill", seed=0, found_by="leader completeness"),
-    "torn_tail_kept": SeedSearch("power,failpoint", seed=0, found_by="whole again in time"),
+    "torn_tail_kept": SeedSearch("power,failpoint", flush="os", seed=0, found_by="whole again in time"),
     "recovery_point_unsynced": SeedSearch("power"),
+    "ack_before_journal_sync": SeedSearch("power-all", seed=0, found_by="leader completeness"),
+    "journal_not_replayed": SeedSearch("power-all", seed=0, found_by="leader completeness"),
+    "journal_retired_early": SeedSearch(
+        "power-all",
+        test="tests/log/partition/test_journal.py::"
+        "test_a_power_cut_at_any_moment_takes_nothing_committed_and_returns_nothing_removed",
+    ),
     "deleted_log_reused": SeedSearch(
         "kill,pause", workload="remake", seed=0, found_by="inconsistent-offsets, lost-write, phantom-read", median=1.0
     ),

@@ -16,6 +16,7 @@ import msgspec
 
 from ottla.log.environment.storage import SystemStorage
 from ottla.log.environment.system_file import SystemFile
+from ottla.log.partition.journal import JOURNAL_FILES
 
 VITAL = frozenset({".log", ".wal"})
 """Suffixes of partition logs and of the quorum's log."""
@@ -128,4 +129,4 @@ class FaultyStorage(SystemStorage):
 
     def open(self, path: Path, *, create: bool = False) -> FaultyFile:
         flags = os.O_RDWR | os.O_CLOEXEC | (os.O_CREAT if create else 0)
-        return FaultyFile(os.open(path, flags, 0o644), vital=path.suffix in VITAL)
+        return FaultyFile(os.open(path, flags, 0o644), vital=path.suffix in VITAL or path.name in JOURNAL_FILES)

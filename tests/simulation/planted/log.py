@@ -5,6 +5,7 @@ from typing import Any
 from ottla.log.directory.manager import LogManager
 from ottla.log.model import Offset
 from ottla.log.partition import checkpoint, producer_state
+from ottla.log.partition.journal import Journal
 from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.partition.producer_state import ProducerStateManager
 from ottla.log.partition.recovery import _Recovery
@@ -56,6 +57,12 @@ def _closed_and_left(manager: LogManager, topic_partition: Any, topic_id: Any) -
     return manager.path / str(topic_partition)
 
 
+def _retire_at_once(journal: Journal, *, seal: Any = Journal.seal) -> None:
+    seal(journal)
+    journal.sealed_logs().clear()
+    journal.retire()
+
+
 LOG = {
     "no_idempotence": Bug(
         put(ProducerStateManager, "check", lambda *_: None), "A repeated batch is stored once", "KIP-98"
@@ -90,6 +97,21 @@ LOG = {
         put(SegmentList, "sync_above", lambda segments, recovery_point: None),
         "The recovery point covers only synced records",
         "Kafka log recovery",
+    ),
+    "ack_before_journal_sync": Bug(
+        put(Journal, "_sync", lambda journal, file: None),
+        "A record is acknowledged after the sync of the journal, not after the write",
+        "BookKeeper's journal",
+    ),
+    "journal_not_replayed": Bug(
+        put_at("ottla.log.partition.journal.replay", lambda *_: (set(), True)),
+        "A start writes the journal's entries into their segments",
+        "BookKeeper's journal",
+    ),
+    "journal_retired_early": Bug(
+        put(Journal, "seal", _retire_at_once),
+        "The journal keeps an entry until its segment is synced",
+        "BookKeeper's journal",
     ),
     "deleted_log_reused": Bug(
         together(
