@@ -20,7 +20,7 @@ def with_client(story: ClientStory, seed: int = 0, *, is_distant: bool = False, 
             return await story(cluster, client)
 
     async def run(cluster: SimulatedCluster) -> Any:
-        cluster.loop.network.loss = 0
+        cluster.loop.network.loss = cluster.loop.slow_disk_probability = 0
         for host, member in cluster.members.items():
             member.settings["rack"] = host
         cluster.start_all()

@@ -143,6 +143,7 @@ def acknowledged_rate(round_trip_s: float, megabytes: int) -> float:
 
     async def story(s: Scene) -> float:
         await s.create()
+        s.cluster.loop.slow_disk_probability = 0  # one slow sync would take a third of the time
         s.cluster.delay(s.follower, round_trip_s)
         async with s.client.producer(max_in_flight=5) as producer:
             await producer.send("bulk", bytes(MB))

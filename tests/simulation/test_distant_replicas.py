@@ -93,9 +93,12 @@ def test_both_ends_notice_a_cut_link() -> None:
     play(story)
 
 
-def test_a_follower_stops_at_its_limit_of_unsynced_bytes() -> None:
+@pytest.mark.parametrize("flush", ["ack", "os"])
+def test_a_follower_stops_at_its_limit_of_unsynced_bytes(flush: str) -> None:
     async def story(s: Scene) -> None:
-        await s.create()
+        await s.create(flush=flush)
+        await s.fill(0.001, 1000)  # with flush=ack, the fetch after the first batch of an epoch waits for its sync
+        await asyncio.sleep(1)
         s.components(s.follower).logs.managers[0]._shared.unsynced_bytes_max = MB
         s.cluster.hang_syncs(s.follower)
         await s.fill(6, 100_000)

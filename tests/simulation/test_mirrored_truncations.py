@@ -62,7 +62,7 @@ def test_an_eligible_replica_that_was_away_is_truncated_before_it_leads() -> Non
         await t.mend()
         assert await t.read() == records(range(4))
 
-    run_mirrored(story, config={"min.insync.replicas": 3})
+    run_mirrored(story, config={"min.insync.replicas": 3, "flush": "os"})  # synced replicas would stay eligible
 
 
 def test_after_a_reset_a_log_begins_lower_and_no_checkpoint_brings_back_its_old_offsets() -> None:

@@ -6,6 +6,7 @@ import pytest
 
 from ottla.client.client import Client, connect
 
+from . import loop
 from .clients import ROUND_TRIP_S, values, with_client
 from .world import SimulatedCluster
 
@@ -51,7 +52,9 @@ def test_a_new_client_sends_and_reads_in_a_group() -> None:
     with_client(story, is_distant=True, secured=True)
 
 
-def test_a_transaction_over_three_partitions() -> None:
+def test_a_transaction_over_three_partitions(monkeypatch) -> None:
+    monkeypatch.setattr(loop, "EXECUTOR_DELAY_S", (0.000_05, 0.000_1))  # syncs are no round trips
+
     async def story(cluster: SimulatedCluster, client: Client) -> None:
         counts = []  # the first two create the topic of transactions and the streams between the nodes
         for pause_s in [0] * 8 + [0.02, 0.05, 0.1, 0.3, 1, 70]:

@@ -36,6 +36,7 @@ KINDS = (
     "logs/replication-offset-checkpoint",
     "logs/log-start-offset-checkpoint",
     "logs/cleaner-offset-checkpoint",
+    "logs/journal.N",
     "logs/meta.properties",
     "logs/.kafka_cleanshutdown",
     *(f"raft/wal/N.wal {place}" for place in PLACES),

@@ -58,9 +58,9 @@ KEYS = {
 }
 """The keys that are looked up in each topic with an index. Some have no record."""
 TOPICS: dict[str, dict[str, Any]] = {
-    "plain": LOCAL | {"flush": "ack"},
+    "plain": LOCAL,
     "compacted": INDEXED | {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": 0.01, "delete.retention.ms": 0},
-    "transactional": INDEXED,
+    "transactional": INDEXED | {"flush": "os"},
     "tiered": SMALL | {"retention.ms": -1, "local.retention.bytes": 3_000},
 }
 TIMES_MS = [int(EPOCH_S * 1000) + 900_000 + 1_000 * (number * 7 % 23) + 300 * number for number in range(60)]
