@@ -16,7 +16,7 @@ cdef class Journal:
     cdef public bint is_enabled, is_full, _is_closed
     cdef public Generation _current, _sealed
     cdef dict _files
-    cdef object _storage, _disk, _rng, _lock
+    cdef object _storage, _disk, _rng, _lock, _retire_lock, _used_bytes
 
     # callbacks: commit, _sync
     cpdef bint has_room(self)

@@ -17,6 +17,7 @@ Invariants:
 - Before an entry is added, its segment's name and all earlier bytes of its log are durable or in the journal.
 - Before a segment's bytes are truncated or replaced, or its name is used again, its entries are released durably.
 - The older generation is retired first, since the newer one may release its entries.
+- A generation's bytes are overwritten when the next one of its file is retired, so deleted records do not stay here.
 - The journal is never needed for progress. Without room in it, logs are synced in their segments.
 
 ``add`` and ``seal`` run on the event loop. The blocking methods run in executors, or before logs are opened.
@@ -96,6 +97,8 @@ class Journal:
         self._disk = disk
         self._rng: RandomSource | None = None
         self._files: dict[int, File] = {}
+        self._used_bytes = [0] * len(JOURNAL_FILES)  # after these, a file has only zeros
+        self._retire_lock = threading.Lock()
         self._lock = threading.Lock()  # for the files, and for the removal of pending entries
         self._current = Generation(0, b"")
         self._sealed: Generation | None = None
@@ -108,7 +111,9 @@ class Journal:
         self._rng, directory = rng, self._disk.path
         numbers = [number for number, name in enumerate(JOURNAL_FILES) if self._storage.exists(directory / name)]
         for number in numbers:
-            self._file(number).sync()  # a killed process may have left a release or a retirement unsynced
+            file = self._file(number)
+            file.sync()  # a killed process may have left a release or a retirement unsynced
+            self._used_bytes[number] = file.size() if any(file.read(0, GROWTH_BYTES_MIN)) else 0
         stored = [(frames, number) for number in numbers if (frames := read_frames(self._file(number)))]
         generations: list[Generation] = []
         writes: Writes = {}
@@ -155,8 +160,7 @@ class Journal:
             self._commit()
 
     def _commit(self) -> None:
-        if self._disk.failed is not None:
-            raise StorageFailed(f"{self._disk.path}: {self._disk.failed}")
+        self._check_disk()
         current, sealed = self._current, self._sealed  # in this order, since ``seal`` may run in between
         if sealed is not None and sealed.pending:
             self._write(sealed)
@@ -166,9 +170,10 @@ class Journal:
     def _write(self, generation: Generation) -> None:
         entries, position = generation.pending[:], generation.written_bytes
         frame = encode_frame(generation.tag, b"".join(entries))
-        end = position + len(frame)
+        end, number = position + len(frame), generation.file_number
+        self._used_bytes[number] = max(self._used_bytes[number], end)
         try:
-            file = self._file(generation.file_number)
+            file = self._file(number)
             if end > file.size():
                 frame += bytes(min(max(end, GROWTH_BYTES_MIN), GROWTH_BYTES_MAX))
             file.write(position, frame)
@@ -226,7 +231,8 @@ class Journal:
 
     @property
     def is_empty(self) -> bool:
-        return self._sealed is None and not self._current.size_bytes and not self._current.written_bytes
+        """Whether there are neither entries nor remains of them."""
+        return self._sealed is None and not self._current.size_bytes and not any(self._used_bytes)
 
     def needs_flush(self) -> bool:
         """Return whether the flusher should seal the current generation now, whatever its age."""
@@ -249,28 +255,37 @@ class Journal:
 
     def retire(self) -> None:
         """Sync the logs of the sealed generation, and free its file. Blocks."""
-        if (sealed := self._sealed) is None:
-            return
-        for sync in list(sealed.unsynced.values()):
-            sync()
-        with self._lock:
-            if sealed is not self._sealed or self._is_closed:  # closed logs have not been synced
+        with self._retire_lock:
+            if (sealed := self._sealed) is None:
                 return
-            if self._disk.failed is not None:
-                raise StorageFailed(f"{self._disk.path}: {self._disk.failed}")
-            if (file := self._files.get(sealed.file_number)) is not None:
-                self._erase(file)
+            for sync in list(sealed.unsynced.values()):
+                sync()
+            with self._lock:
+                if self._is_closed:  # closed logs have not been synced
+                    return
+                self._check_disk()
+                self._erase(sealed.file_number, 0, len(NO_FRAME) if sealed.written_bytes or sealed.pending else 0)
+                sealed.pending.clear()
+            self._erase(sealed.file_number, sealed.written_bytes, self._used_bytes[sealed.file_number])
+            self._used_bytes[sealed.file_number] = min(self._used_bytes[sealed.file_number], sealed.written_bytes)
             self._sealed, self.is_full = None, False
 
-    def _erase(self, file: File) -> None:
+    def _erase(self, number: int, start: int, end: int) -> None:
+        """Overwrite this part of a file with zeros, durably. On a full disk, empty the file instead."""
+        if (file := self._files.get(number)) is None or start >= (end := min(end, file.size())):
+            return
         with suppress(StorageFull), self._disk.guarded():
             if not self.is_full:
-                file.write(0, NO_FRAME)
+                file.write(start, bytes(end - start))
                 self._sync(file)
                 return
-        with self._disk.guarded(fatal=True):  # this needs no space, and returns some
+        with self._disk.guarded(fatal=True):
             file.truncate(0)
             file.sync()
+
+    def _check_disk(self) -> None:
+        if self._disk.failed is not None:
+            raise StorageFailed(f"{self._disk.path}: {self._disk.failed}")
 
     def empty(self) -> None:
         """Retire all entries, while none are being added. Blocks."""
@@ -281,5 +296,6 @@ class Journal:
     def close(self) -> None:
         """Close the files. Call this before the logs are closed."""
         self._is_closed = True
-        for file in list(self._files.values()):
-            file.close()
+        with self._retire_lock, self._lock:
+            for file in self._files.values():
+                file.close()

@@ -213,7 +213,23 @@ def test_the_flusher_leaves_journaled_logs_until_it_seals() -> None:
     assert synced == []
     node.flush()
     assert synced.count(f"{0:020}.log") == len(NAMES)
-    assert node.journal.is_empty
+    assert not any(node.log(name).is_journaled for name in NAMES)
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+@pytest.mark.parametrize("is_busy", [False, True])
+def test_no_record_stays_in_the_journal(is_busy: bool, restarts: bool) -> None:
+    node = a_journaling_node()
+    node.write(value=bytes(3000) + b"secret")
+    node.flush()
+    if restarts:
+        node.cut_power()
+    for _ in range(3):
+        for _ in range(2 * is_busy):
+            node.write(value=b"other")
+        node.flush()
+    assert node.journal.is_empty is not is_busy
+    assert b"secret" not in node.storage.crash(Nothing()).read_bytes(JOURNAL)
 
 
 def test_without_the_feature_level_no_journal_is_written() -> None:
@@ -298,9 +314,9 @@ def test_the_remains_of_a_record_are_not_taken_for_a_frame() -> None:
     name = str(NAMES[1]).encode()
     entry = ENTRY.pack(0, 0, 20, len(name)) + name + bytes(20)
     node.write(value=bytes(2000) + b"".join(encode_frame(new_tag(number, bytes(8)), entry) for number in range(9)))
-    for _ in range(2):
-        node.flush()
-        node.write()
+    node.flush()
+    node.flush()
+    node.write()
     node.lose_all_unsynced()
     assert node.logs.damaged_files == []
 
@@ -317,8 +333,8 @@ def test_a_replay_does_not_write_into_a_compacted_segment() -> None:
     node.config = LogConfig(flush="ack", cleanup_policy=frozenset({"compact"}))
     log = node.log()
     log.config = node.config
-    for _ in range(5):
-        node.write()
+    for size in range(1, 6):
+        node.write(value=bytes(100 * size))
     log.roll()
     node.write()
     log.sync()
@@ -327,6 +343,42 @@ def test_a_replay_does_not_write_into_a_compacted_segment() -> None:
     assert len(compacted) < len(node.must[NAMES[0]])
     node.must[NAMES[0]] = compacted
     node.start(node.storage.kill(), power_was_lost=False)
+
+
+def test_the_entries_of_a_log_that_is_not_opened_are_synced_before_they_are_retired() -> None:
+    node = a_journaling_node()
+    node.storage = node.storage.crash(Nothing())
+    drive(started(node.storage, SOURCE).managers[0].flush(inline))
+    node.lose_all_unsynced()
+
+
+def test_a_start_syncs_a_release_that_a_killed_process_has_left() -> None:
+    node = a_journaling_node()
+    node.journal.seal()
+    node.storage.on_wait = lambda operation, path: path == JOURNAL and pytest.fail("killed before the sync")
+    with pytest.raises(pytest.fail.Exception):
+        node.journal.retire()
+    node.storage.on_wait = lambda operation, path: None
+    node.start(node.storage.kill(), power_was_lost=False)
+    node.truncate(NAMES[0])
+    node.lose_all_unsynced()
+
+
+def test_a_log_that_is_about_to_move_loses_nothing_when_the_journal_is_retired() -> None:
+    node = a_journaling_node()
+    with node.log().syncs_held():
+        node.log().wait_for_syncs()
+        node.flush()
+    node.lose_all_unsynced()
+
+
+def test_a_log_that_moves_back_gets_no_entries_of_its_earlier_stay() -> None:
+    moving = JournaledMove(0, (), LogConfig(flush="ack"))
+    moving.do("commit", "append", "commit")
+    moving.move(TARGET)
+    moving.do("cut", "append", "append", "commit")
+    moving.move(SOURCE)
+    moving.check_start(moving.storage.kill(), power_was_lost=False)
 
 
 class JournaledMove(Moving):
