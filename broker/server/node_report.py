@@ -192,7 +192,7 @@ class NodeReporter:
         )
         yield (
             "ottla_log_unsynced_bytes",
-            "Bytes appended to logs and not yet synced to disk",
+            "Bytes appended to logs whose segments are not synced yet; the journal may have them",
             components.logs.unsynced_bytes,
         )
 
