@@ -459,7 +459,7 @@ class Node:
             time.process_time,
             self._workers.run_for_history,
             self._workers.run_for_syncs,
-            self._workers.run_for_journals,
+            (self._workers.segments.submit, self._workers.journals.submit),
         )
         self.components = components = Components(
             settings=self.settings,

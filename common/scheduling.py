@@ -4,7 +4,7 @@ import asyncio
 import time
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
-from typing import Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -16,6 +16,27 @@ class RunBlocking(Protocol):
     def __call__(self, call: Callable[[], T], /) -> Awaitable[T]:
         """Return an awaitable for the result of ``call``."""
         ...
+
+
+OnDone = Callable[[Any, Exception | None], None]
+"""Gets the result of a call, or its exception."""
+Submit = Callable[[Callable[[], Any], OnDone], None]
+"""Runs a blocking call in a thread, and then the OnDone on the event loop. That saves a future and a turn."""
+
+
+def submitting(run_blocking: RunBlocking) -> Submit:
+    """Return a Submit that uses an executor."""
+
+    def submit(call: Callable[[], Any], on_done: OnDone) -> None:
+        def done(future: asyncio.Future[Any]) -> None:
+            if not future.cancelled():
+                error = future.exception()
+                assert error is None or isinstance(error, Exception)
+                on_done(None if error else future.result(), error)
+
+        asyncio.ensure_future(run_blocking(call)).add_done_callback(done)
+
+    return submit
 
 
 # --- ticks ------------------------------------------------------------------------------------------------------------

@@ -4,10 +4,10 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
 from functools import partial
-from typing import Literal, TypeVar
+from typing import Any, Literal, TypeVar
 
 from ottla.common.clock import Clock
-from ottla.common.scheduling import RunBlocking
+from ottla.common.scheduling import OnDone, RunBlocking, Submit
 
 T = TypeVar("T")
 Kind = Literal["sync", "read"]
@@ -18,7 +18,7 @@ SLOW_READ_S = 5.0
 @dataclass(slots=True, eq=False)
 class _Call:
     kind: Kind
-    pool: RunBlocking
+    pool: object
     is_awaited: bool
     queued_s: float
     began_s: float | None = None  # set in the thread
@@ -30,7 +30,7 @@ class DiskWork:
     def __init__(self, clock: Clock) -> None:
         self._now_s = clock.monotonic
         self._calls: set[_Call] = set()
-        self._finished_s: dict[RunBlocking, float] = {}  # when each thread pool last finished a call
+        self._finished_s: dict[object, float] = {}  # when each thread pool last finished a call
         self._longest_s = self._awaited_s = 0.0
         self._awaited_count = 0
 
@@ -50,6 +50,25 @@ class DiskWork:
             return running
 
         return run
+
+    def timed_commits(self, pool: Submit) -> Submit:
+        """Wrap a thread pool, each of whose calls is a sync for which a response waits."""
+
+        def submit(work: Callable[[], Any], on_done: OnDone) -> None:
+            call = _Call("sync", pool, True, self._now_s())  # noqa: FBT003
+
+            def begin() -> Any:
+                call.began_s = self._now_s()
+                return work()
+
+            def done(result: object, error: Exception | None) -> None:
+                self._finish(call, None)
+                on_done(result, error)
+
+            self._calls.add(call)
+            pool(begin, done)
+
+        return submit
 
     def unfinished_s(self, kind: Kind) -> float:
         """Return the age of the oldest unfinished call of this kind, or 0."""

@@ -14,13 +14,12 @@ So a write waits for the rest of one sync at most, and then for its own. No task
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
 from functools import partial
-from typing import Any
 
 import structlog
 
-from ottla.common.scheduling import RunBlocking
+from ottla.common.scheduling import RunBlocking, Submit
 from ottla.log.errors import LogError, StorageFull
 from ottla.log.model import Offset
 from ottla.log.partition.journal import Journal
@@ -35,16 +34,23 @@ Commit = tuple[Replica, int, Offset]
 
 
 class GroupSync:
-    """Syncs the logs of all replicas of a node. ``run_for_journals`` has threads that no other work delays.
+    """Syncs the logs of all replicas of a node.
 
     ``wake_flusher`` is called when a journal needs it, or when a sync has failed its log directory.
     """
 
     def __init__(
-        self, run_for_syncs: RunBlocking, run_for_journals: RunBlocking, wake_flusher: Callable[[], None], on_bug: OnBug
+        self,
+        run_for_syncs: RunBlocking,
+        sync_segments: Submit,
+        sync_journal: Submit,
+        wake_flusher: Callable[[], None],
+        on_bug: OnBug,
     ) -> None:
         self._run_for_syncs = run_for_syncs
-        self._run_for_journals = run_for_journals
+        self._sync_segments = sync_segments
+        self._sync_journal = sync_journal
+        self._call_soon: Callable[[Callable[[], None]], object] | None = None
         self._wake_flusher = wake_flusher
         self._on_bug = on_bug
         self._grown: dict[Replica, None] = {}  # unless it is empty, a commit is scheduled
@@ -60,7 +66,9 @@ class GroupSync:
         own = replica.log
         if own.counts_once_durable:
             if not self._grown:
-                asyncio.get_running_loop().call_soon(self._commit_soon)
+                if self._call_soon is None:  # finding the loop costs a system call
+                    self._call_soon = asyncio.get_running_loop().call_soon
+                self._call_soon(self._commit_soon)
             self._grown[replica] = None
         elif own.config.flush_messages is not None and _unsynced_records(replica) >= own.config.flush_messages:
             self.flush(replica)
@@ -97,7 +105,7 @@ class GroupSync:
             elif not tail.fits_journal():
                 self._syncing[replica] = False
                 commit = replica, tail.cuts, replica.log.log_end_offset
-                self._when_done(self._run_for_syncs(tail.begin_sync()), self._synced, commit)
+                self._sync_segments(tail.begin_sync(), partial(self._done, None, [commit]))
             elif tail.journal in self._queued:
                 self._queued[tail.journal][replica] = None
             else:
@@ -107,24 +115,19 @@ class GroupSync:
                 journaled[tail.journal].append((replica, tail.cuts, replica.log.log_end_offset))
         for journal, commits in journaled.items():
             self._queued[journal] = {}
-            self._when_done(self._run_for_journals(journal.commit), self._journaled, journal, commits)
+            self._sync_journal(journal.commit, partial(self._done, journal, commits))
 
-    def _when_done(self, work: Awaitable[object], then: Callable[..., None], *arguments: object) -> None:
-        asyncio.ensure_future(work).add_done_callback(partial(self._done, then, arguments))
-
-    def _done(self, then: Callable[..., None], arguments: tuple[object, ...], work: asyncio.Future[Any]) -> None:
-        if work.cancelled():
-            return
-        error = work.exception()
+    def _done(self, journal: Journal | None, commits: list[Commit], result: object, error: Exception | None) -> None:
+        """End a sync of this journal, or else of one log's segments."""
         if self._is_stopped:
             return
         try:
             if error is None or isinstance(error, StorageFull):
-                then(*arguments, error is None and work.result() is not False)
+                self._finish(journal, commits, error is None and result is not False)
             elif isinstance(error, LogError):  # the log directory has failed, and reports it everywhere
                 self._failed(error)
             else:
-                raise error
+                self._fail_node(error)
         except Exception as bug:
             self._fail_node(bug)
 
@@ -132,18 +135,13 @@ class GroupSync:
         log.critical("task.failed", task="group-commit", exc_info=bug)
         self._on_bug(bug)
 
-    def _journaled(self, journal: Journal, commits: list[Commit], is_durable: bool) -> None:
-        self._grown.update(self._queued.pop(journal))
-        self._finish(commits, is_durable)
-        if journal.needs_flush():
-            self._wake_flusher()
-
-    def _synced(self, commit: Commit, is_durable: bool) -> None:
-        if self._syncing.pop(commit[0]):
-            self._grown[commit[0]] = None
-        self._finish([commit], is_durable)
-
-    def _finish(self, commits: list[Commit], is_durable: bool) -> None:
+    def _finish(self, journal: Journal | None, commits: list[Commit], is_durable: bool) -> None:
+        if journal is not None:
+            self._grown.update(self._queued.pop(journal))
+            if journal.needs_flush():
+                self._wake_flusher()
+        elif self._syncing.pop(commits[0][0]):
+            self._grown[commits[0][0]] = None
         for replica, cuts, end in commits:
             if is_durable:
                 replica.log.tail.committed(cuts, end)

@@ -21,18 +21,29 @@ cdef class _Named:
 
 
 @cython.final
+cdef class _PostponedFetch:
+    cdef ReplicaFetcher fetcher
+    cdef object timer
+    cdef i64 unsynced
+
+
+@cython.final
 cdef class ReplicaFetcher:
+    cdef _PostponedFetch _postponed
     cdef public dict _replicas, _to_fetch, _forget, _named, _retries, _caught_up, _synced
     cdef public set _damaged, _preparing
     cdef public i64 _outstanding
     cdef bint _got_response, _send_scheduled, _is_silent
     cdef public object leader, _link, _lost, _clock, _numbers, _absent, _guard, _follower_throttle, _connect
     cdef public object _wait_ms_max, _partition_bytes_max, _tasks, _disk, _has_capacity, _held, _senders
-    cdef object _failing_since_s, _warned_s, _fetches_unsynced
+    cdef object _failing_since_s, _warned_s, _fetches_unsynced, _loop
 
-    # callbacks: _on_response, _acknowledge_synced, committed, take, send_short, send_synced
+    # callbacks: _on_response, _acknowledge_synced, fetch_now, committed, take, send_short, send_synced
     cpdef synced(self, _Named named)
     cdef _handle(self, frame)
+
+    @cython.locals(named=_Named)
+    cdef bint _awaits_sync(self)
     cdef _send_safely(self, bint is_fetch)
     cdef _send(self, link)
 

@@ -12,8 +12,9 @@ NAMED_AT_ONCE partitions are named in several requests, one after the other.
 | syncing   | it needs the full form, and is not durable | to fetch, after the sync                            |
 | paused    | after an error, or by a throttle           | to fetch or syncing, after a delay                  |
 
-A fetch is sent in the same step that appends a response. It acknowledges the data received before or, if that is not
-durable yet, a separate message does so after the sync. A second request may be sent while one waits at the leader.
+A fetch acknowledges the data received before. It is sent in the step that appends a response or, with ``flush=ack``,
+in the one that ends its sync. If the sync takes longer than SYNC_WAIT_S, the fetch is sent without it, and a separate
+message acknowledges the data later. A second request may be sent while one waits at the leader.
 The leader then completes the waiting one at once, so that a new partition does not wait for a long poll.
 
 The leader also pushes backlogs without a fetch (push_sender.py). Each push gets a receipt, and then a fetch.
@@ -81,6 +82,8 @@ log = structlog.get_logger(__name__)
 NAMED_AT_ONCE = min(250, MAX_REQUEST_PARTITIONS)
 """Most partitions that a request in the full form adds, and most that it removes. Each may need a truncation."""
 OUTSTANDING_MAX = 8
+SYNC_WAIT_S = 0.002
+"""Waiting for a fast sync saves a message. On a slow disk, the next records must arrive before the next sync begins."""
 RETRY_S = 0.05
 """Pause before a partition that failed is fetched again."""
 RETRIES_PER_S, RETRY_S_MAX = 1_000, 2.0
@@ -193,6 +196,8 @@ class ReplicaFetcher:
         self.leader = leader
         self._fetches_unsynced = fetches_unsynced
         self._synced: dict[_Named, None] = {}  # to be acknowledged; unless it is empty, a call is scheduled
+        self._postponed: _PostponedFetch | None = None
+        self._loop = asyncio.get_running_loop()
         self._disk = disk
         self._has_capacity = None if disk is None else disk.capacity_check()
         self._held: deque[LeaderMessage] = deque()  # they wait for the disk
@@ -294,6 +299,7 @@ class ReplicaFetcher:
 
     async def _hang_up(self) -> None:
         link, self._link = self._link, None
+        self.fetch_now()  # without a link, this only cancels it
         self._held = deque()
         self._caught_up.clear()
         self._outstanding = 0
@@ -367,12 +373,32 @@ class ReplicaFetcher:
                 raise LinkLost(f"the leader responded with {frame.message}")
             # New records come only in a response, so one request must always wait at the leader. A second one is needed
             # only to report new positions.
-            if self._outstanding == 0 or (self._outstanding == 1 and self._to_fetch):
+            if (self._outstanding == 0 and not self._awaits_sync()) or (self._outstanding == 1 and self._to_fetch):
                 self._send(link)
         except LinkLost as lost:
             self._end(lost)
         except Exception as error:
             self._fail_stream(error)
+
+    def _awaits_sync(self) -> bool:
+        """Postpone the next fetch until the records that it would acknowledge are durable. False if they are."""
+        if self._postponed is None:
+            for named in self._to_fetch.values():
+                if named is not None and not named.replica.is_durable:
+                    if self._postponed is None:
+                        self._postponed = _PostponedFetch(self, self._loop.call_later(SYNC_WAIT_S, self.fetch_now))
+                    self._postponed.unsynced += 1
+                    named.replica.when_durable(named.replica.log.log_end_offset, self._postponed)
+        return self._postponed is not None
+
+    def fetch_now(self) -> None:
+        """Send the postponed fetch."""
+        postponed = self._postponed
+        if postponed is not None:
+            postponed.timer.cancel()
+            postponed.unsynced, self._postponed = 0, None
+            if self._outstanding == 0:
+                self._send_safely(is_fetch=True)
 
     def _fail_stream(self, error: Exception) -> None:
         """Log an unexpected exception and close the stream to the leader. The next one starts a new fetch session."""
@@ -386,7 +412,7 @@ class ReplicaFetcher:
     def _send_changes_soon(self) -> None:
         if not self._send_scheduled:
             self._send_scheduled = True
-            asyncio.get_running_loop().call_soon(self._send_changes)
+            self._loop.call_soon(self._send_changes)
 
     def _send_changes(self) -> None:
         """Send a second fetch for changed partitions now, without waiting for the pending long poll to return."""
@@ -397,7 +423,7 @@ class ReplicaFetcher:
     def synced(self, named: "_Named") -> None:
         """Acknowledge a partition's durable end soon, together with the others of the same sync."""
         if not self._synced:
-            asyncio.get_running_loop().call_soon(self._acknowledge_synced)
+            self._loop.call_soon(self._acknowledge_synced)
         self._synced[named] = None
 
     def _acknowledge_synced(self) -> None:
@@ -731,7 +757,7 @@ class ReplicaFetcher:
             except Exception as error:
                 self._fail_stream(error)
 
-        self._retries[key] = asyncio.get_running_loop().call_later(wait_s, again)
+        self._retries[key] = self._loop.call_later(wait_s, again)
 
     def _retry(self, key: TopicIdPartition) -> None:
         replica = self._replicas.get(key)
@@ -779,6 +805,25 @@ class _Named:
     def committed(self, replica: Replica) -> None:
         """Acknowledge the records of an earlier fetch, which are durable now."""
         self.fetcher.synced(self)
+
+    def lost(self, replica: Replica, error: ErrorCode) -> None:
+        pass
+
+
+class _PostponedFetch:
+    """A fetch that waits for the syncs of ``unsynced`` partitions, or for its timer."""
+
+    __slots__ = ("fetcher", "timer", "unsynced")
+
+    def __init__(self, fetcher: ReplicaFetcher, timer: asyncio.TimerHandle) -> None:
+        self.fetcher = fetcher
+        self.timer = timer
+        self.unsynced = 0
+
+    def committed(self, replica: Replica) -> None:
+        self.unsynced -= 1
+        if not self.unsynced:
+            self.fetcher.fetch_now()
 
     def lost(self, replica: Replica, error: ErrorCode) -> None:
         pass

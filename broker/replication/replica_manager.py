@@ -34,7 +34,7 @@ from typing import NamedTuple, Protocol
 import structlog
 
 from ottla.common.clock import Clock
-from ottla.common.scheduling import RunBlocking, in_turns
+from ottla.common.scheduling import RunBlocking, Submit, in_turns, submitting
 from ottla.log.config import LogConfig
 from ottla.log.directory.directories import Logs
 from ottla.log.directory.trash import Extent, Kind, Trashed
@@ -195,7 +195,7 @@ class ReplicaManager:
         lag_s_max: float,
         run_for_reads: RunBlocking | None = None,
         run_for_syncs: RunBlocking | None = None,
-        run_for_journals: RunBlocking | None = None,
+        commit_threads: tuple[Submit, Submit] | None = None,
     ) -> None:
         self.loader = PageLoader(run_for_reads, clock.monotonic)
         self.local = local
@@ -244,7 +244,7 @@ class ReplicaManager:
         self._checkpointing = asyncio.Lock()
         self._group_sync = GroupSync(
             run_for_syncs or run_blocking,
-            run_for_journals or run_blocking,
+            *(commit_threads or 2 * (submitting(run_for_syncs or run_blocking),)),
             logs.wake_flusher,
             lambda error: self.on_bug(error),
         )

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, TypeVar
 
 from ottla.common.cluster_clock import ClusterClock
 from ottla.common.randomness import RandomSource
-from ottla.common.scheduling import RunBlocking
+from ottla.common.scheduling import RunBlocking, Submit
 from ottla.common.system import lower_priority, schedule_as_batch
 from ottla.log.environment.storage import Storage
 from ottla.raft.peers.session import PeerSession, PeerTls
@@ -42,7 +42,7 @@ class Environment:
     cpu_s: Callable[[], float] = lambda: 0.0  # the CPU time that the process has used
     run_for_history: RunBlocking | None = None  # one call at a time; None: ``run_for_logs``
     run_for_syncs: RunBlocking | None = None  # those that a topic's flush settings demand; None: ``run_for_logs``
-    run_for_journals: RunBlocking | None = None  # None: ``run_for_logs``
+    commit_threads: tuple[Submit, Submit] | None = None  # for segments, and for journals; None: ``run_for_syncs``
 
 
 # --- Thread pools -----------------------------------------------------------------------------------------------------
@@ -52,7 +52,7 @@ T = TypeVar("T")
 
 LOG_WORKERS = 2
 SYNC_WORKERS = 8
-"""Threads for the syncs that acknowledgements wait for. On a slow disk, the periodic syncs keep the log pool busy."""
+"""Threads of each pool for syncs that a topic demands. On a slow disk, the periodic syncs keep the log pool busy."""
 READ_WORKERS = 2
 """Threads that load what readers miss in the page cache. With a pool of their own, reads and syncs never delay each
 other."""
@@ -66,8 +66,9 @@ class Executors:
     def __init__(self, sync_threads: Callable[[int, str], SyncThreads] = SyncThreads) -> None:
         self._raft = ThreadPoolExecutor(1, "raft-wal")
         self._logs = ThreadPoolExecutor(LOG_WORKERS, "log")
-        self.run_for_syncs = sync_threads(SYNC_WORKERS, "sync")
-        self.run_for_journals = sync_threads(SYNC_WORKERS, "journal")  # one for each log directory
+        self._flushes = ThreadPoolExecutor(SYNC_WORKERS, "flush")
+        # The journals have threads of their own, so that small writes do not wait behind large ones.
+        self.segments, self.journals = sync_threads(SYNC_WORKERS, "sync"), sync_threads(SYNC_WORKERS, "journal")
         self._reads = ThreadPoolExecutor(READ_WORKERS, "read", initializer=lower_priority)
         self._schemas = ThreadPoolExecutor(SCHEMA_WORKERS, "schemas")
         self._uploads = ThreadPoolExecutor(UPLOAD_WORKERS, "upload", initializer=schedule_as_batch)
@@ -78,6 +79,9 @@ class Executors:
 
     def run_for_logs(self, call: Callable[[], T]) -> Awaitable[T]:
         return asyncio.get_running_loop().run_in_executor(self._logs, call)
+
+    def run_for_syncs(self, call: Callable[[], T]) -> Awaitable[T]:
+        return asyncio.get_running_loop().run_in_executor(self._flushes, call)
 
     def run_for_reads(self, call: Callable[[], T]) -> Awaitable[T]:
         return asyncio.get_running_loop().run_in_executor(self._reads, call)
@@ -99,7 +103,8 @@ class Executors:
         self._schemas.shutdown(wait=True, cancel_futures=True)
         self._uploads.shutdown(wait=True, cancel_futures=True)
         self._reads.shutdown(wait=True, cancel_futures=True)
-        self.run_for_syncs.shutdown()
-        self.run_for_journals.shutdown()
+        self._flushes.shutdown(wait=True, cancel_futures=True)
+        self.segments.shutdown()
+        self.journals.shutdown()
         self._logs.shutdown(wait=True)
         self._raft.shutdown(wait=True)

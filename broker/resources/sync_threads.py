@@ -1,50 +1,48 @@
 """A thread pool for the syncs that acknowledgements wait for, with less overhead than ThreadPoolExecutor.
 
-On a fast disk, the futures and locks of ``run_in_executor`` take about as long as the sync.
+On a fast disk, the futures and locks of ``run_in_executor`` take about as much CPU time as the sync.
 """
 
 import asyncio
 import threading
 from collections.abc import Callable
 from queue import SimpleQueue
-from typing import Any, TypeVar
+from typing import Any
 
-T = TypeVar("T")
+from ottla.common.scheduling import OnDone
 
 
 class SyncThreads:
-    """A RunBlocking with up to ``threads_max`` threads. A call runs even if its future is cancelled."""
+    """Up to ``threads_max`` threads, which serve one event loop."""
 
     def __init__(self, threads_max: int, name: str) -> None:
         self._threads_max = threads_max
         self._name = name
-        self._calls: SimpleQueue[tuple[Callable[[], Any], asyncio.Future[Any]] | None] = SimpleQueue()
+        self._calls: SimpleQueue[tuple[Callable[[], Any], OnDone] | None] = SimpleQueue()
         self._threads: list[threading.Thread] = []
         self._unfinished = 0
 
-    def __call__(self, call: Callable[[], T], /) -> asyncio.Future[T]:
-        """Run ``call`` in a thread, and return the future of its result."""
-        future: asyncio.Future[T] = asyncio.get_running_loop().create_future()
+    def submit(self, call: Callable[[], Any], on_done: OnDone) -> None:
+        """Implement ``Submit``."""
         self._unfinished += 1
-        if len(self._threads) < min(self._unfinished, self._threads_max):
-            self._threads.append(threading.Thread(target=self._work, name=self._name, daemon=True))
+        if self._unfinished > len(self._threads) < self._threads_max:
+            loop = asyncio.get_running_loop()
+            self._threads.append(threading.Thread(target=self._work, args=(loop,), name=self._name, daemon=True))
             self._threads[-1].start()
-        self._calls.put((call, future))
-        return future
+        self._calls.put((call, on_done))
 
-    def _work(self) -> None:
-        for call, future in iter(self._calls.get, None):
+    def _work(self, loop: asyncio.AbstractEventLoop) -> None:
+        for call, on_done in iter(self._calls.get, None):
             try:
-                outcome = future.set_result, call()
-            except Exception as error:
-                outcome = future.set_exception, error
-            if not future.get_loop().is_closed():
-                future.get_loop().call_soon_threadsafe(self._finish, future, *outcome)
+                result, error = call(), None
+            except Exception as raised:
+                result, error = None, raised
+            if not loop.is_closed():
+                loop.call_soon_threadsafe(self._finish, on_done, result, error)
 
-    def _finish(self, future: asyncio.Future[Any], resolve: Callable[[Any], None], value: object) -> None:
+    def _finish(self, on_done: OnDone, result: object, error: Exception | None) -> None:
         self._unfinished -= 1
-        if not future.cancelled():
-            resolve(value)
+        on_done(result, error)
 
     def shutdown(self) -> None:
         """Wait for all calls, and end the threads. Blocks."""

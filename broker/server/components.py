@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 
 import msgspec
 
-from ottla.common.scheduling import RunBlocking
 from ottla.log.directory.directories import DirectoryOwner, LogDirectories
 from ottla.log.directory.manager import LogManager, restore_ballast
 from ottla.protocol.addresses import Address
@@ -285,9 +284,8 @@ class Components(QuorumComponents):
         restore_ballast(self._environment.storage, Path(self._settings.data), self._settings.disk_ballast_bytes)
 
     def _make_manager(self) -> ReplicaManager:
-        def timed(pool: RunBlocking | None) -> RunBlocking:
-            return self.disk_work.timed(pool or self._environment.run_for_logs, "sync", is_awaited=True)
-
+        environment, disk_work = self._environment, self.disk_work
+        threads = environment.commit_threads
         return ReplicaManager(
             local=self.node_id,
             logs=self.logs,
@@ -295,8 +293,8 @@ class Components(QuorumComponents):
             run_blocking=self._environment.run_for_logs,
             lag_s_max=self._settings.replica_lag_time_max_ms / 1000,
             run_for_reads=self._environment.run_for_reads,
-            run_for_syncs=timed(self._environment.run_for_syncs),
-            run_for_journals=timed(self._environment.run_for_journals),
+            run_for_syncs=disk_work.timed(environment.run_for_syncs or environment.run_for_logs, "sync"),
+            commit_threads=threads and (disk_work.timed_commits(threads[0]), disk_work.timed_commits(threads[1])),
         )
 
     async def _execute(self, body: Body) -> CommandResult:

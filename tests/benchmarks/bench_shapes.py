@@ -1,7 +1,7 @@
 """Load in the shapes that services have, against Ottla and, in turns, another installation and Apache Kafka.
 
     python -m tests.benchmarks.bench_shapes [--shapes quiet,wide] [--rounds 3] [--seconds 8]
-        [--beside OTTLA] [--beside-set NAME=VALUE] [--jars DIR] [--kafka-sync] [--sync-ms 3] [--results FILE]
+        [--beside OTTLA] [--beside-set NAME=VALUE] [--jars DIR] [--other-flush] [--sync-ms 3] [--results FILE]
         [--profile FILE]
 
 | shape           | load, with franz-go unless another client is named        | latency                |
@@ -33,7 +33,8 @@ The "limit" of a bulk shape is the rate with librdkafka's mock cluster, and that
 It needs Go. ``--jars`` names Apache Kafka's (``python -m tests.compatibility`` fetches them), which repeats each shape
 until it is warm (warm_up.py). quiet-java needs them, too, or ``--client-jars``. ``--beside`` names the `ottla` program
 of another installation. ``--beside-set`` gives that cluster a setting, or else a second cluster of this installation.
-``--kafka-sync`` also measures Kafka with ``flush.messages=1``. ``--sync-ms`` delays all syncs, and counts them.
+``--other-flush`` also measures Ottla with ``flush=os``, and Kafka with ``flush.messages=1``. ``--sync-ms`` delays all
+syncs, and counts them.
 ``--results`` adds each shape to a file for kafka_tables. ``--profile`` samples one node of this installation with
 py-spy, prints the functions with the most samples, and writes the collapsed stacks that flame graph tools read.
 """
@@ -128,8 +129,9 @@ class Benchmark:
         subprocess.run(("go", "build", "-o", self.load, PROGRAMS / "load.go"), cwd=CLIENTS / "go", check=True)
 
     async def compare(self, shape: str, targets: list[Target], *, last: bool) -> None:
-        absent = ("kafka", "kafka-sync") if shape in ONLY_OTTLA else ("kafka-sync",) if shape == "replay" else ()
-        targets = [target for target in targets if target.name not in absent]
+        targets = [target for target in targets if not (target.is_kafka and shape in ONLY_OTTLA)]
+        targets = [target for target in targets if not (target.suffix and shape in ("replay", "offsets"))]
+        targets = [target for target in targets if (target.name, shape) != ("ottla-os", "commits")]  # they always sync
         history = history_topics() if shape == "replay" else ()
         samples: dict[str, Samples] = defaultdict(lambda: defaultdict(list))
         is_warm = True
@@ -369,7 +371,7 @@ def main() -> None:
     parser.add_argument("--megabytes", type=int, default=400, help="of history for each consumer of replay")
     parser.add_argument("--offsets", type=int, default=1_000_000, help="records that the coordinator loads")
     parser.add_argument("--jars", default="")
-    parser.add_argument("--kafka-sync", action="store_true")
+    parser.add_argument("--other-flush", action="store_true")
     parser.add_argument("--sync-ms", type=float, default=0)
     parser.add_argument("--client-jars", default="", help="for quiet-java without a cluster of Apache Kafka")
     parser.add_argument("--beside", default="")

@@ -11,6 +11,8 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Callable
 from typing import TYPE_CHECKING
 
+from ottla.common.scheduling import submitting
+
 if TYPE_CHECKING:
     from .loop import SimulatedLoop
 
@@ -22,9 +24,7 @@ class SimulatedThreads:
 
     def __init__(self, threads_max: int, name: str) -> None:
         self._max_workers = threads_max
-
-    def __call__(self, call: Callable[[], object]) -> asyncio.Future:
-        return asyncio.get_running_loop().run_in_executor(self, call)
+        self.submit = submitting(lambda call: asyncio.get_running_loop().run_in_executor(self, call))
 
     def shutdown(self) -> None:
         pass

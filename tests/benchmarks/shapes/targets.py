@@ -34,6 +34,11 @@ SETTLED_CORES = 0.35
 TIMEOUT_S = 600
 OFFSETS_TOPIC = "__consumer_offsets"
 SYNCS_FILE = "syncs"
+FLUSH_CONFIGS = {
+    "ottla-os": {"flush": "os"},
+    "kafka": {"flush.messages": str(2**63 - 1)},  # its default
+    "kafka-sync": {"flush.messages": "1"},
+}
 
 Sample = dict[str, float]
 Samples = dict[str, list[Sample]]
@@ -48,11 +53,11 @@ class Target:
     """A cluster under test: an Ottla ``Cluster`` or ``ApacheKafka``."""
 
     def __init__(self, name: str, cluster: Any, directory: Path) -> None:
-        """The targets "kafka" and "kafka-sync" share a cluster. The second syncs each record."""
+        """Names with the same first word share a cluster, and differ in the configs of their topics."""
         self.name = name
         self.is_kafka = name.startswith("kafka")
-        self.suffix = "-sync" if name == "kafka-sync" else ""  # of its topics
-        self._flush = {"flush.messages": "1" if self.suffix else str(2**63 - 1)} if self.is_kafka else {}
+        self.suffix = "".join(name.partition("-")[1:]).replace("-", "_")  # of its topics
+        self._flush = FLUSH_CONFIGS.get(name, {})
         self.cluster = cluster
         self.directory = directory
         self.bootstrap: str = cluster.kafka_servers
@@ -112,7 +117,7 @@ class Target:
         """Wait until the nodes are nearly idle, and all replicas are in sync."""
         admin = self.admin()
         async with asyncio.timeout(TIMEOUT_S):
-            if self._flush and any(self.directory.glob(f"*/data/{OFFSETS_TOPIC}-0")):
+            if self.is_kafka and any(self.directory.glob(f"*/data/{OFFSETS_TOPIC}-0")):
                 entries = [
                     ConfigEntry(*each, incremental_operation=AlterConfigOpType.SET) for each in self._flush.items()
                 ]
@@ -164,6 +169,8 @@ async def start_targets(options: argparse.Namespace, directory: Path, stack: Asy
             node.command = (*with_slow_syncs(directory / name, options.sync_ms), str(program), "start")
         targets.append(Target(name, await stack.enter_async_context(cluster), directory / name))
         targets[-1].signal(signal.SIGSTOP)
+    if options.other_flush:
+        targets.append(Target("ottla-os", targets[0].cluster, directory / "ottla"))
     if options.jars:
         settings = (*SETTINGS, "log.segment.delete.delay.ms=500")
         kafka = ApacheKafka(directory / "kafka", Path(options.jars), more="\n".join(settings))
@@ -175,6 +182,6 @@ async def start_targets(options: argparse.Namespace, directory: Path, stack: Asy
         targets.append(Target("kafka", kafka, directory / "kafka"))
         await targets[-1].settle()
         targets[-1].signal(signal.SIGSTOP)
-        if options.kafka_sync:
+        if options.other_flush:
             targets.append(Target("kafka-sync", kafka, directory / "kafka"))
     return targets
