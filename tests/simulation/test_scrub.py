@@ -176,7 +176,7 @@ def test_the_periodic_scrub_compares_on_nodes_that_restart_more_often() -> None:
         with mock.patch("ottla.broker.scrub.scrubber.is_due", return_value=False):
             await outrun_unnoticed(scene, away)
         for _ in range(12):
-            await asyncio.sleep(12)
+            await asyncio.sleep(14)  # the scrubber looks every 6 s, and its second look must not meet the stop
             if parts(away).logs.quarantined:
                 break
             for member in scene.members:

@@ -62,12 +62,17 @@ async def replay(cluster: SimulatedCluster, since_ms: int | None = None) -> int:
 
 
 async def work(cluster: SimulatedCluster) -> int:
+    """Handle the jobs concurrently, because each take and each acknowledgement waits for a sync."""
     keys = set()
-    async with connect(cluster.servers) as client, client.queue("history", group="workers") as queue:
-        while len(keys) < RECORDS:
-            job = await queue.take()
-            keys.add(job.key)
+
+    async def handle_one() -> None:
+        while (job := await queue.take()).key in keys:
             await job.ack()
+        keys.add(job.key)
+        await job.ack()
+
+    async with connect(cluster.servers) as client, client.queue("history", group="workers") as queue:
+        await asyncio.gather(*(handle_one() for _ in range(RECORDS)))
     return len(keys)
 
 

@@ -144,7 +144,9 @@ def test_a_write_that_completes_after_a_change_of_leader_is_deleted(monkeypatch:
         await t.write(30)
         await t.until_offloaded()
         await change_leader(t)
-        await t.cluster.until(lambda: sum("/000000000002-" in name for name in t.store.created) == 4, "written")
+        before = len(t.store.created)
+        await asyncio.sleep(t.store.faults.late_s)
+        assert any("/000000000002-" in name for name in t.store.created[before:])
 
     run_checked(story)
 

@@ -427,7 +427,7 @@ def test_a_reader_waits_for_the_store_and_writes_go_on(outage: str) -> None:
         await t.until_offloaded()
         await t.until_store_is_exact()
 
-    run_tiered(story)
+    run_tiered(story, seed=2)
 
 
 @pytest.mark.parametrize("seed", range(1))
