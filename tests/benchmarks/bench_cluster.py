@@ -3,7 +3,7 @@
     python -m tests.benchmarks.bench_cluster [--rounds 5] [--megabytes 128] [--partitions 1] [--sync] [--wire kafka]
 
 Both sides send prebuilt bytes: 1 KB messages, for Ottla in batches of 64 KB and of 1 MB over the SDK's frames, or over
-Kafka's protocol. With ``--sync`` neither acknowledges before the platter has it: flush=ack, and sync=always. Broker CPU
+Kafka's protocol. Ottla syncs before it acknowledges, and NATS only with ``--sync``. Broker CPU
 is what the server processes used, per million messages. Nothing is asserted: the budgets stand in the last column.
 The data of each load is removed after it, on both sides. Memory that the machine has not used before is slow, and
 otherwise luck would decide which side gets it.
@@ -185,7 +185,7 @@ async def ottla_round(
     for label, size, in_flight in BATCHES:
         topic = f"bench-{number}-{size}"
         load = KafkaLoad(cluster) if options.wire == "kafka" else OttlaLoad(session, cluster.servers)
-        await load.open(topic, options.partitions, {"flush": "ack"} if options.sync else {})
+        await load.open(topic, options.partitions, {})
         batch, messages = make_batch(size)
         count = max(in_flight, options.megabytes * 1_000_000 // len(batch))
         work = load.produce(batch, count, in_flight)

@@ -33,8 +33,8 @@ The "limit" of a bulk shape is the rate with librdkafka's mock cluster, and that
 It needs Go. ``--jars`` names Apache Kafka's (``python -m tests.compatibility`` fetches them), which repeats each shape
 until it is warm (warm_up.py). quiet-java needs them, too, or ``--client-jars``. ``--beside`` names the `ottla` program
 of another installation. ``--beside-set`` gives that cluster a setting, or else a second cluster of this installation.
-``--other-flush`` also measures Ottla with ``flush=os``, and Kafka with ``flush.messages=1``. ``--sync-ms`` delays all
-syncs, and counts them.
+``--other-flush`` also measures Ottla with ``flush=os``, and Kafka with ``flush.messages=1``, in four shapes.
+``--sync-ms`` delays all syncs, and counts them.
 ``--results`` adds each shape to a file for kafka_tables. ``--profile`` samples one node of this installation with
 py-spy, prints the functions with the most samples, and writes the collapsed stacks that flame graph tools read.
 """
@@ -94,6 +94,7 @@ PARTITIONS = {
     "offsets": 50,  # offsetsPerCommit in load.go
 }
 ONLY_OTTLA = ("quiet-sdk", "offsets")  # with these settings, a stopped broker of Kafka does not start again
+WITH_OTHER_FLUSH = ("bulk-1000", "requests", "commits", "single")
 READERS = 4
 OFFSETS_PARTITIONS, GROUPS = 6, 20
 
@@ -130,7 +131,7 @@ class Benchmark:
 
     async def compare(self, shape: str, targets: list[Target], *, last: bool) -> None:
         targets = [target for target in targets if not (target.is_kafka and shape in ONLY_OTTLA)]
-        targets = [target for target in targets if not (target.suffix and shape in ("replay", "offsets"))]
+        targets = [target for target in targets if not target.suffix or shape in WITH_OTHER_FLUSH]
         targets = [target for target in targets if (target.name, shape) != ("ottla-os", "commits")]  # they always sync
         history = history_topics() if shape == "replay" else ()
         samples: dict[str, Samples] = defaultdict(lambda: defaultdict(list))

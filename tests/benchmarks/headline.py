@@ -19,8 +19,10 @@ from tests.compatibility.install import CACHE
 
 COMMANDS = (
     "tests.benchmarks.bench_defaults",
-    "tests.benchmarks.bench_shapes --shapes bulk-1000,bulk-100,requests,commits,fanout,wide --seconds 4 --jars {jars}",
-    "tests.benchmarks.bench_cluster --rounds 7",
+    "tests.benchmarks.bench_shapes --shapes bulk-1000,bulk-100,requests,commits,single,fanout,wide --seconds 4"
+    " --other-flush --jars {jars}",
+    "tests.benchmarks.bench_cluster --rounds 3",
+    "tests.benchmarks.bench_cluster --rounds 3 --megabytes 32 --sync",
     "tests.processes.failover",
 )
 

@@ -23,6 +23,8 @@ BULK = {
     "consume, 100 B": "bulk-100: consume",
 }
 WAITING = {"200 synchronous producers": "requests", "30 groups that commit": "commits"}
+SINGLE = {"one write in flight": "single"}
+WRITES = {"produce, 1 KB": BULK["produce, 1 KB"], **WAITING, **SINGLE}
 FIXED_RATE = {"fan-out": "fanout", "wide": "wide"}
 SYSTEMS = "ottla", "kafka"
 
@@ -48,6 +50,16 @@ class Tables:
 
         return cells
 
+    def _other_flush(self, case: str) -> list[str]:
+        samples, cells = self._cases.get(case, {}), []
+        for ours, theirs in ("ottla", "kafka-sync"), ("ottla-os", "kafka"):
+            pair = {"ottla": samples.get(ours), "kafka": samples.get(theirs)}
+            shown = theirs if ours == "ottla" else ours
+            is_measured = all(pair.values())
+            ratio = f"{median_ratio(pair, 'kafka', 'rate /s'):.2f}" if is_measured else "-"
+            cells += [self._cell(case, shown, "rate /s") if is_measured else "-", ratio]
+        return cells
+
     def _latencies(self, case: str) -> list[str]:
         return [self._cell(case, system, figure) for system in SYSTEMS for figure in ("p50 ms", "p99 ms")]
 
@@ -60,7 +72,8 @@ class Tables:
         """Yield the beginning of each table's title, the case of each row, and the function that makes its cells."""
         yield "records or commits per second", BULK | WAITING, self._compared("rate /s")
         yield "broker CPU per record or commit", BULK | WAITING | FIXED_RATE, self._compared("CPU us")
-        yield "latency, ms", WAITING | FIXED_RATE, self._latencies
+        yield "with other flush settings", WRITES, self._other_flush
+        yield "latency, ms", SINGLE | WAITING | FIXED_RATE, self._latencies
         yield "limits outside the brokers", BULK, self._limits
         yield "memory of three nodes", {"after 1 KB records": BULK["consume, 1 KB"]}, self._compared("memory MB")
 
