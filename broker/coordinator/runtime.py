@@ -14,8 +14,8 @@ has a context for each partition that this broker leads.
 
 For a request or a timeout, the shard returns a ``CoordinatorResult``: records and responses. The records are replayed
 at once and added to the *current batch*, which is flushed to the log in the next turn of the event loop. So all
-decisions of one turn share one append, one round of replication and one timeout. While an earlier batch is being
-replicated, the flush may be delayed by ``linger_s``. Invariants:
+decisions of one turn share one append, one round of replication and one timeout. Under load, the flush may wait
+for a ``Linger``. Invariants:
 
 * The shard is the replay of the log and the current batch. The records of a decision are always in one batch.
 * The shard includes uncommitted records. So a response, also to a read, waits until the high watermark has passed
@@ -31,6 +31,7 @@ A response that is not committed in time becomes COORDINATOR_NOT_AVAILABLE; its 
 import asyncio
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Coroutine, Iterator
+from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from math import inf
@@ -131,13 +132,33 @@ class DeferredResponses:
         return taken
 
 
+class Linger:
+    """Flushes the batches of several shards at the same moment, so that they share a sync and their replication."""
+
+    def __init__(self, delay_s: float) -> None:
+        self._delay_s = delay_s
+        self._flushes: list[Callable[[], None]] = []
+
+    def add(self, flush: Callable[[], None]) -> None:
+        """Call ``flush`` within the delay."""
+        if not self._flushes:
+            asyncio.get_running_loop().call_later(self._delay_s, self._expire)
+        self._flushes.append(flush)
+
+    def _expire(self) -> None:
+        flushes, self._flushes = self._flushes, []
+        with ExitStack() as calls:  # the failure of one must not leave the others waiting
+            for flush in flushes:
+                calls.callback(flush)
+
+
 class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
     """One partition's shard in one leader epoch, with its log and pending requests. Valid only after ``loaded``."""
 
     what = "the state"
     """The subject of a request, as error messages name it."""
-    linger_s = 0.0
-    """How long a new batch waits for more decisions if the previous one is not committed yet."""
+    linger: Linger | None = None
+    """Lets a new batch wait for more decisions, if the previous one is not committed yet or had several."""
 
     def __init__(self, replica: Replica, state: StateT, clock: Clock, commit_timeout_s: float) -> None:
         self.replica = replica
@@ -159,6 +180,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         self._batch_replies: list[tuple[Future, ResponseT]] = []  # these and the next wait for its flush
         self._batch_waiters: list[AckWaiter] = []
         self._has_appended = False
+        self._is_busy = False  # the last batch had several responses
         self.closed = False
 
     @staticmethod
@@ -347,8 +369,8 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
             if not self.leads or not batch.add(records, now_ms):
                 return False
             self._batch = batch
-            if self.linger_s and leader.high_watermark < self.end:
-                asyncio.get_running_loop().call_later(self.linger_s, self.flush)
+            if self.linger is not None and (self._is_busy or leader.high_watermark < self.end):
+                self.linger.add(self.flush)
             else:
                 asyncio.get_running_loop().call_soon(self.flush)
         self.end = Offset(self.end + len(records))
@@ -360,6 +382,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         if batch is None:
             return
         self._batch, self._batch_replies, self._batch_waiters = None, [], []
+        self._is_busy = len(replies) > 1
         try:
             # Replicas were counted at each decision. If some have left since, the high watermark waits for them.
             self._write(batch.build(), need_all=False)

@@ -37,7 +37,7 @@ from ...replication.replica_manager import ReplicaManager
 from ...security.authorizer import Authorizer
 from ...security.visibility import EVERYTHING, NODE, NOTHING, ClientIdentity, Visibility
 from ..eviction import EvictionQueue
-from ..runtime import SWEEP_RECORDS, CoordinatorContext, CoordinatorRuntime
+from ..runtime import SWEEP_RECORDS, CoordinatorContext, CoordinatorRuntime, Linger
 from ..share.interface import Persister, SharePartitionKey
 from ..state_machine import CoordinatorBatch, EncodedRecord, TransactionalProducer
 from . import migration, undo
@@ -66,6 +66,8 @@ STABLE_S = 0.5
 """How long a request for stable offsets waits for transactions to end. Kafka's clients retry after fixed pauses."""
 GROUP_WORK = 10
 """The fixed cost of sweeping one group, measured in offsets."""
+LINGER_S = 0.002
+"""Other coordinators do not linger: transactions and queues wait for each write before they go on."""
 FIRST_TARGET_S = 2.0
 """How long the join of a group's only member waits for a target. Otherwise a later heartbeat gets the partitions."""
 
@@ -74,7 +76,6 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
     """One shard of groups in one leader epoch. ``state`` is valid only after ``loaded``."""
 
     what = "the group"
-    linger_s = 0.002  # not for other coordinators: transactions and queues wait for each write before they go on
 
     def __init__(self, replica: Replica, state: GroupCoordinatorShard, clock: Clock, commit_timeout_s: float) -> None:
         super().__init__(replica, state, clock, commit_timeout_s)
@@ -523,6 +524,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
     ) -> None:
         super().__init__(manager, create_topic, sweep_s)
         self.initializer = ShareStateInitializer(share_states)
+        self._linger = Linger(LINGER_S)
         self._rng = rng
         self._turns = TurnLimit(TURN_WORK_MAX)
         self._limits = limits
@@ -596,6 +598,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         state.configs_of = lambda group_id: self._manager.image.group_configs.get(group_id, {})
         context = GroupCoordinatorContext(replica, state, self.clock, self._commit_timeout_s)
         state.find_complete, state.saved.is_trashed = self._find_complete, self._is_trashed
+        context.linger = self._linger
         context.has_trash = lambda: bool(self._manager.image.trash)
         state.defer_large_targets(partial(context.assign_later, self._manager.run_blocking))
         return context

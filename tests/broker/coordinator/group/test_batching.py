@@ -60,7 +60,7 @@ async def shard(here: Coordinating):
     here.followers_fetch()
     assert (await first).error is ErrorCode.NONE
     context = await here.loaded()
-    context.linger_s = 0.0
+    context.linger = None
     return context
 
 
@@ -105,22 +105,33 @@ async def test_the_decisions_of_one_turn_share_an_append_and_a_timeout(here: Coo
     assert calls.total() < 50 * len(futures)
 
 
-async def test_a_batch_lingers_only_while_another_is_being_replicated(here: Coordinating, shard) -> None:
-    shard.linger_s = 3_600.0
+async def test_a_batch_lingers_while_another_is_being_replicated(here: Coordinating, shard) -> None:
+    shard.linger = runtime.Linger(3_600.0)
     futures = [submit(shard, 2)]
     await asyncio.sleep(0)
     assert len(batches(here)) == 1
-    del shard.linger_s
+    shard.linger = runtime.Linger(0.001)
     futures.append(submit(shard, 3))
     while len(batches(here)) == 1:
         await asyncio.sleep(0)
-    shard.linger_s = 3_600.0
+    shard.linger = runtime.Linger(3_600.0)
     for offset in (4, 5):
         futures.append(submit(shard, offset))
         await asyncio.sleep(0)
     shard.flush()
     assert await errors(here, futures) == [ErrorCode.NONE] * 4
     assert [batch.record_count for batch in batches(here)] == [1, 1, 2]
+
+
+async def test_a_batch_lingers_after_a_shared_one_until_a_decision_is_alone(here: Coordinating, shard) -> None:
+    shard.linger = runtime.Linger(3_600.0)
+    assert await errors(here, [submit(shard, 2), submit(shard, 3)]) == [ErrorCode.NONE] * 2
+    alone = submit(shard, 4)
+    await asyncio.sleep(0)
+    assert len(batches(here)) == 1
+    shard.flush()
+    await errors(here, [alone])
+    assert await errors(here, [submit(shard, 5)]) == [ErrorCode.NONE]
 
 
 async def test_a_read_waits_for_the_current_batch(here: Coordinating, shard) -> None:
