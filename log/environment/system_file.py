@@ -48,7 +48,8 @@ class SystemFile:
         while view:
             written = os.pwrite(self.descriptor, view[:WRITE_BYTES_MAX], position)
             position += written
-            self._size = max(self._size, position)
+            if position > self._size:
+                self._size = position
             view = view[written:]
 
     def append_many(self, parts: Sequence[Buffer]) -> None:
