@@ -97,6 +97,12 @@ def sync_data(descriptor: int) -> None:
         sync_file(descriptor)
 
 
+def drop_cached(descriptor: int) -> None:
+    """Ask Linux to remove a file's clean pages from the page cache."""
+    if IS_LINUX:
+        os.posix_fadvise(descriptor, 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 def stop_read_ahead(descriptor: int) -> None:
     """Ask Linux not to read ahead in this file."""
     if IS_LINUX:

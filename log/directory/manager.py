@@ -52,7 +52,7 @@ from ..partition.checkpoint import (
 )
 from ..partition.damage import restore_topic_id
 from ..partition.data_directory import NO_SPACE, UNSYNCED_BYTES_MAX, DataDirectory
-from ..partition.durability import FlushMarker
+from ..partition.durability import FLUSH_MARKER_FILE, FlushMarker
 from ..partition.partition_log import LogConfig, PartitionLog
 from ..partition.producer_state import EXPIRATION_MIN_MS, EXPIRATION_MS
 from ..partition.recent_batches import RecentBudget
@@ -152,6 +152,7 @@ class LogManager:
         )
         self._shared.on_flush_wanted = self._flusher.wanted.set
         self._shared.before_recovery_point_falls = self._checkpoints.write_recovery_points
+        self._is_registered = False  # from then on, a log without a directory is new, or its loss is recorded
         self._closed_cleanly: set[TopicPartition] = set()
         self._ids_at_stop: dict[str, TopicId] = {}  # from the clean-shutdown file, until each log is opened
         self.power_was_lost = True  # whether unsynced data of the last run may be lost; set before logs are opened
@@ -236,6 +237,11 @@ class LogManager:
     ) -> PartitionLog:
         if not self._storage.exists(directory):
             self._release(topic_partition)
+            if self._is_registered and config.flushes_before_ack:
+                self._storage.mkdir(directory)
+                self._storage.sync_directory(self.path)
+                # The topic id's file makes it durable, so a new log needs no syncs of its own for the marker.
+                self._storage.open(directory / FLUSH_MARKER_FILE, create=True).close()
         return PartitionLog.open(
             self._storage,
             directory,
@@ -361,7 +367,7 @@ class LogManager:
             return self.trash.add_log(topic_partition, topic_id, self._completed(topic_partition, extent, log))
         target = self._free_path(topic_partition, str(topic_id or "unknown"), STRAY_SUFFIX)
         self._storage.replace(self.path / str(topic_partition), target)
-        if topic_id is None and set(self._storage.listdir(target)) <= {f"{METADATA_FILE}.tmp"}:
+        if topic_id is None and set(self._storage.listdir(target)) <= {f"{METADATA_FILE}.tmp", FLUSH_MARKER_FILE}:
             self._storage.remove_tree(target)  # its creation has failed, and nothing else deletes an unknown stray
         if (stray := Stray.at(target)) is not None:
             self._strays[target] = stray._replace(
@@ -448,6 +454,7 @@ class LogManager:
     def damage_reported(self) -> None:
         """Record that the quorum knows of the lost logs, so that a restart does not report them again. Blocks."""
         self._checkpoints.losses_reported()
+        self._is_registered = True
 
     @property
     def lacks_log_starts(self) -> bool:

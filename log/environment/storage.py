@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from ottla.common.durable_files import make_directory
-from ottla.common.system import boot_id, sync_file
+from ottla.common.system import boot_id, drop_cached, sync_file
 
 from ..model import Buffer as Buffer
 from .file_region import Content
@@ -150,6 +150,10 @@ class Storage(Protocol):
         """Fsync a directory, so that the creation, renaming and removal of its entries are durable."""
         ...
 
+    def drop_cached(self, path: Path) -> None:
+        """Make later reads of a file show what the disk has. After a failed sync, the page cache may have more."""
+        ...
+
     def free_bytes(self, path: Path) -> int:
         """Return the free bytes of the file system that has ``path``."""
         ...
@@ -250,6 +254,10 @@ class SystemStorage:
             sync_file(descriptor)
         finally:
             os.close(descriptor)
+
+    def drop_cached(self, path: Path) -> None:
+        with path.open("rb") as file:
+            drop_cached(file.fileno())
 
     def free_bytes(self, path: Path) -> int:
         stats = os.statvfs(path)

@@ -111,6 +111,7 @@ class Journal:
         self._rng, directory = rng, self._disk.path
         numbers = [number for number, name in enumerate(JOURNAL_FILES) if self._storage.exists(directory / name)]
         for number in numbers:
+            self._storage.drop_cached(directory / JOURNAL_FILES[number])  # new frames must follow what the disk has
             file = self._file(number)
             file.sync()  # a killed process may have left a release or a retirement unsynced
             self._used_bytes[number] = file.size() if any(file.read(0, GROWTH_BYTES_MIN)) else 0

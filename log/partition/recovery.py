@@ -87,6 +87,8 @@ def recover(
     from the checkpoint.
     """
     names = storage.listdir(directory)
+    if power_was_lost and not clean:
+        _drop_cached(storage, directory, names, recovery_point)
     segments = _open_segments(storage, directory, names, index_interval_bytes)
     snapshots = ProducerSnapshots(storage, directory)
     saved = read_epochs(storage, directory)
@@ -139,6 +141,15 @@ def base_offset_in(name: str, suffix: str) -> Offset | None:
     if not name.endswith(suffix) or len(digits) != BASE_OFFSET_DIGITS or not digits.isascii() or not digits.isdecimal():
         return None
     return Offset(int(digits)) if int(digits) <= OFFSET_MAX else None
+
+
+def _drop_cached(storage: Storage, directory: Path, names: Sequence[str], recovery_point: Offset) -> None:
+    """Read the unsynced segments from the disk: no later sync would write the pages whose sync has failed."""
+    for name in reversed(names):
+        if (base := base_offset_in(name, LOG_SUFFIX)) is not None:
+            storage.drop_cached(directory / name)
+            if base <= recovery_point:
+                return
 
 
 def _open_segments(storage: Storage, directory: Path, names: Iterable[str], index_interval_bytes: int) -> list[Segment]:

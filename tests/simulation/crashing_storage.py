@@ -86,6 +86,12 @@ class _FileNode:
         self.durable = bytes(self.current)
         self.pending.clear()
 
+    def drop_cached(self) -> None:
+        """Forget the changes whose sync has failed."""
+        self.current = bytearray(self.durable)
+        for change in self.pending:
+            _apply(self.current, change)
+
     def crash(self, rng: RandomSource, holes: bool) -> None:
         """Keep the durable bytes and a prefix of the unsynced changes, the last of them torn."""
         content = bytearray(self.durable)
@@ -509,6 +515,10 @@ class CrashingStorage:
         directory = self._directory(path)
         self._changed()
         directory.sync()
+
+    def drop_cached(self, path: Path) -> None:
+        self._check_alive()
+        self._file_at(path).drop_cached()
 
     def free_bytes(self, path: Path) -> int:
         self._check_alive()

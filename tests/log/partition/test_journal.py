@@ -289,6 +289,29 @@ def test_after_a_failed_sync_of_a_segment_the_replay_repairs_the_disk() -> None:
     node.lose_all_unsynced()
 
 
+@pytest.mark.parametrize("size", [10, JOURNALED_BYTES_MAX])
+def test_a_start_does_not_trust_what_a_failed_sync_has_left_in_the_page_cache(size: int) -> None:
+    node = a_journaling_node()
+    node.flush()
+    node.storage.fail("sync")
+    with pytest.raises(StorageFailed):
+        node.write(value=bytes(size))
+    node.start(node.storage.kill(), power_was_lost=True)
+    node.write()
+    node.lose_all_unsynced()
+    # The segment of a small append has not been synced yet, so its pages are still written.
+    assert node.log().log_end_offset == 3 + (size < JOURNALED_BYTES_MAX)
+
+
+def test_a_log_that_a_registered_node_creates_has_the_flush_guarantee_at_once() -> None:
+    node = Node()
+    assert not node.log().survives_power_loss, "it may replace a lost log"
+    node.logs.damage_reported()
+    node.recreate(NAMES[0])
+    node.lose_all_unsynced()
+    assert node.log().survives_power_loss
+
+
 def test_a_clean_stop_leaves_nothing_to_replay() -> None:
     node = a_journaling_node()
     node.logs.write_clean_shutdown(BrokerEpoch(1))
