@@ -251,7 +251,8 @@ class ShareLogReader:
             return parsed
         if offset < self._replica.log.log_start_offset:
             return None
-        data = self._read(offset, 1, self._replica.high_watermark)
+        # A job is committed, but a new leader's high watermark may still be below one that it has restored.
+        data = self._read(offset, 1, self._replica.log.log_end_offset)
         found = next(whole_batches_in(data), None)
         if found is None or found.is_control or not found.base_offset <= offset <= found.last_offset:
             return None
