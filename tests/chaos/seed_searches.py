@@ -114,10 +114,10 @@ SEARCHES: dict[str, SeedSearch] = {
     "ack_early": SeedSearch("kill,partition", seed=0, found_by="ISR completeness", median=1.0),
     "below_min_insync": SeedSearch("fall,last-one", nodes=5, seed=0, found_by="ISR completeness", median=1.0),
     "read_past_high_watermark": SeedSearch(
-        "kill,partition,frozen-view", seed=2, found_by="duplicate, inconsistent-offsets", median=2.0
+        "kill,partition,frozen-view", seed=12, found_by="duplicate, inconsistent-offsets", median=2.0
     ),
     "no_maximal_isr": SeedSearch(
-        "stale-join", seconds=30.0, flush="os", seed=10, found_by="ISR completeness", median=1.0
+        "stale-join", seconds=30.0, flush="os", seed=1, found_by="ISR completeness", median=1.0
     ),
     "isr_counted_before_committed": SeedSearch("lagging-leader", seed=2, found_by="ISR completeness", median=3.0),
     "isr_joins_behind": SeedSearch("kill-while-cut,kill,slowdisk", seed=39, found_by="ISR completeness", median=1.0),
@@ -141,13 +141,13 @@ SEARCHES: dict[str, SeedSearch] = {
     "latest_before_epoch_start": SeedSearch("kill,pause,partition", seed=0, found_by="latest offset", median=1.0),
     "isr_no_cas": SeedSearch("lagging-leader,kill-while-cut,stale-join"),
     "isr_takes_stale_incarnation": SeedSearch(
-        "stale-join", seconds=30.0, flush="os", seed=4, found_by="ISR completeness", median=3.0
+        "stale-join", seconds=30.0, flush="os", seed=2, found_by="ISR completeness", median=3.0
     ),
     "isr_takes_fenced": SeedSearch("kill,pause,stale-join,delay", seed=10, found_by="ISR completeness", median=4.0),
     "no_unclean_shutdown_check": SeedSearch(
-        "power,last-one", flush="os", seed=8, found_by="inconsistent-offsets", median=4.0
+        "power,last-one", flush="os", seed=20, found_by="ISR completeness", median=4.0
     ),
-    "boot_id_ignored": SeedSearch("power,last-one", flush="os", seed=8, found_by="inconsistent-offsets"),
+    "boot_id_ignored": SeedSearch("power,last-one", flush="os", seed=20, found_by="ISR completeness"),
     "elr_not_kept": SeedSearch(
         "fall",
         nodes=5,

@@ -50,7 +50,7 @@ def _believe_any_directory(storage: Any, directory: Any, topic_id: Any) -> None:
         checkpoint.bind_to_topic(storage, directory, topic_id)
 
 
-def _closed_and_left(manager: LogManager, topic_partition: Any, topic_id: Any) -> Any:
+def _closed_and_left(manager: LogManager, topic_partition: Any, topic_id: Any, trashed: Any) -> Any:
     log = manager._logs.pop(topic_partition, None)
     if log is not None:
         log.close()

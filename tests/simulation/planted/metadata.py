@@ -53,7 +53,7 @@ def _newest_result(image: Any, requester: Any, *, answered: Any = state_machine.
     return answered(image, requester)  # type: ignore[no-any-return]
 
 
-def _keeps_old_image(machine: MetadataStateMachine, image: Any, *, restore: Any = MetadataStateMachine.restore) -> None:
+def _keeps_old_image(machine: Any, image: Any, *_: Any, restore: Any = MetadataStateMachine.restore) -> None:
     restore(machine, replace(machine.image, index=image.index) if machine.image.index else image)
 
 
