@@ -520,6 +520,8 @@ class ReplicaManager:
     def _apply_state(self, replica: Replica, topic: Topic, state: Partition, config: LogConfig) -> None:
         min_insync = self.image.min_insync(topic, state)
         self._configure(replica, config)
+        if state.leader is not None:  # so a log that only stands in for a lost one gets no marker
+            self.store_flush_policy(replica)
         if self.remote is not None:
             self.remote.attach(replica)
         if state.leader_epoch > replica.leader_epoch:
@@ -567,7 +569,6 @@ class ReplicaManager:
     def _configure(self, replica: Replica, config: LogConfig) -> None:
         replica.log.config = config
         self.on_configured(replica)
-        self.store_flush_policy(replica)
 
     def store_flush_policy(self, replica: Replica) -> None:
         """Begin to write or remove a log's flush marker, unless it is up to date."""

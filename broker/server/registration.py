@@ -66,6 +66,7 @@ class RunRegistration:
         self._run_blocking = run_blocking
         self._record: RunRecord | None = None
         self._returned: list[TopicIdPartition] = []
+        self._without_journal: set[Path] = set()
         self.broker_epoch: BrokerEpoch | None = None
         self.on_directory_failed: Callable[[], None] = lambda: None  # called once the node is registered
 
@@ -85,6 +86,10 @@ class RunRegistration:
         for problem in logs.damaged_files:
             log.error("file.damaged", problem=problem, hint="The node writes the file anew.")
         for manager in logs.managers:
+            if manager.has_lost_entries and unclean:
+                hint = "Its partitions may lack acknowledged records. If one has no leader now, see: ottla doctor"
+                log.error("directory.journal_damaged", path=str(manager.path), hint=hint)
+                self._without_journal.add(manager.path)
             if manager.lacks_log_starts:
                 log.error("directory.log_starts_lost", path=str(manager.path))
                 unclean = True  # so its replicas learn from their leaders which records were deleted
@@ -186,6 +191,7 @@ class RunRegistration:
             *(TopicIdPartition(lost.topic_id, lost.topic_partition.partition) for lost in components.logs.quarantined),
             *(TopicIdPartition(each.topic_id, each.partition) for each in manager.incomplete),
             *self._returned_replicas(),
+            *(key for key, each in manager.replicas.items() if each.log.directory.parent in self._without_journal),
         }
         too_many = max(len(damaged), len(manager.offline)) > MAX_DAMAGED
         # Without the last run's epoch, the quorum trusts none of the replicas. They are as old as the quorum's log.
@@ -310,8 +316,8 @@ class RunRegistration:
 
 
 def _was_used(stored: PartitionLog) -> bool:
-    """Return whether a log has had records or has led, unlike one that was created in place of a lost one."""
-    return bool(stored.log_end_offset or stored.epochs.entries)
+    """Return whether a log has had records or a leader, unlike one that was created in place of a lost one."""
+    return bool(stored.log_end_offset or stored.epochs.entries or stored.survives_power_loss)
 
 
 def _decommissioned() -> NodeStopped:

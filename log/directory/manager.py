@@ -124,8 +124,12 @@ class LogManager:
         producer_expiration_ms: int = EXPIRATION_MS,
         recent_budget: RecentBudget | None = None,
         producer_expiration_min_ms: int = EXPIRATION_MIN_MS,
+        others: Sequence[Path] = (),
     ) -> None:
-        """Create the directory if it does not exist, and read its checkpoints. Raises OSError."""
+        """Create the directory if it does not exist, replay its journal, and read its checkpoints. Raises OSError.
+
+        ``others`` are the node's other log directories. Raises StorageFailed if a log was moved to one after a crash.
+        """
         if not storage.exists(data_directory):
             storage.mkdir(data_directory)
             storage.sync_directory(data_directory.parent)
@@ -143,8 +147,8 @@ class LogManager:
             producer_expiration_min_ms,
         )
         self.journal = self._shared.journal
-        self._lost_entries: list[str] = []
-        self.journal.recover(rng, self._note_lost_entries)
+        self.has_lost_entries = False  # of its journal, so that any log may lack acknowledged records
+        self.journal.recover(rng, self._note_lost_entries, partial(self._refuse_moved, others))
         self._logs: dict[TopicPartition, PartitionLog] = {}
         self._checkpoints = DirectoryCheckpoints(storage, data_directory, self.logs)
         self._flusher = Flusher(
@@ -152,21 +156,30 @@ class LogManager:
         )
         self._shared.on_flush_wanted = self._flusher.wanted.set
         self._shared.before_recovery_point_falls = self._checkpoints.write_recovery_points
-        self._is_registered = False  # from then on, a log without a directory is new, or its loss is recorded
+        self._is_registered = False  # from then on, a log without a directory is new, unless its loss is recorded
         self._closed_cleanly: set[TopicPartition] = set()
         self._ids_at_stop: dict[str, TopicId] = {}  # from the clean-shutdown file, until each log is opened
         self.power_was_lost = True  # whether unsynced data of the last run may be lost; set before logs are opened
         self.quarantined: list[Quarantined] = []  # since the node started
-        self.damaged_files = self._lost_entries + self._checkpoints.damaged  # the problem of each one written anew
+        self.damaged_files = self._checkpoints.damaged  # the problem of each one that is written anew
         self.trash = TrashDirectory(storage, data_directory, names := storage.listdir(data_directory))
         self._strays = {stray.path: stray for name in names if (stray := Stray.at(data_directory / name)) is not None}
 
     def _note_lost_entries(self) -> None:
         """Remove all flush markers, because any log may lack acknowledged records. Blocks. Raises OSError."""
-        self._lost_entries.append(f"{self.path}: the journal is damaged")
+        self.has_lost_entries = True
         for name in self.on_disk():
             if (marker := FlushMarker(self._storage, self.path / str(name))).exists:
                 marker.remove()
+
+    def _refuse_moved(self, others: Sequence[Path], name: str) -> None:
+        for other in others:
+            with suppress(OSError):  # that directory is reported as broken
+                if self._storage.exists(other / name):
+                    raise StorageFailed(
+                        f"{other / name} was moved there after a crash, but the journal of {self.path} has its last "
+                        "records. Move it back, start the node, and then use ottla partition move --dir"
+                    )
 
     @property
     def failed(self) -> LogError | None:
@@ -226,7 +239,7 @@ class LogManager:
             self._quarantine(topic_partition, topic_id, error)
             log = self._open_as_it_is(directory, topic_partition, topic_id, config)
         if log.cut_bytes:  # after damage, the cut may be below entries
-            self.journal.release(log.tail.name, partial(self.journal.sync_log, log.tail.name))
+            self._release_synced(topic_partition)
         self._closed_cleanly.discard(topic_partition)
         log = self._logs.setdefault(topic_partition, log)
         log.note_changed()
@@ -235,14 +248,18 @@ class LogManager:
     def _open_as_it_is(
         self, directory: Path, topic_partition: TopicPartition, topic_id: TopicId, config: LogConfig
     ) -> PartitionLog:
-        if not self._storage.exists(directory):
+        if is_new := not self._storage.exists(directory):
             self._release(topic_partition)
-            if self._is_registered and config.flushes_before_ack:
+            if (
+                self._is_registered
+                and config.flushes_before_ack
+                and topic_partition not in self._checkpoints.unreported
+            ):
                 self._storage.mkdir(directory)
                 self._storage.sync_directory(self.path)
                 # The topic id's file makes it durable, so a new log needs no syncs of its own for the marker.
                 self._storage.open(directory / FLUSH_MARKER_FILE, create=True).close()
-        return PartitionLog.open(
+        log = PartitionLog.open(
             self._storage,
             directory,
             topic_partition=topic_partition,
@@ -256,10 +273,19 @@ class LogManager:
             data_directory=self._shared,
             power_was_lost=self.power_was_lost,
         )
+        if (
+            is_new and log.counts_once_durable and self.journal.is_enabled
+        ):  # so that its first write can use the journal
+            log.tail.begin_sync()()
+        return log
 
     def _release(self, topic_partition: TopicPartition) -> None:
         """Cancel the journal's entries of an earlier log of this name, whose files are gone."""
         self.journal.release(str(topic_partition).encode(), lambda: None)
+
+    def _release_synced(self, topic_partition: TopicPartition) -> None:
+        name = str(topic_partition).encode()
+        self.journal.release(name, partial(self.journal.sync_log, name))
 
     def on_disk(self) -> dict[TopicPartition, TopicId | None]:
         """Return the partitions that have a directory, with the topic id stored there (None if unreadable)."""
@@ -360,8 +386,8 @@ class LogManager:
 
     @failpoint("log.set_aside")
     def _rename_to_stray(self, topic_partition: TopicPartition, topic_id: TopicId | None, trashed: Trashed) -> Path:
-        with suppress(StorageFailed):  # the journal is not replayed into a directory with another name
-            self.journal.sync_log(str(topic_partition).encode())
+        with suppress(LogError):  # the journal is not replayed into a directory with another name
+            self._release_synced(topic_partition)
         log = self._close_log(topic_partition)
         if topic_id is not None and (extent := trashed.get(TopicIdPartition(topic_id, topic_partition.partition))):
             return self.trash.add_log(topic_partition, topic_id, self._completed(topic_partition, extent, log))

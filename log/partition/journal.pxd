@@ -13,15 +13,14 @@ cdef class Generation:
 
 @cython.final
 cdef class Journal:
-    cdef public bint is_enabled, is_full, _is_closed
+    cdef public bint is_enabled, is_full, _is_closed, _has_files
     cdef public Generation _current, _sealed
     cdef dict _files
-    cdef object _storage, _disk, _rng, _lock, _retire_lock, _used_bytes
+    cdef object _storage, _disk, _rng, _lock, _retire_lock
 
     # callbacks: commit, _sync
     cpdef bint has_room(self)
     cpdef add(self, bytes name, base, position, bytes data, sync)
     cdef _commit(self)
     cdef _write(self, Generation generation)
-    cdef _file(self, number)
     cpdef bint needs_flush(self)

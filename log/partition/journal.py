@@ -10,19 +10,20 @@ new size:
 | generation | meaning                    | next state                                            |
 |------------|----------------------------|-------------------------------------------------------|
 | current    | it gets the new entries    | sealed, when it is old or large                       |
-| sealed     | the flusher syncs its logs | retired: the start of its file is zeroed, and synced  |
+| sealed     | the flusher syncs its logs | retired: its file is overwritten with zeros           |
 
 Invariants:
 
 - Before an entry is added, its segment's name and all earlier bytes of its log are durable or in the journal.
 - Before a segment's bytes are truncated or replaced, or its name is used again, its entries are released durably.
 - The older generation is retired first, since the newer one may release its entries.
-- A generation's bytes are overwritten when the next one of its file is retired, so deleted records do not stay here.
+- The file USED_FILE shows that both files must exist, so their loss is noticed.
 - The journal is never needed for progress. Without room in it, logs are synced in their segments.
 
 ``add`` and ``seal`` run on the event loop. The blocking methods run in executors, or before logs are opened.
 """
 
+import errno
 import threading
 from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, closing, suppress
@@ -37,8 +38,11 @@ from ..errors import LogError, StorageFailed, StorageFull
 from ..model import Offset
 from .journal_format import (
     ENTRY,
-    NO_FRAME,
+    FRAME,
+    JOURNAL_FILES,
     NONCE_BYTES,
+    SECTOR_BYTES,
+    StoredFrames,
     Writes,
     collect,
     encode_frame,
@@ -48,11 +52,11 @@ from .journal_format import (
     replay,
 )
 
-JOURNAL_FILES = ("journal.0", "journal.1")
+USED_FILE = "uses-journal"
 SEAL_BYTES, GENERATION_BYTES_MAX = 8 << 20, 16 << 20
 """A generation is sealed at the first size, and accepts nothing beyond the second. That limits the time of a replay."""
-GROWTH_BYTES_MIN, GROWTH_BYTES_MAX = 16 << 10, 1 << 20
-"""A file that is too short is extended with zeros by its size, within these limits."""
+FILE_BYTES_MIN, GROWTH_BYTES_MAX = 16 << 10, 1 << 20
+"""A file that is too short is doubled, but grows by at most the second size."""
 ALL_SEGMENTS = Offset((1 << 63) - 1)
 
 
@@ -97,45 +101,70 @@ class Journal:
         self._disk = disk
         self._rng: RandomSource | None = None
         self._files: dict[int, File] = {}
-        self._used_bytes = [0] * len(JOURNAL_FILES)  # after these, a file has only zeros
+        self._has_files = False
         self._retire_lock = threading.Lock()
         self._lock = threading.Lock()  # for the files, and for the removal of pending entries
         self._current = Generation(0, b"")
         self._sealed: Generation | None = None
 
-    def recover(self, rng: RandomSource, on_damage: Callable[[], None]) -> None:
+    def recover(self, rng: RandomSource, on_damage: Callable[[], None], check_missing: Callable[[str], None]) -> None:
         """Replay the entries of the last run, and continue after them. Call it first. Blocks. Raises OSError.
 
-        ``on_damage`` is called if entries are lost, while a crash would still leave the evidence.
+        ``on_damage`` is called if entries are lost, while a crash would still leave the evidence. ``check_missing``
+        gets each log that has entries but no directory, and may raise before anything has changed.
         """
-        self._rng, directory = rng, self._disk.path
-        numbers = [number for number, name in enumerate(JOURNAL_FILES) if self._storage.exists(directory / name)]
-        for number in numbers:
-            self._storage.drop_cached(directory / JOURNAL_FILES[number])  # new frames must follow what the disk has
-            file = self._file(number)
-            file.sync()  # a killed process may have left a release or a retirement unsynced
-            self._used_bytes[number] = file.size() if any(file.read(0, GROWTH_BYTES_MIN)) else 0
-        stored = [(frames, number) for number in numbers if (frames := read_frames(self._file(number)))]
+        self._rng, storage, directory = rng, self._storage, self._disk.path
+        stored = self._read()
         generations: list[Generation] = []
         writes: Writes = {}
-        for frames, number in sorted(stored, key=lambda each: each[0].tag):
-            generations.append(Generation(number, frames.tag, frames.end))
+        for frames in (each for each in stored if each.bodies):
+            generations.append(Generation(frames.number, frames.tag, frames.end))
             generations[-1].last = dict.fromkeys(collect(frames.bodies, writes), frames.end)
+        for name, own in writes.items():
+            if own and not storage.exists(directory / name.decode()):
+                check_missing(name.decode())
         self._current = generations[-1] if generations else self._new_generation(0, 1)
         self._sealed = generations[0] if len(generations) > 1 else None
-        is_whole = not any(frames.is_damaged for frames, _ in stored)
-        if not is_whole:
+        is_whole = len(stored) == len(JOURNAL_FILES) and not any(frames.is_damaged for frames in stored)
+        self._has_files = storage.exists(directory / USED_FILE)
+        if not is_whole and (self._has_files or generations):
             on_damage()
+            storage.remove(directory / USED_FILE)
+            self._has_files = False
         for name, own in writes.items():
-            paths, has_fitted = replay(self._storage, directory / name.decode(), own)
+            paths, has_fitted = self._replay(name, own)
             is_whole &= has_fitted
-            first = next(each for each in generations if name in each.last)
-            first.unsynced[name] = partial(self._sync_files, paths)
-        if not is_whole:  # recovery may cut such a log below its entries
-            try:
+            next(each for each in generations if name in each.last).unsynced[name] = partial(self._sync_files, paths)
+        try:
+            for frames in stored:
+                self._erase(frames.number, frames.end, frames.used_bytes)
+            if not is_whole:  # recovery may cut such a log below its entries
                 self.empty()
-            except LogError as error:
-                raise OSError(str(error)) from error
+        except LogError as error:
+            raise OSError(str(error)) from error
+
+    def _read(self) -> list[StoredFrames]:
+        for number, name in enumerate(JOURNAL_FILES):
+            if self._storage.exists(path := self._disk.path / name):
+                self._storage.drop_cached(path)  # new frames must follow what the disk has
+                self._files[number] = self._storage.open(path)
+                self._files[number].sync()  # a killed process may have left a release or a retirement unsynced
+        if self._files:
+            self._storage.sync_directory(self._disk.path)
+        return read_frames(self._storage, self._disk.path)
+
+    def _replay(self, name: bytes, writes: list[tuple[Offset, int, memoryview]]) -> tuple[set[Path], bool]:
+        try:
+            return replay(self._storage, self._disk.path / name.decode(), writes)
+        except OSError as error:
+            if error.errno not in (errno.ENOSPC, errno.EDQUOT):
+                raise
+            megabytes = 1 + (sum(file.size() for file in self._files.values()) >> 20)
+            raise OSError(
+                error.errno,
+                f"the disk is full, and acknowledged records must first be copied from the journal. Free {megabytes} "
+                "MiB without changing this directory, and start the node again",
+            ) from error
 
     def _sync_files(self, paths: Iterable[Path]) -> None:
         for path in paths:
@@ -171,12 +200,13 @@ class Journal:
     def _write(self, generation: Generation) -> None:
         entries, position = generation.pending[:], generation.written_bytes
         frame = encode_frame(generation.tag, b"".join(entries))
-        end, number = position + len(frame), generation.file_number
-        self._used_bytes[number] = max(self._used_bytes[number], end)
+        end = position + len(frame)
         try:
-            file = self._file(number)
-            if end > file.size():
-                frame += bytes(min(max(end, GROWTH_BYTES_MIN), GROWTH_BYTES_MAX))
+            if not self._has_files:
+                self._create_files()
+            file = self._files[generation.file_number]
+            if end + SECTOR_BYTES > file.size():
+                self._grow(file, end + SECTOR_BYTES + min(end, GROWTH_BYTES_MAX))
             file.write(position, frame)
         except OSError as error:
             self.is_full = True
@@ -191,16 +221,21 @@ class Journal:
         except OSError as error:  # it is not repeated: the kernel may have dropped the pages
             raise self._disk.translate_error(error, fatal=True) from error
 
-    def _file(self, number: int) -> File:
-        if (file := self._files.get(number)) is None:
-            file = self._storage.open(self._disk.path / JOURNAL_FILES[number], create=True)
-            try:
-                self._storage.sync_directory(self._disk.path)
-            except OSError:
-                file.close()
-                raise
-            self._files[number] = file
-        return file
+    def _grow(self, file: File, size_bytes: int) -> None:
+        """Extend a file with zeros. They are synced first, so that a frame that reaches the end proves damage."""
+        file.append(bytes(max(0, size_bytes - file.size())))
+        self._sync(file)
+
+    def _create_files(self) -> None:
+        storage, directory = self._storage, self._disk.path
+        for number, name in enumerate(JOURNAL_FILES):
+            if number not in self._files:
+                self._files[number] = storage.open(directory / name, create=True)
+            self._grow(self._files[number], FILE_BYTES_MIN)
+        storage.sync_directory(directory)
+        storage.open(directory / USED_FILE, create=True).close()
+        storage.sync_directory(directory)
+        self._has_files = True
 
     def has_entries(self, name: bytes) -> bool:
         """Return whether a start would write into this log's segments."""
@@ -232,8 +267,7 @@ class Journal:
 
     @property
     def is_empty(self) -> bool:
-        """Whether there are neither entries nor remains of them."""
-        return self._sealed is None and not self._current.size_bytes and not any(self._used_bytes)
+        return self._sealed is None and not self._current.size_bytes and not self._current.written_bytes
 
     def needs_flush(self) -> bool:
         """Return whether the flusher should seal the current generation now, whatever its age."""
@@ -265,23 +299,28 @@ class Journal:
                 if self._is_closed:  # closed logs have not been synced
                     return
                 self._check_disk()
-                self._erase(sealed.file_number, 0, len(NO_FRAME) if sealed.written_bytes or sealed.pending else 0)
+                # The start comes first: without it, no part of the file counts.
+                self._erase(sealed.file_number, 0, FRAME.size if sealed.written_bytes or self.is_full else 0)
                 sealed.pending.clear()
-            self._erase(sealed.file_number, sealed.written_bytes, self._used_bytes[sealed.file_number])
-            self._used_bytes[sealed.file_number] = min(self._used_bytes[sealed.file_number], sealed.written_bytes)
+            self._erase(sealed.file_number, FRAME.size, sealed.written_bytes)
             self._sealed, self.is_full = None, False
 
     def _erase(self, number: int, start: int, end: int) -> None:
-        """Overwrite this part of a file with zeros, durably. On a full disk, empty the file instead."""
-        if (file := self._files.get(number)) is None or start >= (end := min(end, file.size())):
+        """Overwrite this part of a file with zeros, durably. On a full disk, shrink the file too."""
+        if (file := self._files.get(number)) is None:
+            return
+        if self.is_full and start:  # a failed write may have left bytes anywhere
+            with self._disk.guarded(fatal=True):
+                file.truncate(end := min(file.size(), FILE_BYTES_MIN))
+        if start >= (end := min(end, file.size())):
             return
         with suppress(StorageFull), self._disk.guarded():
-            if not self.is_full:
-                file.write(start, bytes(end - start))
-                self._sync(file)
-                return
-        with self._disk.guarded(fatal=True):
-            file.truncate(0)
+            file.write(start, bytes(end - start))
+            self._sync(file)
+            return
+        with self._disk.guarded(fatal=True):  # some file systems need space even to overwrite
+            file.truncate(start)
+            file.truncate(start + FILE_BYTES_MIN)
             file.sync()
 
     def _check_disk(self) -> None:

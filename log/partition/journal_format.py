@@ -1,15 +1,15 @@
 """The format of the journal's files (journal.py), and their replay into the segments.
 
-A file has the frames of one generation from its start, and then whatever earlier generations have left::
+A file has the frames of one generation from its start, and then at least a sector of zeros::
 
-    frame  | CRC-32C of the rest: u32 | generation: u64 | nonce: 8 bytes | size of the entries: u32 | entries... |
+    frame  | "J" | generation: u64 | nonce: 8 bytes | size of the entries: u32 | CRC-32C: u32 | entries... | FRAME_END |
     entry  | segment's base offset: i64 | position: u32 | size: u32 | name's size: u8 | name | bytes of the segment |
 
 The name is that of a partition's directory. An entry without bytes is a *release*: it cancels the earlier entries of
-this name that end at or before its position. The nonce is random, so that a producer cannot write a record whose
-remains look like a frame of a later generation. A file that begins with zeros has no frames.
+this name that end at or before its position. The nonce is random, so that no record can pass for a frame.
 
-A frame is synced before the next one is written. So a bad frame is torn if it is the last, and damaged otherwise.
+A frame is written over zeros, and synced before the next one. So a power cut can tear only the last frame, which then
+has zeros at one of its ends or in a whole sector, as in etcd's log. Any other bad frame is damaged.
 """
 
 import struct
@@ -19,61 +19,69 @@ from pathlib import Path
 from typing import NamedTuple
 
 from ..batch.checksum import crc32c
-from ..environment.storage import File, Storage
+from ..environment.storage import Storage
 from ..model import Offset
 from ..segment.segment_names import LOG_SUFFIX, segment_name
 
+JOURNAL_FILES = ("journal.0", "journal.1")
 NONCE_BYTES = 8
-FRAME = struct.Struct(">I16sI")
+SECTOR_BYTES = 512
+FRAME = struct.Struct(">17sII")
+FRAME_END = b"\x9cEND"
 ENTRY = struct.Struct(">qIIB")
-NO_FRAME = bytes(FRAME.size)
-_CRC_BYTES = 4
 
 
 def new_tag(generation: int, nonce: bytes) -> bytes:
-    """Return what all frames of a generation have after their CRC. Tags sort by generation."""
-    return generation.to_bytes(8, "big") + nonce
+    """Return what all frames of a generation begin with. Tags sort by generation."""
+    return b"J" + generation.to_bytes(8, "big") + nonce
 
 
 def generation_of(tag: bytes) -> int:
     """Return the number of a tag's generation."""
-    return int.from_bytes(tag[:8], "big")
+    return int.from_bytes(tag[1:9], "big")
 
 
 def encode_frame(tag: bytes, entries: bytes) -> bytes:
-    """Return a frame with these entries."""
-    rest = tag + len(entries).to_bytes(4, "big")
-    return b"".join((crc32c(entries, crc32c(rest)).to_bytes(_CRC_BYTES, "big"), rest, entries))
+    """Return a frame with these entries. The CRC covers them and the tag."""
+    return b"".join((FRAME.pack(tag, len(entries), crc32c(entries, crc32c(tag))), entries, FRAME_END))
 
 
 class StoredFrames(NamedTuple):
-    """The valid frames of a file. ``end`` is the position after the last."""
+    """The valid frames of a file. ``end`` is the position after the last, and only zeros follow ``used_bytes``."""
 
     tag: bytes
+    number: int  # of the file
     bodies: list[memoryview]
     end: int
+    used_bytes: int
     is_damaged: bool
 
 
-def read_frames(file: File) -> StoredFrames | None:
-    """Return a file's frames, or None if it has none. Blocks."""
-    if len(head := file.read(0, FRAME.size)) < FRAME.size or head == NO_FRAME:
-        return None
-    data = file.read(0, file.size())
-    view, tag = memoryview(data), FRAME.unpack(head)[1]
+def read_frames(storage: Storage, directory: Path) -> list[StoredFrames]:
+    """Return the frames of those files of a log directory's journal that exist, the older first. Blocks."""
+    paths = [directory / name for name in JOURNAL_FILES]
+    return sorted(_frames(n, storage.read_bytes(path)) for n, path in enumerate(paths) if storage.exists(path))
+
+
+def _frames(number: int, stored: bytes) -> StoredFrames:
+    data = stored.rstrip(b"\0")
+    view, tag = memoryview(data), data[: FRAME.size - 8]
     bodies: list[memoryview] = []
     position = end = 0
-    is_damaged = False
-    while 0 <= position <= len(data) - FRAME.size:
-        crc, found, size = FRAME.unpack_from(data, position)
-        after = position + FRAME.size + size
-        if found == tag and crc == crc32c(view[position + _CRC_BYTES : after]):
-            bodies.append(view[position + FRAME.size : after])
+    is_damaged = bool(data) and len(stored) < len(data) + SECTOR_BYTES  # it was cut short
+    while tag.startswith(b"J") and 0 <= position <= len(data) - FRAME.size:  # retiring begins with the first bytes
+        found, size, crc = FRAME.unpack_from(data, position)
+        body = view[position + FRAME.size : position + FRAME.size + size]
+        after = position + FRAME.size + size + len(FRAME_END)
+        if found == tag and after <= len(data) and crc == crc32c(body, crc32c(tag)):
+            bodies.append(body)
             is_damaged |= position != end
             position = end = after
         else:
-            position = data.find(tag, position + _CRC_BYTES + 1) - _CRC_BYTES
-    return StoredFrames(tag, bodies, end, is_damaged) if bodies else None
+            position = data.find(tag, position + 1)
+    rest = data[end:]
+    is_damaged |= rest.endswith(FRAME_END) and rest[0] != 0 and bytes(SECTOR_BYTES) not in rest
+    return StoredFrames(tag, number, bodies, end, len(data), is_damaged or not stored)
 
 
 Writes = dict[bytes, list[tuple[Offset, int, memoryview]]]
@@ -112,6 +120,16 @@ def replay(storage: Storage, directory: Path, writes: list[tuple[Offset, int, me
             file.write(position, data)
         written.add(path)
     return written, is_whole
+
+
+def needs_replay(storage: Storage, directory: Path) -> bool:
+    """Return whether the journal has bytes that the segments in this partition's directory lack. Blocks."""
+    writes: Writes = {}
+    for frames in read_frames(storage, directory.parent):
+        collect(frames.bodies, writes)
+    runs = _runs(writes.get(directory.name.encode(), []))
+    paths = ((directory / segment_name(base, LOG_SUFFIX), position, data) for base, position, data in runs)
+    return any(storage.exists(path) and storage.read_range(path, at, len(data)) != data for path, at, data in paths)
 
 
 def _runs(writes: list[tuple[Offset, int, memoryview]]) -> Iterator[tuple[Offset, int, bytes]]:

@@ -21,5 +21,5 @@ cdef class LogTail:
     cpdef bint is_held(self)
     cpdef bint fits_journal(self)
     cpdef add_to_journal(self)
-    cdef _restart(self)
+    cpdef restart(self)
     cpdef committed(self, i64 cuts, i64 end)

@@ -1,9 +1,9 @@
 """The end of a log that is not durable yet, and the choice between the two ways to make it so.
 
 Small appends are copied into the data directory's journal (journal.py), where one sync serves all logs. Others are
-synced in their segments, so that large batches are written only once. So is the first append after the log was opened,
-rolled, truncated or moved, because an entry of the journal can only continue what is durable. Neither way waits for
-indexes, leader epochs or producer snapshots: recovery rebuilds these above the recovery point.
+synced in their segments, so that large batches are written only once. So is the first append after a crash, or after
+the log was rolled, truncated or moved, because an entry of the journal can only continue what is durable. Neither way
+waits for indexes, leader epochs or producer snapshots: recovery rebuilds these above the recovery point.
 """
 
 from collections.abc import Callable, Sequence
@@ -63,14 +63,15 @@ class LogTail:
         if self._parts:
             base = self._segments.active.base_offset
             self.journal.add(self.name, base, self._position, b"".join(self._parts), self._sync_records)
-            self._restart()
+            self.restart()
 
     def begin_sync(self) -> Callable[[], bool]:
         """Begin a commit in the segments, and return its blocking call. If that returns False, call ``forget``."""
-        self._restart()
+        self.restart()
         return self._sync_records
 
-    def _restart(self) -> None:
+    def restart(self) -> None:
+        """Let the journal continue the log at its end, up to which it is durable or being committed."""
         active = self._segment = self._segments.active
         self._position, self._parts, self._size_bytes = active.size_bytes, [], 0
 

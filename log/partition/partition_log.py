@@ -227,6 +227,8 @@ class PartitionLog:
         shared = data_directory or DataDirectory(storage, directory, clock)
         durable = end if clean else recovery_point
         log = cls(storage, directory, topic_partition, topic_id, config, clock, shared, recovered, durable)
+        if recovered.is_clean:
+            log.tail.restart()
         if has_gaps or config.compacts or config.restore_backup:
             log.empty_batches_end = end
         if was_deleting and log.missing_from is not None:

@@ -16,6 +16,7 @@ from ..batch.validation import check_stored
 from ..environment.storage import Storage
 from ..errors import CorruptBatch
 from ..partition.checkpoint import EPOCHS_FILE
+from ..partition.journal_format import needs_replay
 from ..partition.leader_epochs import LeaderEpochCache, decode_epochs
 from ..segment import index
 from ..segment.producer_snapshot import decode_snapshot
@@ -62,6 +63,9 @@ def partitions_below(storage: Storage, path: Path) -> Iterator[Path]:
 def verify(storage: Storage, directory: Path) -> VerificationResult:
     """Check a partition's segments, indexes, leader epochs and producer snapshots. Raises OSError if unreadable."""
     verdict = VerificationResult(directory)
+    if needs_replay(storage, directory):
+        verdict.add("the journal has its last records, as after a power cut. Change no files: start the node first")
+        return verdict
     names = storage.listdir(directory)
     epochs = _epochs(storage, directory, names, verdict)
     for name in names:

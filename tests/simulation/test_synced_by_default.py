@@ -180,6 +180,39 @@ def test_a_replica_that_would_serve_deleted_records_is_not_eligible() -> None:
     assert led_after_a_power_cut({"t": (2, None)}, Path("/b1/logs") / LOG_START_FILE) == {"t": 0}
 
 
+def test_a_replica_whose_journal_is_lost_does_not_lead() -> None:
+    async def write(client: Client) -> None:
+        await client.admin.create_topic("t", 1)
+        async with client.producer() as producer:
+            await producer.send("t", b"first")
+
+    async def story(cluster: SimulatedCluster) -> None:
+        await start(cluster)
+        await as_client(cluster, write)
+        cut_power(cluster)
+        cluster.members["b1"].storage.remove(Path("/b1/logs/journal.0"))
+        await start(cluster)
+        await asyncio.sleep(30)
+        assert image_of(cluster, "b1").topics["t"].partitions[0].leader is None
+
+    check(story, brokers=1)
+
+
+def test_an_empty_replica_leads_again_when_its_directory_is_back_after_a_power_cut() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        await start(cluster)
+        await as_client(cluster, lambda client: client.admin.create_topic("t", 1))
+        await asyncio.sleep(1)
+        for directories in ("/b1/new", "/b1/logs,/b1/new"):
+            cut_power(cluster)
+            cluster.members["b1"].settings["log_dirs"] = directories
+            await start(cluster)
+            await asyncio.sleep(5)
+            assert (image_of(cluster, "b1").topics["t"].partitions[0].leader is None) == (directories == "/b1/new")
+
+    check(story, brokers=1)
+
+
 @pytest.mark.nightly
 def test_any_number_of_synced_replicas_stays_eligible() -> None:
     half = MAX_INTACT // 2 + 1

@@ -13,9 +13,10 @@ from ottla.log.config import LogConfig
 from ottla.log.errors import StorageFailed, StorageFull
 from ottla.log.model import BrokerEpoch, Offset, TopicPartition
 from ottla.log.partition import journal
-from ottla.log.partition.journal_format import ENTRY, FRAME, encode_frame, new_tag
+from ottla.log.partition.journal_format import FRAME, JOURNAL_FILES
 from ottla.log.partition.log_tail import JOURNALED_BYTES_MAX
 from ottla.log.partition.partition_log import PartitionLog
+from ottla.log.tools.verify import verify
 from tests.log.builders import TOPIC_ID, batch, whole
 from tests.log.directory.moving import SOURCE, TARGET, Moving, started
 from tests.log.housekeeping import drive, inline, log_cleaner_of
@@ -67,6 +68,7 @@ class Node:
             assert found.startswith(self.must[name])
             assert {bytes(each.buffer) for each in batches_in(found)} <= self.written[name]
         assert self.logs.quarantined == []
+        assert not self.logs.managers[0].has_lost_entries
 
     def cut_power(self) -> None:
         self.start(self.storage.crash(self.random.getrandbits(32)), power_was_lost=True)
@@ -216,20 +218,12 @@ def test_the_flusher_leaves_journaled_logs_until_it_seals() -> None:
     assert not any(node.log(name).is_journaled for name in NAMES)
 
 
-@pytest.mark.parametrize("restarts", [False, True])
-@pytest.mark.parametrize("is_busy", [False, True])
-def test_no_record_stays_in_the_journal(is_busy: bool, restarts: bool) -> None:
+def test_no_record_stays_in_the_journal() -> None:
     node = a_journaling_node()
     node.write(value=bytes(3000) + b"secret")
     node.flush()
-    if restarts:
-        node.cut_power()
-    for _ in range(3):
-        for _ in range(2 * is_busy):
-            node.write(value=b"other")
-        node.flush()
-    assert node.journal.is_empty is not is_busy
-    assert b"secret" not in node.storage.crash(Nothing()).read_bytes(JOURNAL)
+    assert node.journal.is_empty
+    assert not any(node.storage.crash(Nothing()).read_bytes(JOURNAL))
 
 
 def test_without_the_feature_level_no_journal_is_written() -> None:
@@ -261,7 +255,7 @@ def test_a_full_disk_stops_no_commit_and_the_journal_returns_its_space() -> None
     assert node.log().tail.durable_end == 3
     assert node.journal.needs_flush()
     node.flush()
-    assert node.storage.file_size(JOURNAL) == 0
+    assert node.storage.file_size(JOURNAL) == journal.FILE_BYTES_MIN
     assert node.logs.failed is None
     node.lose_all_unsynced()
 
@@ -307,7 +301,8 @@ def test_a_log_that_a_registered_node_creates_has_the_flush_guarantee_at_once() 
     node = Node()
     assert not node.log().survives_power_loss, "it may replace a lost log"
     node.logs.damage_reported()
-    node.recreate(NAMES[0])
+    node.logs.remove(NAMES[0])
+    node.log()
     node.lose_all_unsynced()
     assert node.log().survives_power_loss
 
@@ -319,29 +314,78 @@ def test_a_clean_stop_leaves_nothing_to_replay() -> None:
     assert node.journal.is_empty
 
 
-def test_a_damaged_journal_ends_the_guarantee_of_all_logs() -> None:
+def last_frame_end(storage: CrashingStorage) -> int:
+    return len(storage.read_bytes(JOURNAL).rstrip(b"\0"))
+
+
+DAMAGE = {
+    "first frame": lambda storage: storage.rot(JOURNAL, FRAME.size + 30, 1),
+    "first tag": lambda storage: storage.rot(JOURNAL, 12, 1),
+    "last frame": lambda storage: storage.rot(JOURNAL, last_frame_end(storage) - 20, 1),
+    "cut short": lambda storage: storage.tear(JOURNAL, last_frame_end(storage) - 20),
+    "emptied": lambda storage: storage.tear(JOURNAL, 0),
+    "deleted": lambda storage: [storage.remove(SOURCE / name) for name in JOURNAL_FILES],
+}
+
+
+@pytest.mark.parametrize("damage", DAMAGE)
+def test_a_damaged_journal_ends_the_guarantee_of_all_logs(damage: str) -> None:
     node = a_journaling_node()
     for name in NAMES:
         node.log(name).store_flush_policy()
     assert node.log().survives_power_loss
-    node.storage.rot(JOURNAL, FRAME.size + 30, 1)
-    node.must[NAMES[0]] = b""
-    node.lose_all_unsynced()
-    assert node.logs.damaged_files == [f"{SOURCE}: the journal is damaged"]
-    assert [node.log(name).log_end_offset for name in NAMES] == [1, 2, 2]
+    storage = node.storage.crash(Nothing())
+    DAMAGE[damage](storage)
+    assert started(storage, SOURCE).managers[0].has_lost_entries
+    node.must = dict.fromkeys(NAMES, b"")
+    node.start(storage.crash(Nothing()), power_was_lost=True)
     assert not any(node.log(name).survives_power_loss for name in NAMES)
-
-
-def test_the_remains_of_a_record_are_not_taken_for_a_frame() -> None:
-    node = a_journaling_node()
-    name = str(NAMES[1]).encode()
-    entry = ENTRY.pack(0, 0, 20, len(name)) + name + bytes(20)
-    node.write(value=bytes(2000) + b"".join(encode_frame(new_tag(number, bytes(8)), entry) for number in range(9)))
-    node.flush()
-    node.flush()
-    node.write()
+    for _ in range(2):
+        node.write()
     node.lose_all_unsynced()
-    assert node.logs.damaged_files == []
+
+
+def test_a_log_that_was_moved_by_hand_after_a_crash_stops_the_start() -> None:
+    storage = a_journaling_node().storage.crash(Nothing())
+    here, there = SOURCE / str(NAMES[0]), TARGET / str(NAMES[0])
+    storage.mkdir(TARGET)
+    storage.replace(here, there)
+    with pytest.raises(StorageFailed, match="Move it back"):
+        started(storage, SOURCE, TARGET)
+    storage.replace(there, here)
+    assert started(storage, SOURCE, TARGET).get_or_create(NAMES[0], TOPIC_ID).log_end_offset == 2
+
+
+def test_a_replay_on_a_full_disk_says_what_to_do_and_loses_nothing() -> None:
+    node = a_journaling_node()
+    storage = node.storage.crash(Nothing())
+    storage.capacity = storage.used_bytes()
+    with pytest.raises(StorageFailed, match="Free 1 MiB"):
+        started(storage, SOURCE)
+    storage.capacity = None
+    node.start(storage.kill(), power_was_lost=True)
+
+
+def test_verify_asks_for_a_start_if_the_journal_has_more_than_the_segments() -> None:
+    node = a_journaling_node()
+    directory = node.log().directory
+    assert verify(node.storage, directory).problems == []
+    (problem,) = verify(node.storage.crash(Nothing()), directory).problems
+    assert "start the node first" in problem
+
+
+def test_the_first_write_of_a_new_log_and_after_a_clean_stop_uses_the_journal() -> None:
+    node = a_journaling_node()
+    node.logs.write_clean_shutdown(BrokerEpoch(1))
+    node.lose_all_unsynced()
+    node.logs.remove(NAMES[1])
+    node.must[NAMES[1]] = b""
+    node.log(NAMES[1])
+    synced = count_syncs(node.storage)
+    node.write(NAMES[0])
+    node.write(NAMES[1])
+    assert synced == ["journal.0"] * 2
+    node.lose_all_unsynced()
 
 
 def test_a_removed_log_keeps_its_journaled_records() -> None:
