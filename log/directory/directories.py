@@ -216,7 +216,7 @@ class LogDirectories:
                     producer_expiration_ms=producer_expiration_ms,
                     producer_expiration_min_ms=producer_expiration_min_ms,
                     recent_budget=recent_budget,
-                    others=[each for each in paths if each != path],
+                    others=paths,
                 )
                 was_claimed = storage.exists(path / META_FILE)
                 directory_id, was_damaged = claim(storage, path, owner, clock.now_ms())

@@ -128,7 +128,7 @@ class LogManager:
     ) -> None:
         """Create the directory if it does not exist, replay its journal, and read its checkpoints. Raises OSError.
 
-        ``others`` are the node's other log directories. Raises StorageFailed if a log was moved to one after a crash.
+        ``others`` are all log directories of the node. Raises StorageFailed if a log was moved to one after a crash.
         """
         if not storage.exists(data_directory):
             storage.mkdir(data_directory)

@@ -87,15 +87,15 @@ def recover(
     from the checkpoint.
     """
     names = storage.listdir(directory)
-    if power_was_lost and not clean:
-        _drop_cached(storage, directory, names, recovery_point)
+    may_be_torn = power_was_lost and not clean
+    _drop_cached(storage, directory, names, recovery_point, may_be_torn)
     segments = _open_segments(storage, directory, names, index_interval_bytes)
     snapshots = ProducerSnapshots(storage, directory)
     saved = read_epochs(storage, directory)
     start = segments[0].base_offset
     # A full truncation lowers the recovery point to 0 first. A power failure may tear a file that was just replaced.
     was_reset = not clean and not recovery_point and not any(segment.size_bytes for segment in segments)
-    is_torn = saved is None and EPOCHS_FILE in names and power_was_lost and not clean
+    is_torn = saved is None and EPOCHS_FILE in names and may_be_torn
     is_explained = was_reset or is_torn or (saved is not None and (not saved or saved[0][1] >= start))
     missing_from = log_start_offset if log_start_offset < start and not is_explained else None
     snapshots.drop_below(start)  # the batches that followed them are gone, markers included
@@ -143,9 +143,11 @@ def base_offset_in(name: str, suffix: str) -> Offset | None:
     return Offset(int(digits)) if int(digits) <= OFFSET_MAX else None
 
 
-def _drop_cached(storage: Storage, directory: Path, names: Sequence[str], recovery_point: Offset) -> None:
+def _drop_cached(
+    storage: Storage, directory: Path, names: Sequence[str], recovery_point: Offset, may_be_torn: bool
+) -> None:
     """Read the unsynced segments from the disk: no later sync would write the pages whose sync has failed."""
-    for name in reversed(names):
+    for name in reversed(names) if may_be_torn else ():
         if (base := base_offset_in(name, LOG_SUFFIX)) is not None:
             storage.drop_cached(directory / name)
             if base <= recovery_point:

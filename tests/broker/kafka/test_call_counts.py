@@ -51,14 +51,15 @@ def calls_of(paths, raw, requests):
     return min(counts, key=Counter.total)
 
 
-def test_a_produce_and_a_fetch_take_few_calls(servers, monkeypatch):
-    topic_id, paths = create(servers, "counted", config={"flush": "os"}), Paths(monkeypatch)
+@pytest.mark.parametrize(("flush", "calls_max"), [("os", 160), ("ack", 195)])
+def test_a_produce_and_a_fetch_take_few_calls(servers, monkeypatch, flush, calls_max):
+    topic_id, paths = create(servers, flush, config={"flush": flush}), Paths(monkeypatch)
     with ExitStack() as stack:
         connections = [stack.enter_context(Raw(address)) for address in servers.kafka_servers]
-        first = produce("counted", a_batch())
+        first = produce(flush, a_batch())
         raw = next(each for each in connections if not each.ask(first).responses[0].partition_responses[0].error_code)
-        produces = (produce("counted", a_batch(producer=(7, 0, number))) for number in range(REQUESTS))
-        assert calls_of(paths, raw, produces).total() <= (0 if IS_COMPILED else 160)
+        produces = (produce(flush, a_batch(producer=(7, 0, number))) for number in range(REQUESTS))
+        assert calls_of(paths, raw, produces).total() <= (0 if IS_COMPILED else calls_max)
         last = fetch(topic_id, {"fetch_offset": REQUESTS})
         assert raw.ask(last).responses[0].partitions[0].records
         assert calls_of(paths, raw, [last] * REQUESTS).total() <= (0 if IS_COMPILED else 64)
