@@ -143,7 +143,9 @@ SEARCHES: dict[str, SeedSearch] = {
     "isr_takes_stale_incarnation": SeedSearch(
         "stale-join", seconds=30.0, flush="os", seed=2, found_by="ISR completeness", median=3.0
     ),
-    "isr_takes_fenced": SeedSearch("kill,pause,stale-join,delay", seed=10, found_by="ISR completeness", median=4.0),
+    "isr_takes_fenced": SeedSearch(
+        "kill,pause,stale-join,delay", flush="os", seed=5, found_by="ISR completeness", median=4.0
+    ),
     "no_unclean_shutdown_check": SeedSearch(
         "power,last-one", flush="os", seed=20, found_by="ISR completeness", median=4.0
     ),
