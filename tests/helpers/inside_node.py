@@ -34,9 +34,15 @@ class OneNode:
         self._loop = loop
 
     def on(self, topic: str, call: Callable[[Replica], T]) -> T:
+        """Call this on the node's event loop, and wait until what it has appended is synced."""
+
         async def run() -> T:
             assert self._node.components is not None
-            return call(next(r for r in self._node.components.manager.replicas.values() if r.name.topic == topic))
+            replica = next(r for r in self._node.components.manager.replicas.values() if r.name.topic == topic)
+            result = call(replica)
+            while not replica.is_durable:  # noqa: ASYNC110
+                await asyncio.sleep(0.001)
+            return result
 
         return asyncio.run_coroutine_threadsafe(run(), self._loop).result(10)
 
