@@ -86,7 +86,7 @@ class RunRegistration:
         for problem in logs.damaged_files:
             log.error("file.damaged", problem=problem, hint="The node writes the file anew.")
         for manager in logs.managers:
-            if manager.has_lost_entries and unclean:
+            if manager.has_lost_entries and (unclean or manager.was_absent):
                 hint = "Its partitions may lack acknowledged records. If one has no leader now, see: ottla doctor"
                 log.error("directory.journal_damaged", path=str(manager.path), hint=hint)
                 self._without_journal.add(manager.path)

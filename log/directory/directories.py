@@ -68,6 +68,7 @@ class KnownDirectories(msgspec.Struct, omit_defaults=True):
 
     directories: dict[str, str]  # path by id
     replacements: dict[str, int] = {}  # by id: when a directory was found at the path of another one, in ms
+    unopened: list[str] = []  # the ids of those that could not be opened
 
 
 def claim(storage: Storage, path: Path, owner: DirectoryOwner, now_ms: int) -> tuple[str, bool]:
@@ -228,10 +229,12 @@ class LogDirectories:
             present[directory_id] = str(path)
             managers.append(manager)
             ids[manager] = directory_id
+            manager.was_absent = directory_id in stored.unopened
             if directory_id not in known and str(path) in known.values():
                 replacements[directory_id] = clock.now_ms()
             if was_claimed and not was_damaged and known and directory_id not in known:
                 returned.append(manager)
+                manager.was_absent = True
         if not managers:
             raise StorageFailed("; ".join(f"{path}: {problem}" for path, problem in broken.items()))
         unopened = {str(path) for path in broken}
@@ -250,8 +253,8 @@ class LogDirectories:
             moves.losses_reported()
             now = kept | present
             recent = {each: replacements[each] for each in now if is_recent(each)}
-            if stored != KnownDirectories(now, recent):
-                write_known(storage, data, KnownDirectories(now, recent))
+            if stored != KnownDirectories(now, recent, sorted(kept)):
+                write_known(storage, data, KnownDirectories(now, recent, sorted(kept)))
 
         def free_ballast() -> None:
             with suppress(OSError):  # the write that needs the space reports the error
@@ -293,7 +296,7 @@ class LogDirectories:
     def set_power_was_lost(self, lost: bool) -> None:
         """Record whether the last run's unsynced writes may be lost. Call this before any log is opened."""
         for manager in self.managers:
-            manager.power_was_lost = lost
+            manager.power_was_lost = lost or manager.was_absent
 
     # Logs
 

@@ -63,6 +63,8 @@ from .trash import NOT_TRASHED, UNKNOWN, Extent, Kind, TrashDirectory, Trashed
 RESERVE_BYTES = 128 << 20
 """Free space that appends do not use. It is left to the Raft log, snapshots and checkpoints when the disk is full."""
 NAME_BYTES_MAX = 255
+JOURNAL_LOST_FILE = "lost-journal"
+"""It exists from the start that has found the journal damaged until the quorum knows of it."""
 STRAY_SUFFIX = "-stray"
 QUARANTINE_SUFFIX = "-quarantined"
 COPY_BYTES = 4 << 20
@@ -147,7 +149,9 @@ class LogManager:
             producer_expiration_min_ms,
         )
         self.journal = self._shared.journal
-        self.has_lost_entries = False  # of its journal, so that any log may lack acknowledged records
+        # Of its journal, so that any log may lack acknowledged records.
+        self.has_lost_entries = storage.exists(data_directory / JOURNAL_LOST_FILE)
+        self.was_absent = False  # in the last run, which therefore says nothing about its files
         self.journal.recover(rng, self._note_lost_entries, partial(self._refuse_moved, others))
         self._logs: dict[TopicPartition, PartitionLog] = {}
         self._checkpoints = DirectoryCheckpoints(storage, data_directory, self.logs)
@@ -166,8 +170,10 @@ class LogManager:
         self._strays = {stray.path: stray for name in names if (stray := Stray.at(data_directory / name)) is not None}
 
     def _note_lost_entries(self) -> None:
-        """Remove all flush markers, because any log may lack acknowledged records. Blocks. Raises OSError."""
+        """Record that any log may lack acknowledged records, and remove their flush markers. Blocks. Raises OSError."""
         self.has_lost_entries = True
+        self._storage.open(self.path / JOURNAL_LOST_FILE, create=True).close()
+        self._storage.sync_directory(self.path)
         for name in self.on_disk():
             if (marker := FlushMarker(self._storage, self.path / str(name))).exists:
                 marker.remove()
@@ -281,11 +287,11 @@ class LogManager:
 
     def _release(self, topic_partition: TopicPartition) -> None:
         """Cancel the journal's entries of an earlier log of this name, whose files are gone."""
-        self.journal.release(str(topic_partition).encode(), lambda: None)
+        self.journal.releasing(str(topic_partition).encode(), lambda: None)()
 
     def _release_synced(self, topic_partition: TopicPartition) -> None:
         name = str(topic_partition).encode()
-        self.journal.release(name, partial(self.journal.sync_log, name))
+        self.journal.releasing(name, partial(self.journal.sync_log, name))()
 
     def on_disk(self) -> dict[TopicPartition, TopicId | None]:
         """Return the partitions that have a directory, with the topic id stored there (None if unreadable)."""
@@ -480,6 +486,9 @@ class LogManager:
     def damage_reported(self) -> None:
         """Record that the quorum knows of the lost logs, so that a restart does not report them again. Blocks."""
         self._checkpoints.losses_reported()
+        if self.has_lost_entries:
+            self._storage.remove(self.path / JOURNAL_LOST_FILE)
+            self._storage.sync_directory(self.path)
         self._is_registered = True
 
     @property

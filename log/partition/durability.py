@@ -168,7 +168,7 @@ class Durability:
         A log that is held gets no new entries in the journal, and its earlier ones are released here.
         """
         if self.held:
-            self._shared.journal.release(self._directory.name.encode(), self.sync_records)
+            self._shared.journal.releasing(self._directory.name.encode(), self.sync_records)()
         with self._sync_lock, self._records_lock:
             self.is_paused = True
 

@@ -251,17 +251,29 @@ class Journal:
             if (sync := generation.unsynced.get(name)) is not None:
                 sync()
 
-    def release(self, name: bytes, sync: Callable[[], object], base: Offset = ALL_SEGMENTS, position: int = 0) -> None:
-        """Cancel a log's entries up to this position, after ``sync`` has made them needless. Blocks."""
-        if not self.has_entries(name):
+    def releasing(
+        self, name: bytes, sync: Callable[[], object], base: Offset = ALL_SEGMENTS, position: int = 0
+    ) -> Callable[[], None]:
+        """Return a blocking call that cancels a log's present entries, after ``sync`` has made them needless.
+
+        They must all end at or before this position, so nothing may be added between reading it and this call.
+        """
+        seen = [
+            (each, each.last[name]) for each in self._generations() if each.last.get(name) != each.released.get(name)
+        ]
+        return partial(self._release, name, seen, sync, base, position)
+
+    def _release(
+        self, name: bytes, seen: list[tuple[Generation, int]], sync: Callable[[], object], base: Offset, position: int
+    ) -> None:
+        if not seen:
             return
-        seen = [(each, each.last[name]) for each in self._generations() if name in each.last]
         sync()
         with self._lock:
             self._current.pending.append(ENTRY.pack(base, position, 0, len(name)) + name)
             self._commit()
         for generation, last in seen:
-            generation.released[name] = last
+            generation.released[name] = max(last, generation.released.get(name, 0))
 
     # --- generations --------------------------------------------------------------------------------------------------
 

@@ -68,7 +68,7 @@ def _frames(number: int, stored: bytes) -> StoredFrames:
     view, tag = memoryview(data), data[: FRAME.size - 8]
     bodies: list[memoryview] = []
     position = end = 0
-    is_damaged = bool(data) and len(stored) < len(data) + SECTOR_BYTES  # it was cut short
+    is_damaged = tag.startswith(b"J") and len(stored) < len(data) + SECTOR_BYTES  # it was cut short
     while tag.startswith(b"J") and 0 <= position <= len(data) - FRAME.size:  # retiring begins with the first bytes
         found, size, crc = FRAME.unpack_from(data, position)
         body = view[position + FRAME.size : position + FRAME.size + size]

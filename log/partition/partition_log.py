@@ -697,9 +697,7 @@ class PartitionLog:
     def releasing(self) -> Callable[[], None]:
         """Return a blocking call that cancels the log's present entries in the journal. It raises as ``sync`` does."""
         tail, active = self.tail, self._segments.active
-        return partial(
-            tail.journal.release, tail.name, self._durability.sync_records, active.base_offset, active.size_bytes
-        )
+        return tail.journal.releasing(tail.name, self._durability.sync_records, active.base_offset, active.size_bytes)
 
     def _has_long_replay(self, end: Offset) -> bool:
         if not self._producers.holds_from(end) or (self._replay is not None and self._replay.end == end):

@@ -100,7 +100,8 @@ def _leaderless(cluster: "ClusterDescription", replicas: Mapping[str, Sequence[i
             "of several disks has failed' in docs/troubleshooting.md). "
             "Restart a node that has an offline replica. A log that was "
             "renamed to TOPIC-N.*-quarantined in log.dirs is replaced by an EMPTY one, whose offsets begin at 0: put "
-            "it back first (see 'A log is damaged' there). Then let a replica lead with the records that it has, and "
+            "it back first (see 'A log is damaged' there). If a node has logged directory.journal_damaged, its logs "
+            "lack only their last seconds. Then let a replica lead with the records that it has, and "
             "lose the rest: ottla partition elect TOPIC --unclean"
         )
         yield DoctorFinding(ERROR, what, then)

@@ -336,7 +336,12 @@ def test_a_damaged_journal_ends_the_guarantee_of_all_logs(damage: str) -> None:
     assert node.log().survives_power_loss
     storage = node.storage.crash(Nothing())
     DAMAGE[damage](storage)
-    assert started(storage, SOURCE).managers[0].has_lost_entries
+    storage.sync_directory(SOURCE)
+    for _ in range(2):  # also after a start that has not registered
+        storage = storage.crash(Nothing())
+        logs = started(storage, SOURCE)
+        assert logs.managers[0].has_lost_entries
+    logs.damage_reported()
     node.must = dict.fromkeys(NAMES, b"")
     node.start(storage.crash(Nothing()), power_was_lost=True)
     assert not any(node.log(name).survives_power_loss for name in NAMES)
@@ -417,6 +422,27 @@ def test_the_entries_of_a_log_that_is_not_opened_are_synced_before_they_are_reti
     node.storage = node.storage.crash(Nothing())
     drive(started(node.storage, SOURCE).managers[0].flush(inline))
     node.lose_all_unsynced()
+
+
+def test_an_entry_that_is_added_while_a_release_waits_for_its_thread_stays() -> None:
+    node = a_journaling_node()
+    release = node.log().releasing()
+    node.write()
+    release()
+    assert node.log().is_journaled
+
+
+@pytest.mark.parametrize("is_broken", [False, True])
+def test_a_directory_that_was_absent_in_the_last_run_may_have_torn_tails(is_broken: bool) -> None:
+    storage = CrashingStorage()
+    started(storage).damage_reported()
+    if is_broken:
+        storage.break_below(TARGET)
+    storage = storage.crash()
+    started(storage, *((SOURCE, TARGET) if is_broken else (SOURCE,))).damage_reported()
+    storage.repair(TARGET)
+    logs = started(storage.kill(), power_was_lost=False)
+    assert [manager.power_was_lost for manager in logs.managers] == [False, True]
 
 
 def test_a_start_syncs_a_release_that_a_killed_process_has_left() -> None:
