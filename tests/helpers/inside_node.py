@@ -40,7 +40,7 @@ class OneNode:
             assert self._node.components is not None
             replica = next(r for r in self._node.components.manager.replicas.values() if r.name.topic == topic)
             result = call(replica)
-            while not replica.is_durable:  # noqa: ASYNC110
+            while not replica.is_durable:
                 await asyncio.sleep(0.001)
             return result
 
