@@ -37,6 +37,7 @@ KINDS = (
     "logs/log-start-offset-checkpoint",
     "logs/cleaner-offset-checkpoint",
     "logs/journal.N",
+    "logs/uses-journal",
     "logs/meta.properties",
     "logs/.kafka_cleanshutdown",
     *(f"raft/wal/N.wal {place}" for place in PLACES),
