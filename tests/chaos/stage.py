@@ -51,8 +51,7 @@ class Workload(Protocol):
     facts: dict[str, object]  # fields of RunFacts, which are not in a history
     # Some workloads also have: ``settings``, numbers of the nodes' settings;
     # ``serves_kafka``, whether the nodes serve Kafka clients; ``kinds``, faults of its own; ``check_every_s``,
-    # how often invariants are checked; ``read_s_max``, how long a real run may ``verify``; and ``compacted``, the
-    # topics whose files a real run does not compare.
+    # how often invariants are checked; and ``read_s_max``, how long a real run may ``verify``.
 
     async def start(self) -> None: ...
 

@@ -11,6 +11,8 @@ from pathlib import Path
 
 import msgspec
 
+from ottla.log.partition.swap import COMPACTED_FILE
+
 from ..checkers.replicas import ReplicaDump
 from ..checkers.verdict import RunFacts, Verdict, judge, write_verdict
 from ..failpoints import names
@@ -106,10 +108,11 @@ class Life:
         await arena.until_whole(WHOLE_S_MAX)
         await asyncio.sleep(SETTLE_S)
         await asyncio.gather(*(arena.stop(host) for host in arena.hosts))
-        compacted = getattr(workload, "compacted", ())  # each replica cleans these at its own time
+        marks = (mark for host in arena.hosts for mark in arena.member(host).data.rglob(COMPACTED_FILE))
+        compacted = {mark.parent.name for mark in marks}  # each replica cleans these at its own time
         for host in arena.hosts:
             dumps = dump_node(host, arena.member(host).data)
-            self._dumps += [dump for dump in dumps if dump.partition.rpartition("-")[0] not in compacted]
+            self._dumps += [dump for dump in dumps if dump.partition not in compacted]
         assert self._dumps or config.workload == "meta", "no replica was found in the nodes' files"
 
     async def _read_back(self) -> None:

@@ -21,8 +21,8 @@ pytestmark = pytest.mark.slow
 
 SUFFERED = (("kill", 3), ("pause", 5), ("partition", 37), ("kill", 29))
 """Faults with seeds that take some 15 s together. The first one kills the quorum's leader."""
-POWER_CUT = [Act(5.0, "power-all", 0, True)]
-"""With this seed, the connectors lose their power too."""
+POWER_CUT = [Act(5.0, "power-all", 15, True)]
+"""With this seed, the connectors lose their power too, and the nodes all unsynced data."""
 
 
 @pytest.fixture

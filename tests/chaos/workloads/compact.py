@@ -39,7 +39,6 @@ class CompactWorkload:
     expected_f = ("put", "scan", "view")
     facts: ClassVar[dict[str, object]] = {}
     counts_days = True
-    compacted = (COMPACTED,)
     settings: ClassVar[dict[str, int]] = {
         "log_cleaner_backoff_ms": 300,
         "log_retention_check_interval_ms": 500,

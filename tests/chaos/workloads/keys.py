@@ -47,7 +47,6 @@ class KeysWorkload:
     facts: ClassVar[dict[str, object]] = {}
     settings: ClassVar[dict[str, int]] = {"log_cleaner_backoff_ms": 1000, "log_retention_check_interval_ms": 1000}
     kinds = ("replaced-leader", "client-cut", "held-request@append_if")
-    compacted = (COMPACTED,)
     check_every_s = 0.25
 
     def __init__(self, stage: Stage) -> None:
