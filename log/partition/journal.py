@@ -270,10 +270,12 @@ class Journal:
             return
         sync()
         with self._lock:
-            self._current.pending.append(ENTRY.pack(base, position, 0, len(name)) + name)
-            self._commit()
-        for generation, last in seen:
-            generation.released[name] = max(last, generation.released.get(name, 0))
+            # Otherwise the log may have been truncated meanwhile, so that the position covers newer entries.
+            if any(each in self._generations() and each.released.get(name, 0) < last for each, last in seen):
+                self._current.pending.append(ENTRY.pack(base, position, 0, len(name)) + name)
+                self._commit()
+                for generation, last in seen:
+                    generation.released[name] = max(last, generation.released.get(name, 0))
 
     # --- generations --------------------------------------------------------------------------------------------------
 

@@ -432,6 +432,21 @@ def test_an_entry_that_is_added_while_a_release_waits_for_its_thread_stays() -> 
     assert node.log().is_journaled
 
 
+def test_a_release_that_a_truncation_has_overtaken_cancels_no_newer_entries() -> None:
+    node = a_journaling_node()
+    node.write(value=bytes(1000))
+    log, active = node.log(), node.log().active_segment
+
+    def meanwhile() -> None:
+        node.must[NAMES[0]] = b""
+        log.truncate_to(Offset(1))
+        for _ in range(2):
+            node.write(value=b"new")
+
+    node.journal.releasing(log.tail.name, meanwhile, active.base_offset, active.size_bytes)()
+    node.lose_all_unsynced()
+
+
 @pytest.mark.parametrize("is_broken", [False, True])
 def test_a_directory_that_was_absent_in_the_last_run_may_have_torn_tails(is_broken: bool) -> None:
     storage = CrashingStorage()
