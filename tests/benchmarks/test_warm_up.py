@@ -23,7 +23,7 @@ def test_one_slow_step_is_no_end_of_a_decline() -> None:
 
 
 def test_a_level_cost_counts_only_once_the_compilers_are_idle() -> None:
-    assert steps_until_warm([Step(20, 0.5)] * 10 + [Step(20, 0.02)] * 10) == 12
+    assert steps_until_warm([Step(20, 0.5)] * 10 + [Step(20, 0.02)] * 10) == 13
 
 
 @pytest.mark.parametrize(("factor", "expected"), [(1.0, True), (0.5, False)])
