@@ -128,6 +128,23 @@ def test_a_transaction_that_is_open_at_a_power_cut_commits_as_a_whole() -> None:
     check(story, brokers=1)
 
 
+def test_another_client_of_a_single_node_reads_a_transaction_as_soon_as_it_is_committed() -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        async def commit(client: Client) -> None:
+            client.cluster.reads_own_commits = False
+            await client.admin.create_topic("t", 1)
+            async with client.consumer("t") as consumer:
+                for number in range(1, 21):
+                    async with client.transaction("id") as transaction:
+                        await transaction.send("t", b"value")
+                    assert await consumer.end_offsets() == {0: 2 * number}
+
+        await start(cluster)
+        await as_client(cluster, commit)
+
+    check(story, brokers=1)
+
+
 # --- eligible replicas ------------------------------------------------------------------------------------------------
 
 

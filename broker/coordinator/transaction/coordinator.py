@@ -171,6 +171,11 @@ class TransactionCoordinatorContext(
         asyncio.get_running_loop().call_later(until_s - now_s, self._stop_holding, name, waiter)
         return TransactionResult()
 
+    async def until_ended(self, name: str, timeout_s: float) -> None:
+        """Wait until the markers that are being written for a transactional id are committed."""
+        if (ending := self._ending.get(name)) is not None:
+            await asyncio.wait([ending], timeout=timeout_s)
+
     def _stop_holding(self, name: str, waiter: ResponseHandle) -> None:
         if name in self._held and self._held[name].pop(waiter, None) is not None:
             self._respond_concurrent(waiter)
@@ -301,6 +306,13 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
             response = await shard.handle(request, partial(shard.decide, request, until_s))
             if response.error in _FATAL and not is_fenced:
                 return await self._confirmed(shard, response)
+            # On a single node the markers cost only one sync, and tests and scripts read with another client at once.
+            if (
+                isinstance(request, EndTransactionRequest)
+                and not response.error
+                and len(self._manager.image.brokers) == 1
+            ):
+                await shard.until_ended(name, self._commit_timeout_s)
             if response.error is not ErrorCode.CONCURRENT_TRANSACTIONS or clock.monotonic() >= until_s:
                 return response
 
