@@ -10,6 +10,7 @@ from ottla.log.primitives cimport i64
 @cython.final
 cdef class ProducePurgatory:
     cdef list _offsets, _waiters
+    cdef dict _discarded
 
     cdef add(self, required, waiter)
 

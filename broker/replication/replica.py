@@ -56,19 +56,24 @@ class AckWaiter(Protocol):
 class ProducePurgatory:
     """Produce requests that wait for the high watermark to reach their offset, sorted by that offset."""
 
-    __slots__ = ("_offsets", "_waiters")
+    __slots__ = ("_discarded", "_offsets", "_waiters")
 
     def __init__(self) -> None:
         # Invariant: ``_offsets`` is sorted, and ``_waiters[i]`` waits for ``_offsets[i]``. So a new high watermark
         # releases a prefix, which a binary search finds.
         self._offsets: list[Offset] = []
         self._waiters: list[AckWaiter] = []
+        # By id. They are removed from the lists together, since each removal would have to search and move the others.
+        self._discarded: dict[int, AckWaiter] = {}
 
     def __len__(self) -> int:
+        self._remove_discarded()
         return len(self._waiters)
 
     def add(self, required: Offset, waiter: AckWaiter) -> None:
         """Add a request that is released when the high watermark reaches ``required``."""
+        if self._discarded and id(waiter) in self._discarded:
+            self._remove_discarded()
         if not self._offsets or required >= self._offsets[-1]:
             self._offsets.append(required)
             self._waiters.append(waiter)
@@ -85,13 +90,25 @@ class ProducePurgatory:
         count = bisect_right(self._offsets, high_watermark)
         released = self._waiters[:count]
         del self._offsets[:count], self._waiters[:count]
+        if self._discarded:
+            return [waiter for waiter in released if id(waiter) not in self._discarded]
         return released
 
     def discard(self, waiter: AckWaiter) -> None:
-        for at in reversed([at for at, other in enumerate(self._waiters) if other is waiter]):
-            del self._offsets[at], self._waiters[at]
+        """Remove a request, if it waits here. This takes constant time on average."""
+        if self._waiters:
+            self._discarded[id(waiter)] = waiter
+            if 2 * len(self._discarded) >= len(self._waiters):
+                self._remove_discarded()
+
+    def _remove_discarded(self) -> None:
+        kept = [at for at, waiter in enumerate(self._waiters) if id(waiter) not in self._discarded]
+        self._offsets, self._waiters = [self._offsets[at] for at in kept], [self._waiters[at] for at in kept]
+        self._discarded = {}
 
     def drain(self) -> list[AckWaiter]:
+        if self._discarded:
+            self._remove_discarded()
         released, self._offsets, self._waiters = self._waiters, [], []
         return released
 
