@@ -27,7 +27,7 @@ from .http.memory import within_budget
 from .http.middleware import measuring, refuse_conditions, within_quota
 from .http.own_metrics import own_series, sees_all_metrics
 from .http.problem import invalid_request, json_response, problem, problems
-from .http.route_table import OF_CLIENTS, OF_NODES, OF_REGISTRY, REST, Peer, Rest, Route, Server
+from .http.route_table import OF_CLIENTS, OF_NODES, OF_REGISTRY, REST, ROUTES, Peer, Rest, Route, Server
 from .http.traffic import meter_request
 from .http.worker_certificates import WorkerCertificates
 from .metrics.clients import OpenConnection
@@ -93,6 +93,12 @@ async def _refuse_dry_runs(request: web.Request, handler: Handler) -> web.Stream
     return await handler(request)
 
 
+def _ends_with_connection(request: web.Request) -> bool:
+    resource = request.match_info.route.resource
+    method = "GET" if request.method == "HEAD" else request.method
+    return resource is not None and ROUTES[method, resource.canonical].ends_with_connection
+
+
 class HttpServer:
     """A node's HTTP listeners. They open early, to form the cluster. Clients get NOT_READY until the node is ready."""
 
@@ -140,7 +146,7 @@ class HttpServer:
                 within_budget(self._budgets.memory, self._settings.stream_send_timeout_ms / 1000),
                 retry_reconnects,
                 measuring(self._metrics.by_request),
-                limiter_middleware(lambda: listener.guard),
+                limiter_middleware(lambda: listener.guard, _ends_with_connection),
                 problems,
                 self.auth_middleware.handle,
                 _refuse_dry_runs,

@@ -76,6 +76,11 @@ class Route(NamedTuple):
     delivers: tuple[ResourceType, ...] = ()
 
     @property
+    def ends_with_connection(self) -> bool:
+        """Whether a disconnect cancels the handler. A change of the cluster may have several steps, and is finished."""
+        return isinstance(self.handler, Sdk | Rest) and self.audit in (Audited.READ, Audited.ROUTINE)
+
+    @property
     def pattern(self) -> str:
         """The path for aiohttp's router."""
         patterns = _PATTERNS | (_NUMBERS if self.path == _ABORT_HANGING else {})

@@ -4,9 +4,9 @@ import asyncio
 import math
 import ssl
 from collections import Counter
-from collections.abc import Callable, Collection
+from collections.abc import Callable
 from functools import partial
-from typing import cast
+from typing import Any, cast
 
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
@@ -29,19 +29,27 @@ class ProtocolDetector(asyncio.BufferedProtocol):
     """Passes a connection's events on to the HTTP ``protocol``, and detects Kafka clients by their first byte.
 
     A Kafka request begins with a zero byte of its length, which HTTP never does. ``on_kafka`` is then called with the
-    client's address. All connections may share ``buffer``.
+    client's address. All connections may share ``buffer``. ``limiter`` learns of the connection's beginning and end.
     """
 
-    def __init__(self, protocol: asyncio.Protocol, buffer: bytearray, on_kafka: Callable[[str], None]) -> None:
+    def __init__(
+        self,
+        protocol: asyncio.Protocol,
+        buffer: bytearray,
+        on_kafka: Callable[[str], None],
+        limiter: "ConnectionLimiter",
+    ) -> None:
         self._protocol = protocol
         self._buffer = memoryview(buffer)
         self._on_kafka = on_kafka
+        self._limiter = limiter
         self._host: str | None = None  # until the first bytes have come
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         address = transport.get_extra_info("peername")
         self._host = str(address[0]) if isinstance(address, tuple) else ""
         self._protocol.connection_made(transport)
+        self._limiter.opened(self._protocol, self._host)
 
     def get_buffer(self, sizehint: int) -> memoryview:
         return self._buffer
@@ -57,6 +65,7 @@ class ProtocolDetector(asyncio.BufferedProtocol):
 
     def connection_lost(self, error: Exception | None) -> None:
         self._protocol.connection_lost(error)
+        self._limiter.closed(self._protocol)
 
     def pause_writing(self) -> None:
         self._protocol.pause_writing()
@@ -74,8 +83,8 @@ class ProtocolDetector(asyncio.BufferedProtocol):
 RESERVED_FOR_NODES = 64
 """Connections that are accepted above ``connections.max``, so that clients cannot block the quorum's streams. Those of
 nodes that have proved the secret do not count."""
-CLOSED_MIN = 4
-"""Closed connections are forgotten once they may outnumber the open ones by this many."""
+ABANDONED_S = 0.5
+"""A request is cancelled this long after its connection has ended. Some clients do not wait for the response."""
 EVICTIONS_AT_ONCE = 16
 """Number of pending connections that are evicted at once, because finding them takes a millisecond."""
 EXEMPT_PATHS = ("/internal/", "/health/")
@@ -119,62 +128,76 @@ class ConnectionLimiter:
         self._on_kafka = on_kafka
         self._over_quota_s = over_quota_s
         self._silent: dict[asyncio.BaseProtocol, asyncio.TimerHandle] = {}
-        self._clients: set[asyncio.BaseProtocol] = set()  # may have some that are closed
-        self._nodes: set[asyncio.BaseProtocol] = set()  # the same
-        self._known_max = CLOSED_MIN
+        # Invariant: each open connection is in exactly one of these three.
+        self._pending: dict[asyncio.BaseProtocol, str] = {}  # with its host; the oldest comes first
+        self._clients: set[asyncio.BaseProtocol] = set()
+        self._nodes: set[asyncio.BaseProtocol] = set()
+        self._abandonable: dict[asyncio.BaseProtocol, asyncio.Task[Any]] = {}  # the running request, if it may end
 
     def __call__(self) -> asyncio.BaseProtocol:
         """Return the protocol for a new connection. asyncio calls this."""
-        if len(self._server.connections) >= self._connections_max + RESERVED_FOR_NODES and not self._ensure_capacity():
+        is_full = len(self._pending) + len(self._clients) >= self._connections_max + RESERVED_FOR_NODES
+        if is_full and not self._evict_pending():
             return _RejectedConnection()
-        protocol = self._server()
-        loop = asyncio.get_running_loop()
-        self._silent[protocol] = loop.call_later(self._handshake_s, self._expire, protocol)
-        return ProtocolDetector(protocol, self._buffer, self._on_kafka)
+        return ProtocolDetector(self._server(), self._buffer, self._on_kafka, self)
 
-    def _expire(self, protocol: asyncio.BaseProtocol) -> None:
-        self._silent.pop(protocol, None)
-        _abort(protocol)
+    def opened(self, protocol: asyncio.BaseProtocol, host: str) -> None:
+        self._pending[protocol] = host
+        self._silent[protocol] = asyncio.get_running_loop().call_later(self._handshake_s, self._expel, protocol)
 
-    def _ensure_capacity(self) -> bool:
-        """Return whether there is room for another connection, after evicting some that are not yet admitted.
+    def closed(self, protocol: asyncio.BaseProtocol) -> None:
+        """Forget a connection, and end its request. This may be called more than once."""
+        if (timer := self._silent.pop(protocol, None)) is not None:
+            timer.cancel()
+        self._pending.pop(protocol, None)
+        self._clients.discard(protocol)
+        self._nodes.discard(protocol)
+        if (task := self._abandonable.pop(protocol, None)) is not None:
+            asyncio.get_running_loop().call_later(ABANDONED_S, task.cancel)
+
+    def _expel(self, protocol: asyncio.BaseProtocol) -> None:
+        self.closed(protocol)
+        if (transport := getattr(protocol, "transport", None)) is not None:
+            transport.abort()
+
+    def _evict_pending(self) -> bool:
+        """Close some connections that are not yet admitted. Returns False if there are none.
 
         A full port finds the address with the most unadmitted connections, and closes its oldest ones. So a client that
         opens many disturbs no node at another address, and a node at the same address has time to authenticate.
         """
-        connections = self._forget_closed()
-        if len(connections) - len(self._nodes) < self._connections_max + RESERVED_FOR_NODES:
-            return True
-        waiting = {each: _host(each) for each in connections if each not in self._clients and each not in self._nodes}
-        if not waiting:
+        if not self._pending:
             return False
-        [(crowded, count)] = Counter(waiting.values()).most_common(1)
-        oldest = [each for each, host in waiting.items() if host == crowded]
+        [(crowded, count)] = Counter(self._pending.values()).most_common(1)
+        oldest = [each for each, host in self._pending.items() if host == crowded]
         for each in oldest[: min(EVICTIONS_AT_ONCE, math.ceil(count / 2))]:
-            _abort(each)
+            self._expel(each)
         return True
-
-    def _forget_closed(self) -> Collection[asyncio.BaseProtocol]:
-        """Remove closed connections from the sets of clients and nodes. Returns the open ones, the oldest first."""
-        connections = dict.fromkeys(each for each in self._server.connections if _is_open(each))
-        self._clients = self._clients & connections.keys()
-        self._nodes &= connections.keys()
-        self._known_max = 2 * (len(self._clients) + len(self._nodes)) + CLOSED_MIN
-        return connections
-
-    def _limit_known(self) -> None:
-        if len(self._clients) + len(self._nodes) > self._known_max:
-            self._forget_closed()
 
     def request_arrived(self, request: web.Request) -> None:
         """Stop the timer of a connection whose request head has arrived. aiohttp's own timeouts apply from here."""
-        timer = self._silent.pop(request.protocol, None)
-        if timer is not None:
+        protocol = request.protocol
+        if (timer := self._silent.pop(protocol, None)) is not None:
             timer.cancel()
+            # A WebSocket replaces the ProtocolDetector, but this task lasts as long as the connection.
+            request.task.add_done_callback(lambda _: self.closed(protocol))
+
+    async def until_abandoned(self, request: web.Request, handler: Handler) -> web.StreamResponse:
+        """Run ``handler``, which is cancelled if the request's connection ends."""
+        protocol, task = request.protocol, asyncio.current_task()
+        assert task is not None
+        self._abandonable[protocol] = task
+        if request.transport is None:
+            self.closed(protocol)
+        try:
+            return await handler(request)
+        finally:
+            self._abandonable.pop(protocol, None)
 
     def node_authenticated(self, protocol: asyncio.BaseProtocol) -> None:
-        self._nodes.add(protocol)
-        self._limit_known()
+        if self._pending.pop(protocol, None) is not None or protocol in self._clients:
+            self._clients.discard(protocol)
+            self._nodes.add(protocol)
 
     def is_of_node(self, transport: asyncio.BaseTransport) -> bool:
         """Return whether the other side of this connection has proved that it is a node."""
@@ -186,16 +209,14 @@ class ConnectionLimiter:
         if protocol in self._clients or protocol in self._nodes or request.path.startswith(EXEMPT_PATHS):
             return None
         if len(self._clients) >= self._connections_max:
-            self._forget_closed()
-            if len(self._clients) >= self._connections_max:
-                return _full(_REASON)
+            return _full(_REASON)
         if self._files is not None and _descriptor(request) >= self._files.clients_end + OPERATOR_FILES:
             self._files.note_refusal("connection")
             return _full(self._files.reason)
         if wait_s := self._over_quota_s(request.remote or ""):
             return _over_quota(wait_s)
-        self._clients.add(protocol)
-        self._limit_known()
+        if self._pending.pop(protocol, None) is not None:  # or else it is closed already
+            self._clients.add(protocol)
         return None
 
 
@@ -221,22 +242,6 @@ class HttpPortLimits(ClientPortLimits):
 def _descriptor(request: web.Request) -> int:
     sock = request.get_extra_info("socket")
     return -1 if sock is None else int(sock.fileno())
-
-
-def _is_open(protocol: asyncio.BaseProtocol) -> bool:
-    transport = getattr(protocol, "transport", None)
-    return transport is not None and not transport.is_closing()
-
-
-def _host(protocol: asyncio.BaseProtocol) -> str:
-    address = protocol.transport.get_extra_info("peername")  # type: ignore[attr-defined]
-    return str(address[0]) if isinstance(address, tuple) else ""
-
-
-def _abort(protocol: asyncio.BaseProtocol) -> None:
-    transport = getattr(protocol, "transport", None)
-    if transport is not None:
-        transport.abort()
 
 
 class _RejectedConnection(asyncio.Protocol):
@@ -265,7 +270,9 @@ def _over_quota(wait_s: float) -> web.Response:
     return response
 
 
-def limiter_middleware(guard: Callable[[], ConnectionLimiter | None]) -> Middleware:
+def limiter_middleware(
+    guard: Callable[[], ConnectionLimiter | None], ends_with_connection: Callable[[web.Request], bool]
+) -> Middleware:
     """Return the middleware that reports each request to the ConnectionLimiter, and refuses those above its limits."""
 
     @web.middleware
@@ -276,6 +283,8 @@ def limiter_middleware(guard: Callable[[], ConnectionLimiter | None]) -> Middlew
             if (refused := current.refuse(request)) is not None:
                 return refused
             when_proved(partial(current.node_authenticated, request.protocol))
+            if ends_with_connection(request):
+                return await current.until_abandoned(request, handler)
         return await handler(request)
 
     return middleware

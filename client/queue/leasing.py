@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from ottla.common.tasks import wait_at_most
 from ottla.log.model import TopicId
-from ottla.protocol.jobs import RENEW, OpenQueueRequest, OpenQueueResponse
+from ottla.protocol.jobs import GIVE_BACK, RENEW, OpenQueueRequest, OpenQueueResponse
 
 from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.metadata import Cluster
@@ -18,6 +18,7 @@ from .job_fetcher import RENEWAL_FORBIDDEN, AcknowledgementSender, JobFetcher
 from .membership import ShareMembership
 
 OPEN_TIMEOUT_S = 10.0
+GIVE_BACK_S = 5.0
 HEARTBEAT_S = 1.0
 """How long the response to a renewal waits for the group's coordinator."""
 WAIT_S_MIN = 0.25
@@ -86,12 +87,21 @@ class LeaseManager:
             fetcher.wake()
             await wait_at_most(max(wait_s, WAIT_S_MIN), changed.wait())
             await fetcher.finish()
+        except asyncio.CancelledError:
+            with suppress(OttlaError):  # or else the jobs stay locked, and lose an attempt
+                await wait_at_most(GIVE_BACK_S, self._give_back(topic, group, fetcher, acquired))
+            raise
         finally:
             heartbeats.cancel()
             await fetcher.close()
         if failures and not acquired:
             raise failures[0]
         return acquired
+
+    async def _give_back(self, topic: str, group: str, fetcher: JobFetcher, acquired: list[AcquiredJob]) -> None:
+        await fetcher.finish()
+        if acquired:
+            await self.settle(topic, group, [LeaseAcknowledgement(job.lock, GIVE_BACK) for job in acquired])
 
     def forget_deleted_topics(self) -> None:
         self._opened = {key: each for key, each in self._opened.items() if self._cluster.knows_topic_id(key[1])}

@@ -18,14 +18,21 @@ class Gate:
 
     def __init__(self, *, connections_max: int = 2, handshake_s: float = 60, **more: Any) -> None:
         self.guard: ConnectionLimiter | None = None
-        self.app = web.Application(middlewares=[limiter_middleware(lambda: self.guard)])
+        self.app = web.Application(middlewares=[limiter_middleware(lambda: self.guard, lambda it: it.path == "/waits")])
         self.app.router.add_get("/internal/node", self.be_node)
+        self.app.router.add_get("/waits", self.wait)
+        self.app.router.add_get("/changes", self.wait)
+        self.waiting: asyncio.Queue[asyncio.Task] = asyncio.Queue()
         self.app.router.add_get("/{tail:.*}", self.hello)
         self.limits = {"connections_max": connections_max, "handshake_s": handshake_s, **more}
         self.writers: list[asyncio.StreamWriter] = []
 
     async def hello(self, request: web.Request) -> web.Response:
         return web.Response(text="hello")
+
+    async def wait(self, request: web.Request) -> web.Response:
+        self.waiting.put_nowait(asyncio.current_task())
+        return await asyncio.Future()
 
     async def be_node(self, request: web.Request) -> web.Response:
         has_proved()
@@ -104,6 +111,21 @@ async def test_a_slot_is_free_again_once_a_connection_ends():
         while gate.runner.server.connections:
             await asyncio.sleep(0)
         assert b"200" in (await gate.get())[1]
+
+
+async def test_a_request_ends_with_its_connection_unless_it_must_be_finished(monkeypatch):
+    monkeypatch.setattr(guard_module, "ABANDONED_S", 0)
+    async with Gate() as gate:
+        tasks = []
+        for path in ("/changes", "/waits"):
+            _, writer = await gate.connect()
+            writer.write(f"GET {path} HTTP/1.1\r\nHost: h\r\n\r\n".encode())
+            tasks.append(await gate.waiting.get())
+            writer.close()
+        await asyncio.wait(tasks, timeout=30, return_when=asyncio.FIRST_COMPLETED)
+        assert [task.cancelled() for task in tasks] == [False, True]
+        assert [b"200" in (await gate.get())[1] for _ in range(3)] == [True, True, False]
+        tasks[0].cancel()
 
 
 @pytest.mark.parametrize("path", ["/internal/raft", "/health/live", ""])

@@ -1,6 +1,7 @@
 """Queues over HTTP: any process leases jobs, and any node settles them."""
 
 import json
+import socket
 import time
 import urllib.error
 
@@ -143,3 +144,18 @@ def test_only_a_key_that_gets_quotes_by_default_is_warned_of(servers):
     keys = [{"data": "ann"}, {"data": "ann", "type": "STRING"}, {"data": "ann", "type": "JSON"}, {"data": 7}]
     warned = ["quotes" in post(servers, "/v1/queues/keyed", {"key": key})[0].get("warning", "") for key in keys]
     assert warned == [True, False, False, False]
+
+
+def test_a_worker_that_disconnects_while_it_waits_takes_no_job(servers):
+    path, body = "/v1/queues/left/groups/gone/leases", b'{"wait_s": 50}'
+    with sync.connect(servers) as client:
+        client.admin.create_topic("left", partitions=1)
+    assert post(servers, path, {"wait_s": 0})["jobs"] == []
+    host, port = servers.servers[0].split(":")
+    with socket.create_connection((host, int(port))) as gone:
+        head = f"POST {path} HTTP/1.1\r\nHost: {host}\r\ncontent-type: application/json\r\ncontent-length: {len(body)}"
+        gone.sendall(f"{head}\r\n\r\n".encode() + body)
+        time.sleep(0.5)
+    time.sleep(1.5)
+    post(servers, "/v1/queues/left", {"value": {"data": 1}})
+    assert [job["attempt"] for job in post(servers, path, {"wait_s": 50})["jobs"]] == [1]
