@@ -5,6 +5,7 @@ from datetime import UTC, datetime
 
 import msgspec
 
+from ottla.common.messages import show_bytes, show_duration
 from ottla.log.model import BrokerId
 
 from .balance import BalanceDescription
@@ -74,6 +75,43 @@ class Unsettled(msgspec.Struct, array_like=True, frozen=True):
 
     def describe(self, node: int) -> str:
         return f"n{node} is not settled: {self.reason}."
+
+
+DISK_WARNING_DAYS = 21
+
+
+class DiskForecast(msgspec.Struct, frozen=True):
+    """When a node's fullest disk, which has the log directory ``path``, reaches its reserve if its use keeps growing.
+
+    If that is soon, ``topics`` are the fastest growing topics, with the bytes that they write to the node per day.
+    """
+
+    path: str
+    days_left: float
+    bytes_per_day: int
+    topics: tuple[tuple[str, int], ...] = ()
+
+    @property
+    def is_short(self) -> bool:
+        return self.days_left < DISK_WARNING_DAYS
+
+    def describe(self, node: str) -> str:
+        left, growth = show_duration(self.days_left * 86_400), show_bytes(self.bytes_per_day)
+        text = (
+            f"The disk of {node} with {self.path} will be full in about {left}, since its use grows by {growth} a day."
+        )
+        named = ", ".join(f"{name} ({show_bytes(size)} a day)" for name, size in self.topics)
+        return f"{text} The fastest growing topics are {named}." if named else text
+
+    @property
+    def remedy(self) -> str:
+        if not self.topics:
+            return "No topic has been written to in the last day. Check what else uses the disk."
+        topic = self.topics[0][0]
+        return (
+            "Add a disk or a node. Or keep old records in an object store, by starting each node with --remote URL. "
+            f"Or delete old records from now on: ottla topic set {topic} retention.ms=30d"
+        )
 
 
 class ClockProblem(msgspec.Struct, array_like=True, frozen=True):
@@ -165,6 +203,7 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     misplaced_keys: tuple[str, ...] = ()  # some indexed topics whose replicas have keys of other partitions
     unprotected: tuple[str, ...] = ()  # its listeners beyond loopback, unless the mode is on or it is ``insecure``
     clock: ClockProblem | None = None
+    disk_forecast: DiskForecast | None = None  # None: the disk's use does not grow, or less than an hour is recorded
     outliers: tuple[Outlier, ...] = ()  # the controller's diagnosis of the whole cluster
 
 

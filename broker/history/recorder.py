@@ -23,6 +23,7 @@ from ..metrics.node_metrics import Metrics
 from ..replication.replica_manager import ReplicaManager
 from .cluster_events import LIFECYCLE, ClusterEvents
 from .copies import Copier, holders_of, members_of
+from .disk_forecast import DiskForecaster
 from .queries import HistoryQueries
 from .rollup import OwnFiles, Sample, SeriesWriter
 from .sampler import NodeGauges, Readers, Sampler, Samples
@@ -92,6 +93,7 @@ class Recorder:
         events: ClusterEvents,
         store: HistoryStore,
         queries: HistoryQueries,
+        disks: DiskForecaster,
         storage: Storage,
         run_blocking: RunBlocking,
         reserve_bytes: int,
@@ -99,9 +101,9 @@ class Recorder:
         self._manager, self._machine, self._metrics, self._clock = manager, machine, metrics, manager.clock
         self._sampler, self._timeline, self._store, self._storage = sampler, timeline, store, storage
         self._logs, self._run_blocking, self._reserve_bytes = logs, run_blocking, reserve_bytes
-        self.events, self.queries = events, queries
+        self.events, self.queries, self.disks = events, queries, disks
         self.readers: Readers = lambda: None
-        self.watchers: list[Callable[[], Awaitable[None]]] = [events.check]
+        self.watchers: list[Callable[[], Awaitable[None]]] = [events.check, disks.check]
         self._writer = HistoryWriter(manager.local, store, run_blocking)
         self._copiers: dict[BrokerId, Copier] = {}
         self._tasks: dict[object, asyncio.Task[None]] = {}

@@ -12,6 +12,7 @@ from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ..health.monitor import HealthMonitor
 from ..history.cluster_events import ClusterEvents, QuorumView
 from ..history.connector_events import ConnectorEvents
+from ..history.disk_forecast import DiskForecaster
 from ..history.queries import HistoryQueries
 from ..history.recorder import Recorder
 from ..history.sampler import Sampler
@@ -81,6 +82,9 @@ def make_recorder(
         events=ClusterEvents(local, timeline, clock, machine, quorum, health.outliers, send),
         store=store,
         queries=queries,
+        disks=DiskForecaster(
+            manager, logs, environment.storage, store, queries, run_blocking, settings.disk_reserve_bytes
+        ),
         storage=environment.storage,
         run_blocking=run_blocking,
         reserve_bytes=settings.disk_reserve_bytes,
@@ -88,4 +92,5 @@ def make_recorder(
     connectors = ConnectorEvents(local, timeline, queries, lambda: manager.image, _LazyConnectorProblems(sdk).read)
     recorder.watchers.append(connectors.check)
     metrics.add_gauges(recorder)
+    metrics.registry.register(recorder.disks)
     return recorder

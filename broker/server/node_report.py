@@ -125,6 +125,7 @@ class NodeReporter:
             misplaced_keys=tuple(components.storage.key_indexes.misplaced_topics()[:100]),
             unprotected=self._unprotected(),
             clock=components.clock_watch.problem(),
+            disk_forecast=components.history.disks.forecast,
             outliers=components.health.outliers(),
         )
 

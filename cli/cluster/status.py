@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 
 from ottla.client.cluster.reachability import CODE, REMEDY
 from ottla.client.errors import OttlaError
-from ottla.common.messages import counted
+from ottla.common.messages import counted, show_duration
 from ottla.protocol.balance import REASONS, TURN_ON
 from ottla.protocol.health import CANNOT_VOTE
 from ottla.protocol.nodes import SECURE_REMEDY, describe_unprotected
@@ -73,8 +73,13 @@ def list_nodes(servers: str, output: Output) -> None:
     """Print a row for each node."""
     cluster = with_client(servers, describe_cluster)
     rows = [describe_node(node, cluster) for node in cluster.nodes]
-    columns = with_machine(NODE_COLUMNS, rows)
+    columns = _node_columns(rows)
     show_rows(_readable(rows) if output is Output.table else rows, columns, output, SPARE_COLUMNS)
+
+
+def _node_columns(rows: Sequence[Mapping[str, Any]]) -> tuple[str, ...]:
+    is_growing = any(row["disk_days_left"] is not None for row in rows)
+    return with_machine((*NODE_COLUMNS[:-1], "full_in", NODE_COLUMNS[-1]) if is_growing else NODE_COLUMNS, rows)
 
 
 def with_machine(columns: Sequence[str], rows: Sequence[Mapping[str, Any]]) -> tuple[str, ...]:
@@ -151,6 +156,8 @@ def _problems(cluster: "ClusterDescription") -> Iterator[str]:
     for number, details in responses_of(cluster):
         if details.clock is not None:
             yield f"{details.clock.describe(f'n{number}')} {details.clock.remedy}"
+        if (forecast := details.disk_forecast) is not None and forecast.is_short:
+            yield f"{forecast.describe(f'n{number}')} {forecast.remedy}"
     if unprotected := describe_unprotected(node.details for node in cluster.nodes):
         yield f"{unprotected} {SECURE_REMEDY}"
 
@@ -239,6 +246,7 @@ def _quorum_role(number: int, cluster: "ClusterDescription") -> str | None:
 def describe_node(node: "NodeDescription", cluster: "ClusterDescription") -> dict[str, Any]:
     """Return a node as a row: what the cluster has registered, and what the node itself reports if it responds."""
     endpoint, details = node.endpoint, response_of(node)
+    forecast = None if details is None else details.disk_forecast
     marks = {
         "fenced": endpoint.fenced,
         "draining": endpoint.draining,
@@ -261,6 +269,7 @@ def describe_node(node: "NodeDescription", cluster: "ClusterDescription") -> dic
         "machine": endpoint.machine or None,
         "log_bytes": details.log_bytes if details is not None else None,
         "free_bytes": details.free_bytes if details is not None else None,
+        "disk_days_left": None if forecast is None else round(forecast.days_left, 1),
         "version": details.version if details is not None else None,
         "uptime_s": round(details.uptime_s, 3) if details is not None else None,
         "problem": node.problem,
@@ -276,6 +285,7 @@ def _readable(rows: list[dict[str, Any]]) -> list[dict[str, Any]]:
             "kafka": ", ".join(filter(None, (row["kafka"], row["kafka_external"]))) or None,
             "log": size_cell(row["log_bytes"]),
             "free": size_cell(row["free_bytes"]),
+            "full_in": None if row["disk_days_left"] is None else show_duration(row["disk_days_left"] * 86_400),
         }
         for row in rows
     ]
@@ -306,7 +316,7 @@ def _show(document: dict[str, Any], output: Output) -> None:
         first, *others = _balance_lines(document["balance"], document["problems"])
         print(f"balance     {first}", *(f"{'':<12}{line}" for line in others), sep="\n")
     print()
-    show_table(_readable(document["nodes"]), with_machine(NODE_COLUMNS, document["nodes"]), SPARE_COLUMNS)
+    show_table(_readable(document["nodes"]), _node_columns(document["nodes"]), SPARE_COLUMNS)
     for problem in document["problems"]:
         print(f"\nproblem     {problem}")
 

@@ -101,6 +101,13 @@ groups:
       - alert: OttlaDiskStalled
         expr: ottla_disk_unfinished_seconds > 10
         for: 1m
+      - alert: OttlaDiskFilling
+        expr: ottla_disk_days_left < 21
+        for: 10m
+        annotations:
+          summary: >-
+            A disk is full in {{ $value | printf "%.0f" }} days. The fastest growing topics are {{ $labels.topics }}.
+            Add disks, start the nodes with --remote URL, or delete old records: ottla topic set TOPIC retention.ms=30d
       - alert: OttlaDiskLow
         expr: ottla_disk_free_ratio < 0.15
         for: 10m

@@ -6,7 +6,10 @@ from typing import Any
 
 import pytest
 
+from ottla.broker.history import disk_forecast
 from ottla.broker.history.series import MergedSeries
+from ottla.cli.cluster.doctor.nodes import node_problems
+from ottla.cli.cluster.status import describe_all
 from ottla.client.client import connect
 from ottla.protocol.history import Event, ReadEventsRequest, ReadSeriesRequest
 
@@ -139,6 +142,40 @@ def test_a_full_disk_is_an_event_and_loses_no_history(seed: int) -> None:
         assert ("ottla_history_dropped", 0) in [(name, value) for name, _, value in parts(victim).history.gauges()]
 
     play(story, seed, ends_equal=False)
+
+
+def test_a_node_says_when_its_disk_will_be_full_and_which_topics_fill_it(monkeypatch) -> None:
+    monkeypatch.setattr(disk_forecast, "WINDOWS", ((1_800, 60),))
+    monkeypatch.setattr(disk_forecast, "RECORDED_S_MIN", 400)
+    monkeypatch.setattr(disk_forecast, "RENEW_S", 60)
+    capacity, record_bytes = 50 << 30, 500_000
+
+    async def story(scene: Scene) -> None:
+        for member in scene.members:
+            member.storage.capacity = capacity
+        await scene.client.admin.create_topic("bounded", 1, config={"retention.ms": "86400000"})
+        await scene.client.admin.create_topic("idle", 1)
+        async with scene.client.producer(compression="none") as producer:
+            for step in range(60):
+                await producer.send("t", bytes(record_bytes // 5))
+                await producer.send("bounded", bytes(record_bytes * 4 // 5))
+                await asyncio.sleep(10)
+                if step == 30:
+                    assert parts(scene.members[0]).history.disks.forecast is None, "too little is recorded"
+        cluster, per_day = await scene.client.admin.describe_cluster(), record_bytes * 8_640
+        for node in cluster.nodes:
+            forecast = node.details.disk_forecast
+            assert forecast.days_left == pytest.approx(capacity / per_day, rel=0.2)
+            assert [name for name, _ in forecast.topics] == ["t", "bounded"]
+            assert forecast.topics[0][1] == pytest.approx(per_day / 5, rel=0.2)
+        shown, findings = describe_all(cluster, ()), list(node_problems(cluster, ()))
+        assert all(10 < row["disk_days_left"] < 15 for row in shown["nodes"])
+        for texts in (shown["problems"], [" ".join(map(str, each)) for each in findings]):
+            assert sum("will be full in" in each and "topic set t retention.ms=" in each for each in texts) == 3
+        [[sample]] = [each.samples for each in parts(scene.members[0]).history.disks.collect()]
+        assert sample.labels == {"topics": "bounded,t"}
+
+    play(story, config={"retention.ms": "-1"}, ends_equal=False)
 
 
 def test_members_that_join_leave_and_time_out(seed: int) -> None:

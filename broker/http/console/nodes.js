@@ -91,9 +91,9 @@ export function Nodes() {
       <td class="small">${node.leads_quorum ? 'leader' : node.voter ? 'voter' : 'observer'}${node.quorum_lag > 10 && html` <span class="warn">${whole(node.quorum_lag)} behind</span>`}</td>
       <td class="number">${percent(trafficOf(node).cpu_percent)}</td><td class="number small">${rateOf(trafficOf(node).bytes_in_per_s)}</td><td class="number small">${rateOf(trafficOf(node).bytes_out_per_s)}</td>
       <td class="number small">${whole(node.leads)}</td><td class="number small">${whole(node.holds)}</td>
-      <td class="number small">${bytes(node.log_bytes)}</td><td class="number">${bytes(node.free_bytes)}</td><td class="number small">${duration(node.uptime_s)}</td>
+      <td class="number small">${bytes(node.log_bytes)}</td><td class="number">${bytes(node.free_bytes)}${node.disk_days_left != null && html`<span class="soft small"> for ${duration(node.disk_days_left * 86400)}</span>`}</td><td class="number small">${duration(node.uptime_s)}</td>
       <td class="number"><${Action} refusal=${refusal} onClick=${() => setChanging(node)} aria-label=${`${node.drained ? 'Undrain' : 'Drain'} n${node.node}`}>${node.drained ? 'Undrain' : 'Drain'}<//></td></tr>`)}</tbody></table>
-    ${problems.filter((each) => each.code === 'OTTLA-NODE-OUTLIER').map((each) => html`<p class="note" key=${each.about}>${each.text} <span class="soft">${each.hint}</span></p>`)}
+    ${problems.filter((each) => ['OTTLA-NODE-OUTLIER', 'OTTLA-DISK-FILLING'].includes(each.code)).map((each) => html`<p class="note" key=${each.code + each.about}>${each.text} <span class="soft">${each.hint}</span></p>`)}
     <p class="soft">To remove a node permanently: <code>ottla node decommission N</code></p>
     ${changing && html`<${Drain} node=${changing} close=${() => setChanging(null)} done=${poll.refresh} />`}
     ${unanswered.map((each) => html`<p class="note" key=${each.node}>The metrics of n${each.node} are missing: ${each.problem}</p>`)}

@@ -171,6 +171,7 @@ def _row(cluster: ClusterDescription, node: NodeDescription, voters: frozenset[i
         replaced_by=None if replaced is None else replaced.successor,
         settled=node.is_settled,
         degraded=endpoint.degraded,
+        disk_days_left=None if details is None or details.disk_forecast is None else details.disk_forecast.days_left,
     )
 
 
@@ -185,6 +186,8 @@ def _node_problems(cluster: ClusterDescription) -> Iterator[Finding]:
         name = f"n{details.node_id}"
         if details.clock is not None:
             yield Finding("OTTLA-CLOCK", details.clock.describe(name), details.clock.remedy, name)
+        if (forecast := details.disk_forecast) is not None and forecast.is_short:
+            yield Finding("OTTLA-DISK-FILLING", forecast.describe(name), forecast.remedy, name)
         if details.files_problem:
             hint = "Raise its limit of open files, and restart it."
             yield Finding("OTTLA-FILE-LIMIT", f"{name}: {details.files_problem}.", hint, name)

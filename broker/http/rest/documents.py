@@ -49,6 +49,7 @@ class NodeRow(msgspec.Struct, kw_only=True):
     """A node. ``state`` is "silent" if it does not respond. ``machine`` is null unless other nodes share it.
 
     ``replaced_by`` is the node that runs at its address with another disk. ``settled`` is as for /health/settled.
+    ``disk_days_left`` is the estimated time until its fullest disk is full, or null if the disk's use does not grow.
     """
 
     node: int
@@ -69,6 +70,7 @@ class NodeRow(msgspec.Struct, kw_only=True):
     replaced_by: int | None = None
     settled: bool = False
     degraded: bool = False
+    disk_days_left: float | None = None
 
 
 class PartitionCounts(msgspec.Struct):

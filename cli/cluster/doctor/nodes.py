@@ -181,6 +181,8 @@ def _node(
         )
     if details is not None:
         yield from _disk(name, details.free_bytes if details.room_bytes is None else details.room_bytes)
+        if (forecast := details.disk_forecast) is not None and forecast.is_short:
+            yield DoctorFinding(WARNING, forecast.describe(name), forecast.remedy)
         if details.founds_alone and len({other.endpoint.internal_address[0] for other in cluster.nodes}) > 1:
             what = f"{name} has no other nodes in --join. Without its disk, it could found a second cluster."
             yield DoctorFinding(ADVICE, what, "Name the other nodes in its setting join, for its next start.")

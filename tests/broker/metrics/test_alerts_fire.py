@@ -69,6 +69,8 @@ CASES: list[tuple[str, int, dict[str, str], dict[str, str] | None]] = [
     ("OttlaNodeOutlier", 1, {'ottla_node_outlier{id="2",cause="cpu"}': "1"}, {"id": "2", "cause": "cpu"}),
     ("OttlaDiskStalled", 1, {"ottla_disk_unfinished_seconds": "11"}, {}),
     ("OttlaClockUntrusted", 1, {"ottla_clock_untrusted": "1"}, {}),
+    ("OttlaDiskFilling", 10, {'ottla_disk_days_left{topics="a,b"}': "20"}, {"topics": "a,b"}),
+    ("OttlaDiskFilling", 10, {'ottla_disk_days_left{topics=""}': "22"}, None),
     ("OttlaDiskLow", 10, {"ottla_disk_free_ratio": "0.14"}, {}),
     ("OttlaDiskLow", 10, {"ottla_disk_free_ratio": "0.16"}, None),
     ("OttlaDiskFull", 10, {"ottla_disk_room_bytes": "100000000000-100000000"}, {}),  # full in 17 hours
@@ -82,11 +84,17 @@ CASES: list[tuple[str, int, dict[str, str], dict[str, str] | None]] = [
     ("OttlaUpgradeUnfinished", 7 * 1440, {"ottla_release_level": "2", "ottla_cluster_level": "1"}, {}),
     ("OttlaUpgradeUnfinished", 7 * 1440, {"ottla_release_level": "2", "ottla_cluster_level": "2"}, None),
 ]
+ANNOTATIONS = {
+    "OttlaDiskFilling": {
+        "summary": "A disk is full in 20 days. The fastest growing topics are a,b. Add disks, start the nodes with "
+        "--remote URL, or delete old records: ottla topic set TOPIC retention.ms=30d"
+    }
+}
 
 
 def script(alert: str, minutes: int, series: dict[str, str], labels: dict[str, str] | None) -> dict[str, Any]:
     """Return a test for promtool: the alert is quiet shortly before its time, and as expected shortly after it."""
-    fired = [] if labels is None else [{"exp_labels": labels}]
+    fired = [] if labels is None else [{"exp_labels": labels, "exp_annotations": ANNOTATIONS.get(alert, {})}]
     return {
         "interval": "1m",
         "input_series": [{"series": name, "values": f"{each}x{minutes + 5}"} for name, each in series.items()],
