@@ -5,6 +5,8 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from ottla.broker.replication.log_configs import default_setting, is_fixed, topic_settings
 from ottla.client.administration.configs import CHANGE_TIMEOUT_S, refusal
 from ottla.client.administration.queues import PAUSED
@@ -21,6 +23,7 @@ from ottla.protocol.requests import Request, Response
 from ottla.protocol.topic_names import MAX_TOPIC_NAME
 from ottla.raft.metadata.config_rules import MIN_INSYNC, canonical, elements
 from ottla.raft.metadata.config_tables import NEWEST_TABLES, RETENTION_GROUPS, TLS_CLIENT_AUTH_HTTP, groups_of
+from ottla.raft.metadata.feature_levels import NEWEST
 from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
 
@@ -55,7 +58,7 @@ async def keep_inherited(
     lacking: set[tuple[str, str]] = set()  # inherited values of configs that this cluster's feature level lacks
     for each in topics:
         configs = own.get(each.name, {})
-        old = inherited(image, each.topic, configs)
+        old = inherited(replace(image, open_level=NEWEST), each.topic, configs)  # an old default was nobody's choice
         effective[each.name] = {**old, **configs}
         if lost := {name: value for name, value in old.items() if defaults.get(name, {value}) != {value}}:
             changes[each.name] = lost

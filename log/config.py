@@ -23,6 +23,7 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
 
     segment_bytes: int = 1 << 30
     segment_ms: int = 7 * _DAY_MS  # a segment is rolled this long after its first append
+    has_segment_ms: bool = True  # False: nobody has chosen it, so it applies only if ``needs_closed_segments``
     segment_jitter_ms: int = 0  # random part subtracted from segment_ms, so that many logs do not roll at the same time
     segment_index_bytes: int = 10 << 20  # limit of each index of a segment; a full index rolls the segment
     index_interval_bytes: int = 4096
@@ -39,7 +40,7 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
     message_timestamp_after_max_ms: int = 3600 * 1000  # how far in the future a record may be
 
     cleanup_policy: frozenset[Literal["delete", "compact"]] = frozenset({"delete"})
-    retention_ms: int | None = 7 * _DAY_MS
+    retention_ms: int | None = None
     retention_bytes: int | None = None  # limit of the whole partition
     # files that left the log are deleted this much later, because readers may still use them
     file_delete_delay_ms: int = 60_000
@@ -81,7 +82,19 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
 
         Compaction skips the active segment, so in a compacted log ``max_compaction_lag_ms`` limits this age.
         """
+        if not (self.has_segment_ms or self.needs_closed_segments):
+            return _FOREVER_MS  # each segment costs an open file
         return min(self.segment_ms, self.max_compaction_lag_ms) if self.compacts else self.segment_ms
+
+    @property
+    def needs_closed_segments(self) -> bool:
+        """Whether retention, compaction or tiering applies. They work on whole segments."""
+        return self.has_retention or self.compacts or self.is_tiered
+
+    @property
+    def has_retention(self) -> bool:
+        """Whether records are deleted by age or size."""
+        return self.deletes and not (self.retention_ms is None and self.retention_bytes is None)
 
     @property
     def flushes_before_ack(self) -> bool:

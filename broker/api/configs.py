@@ -175,7 +175,8 @@ class ConfigsApi:
         entries = []
         for key, rule in sorted(tables_at(level_to_use(self._manager.image)).broker.items()):
             source = "broker" if key in own else "cluster" if key in cluster else "default"
-            value = canonical(rule, own.get(key, cluster.get(key, NEWEST_TABLES.broker[key].default)))
+            default = rule.default if key == "log.retention.ms" else NEWEST_TABLES.broker[key].default
+            value = canonical(rule, own.get(key, cluster.get(key, default)))
             if key == DELETE_TOPIC_ENABLE and not self._settings.delete_topic_enable:
                 value, source = "false", "node"
             entries.append(ConfigEntry(key, value, source, rule.kind, rule.description))

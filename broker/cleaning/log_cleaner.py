@@ -641,7 +641,6 @@ def _is_tiered(partition_log: PartitionLog) -> bool:
 def _may_expire(partition_log: PartitionLog) -> bool:
     """Return whether the log can have expired segments. This check is cheap; scanning every segment is not."""
     config, first = partition_log.config, partition_log.segments[0]
-    limited = config.deletes and not (config.retention_ms is None and config.retention_bytes is None)
     return not config.is_restoring and (
-        limited or partition_log.remote is not None or first.next_offset <= partition_log.log_start_offset
+        config.has_retention or partition_log.remote is not None or first.next_offset <= partition_log.log_start_offset
     )

@@ -1,6 +1,6 @@
 """The effective configs of a topic on this broker, as in Kafka (KIP-226).
 
-The topic's own value comes first, then this broker's, then the cluster's, then Kafka's default. Values are normalized
+The topic's own value comes first, then this broker's, then the cluster's, then the default. Values are normalized
 here, because feature levels below 3 stored them as the user typed them.
 """
 
@@ -32,7 +32,9 @@ _BROKER_NAMES: Mapping[str, str] = {topic_name: name for name, topic_name in NEW
 _FIELDS: Mapping[str, str] = {
     name: field for name in _RULES if (field := name.replace(".", "_")) in LogConfig.__struct_fields__
 }
-_BY_AGE_AND_SIZE = {"retention.ms": "retention_ms", "retention.bytes": "retention_bytes"}
+RETENTION_MS = "retention.ms"
+"""Its default is that of the cluster's feature level, so that replicas and the protection of topics agree on it."""
+_BY_AGE_AND_SIZE = {RETENTION_MS: "retention_ms", "retention.bytes": "retention_bytes"}
 _NEGATIVE, _LARGEST = range(-LONG_MAX - 1, 0), range(LONG_MAX, LONG_MAX + 1)
 _NO_LIMIT = {"retention.ms": _NEGATIVE, "retention.bytes": _NEGATIVE, "flush.messages": _LARGEST, "flush.ms": _LARGEST}
 _LOCAL_LIMITS = ("local.retention.ms", "local.retention.bytes")
@@ -59,7 +61,7 @@ def log_config(image: MetadataImage, topic: Topic, broker: BrokerId) -> LogConfi
     fields: dict[str, Any] = {}
     for name, field in _FIELDS.items():
         value, source = _topic_setting(image, topic, broker, name)
-        if source != "default":
+        if source != "default" or name == RETENTION_MS:
             fields[field] = _typed(name, value)
     if INTERNAL_SEGMENT_BYTES in topic.configs:
         fields["segment_bytes"] = int(topic.configs[INTERNAL_SEGMENT_BYTES])
@@ -75,6 +77,7 @@ def log_config(image: MetadataImage, topic: Topic, broker: BrokerId) -> LogConfi
             None if (limit := int(_topic_setting(image, topic, broker, field).value)) < 0 else limit
         )
     fields["key_partitions"] = len(topic.partitions) if is_indexed(topic.configs) else 0
+    fields["has_segment_ms"] = "segment_ms" in fields
     config = LogConfig(**fields)
     if config.compacts:
         return replace(config, early_roll_bytes=early_roll_bytes(image, topic))
@@ -131,7 +134,8 @@ def default_setting(image: MetadataImage, broker: BrokerId, name: str) -> Effect
             configs = image.broker_configs.get(key)
             if configs is not None and broker_name in configs:
                 return EffectiveConfig(canonical(_RULES[name], configs[broker_name]), source)
-    return EffectiveConfig(_RULES[name].default, "default")
+    rules = tables_at(level_to_use(image)).topic if name == RETENTION_MS else _RULES
+    return EffectiveConfig(rules[name].default, "default")
 
 
 def retention_ms_of(image: MetadataImage, broker: BrokerId) -> Callable[[Topic], int | None]:

@@ -6,13 +6,15 @@ The check runs with the new release, against nodes that still run the old one.
 import asyncio
 import os
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
-from ottla.client.errors import OttlaError
+from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, eprint
 from ottla.log.model import BrokerId
+from ottla.raft.metadata.feature_levels import UNLIMITED_RETENTION_LEVEL
 
 from ..options import confirm
 from ..output import Output, show_document, show_table
@@ -159,6 +161,11 @@ def finalize(servers: str, without: Sequence[int], yes: bool) -> None:
     without = sorted({*without, *superseded_nodes(cluster)})
     check(cluster, target, without)
     gone = f" The cluster forgets {_named(without)}: they can never come back." if without else ""
+    if target == UNLIMITED_RETENTION_LEVEL and not with_client(servers, _has_default_retention):
+        eprint(
+            "From this level on, topics without a retention.ms keep their records for ever, and no longer for a week. "
+            "To keep the week, run this first: ottla config set log.retention.ms=7d"
+        )
     confirm(f"Raise the cluster to level {target}? No node can go back to the old release then.{gone}", yes)
     with_client(servers, lambda client: _carry_out(client, target, without))
 
@@ -177,6 +184,14 @@ def check(cluster: "ClusterDescription", target: int, without: Sequence[int]) ->
         raise OttlaError(
             f"the cluster cannot use level {target} yet: {' '.join(missing)}", code="OTTLA-UNSUPPORTED-VERSION"
         )
+
+
+async def _has_default_retention(client: "Client") -> bool:
+    with suppress(NotAuthorized):
+        return any(
+            it.name == "log.retention.ms" and it.source != "default" for it in await client.admin.broker_config()
+        )
+    return False
 
 
 async def _carry_out(client: "Client", target: int, without: Sequence[int]) -> None:

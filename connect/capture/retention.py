@@ -1,6 +1,6 @@
 """Computes the topic configs that keep retention from deleting the rows of a table captured by CDC. Pure functions.
 
-Compaction keeps the newest record of each key, and ``min.compaction.lag.ms`` keeps all changes for the retention time.
+Compaction keeps the newest record of each key, and ``min.compaction.lag.ms`` keeps all recent changes.
 Tombstones must not expire: a slow sink would miss deletes without noticing, and the rows before a TRUNCATE would be
 current again once the last record of the next generation is gone.
 """
@@ -24,13 +24,14 @@ def is_compacted(config: Mapping[str, str | None]) -> bool:
 
 
 def _is_unlimited(config: TopicConfig) -> bool:
-    return config.get("retention.ms") == config.get("retention.bytes", "-1") == "-1"
+    return config.get("retention.ms", "-1") == config.get("retention.bytes", "-1") == "-1"
 
 
 def keeping_config(table: CapturedTable, defaults: TopicConfig) -> dict[str, str]:
-    """Return a topic config that keeps current rows for ever, and older versions for the retention in ``defaults``."""
-    if _is_unlimited(defaults):
-        return dict(UNLIMITED)
+    """Return a topic config that keeps current rows for ever.
+
+    Older versions are kept for the retention in ``defaults``, or for a week if that is unlimited.
+    """
     retention_ms = int(defaults.get("retention.ms", -1))
     lag_ms = WEEK_MS if retention_ms < 0 else retention_ms
     config = {"cleanup.policy": "compact", "min.compaction.lag.ms": str(lag_ms)}

@@ -218,7 +218,7 @@ class CaptureTopics:
             with suppress(NotAuthorized, TopicNotFound):
                 entries = await self._client.admin.topic_config(topic)
                 return {entry.name: entry.value for entry in entries if entry.source != "topic"}
-        log.warning("%s lacks describe-configs on %s, and assumes a retention of 7 days.", self._name, self.offsets())
+        log.warning("%s lacks describe-configs on %s, and keeps old versions for 7 days.", self._name, self.offsets())
         return {}
 
     async def _check_config(self, table: CapturedTable) -> None:

@@ -376,6 +376,7 @@ _LEVEL_7 = _LEVEL_6.extended(
     topic={
         # No decision reads this default, so a node applies it at every level.
         FLUSH: one_of("ack os", "ack: a record is acknowledged once it is on disk; os: once it is in the page cache"),
+        **_changed("retention.ms", default="-1"),
         # name: rule
     },
     broker={},

@@ -22,6 +22,8 @@ UNSYNCED_REPLICAS_LEVEL = 7
 """A registration names the replicas that a power cut may have harmed, and not those that it has left intact."""
 DEFAULT_FACTOR_LEVEL = 7
 """A new topic's partitions record that nobody has chosen their number of replicas."""
+UNLIMITED_RETENTION_LEVEL = 7
+"""The default of ``retention.ms`` is -1, and no longer a week."""
 
 _COMMANDS: Mapping[type, int] = {
     **COMMAND_LEVELS,

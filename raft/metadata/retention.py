@@ -5,11 +5,10 @@ from math import inf
 from typing import NamedTuple
 
 from .config_rules import elements
-from .config_tables import RETENTION_GROUPS, groups_of, tables_at
-from .legacy import TRASH_LEVEL
+from .config_tables import NEWEST_TABLES, RETENTION_GROUPS, groups_of, tables_at
+from .feature_levels import NEWEST
 
-_TABLES = tables_at(TRASH_LEVEL)
-_DEFAULT_NAMES = {topic_name: name for name, topic_name in _TABLES.defaults.items()}
+_DEFAULT_NAMES = {topic_name: name for name, topic_name in NEWEST_TABLES.defaults.items()}
 
 
 class Retention(NamedTuple):
@@ -21,11 +20,15 @@ class Retention(NamedTuple):
     groups: frozenset[str]
 
     @classmethod
-    def of(cls, configs: Mapping[str, str], defaults: Mapping[str, str]) -> "Retention":
-        """Return the retention of a topic with its own ``configs``. ``defaults`` has the configs of brokers."""
+    def of(cls, configs: Mapping[str, str], defaults: Mapping[str, str], level: int = NEWEST) -> "Retention":
+        """Return the retention of a topic with its own ``configs``. ``defaults`` has the configs of brokers.
+
+        What neither sets has the default of the feature ``level``.
+        """
+        rules = tables_at(level).topic
 
         def value(name: str) -> str:
-            return configs.get(name, defaults.get(_DEFAULT_NAMES[name], _TABLES.topic[name].default))
+            return configs.get(name, defaults.get(_DEFAULT_NAMES[name], rules[name].default))
 
         def limit(name: str) -> float:
             applies = "delete" in policy and (name in configs or not groups)

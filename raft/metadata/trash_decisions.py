@@ -1,6 +1,7 @@
 """Decisions about the trash and about protected topics. broker/trash/__init__.py describes the design."""
 
 from collections.abc import Iterator, Mapping
+from functools import partial
 
 from msgspec.structs import replace
 
@@ -113,18 +114,18 @@ def _lowered(image: MetadataImage, topic: Topic, now_ms: int) -> TrashChanged:
 
 def _retentions(image: MetadataImage, change: ConfigsChanged) -> Iterator[tuple[Topic, Retention, Retention]]:
     """Yield the topics that a change may concern, with their retention before and after it."""
-    shared = image.broker_configs.get(ALL_BROKERS, {})
+    shared, retention = image.broker_configs.get(ALL_BROKERS, {}), partial(Retention.of, level=image.open_level)
     if change.topic_id is not None:
         topic = image.topics[image.topic_names[change.topic_id]]
         for own in [{}, *(configs for name, configs in sorted(image.broker_configs.items()) if name)]:
-            yield topic, Retention.of(topic.configs, shared | own), Retention.of(change.configs, shared | own)
+            yield topic, retention(topic.configs, shared | own), retention(change.configs, shared | own)
         return
     base = shared if change.broker else {}
     before, after = base | image.broker_configs.get(change.broker, {}), base | change.configs
     samples: list[dict[str, str]] = [{}, {"cleanup.policy": "compact,delete"}, {"retention.ms": "1"}]
-    if any(Retention.of(each, after).deletes_more(Retention.of(each, before)) for each in samples):
+    if any(retention(each, after).deletes_more(retention(each, before)) for each in samples):
         for topic in ordered_topics(image):
-            yield topic, Retention.of(topic.configs, before), Retention.of(topic.configs, after)
+            yield topic, retention(topic.configs, before), retention(topic.configs, after)
 
 
 def _with_removal(image: MetadataImage, entry: TrashEntry, new: Removal) -> TrashEntry:

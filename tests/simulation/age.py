@@ -12,10 +12,7 @@ from contextlib import ExitStack, contextmanager
 from typing import NamedTuple
 from unittest import mock
 
-from msgspec.structs import replace
-
 from ottla.broker.cleaning import log_cleaner
-from ottla.broker.remote import manager
 from ottla.broker.server import coordinators
 from ottla.common import cluster_clock
 from tests.helpers.fake_clock import DAY_S, HOUR_S
@@ -58,8 +55,6 @@ def aging(name):
             stack.enter_context(mock.patch.multiple(coordinators, TRANSACTION_SWEEP_S=CHECK_S, SHARE_SWEEP_S=CHECK_S))
         if name in DAYS:
             stack.enter_context(mock.patch.object(cluster_clock, "RETRIES_S", CHECK_S))
-            stack.enter_context(mock.patch.object(log_cleaner, "expired_count", _keeping(log_cleaner.expired_count)))
-            stack.enter_context(mock.patch.object(manager, "Retention", _keeping(manager.Retention)))
         elif name is not None:
             stack.enter_context(mock.patch.object(log_cleaner, "expired_count", _checked(log_cleaner.expired_count)))
         yield
@@ -76,15 +71,6 @@ def _checked(expired_count):
         return count
 
     return not_early
-
-
-def _keeping(retention):
-    def without_default(first, config, *arguments, **options):
-        if config.retention_ms == 7 * DAY_S * 1000:
-            config = replace(config, retention_ms=None)
-        return retention(first, config, *arguments, **options)
-
-    return without_default
 
 
 def is_due():

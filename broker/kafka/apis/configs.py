@@ -50,7 +50,7 @@ _BROKER_NAMES = {topic_name: name for name, topic_name in NEWEST_TABLES.defaults
 _NODE_DEFAULTS = {setting_name(field.name): field.default for field in msgspec.structs.fields(Settings)}
 _FALLBACKS = {
     "log.flush.interval.ms": ("log.flush.scheduler.interval.ms", str(LONG_MAX)),
-    "log.retention.ms": ("log.retention.hours", "168"),
+    "log.retention.ms": ("log.retention.hours", "-1"),
     "log.roll.jitter.ms": ("log.roll.jitter.hours", "0"),
     "log.roll.ms": ("log.roll.hours", "168"),
 }
@@ -118,7 +118,7 @@ def only_in_kafka(broker: str, advertised: Mapping[str, str], configs: Sequence[
         ("advertised.listeners", _listeners(advertised), "node", "list", "the addresses that clients connect to"),
         ("broker.id", broker, "node", "int", "the node's id"),
         ("delete.topic.enable", "true", "default", "boolean", "topics can be deleted"),
-        ("log.retention.hours", "168", "default", "int", "how long a record is kept unless log.retention.ms is set"),
+        ("log.retention.hours", "-1", "default", "int", "how long a record is kept unless log.retention.ms is set"),
         ("log.roll.hours", "168", "default", "int", "the age of a full segment unless log.roll.ms is set"),
         ("log.roll.jitter.hours", "0", "default", "int", "the jitter of that age unless log.roll.jitter.ms is set"),
         ("node.id", broker, "node", "int", "the node's id"),
