@@ -94,7 +94,7 @@ Servers = Annotated[
 OutputOption = Annotated[Output, typer.Option("-o", "--output", help="Format of the output.")]
 Yes = Annotated[bool, typer.Option("-y", "--yes", help="Do not ask for confirmation.")]
 DryRun = Annotated[bool, typer.Option("--dry-run", help="Show what would change, and change nothing.")]
-IfNotExists = Annotated[bool, typer.Option("--if-not-exists", help="If it exists, leave it as it is, and succeed.")]
+IfNotExists = Annotated[bool, typer.Option("--if-not-exists", help="Succeed if it exists with the given settings.")]
 Topic = Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")]
 TlsCert = Annotated[
     str | None, typer.Option(metavar="FILE", help="Certificate of the port. Default: one that the cluster issues")

@@ -37,6 +37,7 @@ from ottla.protocol.trash import TrashItem, UndeleteProgress
 from .administration import trash
 from .administration.configs import alter_configs, checked_configs, describe_configs, new_index_warning, text_of
 from .administration.delete_records import delete_records
+from .administration.existing_topics import matching_topic
 from .administration.group_admin import GroupAdmin
 from .administration.permissions import check_permission
 from .administration.queues import (
@@ -188,23 +189,19 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         """Create a topic. None means the cluster's default. Raises TopicExists, ConfigError, RequestFailed.
 
         Without ``replication``, a topic in a small cluster gains replicas once there are three machines. With
-        ``exist_ok``, an existing topic is returned as it is, whatever its partitions and config are.
+        ``exist_ok``, an existing topic is returned, unless it differs in a setting that the call names.
 
         Example:
 
             await client.admin.create_topic("refunds", partitions=6)
         """
+        creation = self._creation(name, partitions, replication, config)
         try:
-            await self._change(
-                self._creation(name, partitions, replication, config), done_already=ErrorCode.TOPIC_ALREADY_EXISTS
-            )
-        except TopicExists:
-            if not exist_ok:
-                raise
-        except NotAuthorized:
+            await self._change(creation, done_already=ErrorCode.TOPIC_ALREADY_EXISTS)
+        except (TopicExists, NotAuthorized):
             with suppress(TopicNotFound, NotAuthorized):
                 if exist_ok:
-                    return await self._cluster.current_topic(name)
+                    return await matching_topic(self._cluster, name, partitions, replication, creation.configs)
             raise
         return await self._cluster.current_topic(name)
 
@@ -693,8 +690,9 @@ def _describe(
 async def create_missing(
     cluster: Cluster, name: str, partitions: int | None = None, config: Mapping[str, object] | None = None
 ) -> None:
-    """Create a topic unless it exists. Unlike with ``exist_ok``, an existing one causes no refusal in the audit log."""
+    """Create a topic unless it exists. An existing one may have any settings, and causes no audited refusal."""
     try:
         await cluster.current_topic(name)
     except TopicNotFound:
-        await Admin(cluster).create_topic(name, partitions, config=config, exist_ok=True)
+        with suppress(TopicExists):
+            await Admin(cluster).create_topic(name, partitions, config=config)

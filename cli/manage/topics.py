@@ -47,12 +47,15 @@ def create(
     needs = [Need("describe", "topic", name), Need("create", "topic", name, is_optional=True)]
 
     async def create_topic(client: "Client") -> str:
+        from ottla.client.administration.existing_topics import matching_topic
+
         try:
             return f"Created {name}: {_shape(await client.admin.create_topic(name, partitions, replication, config))}."
         except (TopicExists, NotAuthorized):
             with suppress(TopicNotFound):
                 if exist_ok:
-                    return f"{name} exists, and stays as it is: {_shape(await client.cluster.current_topic(name))}."
+                    topic = await matching_topic(client.cluster, name, partitions, replication, config)
+                    return f"{name} exists, and stays as it is: {_shape(topic)}."
             raise
 
     eprint(with_client(servers, create_topic, needs=needs))

@@ -40,7 +40,14 @@ def add(
     except RequestFailed as error:
         if not exist_ok or error.error is not ErrorCode.DUPLICATE_RESOURCE:
             raise
+        if is_super:
+            with_admin(servers, lambda admin: _require_super(admin, name), lambda _: None)
         eprint(f"The user {name} exists, and stays as it is, with its password.")
+
+
+async def _require_super(admin: "Admin", name: str) -> None:
+    if not any(user.name == name and user.is_super for user in await admin.list_users()):
+        raise RequestFailed(ErrorCode.DUPLICATE_RESOURCE, f"the user {name} exists, but is no super user")
 
 
 def change_password(
