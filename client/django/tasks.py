@@ -34,8 +34,8 @@ DELIVERY_TIMEOUT_S = 15
 """Short enough that a failed send raises in the web request before gunicorn kills its worker after 30 s."""
 LATER = ".later"
 LATER_FROM = timedelta(hours=1)
-"""Tasks that are deferred by more than this go to a topic with the suffix LATER. In the queue's own topic, retention
-would delete them before their time."""
+"""Tasks that are deferred by more than this go to a topic with the suffix LATER. In the queue's own topic, they would
+keep all later tasks from being deleted."""
 RESULTS, SCHEDULES = "results", "schedules"
 """Options, and after the prefix the names of their topics."""
 RESULTS_EXPIRY = "7d"

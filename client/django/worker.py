@@ -94,8 +94,8 @@ class TaskWorker:
     async def _prepare(self, client: Client) -> None:
         backend, group = self._backend, self._backend.group
         await require_all(client.cluster, "this worker", await self._needs(client))
-        for name in self._queue_names:
-            await self._keep_unfinished(client, backend.topic_of(name) + LATER)
+        for topic in self._queue_of:
+            await self._delete_finished(client, topic)
         if backend.is_ordered and (await _group_configs(client, group)).get(ORDERED) != "true":
             with advising_grants([Need("alter-configs", "group", group)]):
                 await client.admin.set_queue(group, ordered=True)
@@ -112,8 +112,7 @@ class TaskWorker:
             needs += [Need("read", "topic", topic, is_optional=True) for topic in backend.result_topics.configs()]
         for topic in (backend.topic_of(name) + end for name in backend.queue_names for end in ("", LATER)):
             needs += [need._replace(is_optional=True) for need in to_produce(topic)]
-        for name in self._queue_names:
-            needs.append(Need("alter-configs", "topic", backend.topic_of(name) + LATER, is_optional=True))
+        needs += [Need("alter-configs", "topic", topic, is_optional=True) for topic in self._queue_of]
         if backend.is_ordered:
             needs += [Need("describe-configs", "group", group), Need("alter-configs", "group", group, is_optional=True)]
         if backend.result_topics is not None:
@@ -126,8 +125,8 @@ class TaskWorker:
             needs += [Need("create", "topic", topic, is_optional=True) for topic in letters]
         return needs
 
-    async def _keep_unfinished(self, client: Client, topic: str) -> None:
-        """Set ``retention.groups`` on a topic of deferred tasks, so that retention keeps those that have not run.
+    async def _delete_finished(self, client: Client, topic: str) -> None:
+        """Set ``retention.groups`` on a topic of tasks, so that it deletes those that have finished, and no others.
 
         A producer may have created the topic without that config.
         """
@@ -138,7 +137,7 @@ class TaskWorker:
                 await admin.alter_topic_config(topic, config)
         except NotAuthorized as error:
             remedy = f"ottla topic set {topic} {RETENTION_GROUPS}={self._backend.group}"
-            log.warning("Retention may delete tasks before their time, unless you have run `%s`: %s", remedy, error)
+            log.warning("Finished tasks are not deleted, unless you have run `%s`: %s", remedy, error)
 
     # --- one job ------------------------------------------------------------------------------------------------------
 
