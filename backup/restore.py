@@ -49,7 +49,7 @@ from .restored_settings import (
     keep_inherited,
     restore_cluster_settings,
     restore_group_settings,
-    warn_of_retention,
+    warn_of_sizes,
 )
 from .restored_topics import LogRestorer, RestoreTarget, begin_topics, count_machines, finish_topics, unfinished_topics
 
@@ -145,9 +145,9 @@ async def _restore(
             await finish_topics(client, name, [SCHEMA_TOPIC])
         if isinstance(location, StoreLocation):
             chosen = await restore_pointers(nodes, image, chosen, ids)
-        restorer = await _restore_records(nodes, location, chosen, ids)
+        await _restore_records(nodes, location, chosen, ids)
         await _restore_origins(client, backup, image, chosen, ids)
-        await warn_of_retention(restorer, chosen, effective, client.cluster.clock.now_ms())
+        warn_of_sizes(chosen, effective)
         await _restore_groups(client, nodes, location, backup, image, chosen, ids, wanted)
         if wanted.is_whole:
             await restore_security(client, nodes, image, ids.keys())
@@ -322,14 +322,13 @@ async def _check_files(location: BackupLocation, backup: Backup, topics: Iterabl
 
 async def _restore_records(
     nodes: Nodes, location: BackupLocation, topics: Iterable[RestoreTarget], ids: Mapping[str, TopicId]
-) -> LogRestorer:
+) -> None:
     logs = [(TopicIdPartition(ids[target.name], log.partition), log) for target in topics for log in target.logs]
     size = sum(part.size for _, log in logs for part in log.parts)
     with progress("Restoring", size, in_bytes=True) as bar:
         restorer = LogRestorer(nodes, location, bar)
         await bounded_gather(CONCURRENCY, (partial(restorer.restore, partition, log) for partition, log in logs))
     await restorer.until_whole(logs)
-    return restorer
 
 
 async def _restore_origins(

@@ -28,7 +28,7 @@ from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
 
 from .nodes import Nodes
-from .restored_topics import CONCURRENCY, LogRestorer, RestoreTarget
+from .restored_topics import CONCURRENCY, RestoreTarget
 
 # --- Inherited settings -----------------------------------------------------------------------------------------------
 # The settings that restored topics inherited from their cluster and their nodes.
@@ -132,26 +132,18 @@ async def _defaults(client: Client, just_set: Mapping[str, str]) -> dict[str, se
     }
 
 
-async def warn_of_retention(
-    restorer: LogRestorer, topics: Collection[RestoreTarget], effective: Mapping[str, Mapping[str, str]], now_ms: int
-) -> None:
-    """Warn of topics whose restored records already exceed their retention. Raises BackupDamaged."""
-    beyond: dict[str, list[str]] = defaultdict(list)
+def warn_of_sizes(topics: Collection[RestoreTarget], effective: Mapping[str, Mapping[str, str]]) -> None:
+    """Warn of topics whose restored records already exceed their ``retention.bytes``."""
+    beyond = []
     for each in topics:
         configs = effective[each.name]
-        if "delete" not in elements(configs[POLICY]):
-            continue
-        age_ms, size = int(configs.get(BY_AGE, -1)), int(configs.get(BY_SIZE, -1))
-        if size >= 0 and any(log.size_bytes > size for log in each.logs):
-            beyond[BY_SIZE].append(each.name)
-        for log in each.logs if age_ms >= 0 else ():
-            if (first_ms := await restorer.first_timestamp(log)) is not None and now_ms - first_ms > age_ms:
-                beyond[BY_AGE].append(each.name)
-                break
-    for limit, names in beyond.items():
+        size = int(configs.get(BY_SIZE, -1))
+        if "delete" in elements(configs[POLICY]) and size >= 0 and any(log.size_bytes > size for log in each.logs):
+            beyond.append(each.name)
+    if beyond:
         eprint(
-            f"Warning: records of {some_of(names)} exceed {limit}, so the next retention check may delete them. "
-            f"To keep them, restore with -c {limit}=-1, or at once: ottla topic set TOPIC {limit}=-1"
+            f"Warning: records of {some_of(beyond)} exceed {BY_SIZE}, so the next retention check may delete them. "
+            f"To keep them, restore with -c {BY_SIZE}=-1, or at once: ottla topic set TOPIC {BY_SIZE}=-1"
         )
 
 

@@ -154,7 +154,6 @@ class LogRestorer:
         self._nodes = nodes
         self._location = location
         self._bar = bar
-        self._first_ms: dict[str, int | None] = {}  # by the name of a log's first part
 
     async def restore(self, location: TopicIdPartition, log: LogManifest) -> None:
         """Restore one partition's log. After a leader change, the batches that the new leader lacks are sent again.
@@ -207,25 +206,9 @@ class LogRestorer:
         for part in log.parts:
             if part.end > end:
                 data = await read_stored(self._location, part)
-                if part is log.parts[0]:
-                    self._first_ms[part.name] = _first_timestamp(data, log)
                 for chunk in chunks(data, log, end):
                     end = await self._append(location, end, log.log_start, chunk)
             self._bar.advance(part.size)
-
-    async def first_timestamp(self, log: LogManifest) -> int | None:
-        """Return the timestamp by which retention judges a log's oldest data, or None. Raises BackupDamaged.
-
-        This is the largest timestamp of the oldest remote part, or else of the first batch that has one.
-        """
-        if log.remote is not None and log.remote.oldest is not None:
-            return log.remote.oldest.age_ms
-        if not log.parts:
-            return None
-        part = log.parts[0]
-        if part.name in self._first_ms:
-            return self._first_ms[part.name]
-        return _first_timestamp(await read_stored(self._location, part), log)
 
     async def _append(self, location: TopicIdPartition, end: Offset, start: Offset, batches: bytes = b"") -> Offset:
         leader = self._nodes.leader(location)
@@ -279,14 +262,6 @@ def chunks(data: bytes, log: LogManifest, end: Offset) -> Iterator[bytes]:
         raise BackupDamaged(f"a log of the backup is damaged: {error}.") from error
     if waiting:
         yield b"".join(waiting)
-
-
-def _first_timestamp(data: bytes, log: LogManifest) -> int | None:
-    try:
-        times = (batch.max_timestamp for batch in batches_in(data) if batch.next_offset > log.start)
-        return next((time_ms for time_ms in times if time_ms >= 0), None)
-    except CorruptBatch as error:
-        raise BackupDamaged(f"a log of the backup is damaged: {error}.") from error
 
 
 def _is_committed(batch: RecordBatch, log: LogManifest) -> bool:

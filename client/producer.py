@@ -15,7 +15,6 @@ from ottla.common.durations import Duration, seconds_from_zero
 from ottla.common.tasks import wait_at_most
 
 from .cluster.deadline import Deadline
-from .cluster.delays import due_ms_of, warn_of_delay
 from .cluster.grants import advise_grants, to_produce
 from .cluster.metadata import Cluster
 from .cluster.tasks import despite_cancellation
@@ -108,7 +107,7 @@ class SendsColumns(ABC, Generic[K, V]):
             from .tables.sending import send_frame, table_codecs
 
             codecs = await table_codecs(self._encoding, topic)
-            return await send_frame(self, self._cluster, codecs, topic, frame, key, timestamp)
+            return await send_frame(self, codecs, topic, frame, key, timestamp)
 
         return await self._as_whole(send())
 
@@ -189,7 +188,6 @@ class Producer(SendsColumns[K, V]):
         self.at_end = warn_at_end(self, self._tally)
         self._cluster = cluster
         self._clock = cluster.clock
-        self._due_ages_ms: dict[str, int] = {}  # by topic, the greatest age at which an unchecked job is due
         self._options = options
         self._transaction = transaction
         self._failures = FailureReporter(self._tally, cluster.clock, transaction)
@@ -346,7 +344,7 @@ class Producer(SendsColumns[K, V]):
                 print(stored.partition, stored.offset)
         """
         if delay_s is not None or deliver_at is not None:
-            headers = self._delayed(topic, headers, timestamp_ms, delay_s, deliver_at)
+            headers = self._delayed(headers, delay_s, deliver_at)
         if after is not ...:
             record = self._encode(topic, value, key, headers, partition, timestamp_ms)
             return (await self._send_if([record], after))[0]
@@ -479,27 +477,14 @@ class Producer(SendsColumns[K, V]):
                 await producer.flush()
         """
         if delay_s is not None or deliver_at is not None:
-            headers = self._delayed(topic, headers, timestamp_ms, delay_s, deliver_at)
+            headers = self._delayed(headers, delay_s, deliver_at)
         if self._encoding is None:
             return self._appender.send_nowait(topic, value, key, headers, partition, timestamp_ms)
         return self._appender.send_nowait(*self._encode(topic, value, key, headers, partition, timestamp_ms))
 
-    def _delayed(
-        self,
-        topic: str,
-        headers: HeadersLike,
-        timestamp_ms: int | None,
-        delay_s: Duration | None,
-        deliver_at: datetime | None,
-    ) -> HeadersLike:
-        """Return the headers of a delayed job. Raises ConfigError. Any thread may call this.
-
-        The delay is compared with the retention once a batch is stored, since the topic may not be known before.
-        """
-        sent_ms = timestamp_ms if isinstance(timestamp_ms, int) else self._clock.now_ms()
-        fields = header_list(with_delivery(headers, delay_s, deliver_at, self._cluster.time.for_delays()))
-        self._due_ages_ms[topic] = max(due_ms_of(fields) - sent_ms, self._due_ages_ms.get(topic, 0))
-        return fields
+    def _delayed(self, headers: HeadersLike, delay_s: Duration | None, deliver_at: datetime | None) -> HeadersLike:
+        """Return the headers of a delayed job. Raises ConfigError. Any thread may call this."""
+        return with_delivery(headers, delay_s, deliver_at, self._cluster.time.for_delays())
 
     def _place(self, topic: str, *fields: Any) -> None:
         """The appender's slow path: batch a record, or stage it until its metadata and schema id are known."""
@@ -665,8 +650,6 @@ class Producer(SendsColumns[K, V]):
             if end is not None:
                 ends = self._transaction.ends
                 ends[batch.target] = max(ends.get(batch.target, 0), end)
-        if self._due_ages_ms:
-            self._check_delays(topic)
 
     def _report_split(self, topic: str, batch: PendingBatch, split: BatchSplit) -> None:
         """Give each record of a batch that was sent in parts its own outcome."""
@@ -683,10 +666,6 @@ class Producer(SendsColumns[K, V]):
                 self._failures.report(topic, [*[None] * (len(errors) - 1), batch.waiters[index]], errors[0])
             else:
                 set_result(batch.waiters[index], outcomes[index])
-
-    def _check_delays(self, topic: str) -> None:
-        if (age_ms := self._due_ages_ms.pop(topic, None)) is not None:
-            warn_of_delay(self._cluster, topic, age_ms)
 
     def _on_failed(self, batch: PendingBatch, error: OttlaError) -> None:
         topic = self._placement.names.get(batch.target.topic_id, batch.target.topic_id)

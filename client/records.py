@@ -96,7 +96,7 @@ TEN_DIGITS = range(10**9, 10**10)
 def timestamp_error(timestamp_ms: object) -> str | None:
     """Return why a record cannot have this timestamp, or None if it can.
 
-    A timestamp in seconds is refused: it would date the record to 1970, so retention would delete it at once.
+    A timestamp in seconds is refused: it would date the record to 1970.
     """
     if type(timestamp_ms) is not int:
         return f"of type {type(timestamp_ms).__name__}; milliseconds since 1970 are needed as an int"

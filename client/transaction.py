@@ -312,15 +312,8 @@ class Transaction(SendsColumns[K, V]):
 
     _encode = encoded  # the name under which the blocking SDK calls it, as on a Producer
 
-    def _delayed(
-        self,
-        topic: str,
-        headers: HeadersLike,
-        timestamp_ms: int | None,
-        delay_s: Duration | None,
-        deliver_at: datetime | None,
-    ) -> HeadersLike:
-        return self._encoded(lambda producer: producer._delayed(topic, headers, timestamp_ms, delay_s, deliver_at))
+    def _delayed(self, headers: HeadersLike, delay_s: Duration | None, deliver_at: datetime | None) -> HeadersLike:
+        return self._encoded(lambda producer: producer._delayed(headers, delay_s, deliver_at))
 
     def _encoded(self, encode: Callable[[Producer[K, V]], T]) -> T:
         """Return ``encode(producer)``. If it raises, the transaction can only be aborted. Any thread may call this."""
@@ -367,7 +360,7 @@ class Transaction(SendsColumns[K, V]):
         self._is_empty = False
         try:  # ``_begun`` is inlined here, because calling it takes a quarter longer for each record
             if delay_s is not None or deliver_at is not None:
-                headers = producer._delayed(topic, headers, timestamp_ms, delay_s, deliver_at)
+                headers = producer._delayed(headers, delay_s, deliver_at)
             return producer.send_nowait(topic, value, key, headers, partition, timestamp_ms)
         except BufferFull:
             raise

@@ -1,6 +1,7 @@
 """The cluster metadata that locates a partition's records in the remote store. See also log/remote/part.py."""
 
 import msgspec
+from msgspec.structs import replace
 
 from .model import LeaderEpoch, Offset
 
@@ -20,7 +21,7 @@ class RemotePart(msgspec.Struct, frozen=True, array_like=True, gc=False):
     start_offset: Offset
     end_offset: Offset  # after its last batch
     largest_timestamp_ms: int  # -1: no record has one
-    age_ms: int  # the time that counts for retention: the largest timestamp, or that of the upload
+    age_ms: int  # the time that counts for retention: the later of the largest timestamp and the arrival
     total_bytes: int  # of the records in this part and in all earlier ones
 
 
@@ -79,6 +80,11 @@ class RemotePointer(msgspec.Struct, frozen=True, array_like=True, gc=False):
         if self.has_records:
             return offset == self.end_offset
         return offset <= self.start_offset and (self.is_detached or self.end_offset <= offset)
+
+    def arrived_at(self, time_ms: int) -> "RemotePointer":
+        """Return the pointer for a restore at this time. Retention deletes no part before the oldest one."""
+        oldest = self.oldest and replace(self.oldest, age_ms=max(self.oldest.age_ms, time_ms))
+        return replace(self, oldest=oldest, age_ms=max(self.age_ms, time_ms))
 
     @property
     def next_number(self) -> int:

@@ -9,14 +9,13 @@ from typing import Annotated
 
 import msgspec
 
+from ottla.log.batch.delays import DELIVER_AT as DELIVER_AT
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId
 
 from .error_codes import ErrorCode
 from .message import FEW, FetchOffset, GroupId, Int32, MemberId, Message, Name, OfTopic, Text
 from .share_groups import START_MAX
 
-DELIVER_AT = "ottla-deliver-at"
-"""A header of a record: the time (ms since 1970, in decimal digits) before which no worker gets it as a job."""
 DEAD_LETTER_HEADER = "__dlq.errors."
 """The prefix of the headers that describe why a job was dead-lettered, as in Kafka."""
 ACQUISITION_HEADER = "ottla-taking"

@@ -226,7 +226,9 @@ class BackupApi:
                 return await list_aborted(self._manager, request), []
             case RestorePointersRequest():
                 kind = RestoreRemotePointers2 if isinstance(request, AdvancePointersRequest) else RestoreRemotePointers
-                await self._controller.decide(kind(request.topic_id, request.pointers, request.next_producer_id), "")
+                now_ms = self._manager.clock.now_ms()
+                pointers = tuple((number, pointer.arrived_at(now_ms)) for number, pointer in request.pointers)
+                await self._controller.decide(kind(request.topic_id, pointers, request.next_producer_id), "")
                 return PointersRestored(), []
             case _:
                 if (handler := self._store_handler()) is None:

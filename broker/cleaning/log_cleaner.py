@@ -182,8 +182,20 @@ class LogCleaner:
                 if partition_log.config.uploads:
                     await self._load_timestamps(partition_log)
                     self._roll_if_old(partition_log)  # only closed segments are uploaded
+                self._note_ages(partition_log)
                 await self._retain_log(partition_log)
         await self.checkpoint()
+
+    def _note_ages(self, partition_log: PartitionLog) -> None:
+        """Store the arrival times of a log, and close an active segment that retention could not reach otherwise."""
+        if self._high_watermark(partition_log) is None or self._logs.failed is not None:
+            return
+        partition_log.store_arrivals()
+        try:
+            if partition_log.is_roll_overdue(self._clock.now_ms()):
+                partition_log.roll()
+        except (LogError, OSError) as error:
+            log.warning("log.roll_failed", partition=str(partition_log.topic_partition), problem=str(error))
 
     async def offload(self, partition_log: PartitionLog) -> None:
         """Apply local retention to a tiered log at once. Call this when its ``RemotePointer`` has changed."""
@@ -247,7 +259,7 @@ class LogCleaner:
             partition_log.config,
             log_start_offset=partition_log.log_start_offset,
             uploaded_end=end,
-            age_ms=lambda number: now_ms - (self._storage.modified_ms(segments[number].path) or now_ms),
+            age_ms=lambda number: now_ms - (segments[number].arrived_ms or now_ms),
             is_disk_full=is_disk_full,
         )
 
@@ -480,7 +492,9 @@ class LogCleaner:
         rules = self._rules(partition_log, keys, last_batches, transactions)
         reached = [segment for segment in segments if segment.base_offset < keys.end]
         stats = CleaningStats()
-        sizes = groups_by_size(partition_log.facts()[: len(reached)], partition_log.config.segment_bytes)
+        config = partition_log.config
+        span_ms = config.retention_ms if config.deletes else None
+        sizes = groups_by_size(partition_log.facts()[: len(reached)], config.segment_bytes, span_ms)
         for size in sizes:
             group, reached = reached[:size], reached[size:]
             if not await self._replace(partition_log, group, rules, stats):

@@ -9,7 +9,6 @@ from typing import Annotated, Any, NamedTuple
 import msgspec
 from aiohttp import web
 
-from ottla.client.administration.expiry import expiry_reason
 from ottla.client.client import Client
 from ottla.client.errors import Fenced, NotAuthorized, OttlaError, TransactionAborted
 from ottla.client.producer import Producer, RecordMetadata
@@ -65,7 +64,7 @@ class RecordWriter:
         results, warning = await self._send(request.match_info["topic"], records)
         if len(results) == 1 and isinstance(results[0], OttlaError):
             raise results[0]
-        shown = await self._with_warning([self._result(result) for result in results], results, warning)
+        shown = _with_schema_warning([self._result(result) for result in results], results, warning)
         return web.Response(body=b"\n".join(map(msgspec.json.encode, shown)), content_type=JSON)
 
     def _result(self, result: SendResult) -> dict[str, Any]:
@@ -86,25 +85,11 @@ class RecordWriter:
         if isinstance(records, web.Response):
             return records
         results, warning = await self._send(request.match_info["topic"], records)
-        shown = await self._with_warning([position(result) for result in results], results, warning)
+        shown = _with_schema_warning([position(result) for result in results], results, warning)
         errors = [result for result in results if isinstance(result, OttlaError)]
         if errors:
             return problem_for(errors[0], failed=len(errors), records=shown)
         return json_response(shown)
-
-    async def _with_warning(
-        self, shown: list[dict[str, Any]], results: Sequence[SendResult], of_schema: str
-    ) -> list[dict[str, Any]]:
-        """Return the results ``shown``, with warnings on the oldest record: ``of_schema``, and that it expires soon."""
-        stored = [
-            (result.timestamp_ms, index) for index, result in enumerate(results) if not isinstance(result, OttlaError)
-        ]
-        if stored:
-            oldest_ms, index = min(stored)
-            topic = shown[index].get("topic") or shown[index]["topic_name"]
-            client = await self._get_client()
-            shown[index] = with_warning(shown[index], of_schema, await expiry_reason(client.cluster, topic, oldest_ms))
-        return shown
 
     async def _send(self, topic: str, given: Sequence[Posted]) -> tuple[list[SendResult], str]:
         """Return the result of each record, and a warning about a schema that was not applied."""
@@ -125,6 +110,12 @@ class RecordWriter:
 def with_warning(document: dict[str, Any], *warnings: str | None) -> dict[str, Any]:
     """Add the field ``warning`` to a JSON object, if there are any."""
     return {**document, "warning": " ".join(filter(None, warnings))} if any(warnings) else document
+
+
+def _with_schema_warning(shown: list[dict[str, Any]], results: Sequence[SendResult], text: str) -> list[dict[str, Any]]:
+    """Return the results ``shown``, with the warning ``text`` on the first record that was stored."""
+    first = next((index for index, result in enumerate(results) if not isinstance(result, OttlaError)), None)
+    return [with_warning(each, text) if index == first else each for index, each in enumerate(shown)]
 
 
 def position(result: SendResult) -> dict[str, Any]:

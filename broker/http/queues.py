@@ -11,7 +11,7 @@ from aiohttp import web
 
 from ottla.client.administration.queues import describe_unstarted_queue, queue_document
 from ottla.client.client import Client
-from ottla.client.cluster.delays import delay_warning, due_ms_of
+from ottla.client.cluster.delays import check_delay
 from ottla.client.consume.reader import Decoding, decoded
 from ottla.client.errors import OttlaError
 from ottla.client.produce.options import with_delivery
@@ -123,25 +123,23 @@ class QueueHandlers:
             return invalid_request(f"the body is not a job: {error}")
         producer, topic = await self._producer(), request.match_info["topic"]
         records, of_schema = await encode_records(await self._client(), topic, given)
-        sending, dues_ms, of_keys = [], [], ""
+        sending, of_keys = [], ""
         for job, record in zip(jobs, records, strict=True):
             if job.key is not None and job.key.type is msgspec.UNSET and (record.key or b"").startswith(b'"'):
                 of_keys = QUOTED_KEY
             headers: Any = record.headers
             if job.delay_s is not None:
                 headers = with_delivery(headers, job.delay_s, None, self._clock)
-            dues_ms.append(due_ms_of(headers or ()))
             sending.append(
                 producer.send(topic, record.value, record.key, headers, record.partition, record.timestamp_ms)
             )
         results = await asyncio.gather(*sending, return_exceptions=True)
         note_written(topic, records, results)
-        cluster, shown = (await self._client()).cluster, list[dict[str, Any]]()
-        for result, due_ms in zip(results, dues_ms, strict=True):
+        shown = list[dict[str, Any]]()
+        for result in results:
             if isinstance(result, BaseException):
                 raise result
-            of_delay = delay_warning(cluster, topic, due_ms - result.timestamp_ms)
-            shown.append(with_warning(position(result), *(() if shown else (of_schema, of_keys)), of_delay))
+            shown.append(with_warning(position(result), *(() if shown else (of_schema, of_keys))))
         return json_response(shown)
 
     async def lease(self, request: web.Request) -> web.Response:
@@ -173,15 +171,17 @@ class QueueHandlers:
         except ValueError as error:
             hint = 'Send {"ack": ["3.17.2.19b4c0f1e2a"]}, or retry, reject, renew.'
             return invalid_request(f"the body is wrong: {error}", hint=hint)
+        if delay_ms := max((each.delay_ms or 0 for each in acknowledgements), default=0):
+            cluster = (await self._client()).cluster
+            await cluster.topic(request.match_info["topic"])  # the lease may be from another node
+            check_delay(cluster, request.match_info["topic"], delay_ms)
         lost, refusal = await (await self._leases()).settle(
             request.match_info["topic"], request.match_info["group"], acknowledgements, current_caller().host
         )
         if refusal is not None:
             return problem_for(refusal, lost=[str(lock) for lock in lost])
         count_errors(["INVALID_RECORD_STATE"] * len(lost))
-        delay_ms = max((each.delay_ms or -1 for each in acknowledgements), default=-1)  # a lease does not show the age
-        warning = delay_warning((await self._client()).cluster, request.match_info["topic"], delay_ms)
-        return json_response(with_warning({"lost": [str(lock) for lock in lost]}, warning))
+        return json_response({"lost": [str(lock) for lock in lost]})
 
     async def show(self, request: web.Request) -> web.Response:
         """Return the job counts of a queue, which an autoscaler needs even before the first worker."""

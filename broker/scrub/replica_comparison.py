@@ -289,12 +289,12 @@ class ReplicaComparison:
             return stored.log_start_offset
         if config.compacts:  # each replica has other timestamps left
             return None
-        try:
-            segments = await replica.loader.read(stored.facts)
+        try:  # not by their arrival, which may be earlier on other replicas
+            segments = await replica.loader.read(lambda: [(it, it.largest_timestamp_ms) for it in stored.segments])
         except (LogError, OSError):  # the digest reports it
             return None
         young_ms = self._manager.clock.now_ms() - config.retention_ms + CLOCK_SLACK_MS
-        young = (each for each in segments if (each.largest_timestamp_ms or 0) > young_ms)
+        young = (each for each, largest_ms in segments if (largest_ms or 0) > young_ms)
         # Any of its records may be the young one, and the segments of other replicas may end elsewhere.
         lasts = (Offset(each.next_offset - 1) for each in young if each.base_offset >= stored.log_start_offset)
         return next(lasts, None)

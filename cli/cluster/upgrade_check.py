@@ -188,9 +188,8 @@ def check(cluster: "ClusterDescription", target: int, without: Sequence[int]) ->
 
 async def _has_default_retention(client: "Client") -> bool:
     with suppress(NotAuthorized):
-        return any(
-            it.name == "log.retention.ms" and it.source != "default" for it in await client.admin.broker_config()
-        )
+        entries = await client.admin.broker_config()
+        return any(each.name == "log.retention.ms" and each.source != "default" for each in entries)
     return False
 
 

@@ -5,7 +5,6 @@ import os
 import re
 import stat
 import sys
-import time
 from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
@@ -102,7 +101,6 @@ class _Sender(Generic[TargetT]):
         self._waiting: deque[_Sent] = deque()
         self.stored = 0
         self.stored_bytes = 0
-        self.oldest_ms: int | None = None  # of the timestamps in the input
 
     async def _send_input(self, descriptor: int, reader: RecordParser) -> None:
         async for chunk in read_chunks(descriptor):
@@ -140,8 +138,6 @@ class _Sender(Generic[TargetT]):
 
     def _send_nowait(self, record: TextRecord) -> "RecordFuture":
         value, key, headers, partition, timestamp_ms, _, _ = record
-        if timestamp_ms is not None and (self.oldest_ms is None or timestamp_ms < self.oldest_ms):
-            self.oldest_ms = timestamp_ms
         if self._placement is not None and partition is None:
             self._check_keys([key if self._key is None else self._key])
         return self._target.send_nowait(
@@ -299,7 +295,6 @@ class ProduceOptions(NamedTuple):
 
 def produce(servers: str, options: ProduceOptions) -> None:
     """Send all records, and report their number and rate on standard error. Raises the first refused record's error."""
-    began_ms = time.time_ns() // 1_000_000
     _check(options)
     fixed = tuple(parse_header(header) for header in options.headers)
     with open_inputs(options.files) as descriptors:
@@ -316,12 +311,9 @@ def produce(servers: str, options: ProduceOptions) -> None:
             placement = await _placement(formats, options)
             headers = (*fixed, *_delay_header(client, options.delay_s))
             with _bar(descriptors) as bar:
-                sending = await _send(client, options, headers, bar, inputs, encoder, placement)
+                await _send(client, options, headers, bar, inputs, encoder, placement)
             if encoder is not None:
                 encoder.report(names_schemas=not options.by_schema)
-            _warn_of_delay(client, options.topic, headers, began_ms)
-            if sending.oldest_ms is not None:
-                await _warn(client, options.topic, sending.oldest_ms)
 
         with_client(servers, work, needs=_needs(options), follows=True)
 
@@ -402,20 +394,6 @@ def _delay_header(client: "Client", delay_s: float | None) -> list[tuple[str, by
     from ottla.protocol.jobs import DELIVER_AT
 
     return [] if delay_s is None else [(DELIVER_AT, b"%d" % (client.cluster.time.now_ms() + int(delay_s * 1000)))]
-
-
-def _warn_of_delay(client: "Client", topic: str, headers: Iterable[tuple[str, bytes]], sent_ms: int) -> None:
-    from ottla.client.cluster.delays import delay_warning, due_ms_of
-
-    if warning := delay_warning(client.cluster, topic, due_ms_of(headers) - sent_ms):
-        eprint(f"Warning: {warning}")
-
-
-async def _warn(client: "Client", topic: str, oldest_ms: int) -> None:
-    from ottla.client.administration.expiry import expiry_reason
-
-    if warning := await expiry_reason(client.cluster, topic, oldest_ms):
-        eprint(f"Warning: {warning}")
 
 
 def _check(options: ProduceOptions) -> None:

@@ -65,7 +65,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         """
         inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner
         if delay_s is not None or deliver_at is not None:
-            headers = inner._delayed(topic, headers, timestamp_ms, delay_s, deliver_at)
+            headers = inner._delayed(headers, delay_s, deliver_at)
         record = inner._encode(topic, value, key, headers, partition, timestamp_ms)  # in this thread
         if after is ...:
             return self._handover.send(record)
@@ -104,7 +104,7 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         pairs: tuple[Header, ...] | None = None
         try:
             if delay_s is not None or deliver_at is not None:
-                headers = self._inner._delayed(topic, headers, timestamp_ms, delay_s, deliver_at)
+                headers = self._inner._delayed(headers, delay_s, deliver_at)
             if self._encodes:  # in this thread
                 record = self._inner._encode(topic, value, key, headers, partition, timestamp_ms)
                 topic, value, key, headers, partition, timestamp_ms = record
@@ -175,7 +175,6 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
         The arguments and errors are those of the asyncio version.
         """
         require_arrow()
-        from ..administration.expiry import warn_of_retention
         from ..tables.frames import open_frame
         from ..tables.sending import TableSending, table_codecs
         from .table import Table
@@ -192,7 +191,6 @@ class BlockingSender(BlockingWrapper, Generic[K, V]):
                 for chunk in sending.chunks(batch):  # in this thread
                     self._background.run(partial(inner.send_encoded_columns, sending.encoded(inner, chunk)))
                     sending.acknowledge()
-            self._background.run(partial(warn_of_retention, inner._cluster, topic, sending.oldest_ms))
         return sending.rows_sent
 
     def _refused(self, topic: str, count: int, error: Exception) -> "Future[Any]":

@@ -17,7 +17,7 @@ from ottla.protocol.jobs import ACK, GIVE_BACK, REJECT, RENEW, RETRY, OpenQueueR
 from ottla.protocol.message import FEW_MAX, pieces
 
 from ..cluster.coordinator import GroupCoordinatorClient
-from ..cluster.delays import warn_of_delay
+from ..cluster.delays import check_delay
 from ..cluster.grants import advising_grants, to_consume
 from ..cluster.metadata import Cluster
 from ..cluster.tasks import despite_cancellation
@@ -547,8 +547,8 @@ class Queue(Generic[K, V]):
 
     async def settle(self, job: Job[Any, Any], how: str, delay_ms: int | None, reason: str) -> None:
         assert self._fetcher is not None
-        if delay_ms and job.timestamp_ms >= 0:
-            warn_of_delay(self._cluster, job.topic, self._cluster.clock.now_ms() + delay_ms - job.timestamp_ms)
+        if delay_ms:
+            check_delay(self._cluster, job.topic, delay_ms)
         if how != RENEW:
             self._note_acknowledged(job, how)
         await self._fetcher.job_fetcher.ack_sender[job.rank].acknowledge_and_wait(

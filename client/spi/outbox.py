@@ -1,6 +1,5 @@
 """The layout of the outbox table and the check of delays, for the source that relays it."""
 
-from ..cluster.delays import due_ms_of, warn_of_delay
 from ..outbox.table import RECORD_COLUMNS, TABLE, Row, decode_headers, quoted, topic_error
 
-__all__ = ["RECORD_COLUMNS", "Row", "TABLE", "decode_headers", "due_ms_of", "quoted", "topic_error", "warn_of_delay"]
+__all__ = ["RECORD_COLUMNS", "Row", "TABLE", "decode_headers", "quoted", "topic_error"]

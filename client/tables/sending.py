@@ -22,9 +22,7 @@ import pyarrow as pa
 from ottla.common.errors import end_sentence
 from ottla.log.batch.batch_format import Header
 
-from ..administration.expiry import warn_of_retention
 from ..capture.table_headers import TRUNCATE_KEY
-from ..cluster.metadata import Cluster
 from ..errors import ConfigError, RecordTooLarge
 from ..produce.appender import encode_with
 from ..produce.encoding import EncodedColumns, OutgoingColumns, RecordEncoding
@@ -70,7 +68,7 @@ async def table_codecs(encoding: RecordEncoding | None, topic: str) -> TableCode
 
 
 async def send_frame(
-    sender: ColumnSender, cluster: Cluster, codecs: TableCodecs, topic: str, frame: Any, key: Any, timestamp: Any
+    sender: ColumnSender, codecs: TableCodecs, topic: str, frame: Any, key: Any, timestamp: Any
 ) -> int:
     """Send a frame and return the number of its rows. Other threads read and convert it, since that may block."""
     if isinstance(frame, Table):
@@ -85,7 +83,6 @@ async def send_frame(
                 async for chunk in _in_thread(sending.chunks(batch)):
                     await sender.send_encoded_columns(sending.encoded(sender, chunk))
                     sending.acknowledge()
-        await warn_of_retention(cluster, topic, sending.oldest_ms)
     return sending.rows_sent
 
 
@@ -131,7 +128,6 @@ class TableSending:
         self._chunk_rows = FIRST_CHUNK_ROWS
         self._sizes: Sequence[int] = ()  # of the records that are not acknowledged yet
         self.rows_sent = 0
-        self.oldest_ms: int | None = None  # of the column of timestamps
 
     def _chosen(self, what: str, given: Any) -> list[str]:
         names = [] if given is None else list(given) if isinstance(given, list | tuple) else [given]
@@ -155,8 +151,6 @@ class TableSending:
             count, name = min(rows.stop, len(batch[0])) - start, self._timestamp
             times = None if name is None else _cells(name, columns[name], _timestamp_ms)
             values, keys = self._values(columns, count), self._key_list(columns)
-            if times:
-                self.oldest_ms = min(times) if self.oldest_ms is None else min(self.oldest_ms, *times)
             yield OutgoingColumns(self._topic, values, keys, self._headers(columns, count), None, times)
             start = rows.stop
 

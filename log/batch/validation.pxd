@@ -7,7 +7,7 @@ from ottla.log.primitives cimport i64
 @cython.final
 cdef class BatchRules:
     cdef readonly i64 max_message_bytes, max_decompressed_message_bytes, segment_bytes, segment_index_bytes
-    cdef readonly i64 before_max_ms, after_max_ms
+    cdef readonly i64 before_max_ms, after_max_ms, retention_ms
     cdef readonly bint is_stamped, needs_keys, needs_more
     cdef readonly object config
 
@@ -18,7 +18,7 @@ cpdef validate_records(RecordBatch batch, BatchRules rules, i64 now_ms, i64 max_
 @cython.locals(
     position=i64, end=i64, length=i64, length_max=i64, more=i64, time=i64, last_time=i64, offset=i64, key=i64, size=i64,
     index=i64, invalid=i64, needs_keys=bint, delta_ms=object, timestamp_ms=i64, largest_ms=i64,
-    headers=i64, count=i64, switch_at=i64,
+    headers=i64, count=i64, switch_at=i64, first_header=i64,
 )
 cdef i64 _walk(bytes data, i64 start, RecordBatch batch, BatchRules rules, i64 now_ms)
 cdef i64 _timestamp(RecordBatch batch, delta_ms)  # a delta may have 70 bits

@@ -20,6 +20,7 @@ from .batch_format import (
     allow_thread_switch,
 )
 from .compression import Compression, decompress_produced
+from .delays import DELIVER_AT, delay_error
 from .markers import read_marker
 from .records import RecordBatch, batch_at
 from .varints import decode_varint
@@ -30,7 +31,7 @@ class BatchRules:
 
     __slots__ = (
         *("after_max_ms", "before_max_ms", "config", "is_stamped", "max_decompressed_message_bytes"),
-        *("max_message_bytes", "needs_keys", "needs_more", "segment_bytes", "segment_index_bytes"),
+        *("max_message_bytes", "needs_keys", "needs_more", "retention_ms", "segment_bytes", "segment_index_bytes"),
     )
 
     def __init__(self, config: LogConfig) -> None:
@@ -42,6 +43,7 @@ class BatchRules:
         self.after_max_ms = config.message_timestamp_after_max_ms
         self.is_stamped = config.message_timestamp_type != "CreateTime"  # the leader's time replaces the producer's
         self.needs_keys = config.compacts
+        self.retention_ms = config.retention_ms if config.deletes and config.retention_ms is not None else -1
         # The broker does more with a batch than ``validate_records``.
         self.needs_more = config.checks_schemas or config.compression_type != "producer" or config.key_partitions > 1
 
@@ -64,6 +66,8 @@ RECORD_ERRORS_MAX = 10_000
 VARINT_BYTES_MAX = 5
 """Limit of a length, a count or an offset delta. Kafka's Java client reads no longer ones."""
 _NO_KEY = "the topic is compacted, so every record needs a key"
+_DELIVER_AT = DELIVER_AT.encode()
+_TIME_DIGITS_MAX = 18
 
 
 class InvalidRecords(InvalidBatch):
@@ -121,7 +125,8 @@ def _walk(data: bytes, start: int, batch: RecordBatch, rules: BatchRules, now_ms
     """
     # Complexity: the hot loop of produce requests. Most of its branches are the inlined varints of each field.
     largest_ms, last_time, time_error = NO_TIMESTAMP, -1, None
-    needs_keys = rules.needs_keys
+    needs_keys, timestamp_ms = rules.needs_keys, NO_TIMESTAMP
+    too_late: str | None = None
     length_max = 2 * (rules.max_decompressed_message_bytes if batch.attributes & CODEC_MASK else len(data))
     errors: list[tuple[int, str]] = []
     invalid, index, position, headers, switch_at = 0, 0, start, 0, ITEMS_PER_SWITCH
@@ -173,7 +178,11 @@ def _walk(data: bytes, start: int, batch: RecordBatch, rules: BatchRules, now_ms
             else:
                 position = _skip_bytes(data, position)
             if data[position]:
+                first_header = position
                 count, position = _skip_headers(data, position, headers)
+                if rules.retention_ms >= 0 and data.find(_DELIVER_AT, first_header, position) >= 0:
+                    aged_from_ms = now_ms if rules.is_stamped else max(now_ms, timestamp_ms)
+                    too_late = delay_error(_due_ms(data, first_header) - aged_from_ms, rules.retention_ms)
                 headers += count
                 switch_at -= count
             else:
@@ -184,7 +193,9 @@ def _walk(data: bytes, start: int, batch: RecordBatch, rules: BatchRules, now_ms
                 limit = f"max.decompressed.message.bytes is {length_max >> 1}"
                 raise InvalidBatch("INVALID_RECORD", f"record {index} has {length >> 1} bytes, and {limit}")
             if needs_keys and key == 1:
-                reason = _NO_KEY
+                reason, too_late = _NO_KEY, None
+            elif too_late is not None:
+                reason, too_late = too_late, None
             elif time_error is None:
                 continue
             else:
@@ -250,6 +261,20 @@ def _skip_headers(data: bytes, position: int, before: int) -> tuple[int, int]:
             raise CorruptBatch("a header has no name")
         position = _skip_bytes(data, _skip_bytes(data, position))
     return count, position
+
+
+def _due_ms(data: bytes, position: int) -> int:
+    """Return the latest time until which the valid headers at ``position`` delay their record, or 0."""
+    zigzag, position = _zigzag(data, position)
+    due_ms = 0
+    for _ in range(zigzag >> 1):
+        name_end = _skip_bytes(data, position)
+        end = _skip_bytes(data, name_end)
+        name, value = data[_zigzag(data, position)[1] : name_end], data[_zigzag(data, name_end)[1] : end]
+        if name == _DELIVER_AT and value.isdigit() and len(value) <= _TIME_DIGITS_MAX:
+            due_ms = max(due_ms, int(value))
+        position = end
+    return due_ms
 
 
 # --- header validation ------------------------------------------------------------------------------------------------

@@ -30,10 +30,11 @@ class CleanableSegment:
     base_offset: Offset
     next_offset: Offset
     size_bytes: int
+    arrived_ms: int = 0
 
     @classmethod
     def of(cls, segment: Segment) -> "CleanableSegment":
-        return cls(segment.path, segment.base_offset, segment.next_offset, segment.size_bytes)
+        return cls(segment.path, segment.base_offset, segment.next_offset, segment.size_bytes, segment.arrived_ms)
 
 
 def note_dirty(
@@ -81,6 +82,8 @@ class SegmentRewriter:
             if (target := self._target) is not None:
                 # The segment must be durable before the swap, which deletes the old copy of its records.
                 target.seal()
+                target.arrived_ms = max(source.arrived_ms for source in self.sources)
+                target.store_arrival()
                 target.sync()
                 target.sync_indexes()
                 self.segment = target

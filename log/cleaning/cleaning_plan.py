@@ -64,7 +64,7 @@ def _cleanable(
 ) -> list[SegmentFacts]:
     found: list[SegmentFacts] = []
     for segment in segments[:-1]:
-        youngest = segment.largest_timestamp_ms
+        youngest = segment.age_timestamp_ms
         too_young = youngest is not None and now_ms - youngest < config.min_compaction_lag_ms
         if segment.next_offset > high_watermark or (config.min_compaction_lag_ms > 0 and too_young):
             break
@@ -72,15 +72,17 @@ def _cleanable(
     return found
 
 
-def groups_by_size(segments: Sequence[SegmentFacts], segment_bytes: int) -> list[int]:
+def groups_by_size(segments: Sequence[SegmentFacts], segment_bytes: int, span_ms: int | None = None) -> list[int]:
     """Return how many neighbouring segments to merge into each new one, in order.
 
     A new segment stays within ``segment_bytes``, and its offsets within the range of an index. Merging copies records
     that compaction would leave alone. So a segment is merged only once the segments after it together have as many
     bytes. Each time a record is copied, the size of its segment then at least doubles.
+
+    Retention deletes a segment by its youngest record, so no new segment spans more time than ``span_ms``.
     """
     sizes: list[int] = []
-    for run in _fitting_runs(segments, segment_bytes):
+    for run in _fitting_runs(segments, segment_bytes, span_ms):
         left_bytes, alone = sum(run), 0
         while alone < len(run) - 1 and run[alone] > max(TINY_SEGMENT_BYTES, left_bytes - run[alone]):
             left_bytes, alone = left_bytes - run[alone], alone + 1
@@ -88,18 +90,20 @@ def groups_by_size(segments: Sequence[SegmentFacts], segment_bytes: int) -> list
     return sizes
 
 
-def _fitting_runs(segments: Sequence[SegmentFacts], segment_bytes: int) -> list[list[int]]:
+def _fitting_runs(segments: Sequence[SegmentFacts], segment_bytes: int, span_ms: int | None) -> list[list[int]]:
     """Group small neighbouring segments that fit into one segment. Returns the sizes in each group."""
     runs: list[list[int]] = []
-    total, base = 0, Offset(0)
+    total, base, begin_ms = 0, Offset(0), 0
     for segment in segments:
         fits = total + segment.size_bytes <= segment_bytes and segment.next_offset - base <= INT32_MAX
+        fits = fits and (span_ms is None or (segment.age_timestamp_ms or 0) - begin_ms <= span_ms)
         if runs and fits and max(runs[-1][-1], segment.size_bytes) < SMALL_SEGMENT_BYTES:
             runs[-1].append(segment.size_bytes)
             total += segment.size_bytes
         else:
             runs.append([segment.size_bytes])
             total, base = segment.size_bytes, segment.base_offset
+            begin_ms = segment.first_timestamp_ms or 0
     return runs
 
 
@@ -122,6 +126,7 @@ def expired_count(
 
     A segment is deleted by age once its youngest record is older than ``retention_ms``, and by size while the segments
     after it have at least ``retention_bytes``. Segments below the log start offset are deleted whatever the policy is.
+    Unlike in Kafka, a record is no older than its arrival.
     """
     excess = _excess_bytes(segments, config)
     count = 0
@@ -174,6 +179,6 @@ def _excess_bytes(segments: Sequence[SegmentFacts], config: LogConfig) -> int | 
 
 
 def _is_too_old(segment: SegmentFacts, config: LogConfig, now_ms: int) -> bool:
-    if not config.deletes or config.retention_ms is None or segment.largest_timestamp_ms is None:
+    if not config.deletes or config.retention_ms is None or segment.age_timestamp_ms is None:
         return False
-    return now_ms - segment.largest_timestamp_ms > config.retention_ms
+    return now_ms - segment.age_timestamp_ms > config.retention_ms

@@ -166,6 +166,10 @@ class Storage(Protocol):
         """Return the wall-clock time of a file's last write; None if it is unknown."""
         ...
 
+    def set_modified_ms(self, path: Path, time_ms: int) -> None:
+        """Set the time that ``modified_ms`` returns until the next write."""
+        ...
+
     def boot_id(self) -> str | None:
         """Return an id that changes whenever the machine boots; None if it is unknown.
 
@@ -273,6 +277,9 @@ class SystemStorage:
             return int(path.stat().st_mtime * 1000)
         except OSError:
             return None
+
+    def set_modified_ms(self, path: Path, time_ms: int) -> None:
+        os.utime(path, ns=(time_ms * 1_000_000,) * 2)
 
     def boot_id(self) -> str | None:
         return boot_id()

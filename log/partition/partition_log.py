@@ -895,6 +895,7 @@ class PartitionLog:
             raise self._shared.translate_error(error) from error
         self.log_end_offset = last.next_offset
         self._is_clean = False
+        active.arrived_ms = now_ms
         if active.first_append_ms is None:
             active.first_append_ms = now_ms
         for batch in run:
@@ -1030,8 +1031,24 @@ class PartitionLog:
         self._is_clean = False
 
     def _awaits_upload(self, now_ms: int) -> bool:
-        modified_ms = self._storage.modified_ms(self._segments.active.path) if self.config.uploads else None
-        return modified_ms is not None and now_ms - modified_ms >= self.config.roll_ms
+        arrived_ms = self._segments.active.arrived_ms
+        return self.config.uploads and arrived_ms > 0 and now_ms - arrived_ms >= self.config.roll_ms
+
+    def is_roll_overdue(self, now_ms: int) -> bool:
+        """Return whether the active segment keeps records from being deleted, and appends would not roll it.
+
+        Appends compare timestamps, which may stand still. And a log without retention has to roll if it is trimmed.
+        """
+        active, config = self._segments.active, self.config
+        if config.has_retention and active.first_append_ms is not None:
+            return active.arrived_ms - active.first_append_ms >= config.roll_ms
+        is_trimmed = active.base_offset < self.log_start_offset < active.next_offset
+        return is_trimmed and active.spans_ms(now_ms, now_ms) >= config.segment_ms
+
+    def store_arrivals(self) -> None:
+        """Store when each segment's last batch arrived; see ``Segment``."""
+        for segment in self._segments:
+            segment.store_arrival()
 
     @failpoint("log.prepare_swap")
     def prepare_swap(self, old: Sequence[Segment], new: Segment) -> bool:
@@ -1197,6 +1214,7 @@ class PartitionLog:
         """Write the indexes and close all files. Nothing is synced; call ``prepare_clean_stop`` first."""
         # Set this first: a sync in progress now fails, which must not count as a disk failure.
         self._durability.closed = True
+        self.store_arrivals()
         for segment in self._segments:
             segment.try_to_seal()
             segment.close()

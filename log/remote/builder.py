@@ -56,6 +56,7 @@ class PartSource(NamedTuple):
     known_producers: frozenset[ProducerId]  # that the log has not forgotten
     producers: Iterable[SnapshotEntry]  # before the batches in ``replayed``; to be read once
     replayed: Sequence[FileRange]  # they end where the part begins
+    arrived_ms: int = 0  # of the last batch in the segment; 0: unknown
 
 
 class BuiltPart(NamedTuple):
@@ -107,6 +108,7 @@ def next_source(
         log.producer_ids(),
         producers,
         replayed,
+        segment.arrived_ms,
     )
 
 
@@ -137,7 +139,7 @@ def build_part(
     data, blocks = _read_blocks(storage, source.batches, part_bytes, on_batch)
     end_offset, size = blocks[-1].end_offset, blocks[-1].position + blocks[-1].size_bytes
     largest_ms = max(block.largest_timestamp_ms for block in blocks)
-    age_ms = largest_ms if largest_ms >= 0 else now_ms
+    age_ms = max(largest_ms, min(source.arrived_ms or now_ms, now_ms))
     epochs.truncate_from_end(end_offset)
     kept = source.known_producers | producers.transactions.open.keys()
     footer = Footer(

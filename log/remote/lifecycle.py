@@ -58,6 +58,10 @@ class Retention:
         """
         by_size = first(self._pointer.start_offset, self.is_kept_by_size)
         offset = None if by_size is None else max(self._pointer.start_offset, by_size.start_offset)
+        oldest = self._pointer.oldest
+        if by_size is not None and oldest is not None and self.is_kept_by_age(oldest):
+            # No part has arrived before the oldest one. After a restore, only the pointer has that time.
+            return replace(by_size, age_ms=max(by_size.age_ms, oldest.age_ms))
         return None if offset is None else first(offset, self.is_kept_by_age)
 
     def start_in_tail(self, segments: Sequence[SegmentFacts], high_watermark: Offset) -> Offset | None:
@@ -75,7 +79,7 @@ class Retention:
         after_bytes = sum(each.size_bytes for each in tail)
         for segment in tail:
             after_bytes -= segment.size_bytes
-            age_ms = segment.largest_timestamp_ms
+            age_ms = segment.age_timestamp_ms
             is_old = self._old_ms is not None and age_ms is not None and age_ms < self._old_ms
             is_surplus = self._kept_bytes is not None and after_bytes >= self._kept_bytes
             if segment.next_offset > high_watermark or not segment.size_bytes or not (is_old or is_surplus):

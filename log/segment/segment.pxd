@@ -10,8 +10,8 @@ cpdef offset_after(data)
 
 @cython.final
 cdef class Segment:
-    cdef public i64 base_offset, next_offset, size_bytes, index_bytes, accepts_until_ms
-    cdef public i64 _index_interval_bytes, _unindexed_bytes, _largest_ms, _largest_offset, _synced_bytes
+    cdef public i64 base_offset, next_offset, size_bytes, index_bytes, accepts_until_ms, arrived_ms
+    cdef public i64 _index_interval_bytes, _unindexed_bytes, _largest_ms, _largest_offset, _synced_bytes, _stored_arrival_ms
     cdef public bint _largest_is_known, is_sealed
     cdef public object _file, first_append_ms
     cdef public dict _starts

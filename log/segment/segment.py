@@ -36,6 +36,8 @@ ALIGNED_READ_BYTES_MIN = 64 << 10
 PIECE_BYTES_MIN = 32 << 10
 """The smallest range that is sent without a copy. Reading a smaller one costs no more."""
 KNOWN_STARTS_MAX = 64
+ARRIVAL_PRECISION_MS = 1000
+"""A modification time that is this close to the arrival of a segment's last batch need not be set."""
 
 # The fields needed to read a batch: | base_offset: i64 | length: i32 | 11 bytes | last_offset_delta: i32 |
 # A damaged base offset may be any number, so comparisons add nothing to it: the sum might not fit into 64 bits.
@@ -95,6 +97,10 @@ class Segment:
     Invariant: the file has ``size_bytes`` bytes of whole batches, in the order of their offsets, up to ``next_offset``;
     compaction leaves gaps. Index entries are checked against the batches. If one is wrong, the search begins at the
     segment's start: a bad index costs time, never a record.
+
+    ``arrived_ms`` is when the last batch reached this replica, by the node's clock. It is stored as the modification
+    time of the file. Every write sets that, so a crash cannot lose it, and ``store_arrival`` corrects it after a copy
+    or if the machine's clock is wrong. A copy by other programs can only make it later, which deletes nothing early.
     """
 
     def __init__(
@@ -125,6 +131,8 @@ class Segment:
         self.time_index = TimeIndex(storage, self._named(TIME_INDEX_SUFFIX), base_offset)
         self.aborted = TxnIndex(storage, self._named(TXN_INDEX_SUFFIX), base_offset, exists=has_aborted)
         self.first_append_ms: int | None = None  # when this process first appended
+        self.arrived_ms = (storage.modified_ms(self.path) or 0) if self.size_bytes else 0  # 0: unknown
+        self._stored_arrival_ms = self.arrived_ms
         self._first_timestamp: int | None = None  # of the first batch; -1: it has none; None: not read yet
         self.accepts_until_ms = 0  # batches with a timestamp below this are known not to make it too old
         self.closed = False
@@ -379,9 +387,17 @@ class Segment:
 
     @property
     def age_timestamp_ms(self) -> int | None:
-        """The time that counts for retention: the largest timestamp, or that of the last write if no record has one."""
-        largest = self.largest_timestamp_ms
-        return self._storage.modified_ms(self.path) if largest is None else largest
+        """The time from which the age counts: the later of the largest timestamp and the arrival. None if unknown."""
+        return max(self.largest_timestamp_ms or 0, self.arrived_ms) or None
+
+    def store_arrival(self) -> None:
+        """Make ``arrived_ms`` the file's modification time. After an error, the next call tries again."""
+        arrived_ms = self.arrived_ms
+        if arrived_ms != self._stored_arrival_ms and arrived_ms:
+            with suppress(OSError):
+                if abs((self._storage.modified_ms(self.path) or 0) - arrived_ms) > ARRIVAL_PRECISION_MS:
+                    self._storage.set_modified_ms(self.path, arrived_ms)
+                self._stored_arrival_ms = arrived_ms
 
     def spans_ms(self, timestamp_ms: int, now_ms: int) -> int:
         """Return how much time the segment would span with a batch of ``timestamp_ms`` (Kafka's timeWaitedForRoll).
@@ -601,6 +617,8 @@ class Segment:
         self.path = directory / self.path.name
         self._set_paths()
         self.aborted.lacks_crc = self.aborted.exists
+        self._stored_arrival_ms = 0
+        self.store_arrival()
         with suppress(OSError):
             old.close()
 
@@ -704,12 +722,12 @@ class Segment:
 class SegmentFacts(NamedTuple):
     """Offsets, size and age of a segment.
 
-    ``largest_timestamp_ms`` is the time of the last write if no record has a timestamp. ``first_timestamp_ms`` is the
-    largest timestamp of the first batch. Both may be None.
+    ``age_timestamp_ms`` is the later of its largest timestamp and the arrival of its last batch. ``first_timestamp_ms``
+    is the largest timestamp of the first batch. Both may be None.
     """
 
     base_offset: Offset
     next_offset: Offset
     size_bytes: int
-    largest_timestamp_ms: int | None
+    age_timestamp_ms: int | None
     first_timestamp_ms: int | None = None

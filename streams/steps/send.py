@@ -57,7 +57,6 @@ class SendStep(PlainStep):
             encoded, kept = self._checked(encoded, kept)
             if not encoded.values:
                 return
-        limits.warn_of_retention(self.topic, encoded.times)
         self._context.outputs.send(self.topic, encoded, kept)
 
     def _accepts_all(self, encoded: Rows, limits: RecordLimits, now_ms: int) -> bool:

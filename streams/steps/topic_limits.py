@@ -49,34 +49,30 @@ BROKER_DEFAULTS = {
     "log.message.timestamp.before.max.ms": "message.timestamp.before.max.ms",
     "log.message.timestamp.type": "message.timestamp.type",
     "log.cleanup.policy": "cleanup.policy",
-    "log.retention.ms": "retention.ms",
     "message.max.bytes": "max.message.bytes",
 }
 """The settings of a broker that are the defaults of the topic settings in ``RecordLimits``."""
 
 
 class RecordLimits(NamedTuple):
-    """The limits that a topic puts on records. ``retention_ms`` is None if records do not expire by age."""
+    """The limits that a topic puts on records."""
 
     after_max_ms: int = 3_600_000
     before_max_ms: int = NO_LIMIT_MS
     is_log_append_time: bool = False
     max_message_bytes: int = MAX_MESSAGE_BYTES
     is_compacted: bool = False
-    retention_ms: int | None = None
 
     @classmethod
     def of(cls, config: Mapping[str, Any]) -> "RecordLimits":
         """Return the limits of a topic with these settings. Raises ValueError."""
         default, policy = cls(), str(config.get("cleanup.policy", "delete"))
-        retention_ms = int(config.get("retention.ms", -1))
         return cls(
             int(config.get("message.timestamp.after.max.ms", default.after_max_ms)),
             int(config.get("message.timestamp.before.max.ms", default.before_max_ms)),
             config.get("message.timestamp.type") == "LogAppendTime",
             int(config.get("max.message.bytes", default.max_message_bytes)),
             "compact" in policy,
-            retention_ms if retention_ms >= 0 and "delete" in policy else None,
         )
 
     def safe_times(self, now_ms: int) -> tuple[int, int]:
@@ -144,22 +140,9 @@ class TopicLimits:
         self.formats = formats or OutputFormats()
         self.now_ms = now_ms or (lambda: time.time_ns() // 1_000_000)
         self.known = {} if known is None else known
-        self._warned: set[str] = set()
 
     def of(self, topic: str) -> RecordLimits:
         return self.known.get(topic) or RecordLimits()
-
-    def warn_of_retention(self, topic: str, times: Sequence[int]) -> None:
-        """Warn, once per topic, if output records are older than its retention and so will soon be deleted."""
-        limit_ms = self.of(topic).retention_ms
-        if limit_ms is not None and topic not in self._warned and self.now_ms() - min(times) > limit_ms:
-            self._warned.add(topic)
-            log.warning(
-                "%s gets records that are older than its retention, so it will delete them within minutes. "
-                "To keep them: ottla topic set %s retention.ms=-1",
-                topic,
-                topic,
-            )
 
 
 def with_event_times(batch: InputBatch) -> InputBatch:

@@ -345,7 +345,7 @@ class StartChecks:
         except NotAuthorized:
             config = self._configs[topic]
         policy = config.get("cleanup.policy", "delete")
-        is_unlimited = config.get("retention.ms") == "-1" and config.get("retention.bytes", "-1") == "-1"
+        is_unlimited = config.get("retention.ms", "-1") == "-1" and config.get("retention.bytes", "-1") == "-1"
         is_deleting = "delete" in policy and not is_unlimited
         if topic in self._graph.changelogs:
             remedy, is_wrong = "cleanup.policy=compact", is_deleting and "compact" not in policy

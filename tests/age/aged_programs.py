@@ -22,12 +22,12 @@ NODE = (
 
 
 class Site:
-    """One node with the default retentions, a client, and the commands that run against them."""
+    """One node, a client, and the commands that run against them."""
 
     def __init__(self, directory, stack, settings):
         self.directory, self.stack = directory, stack
         self.clock = FakeClock(directory / "clock")
-        self.cluster = Cluster(directory, 1, *(f"--set={each}" for each in (*CHECKS, *settings)))
+        self.cluster = Cluster(directory, 1, *(f"--set={each}" for each in (*CHECKS, *settings)), kafka=True)
         self.node = self.cluster.node(1)
         self.node.command = (sys.executable, "-c", NODE, "start")
         self.node.environment = {k: v for k, v in os.environ.items() if not k.startswith("OTTLA_")}
@@ -84,11 +84,12 @@ async def _kill(process):
 
 
 @asynccontextmanager
-async def site_in(directory, *settings):
+async def site_in(directory, *settings, retention_ms=7000 * DAY_S):
     async with AsyncExitStack() as stack:
         site = Site(directory, stack, settings)
         await stack.enter_async_context(site.cluster)
         site.client = await stack.enter_async_context(ottla.connect(site.node.address))
+        await site.client.admin.alter_broker_config(None, {"log.retention.ms": retention_ms})
         yield site
 
 

@@ -1,4 +1,4 @@
-"""A source such as the relay of an outbox warns of jobs whose delay outlasts the retention."""
+"""A source such as the relay of an outbox cannot store jobs whose delay outlasts the retention."""
 
 import pytest
 
@@ -11,9 +11,15 @@ from ottla.protocol.jobs import DELIVER_AT
 pytestmark = pytest.mark.slow
 
 
-async def test_a_source_warns_of_a_long_delay(caplog):
+async def test_a_long_delay_of_a_source_is_refused():
     with cluster() as servers:
-        async with ottla.connect(servers) as client, ClusterOffsetStore(client, "relay").begin() as outputs:
-            outputs.send(Record("relayed", b"", None, ((DELIVER_AT, b"9" * 13),)))
-            await outputs.drain()
-    assert "delay outlasts retention.ms" in caplog.text
+        async with ottla.connect(servers) as client:
+            await client.admin.create_topic("relayed", 1, config={"retention.ms": 3_600_000})
+
+            async def relay():
+                async with ClusterOffsetStore(client, "relay").begin() as outputs:
+                    outputs.send(Record("relayed", b"", None, ((DELIVER_AT, b"9" * 13),)))
+                    await outputs.drain()
+
+            with pytest.raises(ottla.OttlaError, match=r"outlasts retention\.ms"):
+                await relay()

@@ -3,8 +3,7 @@
 A story calls ``pass_time`` in its middle, which does nothing outside a block of ``aging``.
 
 Days pass on the wall clocks only, so a story keeps its deadlines. All expiries have their defaults, but are checked
-more often. There is one exception. The checkers read back every acknowledged record, so while days pass, a topic with
-the default ``retention.ms`` keeps its records; tests/age covers their deletion. A wrong clock gets no such exception.
+more often.
 """
 
 import asyncio

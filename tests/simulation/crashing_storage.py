@@ -532,6 +532,12 @@ class CrashingStorage:
         node = self._find(path)
         return node.modified_ms if isinstance(node, _FileNode) else None
 
+    def set_modified_ms(self, path: Path, time_ms: int) -> None:
+        self._check_alive()
+        if not isinstance(node := self._find(path), _FileNode):
+            raise FileNotFoundError(errno.ENOENT, "no such file", str(path))
+        node.modified_ms = time_ms
+
     def admit_segments(self, directory: Path, count: int, *, is_new_log: bool = False) -> None:
         pass
 

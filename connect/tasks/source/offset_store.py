@@ -44,7 +44,6 @@ from ottla.client import (
 )
 from ottla.client.capture.captured_tables import current_topic_id
 from ottla.client.spi.dead_letters import raise_dead_letter_limit
-from ottla.client.spi.outbox import due_ms_of, warn_of_delay
 from ottla.client.spi.records import header_list, header_size, partition_for_key, smallest_batch_bytes, timestamp_error
 from ottla.client.spi.transactions import acknowledged_ends, suppress_refusal_warnings
 from ottla.common.connect_topics import OFFSETS_TOPIC
@@ -170,7 +169,6 @@ class _Outputs:
         self._valid_headers: Headers = ()  # successive records often share them
         self._time_ms = 0
         self._partitions: dict[str, int] = {}  # of each topic, before its first record was partitioned
-        self._due_ages_ms: dict[str, int] = {}  # by topic, the greatest age at which a waiting job is due
         self._waiting: defaultdict[tuple[str, int | None], _Columns] = defaultdict(lambda: _Columns([], [], [], []))
 
     def send(self, record: Record) -> None:
@@ -183,9 +181,6 @@ class _Outputs:
             if reason := headers_error(record.headers):
                 raise Bad(record, reason)
             self._valid_headers = record.headers
-            if due_ms := due_ms_of(record.headers):  # the writer of an outbox does not know the retention
-                age_ms = due_ms - (record.timestamp_ms or self._now_ms())
-                self._due_ages_ms[record.topic] = max(age_ms, self._due_ages_ms.get(record.topic, 0))
         limit = self._offset_store.limits.get(record.topic)
         if limit is not None and smallest_batch_bytes(size := _size(value, key, record.headers)) > limit:
             raise Bad(record, f"the record has {size} bytes, and {record.topic} has max.message.bytes={limit}")
@@ -198,7 +193,7 @@ class _Outputs:
         return True
 
     def send_lists(self, records: RecordLists) -> bool:
-        if records.topics[0] in self._offset_store.limits or not _are_plain(records.headers):
+        if records.topics[0] in self._offset_store.limits or not _are_valid(records.headers):
             return False
         self._put_all(records, records.topics[0], records.headers)
         return True
@@ -273,8 +268,6 @@ class _Outputs:
         self._time_ms = 0
         self._offset_store.topics.update(topic for topic, _ in waiting)
         await self._offset_store.fetch_metadata({topic for (topic, _), columns in waiting.items() if columns.values})
-        while self._due_ages_ms:
-            warn_of_delay(self._offset_store._client.cluster, *self._due_ages_ms.popitem())
         for (topic, partition), columns in waiting.items():
             if topic not in self._partitions and topic != connector_topic(self._name):
                 self._partitions[topic] = self._partition_count(topic)
@@ -297,13 +290,13 @@ class _Outputs:
                 raise
 
 
-def _are_plain(headers: Sequence[Headers]) -> bool:
-    """Whether the headers of all these records are valid, and delay no job."""
+def _are_valid(headers: Sequence[Headers]) -> bool:
+    """Whether the headers of all these records are valid."""
     try:
         distinct = tuple(set(headers[0] if is_uniform(headers) else chain.from_iterable(headers)))
     except TypeError:
         return False
-    return not headers_error(distinct) and not due_ms_of(distinct)
+    return not headers_error(distinct)
 
 
 def _slices(values: list[bytes | None]) -> Iterator[slice]:

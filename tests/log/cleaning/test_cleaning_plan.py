@@ -7,9 +7,9 @@ from ottla.log.config import LogConfig
 from ottla.log.segment.segment import SegmentFacts
 
 SEGMENTS = [
-    SegmentFacts(0, 10, size_bytes=600, first_timestamp_ms=1000, largest_timestamp_ms=2000),
-    SegmentFacts(10, 20, size_bytes=200, first_timestamp_ms=3000, largest_timestamp_ms=4000),
-    SegmentFacts(20, 30, size_bytes=300, first_timestamp_ms=5000, largest_timestamp_ms=6000),
+    SegmentFacts(0, 10, size_bytes=600, first_timestamp_ms=1000, age_timestamp_ms=2000),
+    SegmentFacts(10, 20, size_bytes=200, first_timestamp_ms=3000, age_timestamp_ms=4000),
+    SegmentFacts(20, 30, size_bytes=300, first_timestamp_ms=5000, age_timestamp_ms=6000),
 ]
 NOW_MS = 10_000
 
@@ -32,7 +32,7 @@ def offloaded(*, start=0, uploaded_end=30, is_disk_full=False, **config):
         LogConfig(**config),
         log_start_offset=start,
         uploaded_end=uploaded_end,
-        age_ms=lambda number: NOW_MS - SEGMENTS[number].largest_timestamp_ms,
+        age_ms=lambda number: NOW_MS - SEGMENTS[number].age_timestamp_ms,
         is_disk_full=is_disk_full,
     )
 
