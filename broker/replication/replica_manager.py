@@ -303,6 +303,7 @@ class ReplicaManager:
         replica = self.replicas.get(TopicIdPartition(partition_log.topic_id, partition_log.topic_partition.partition))
         if replica is not None:
             replica.wake_readers()
+            replica.wake_followers()  # one that was added later would keep the records for its own period
 
     def uses_group_commit(self) -> bool:
         """Return whether every release that may run in the cluster replays journals, and takes unsynced fetches."""
