@@ -6,7 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from ottla.client.cluster.grants import Need
 from ottla.client.errors import NotAuthorized, OttlaError, TopicExists, TopicNotFound
-from ottla.common.messages import counted, eprint
+from ottla.common.messages import counted, eprint, show_bytes, show_duration
 from ottla.common.streams_topics import application_of
 from ottla.protocol.message import INTERNAL_TOPICS
 
@@ -50,15 +50,35 @@ def create(
         from ottla.client.administration.existing_topics import matching_topic
 
         try:
-            return f"Created {name}: {_shape(await client.admin.create_topic(name, partitions, replication, config))}."
+            created = await client.admin.create_topic(name, partitions, replication, config)
         except (TopicExists, NotAuthorized):
             with suppress(TopicNotFound):
                 if exist_ok:
                     topic = await matching_topic(client.cluster, name, partitions, replication, config)
                     return f"{name} exists, and stays as it is: {_shape(topic)}."
             raise
+        retention = ""
+        with suppress(NotAuthorized, TopicNotFound):
+            retention = _describe_retention(await client.admin.topic_config(name))
+        return f"Created {name}: {_shape(created)}. {retention}".rstrip()
 
     eprint(with_client(servers, create_topic, needs=needs))
+
+
+def _describe_retention(entries: "Sequence[ConfigEntry]") -> str:
+    configs, limits = {each.name: each.value or "" for each in entries}, []
+    policy, groups = configs["cleanup.policy"], configs.get("retention.groups")
+    # A topic with retention.groups ignores the cluster's defaults.
+    applying = {each.name for each in entries if "delete" in policy and (each.source == "topic" or not groups)}
+    if "compact" in policy:
+        limits.append("when a newer one has the same key")
+    if "retention.ms" in applying and (age_ms := int(configs["retention.ms"])) >= 0:
+        limits.append(f"after {show_duration(age_ms / 1000)}")
+    if "retention.bytes" in applying and (size := int(configs["retention.bytes"])) >= 0:
+        limits.append(f"when its partition exceeds {show_bytes(size)}")
+    if groups:
+        limits.append(f"when {groups} has finished it")
+    return f"A record is deleted {', or '.join(limits)}." if limits else "Records are kept for ever."
 
 
 def grow(servers: str, name: str, partitions: int) -> None:
