@@ -203,8 +203,8 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     misplaced_keys: tuple[str, ...] = ()  # some indexed topics whose replicas have keys of other partitions
     unprotected: tuple[str, ...] = ()  # its listeners beyond loopback, unless the mode is on or it is ``insecure``
     clock: ClockProblem | None = None
-    disk_forecast: DiskForecast | None = None  # None: the disk's use does not grow, or less than an hour is recorded
     outliers: tuple[Outlier, ...] = ()  # the controller's diagnosis of the whole cluster
+    disk_forecast: DiskForecast | None = None  # None: the disk's use does not grow, or less than an hour is recorded
 
 
 SECURE_REMEDY = "Secure it: ottla secure. If this is intended, start the nodes with --insecure, or set insecure = true."
