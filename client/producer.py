@@ -384,7 +384,6 @@ class Producer(SendsColumns[K, V]):
             await self._drain()
         began_s = self._clock.monotonic()
         stored = await self._key_calls.append(batch, deadline.left_s)
-        self._check_delays(batch.topic)
         self._tally.sent += len(records)
         self._tally.sent_bytes += batch.size
         self._tally.stored(len(records), self._clock.monotonic() - began_s)
