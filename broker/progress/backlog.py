@@ -115,7 +115,8 @@ async def _before(until_s: float, call: Callable[[], Awaitable[T]]) -> T:
 def _retention_time_ms(log: PartitionLog, offset: Offset, oldest_ms: int | None) -> int | None:
     """Return the time from which ``retention.ms`` counts for a record: that of the youngest record in its segment."""
     if offset < log.local_start_offset:
-        return oldest_ms  # the remote store deletes it no sooner
+        oldest = None if log.remote is None else log.remote.pointer.oldest
+        return oldest_ms if oldest is None else max(oldest_ms or 0, oldest.age_ms)  # the store deletes it no sooner
     return log.age_timestamp_ms_of(offset)
 
 
