@@ -36,7 +36,7 @@ def client(directory: Path) -> Iterator[sync.Client]:
         patch.setenv("OTTLA_SERVERS", ",".join(servers))
         admin = client.admin
         admin.alter_broker_config(None, {"log.retention.bytes": 1 << 40})
-        admin.alter_broker_config(1, {"log.retention.ms": -1})
+        admin.alter_broker_config(1, {"log.retention.ms": 1 << 40})
         admin.create_topic("old", partitions=1)
         admin.create_topic("jobs", partitions=1, config={"retention.groups": "workers"})
         with client.producer() as producer:
@@ -72,8 +72,8 @@ def configs(client, topic: str) -> dict[str, str]:
 
 def test_a_topic_keeps_what_it_inherited(client, backup) -> None:
     messages = backup("restore", "--topic old --as a.")
-    assert configs(client, "a.old") == {"retention.ms": "-1", "retention.bytes": str(1 << 40)}
-    assert f"Set retention.bytes={1 << 40}, retention.ms=-1 for a.old" in messages
+    assert configs(client, "a.old") == {"retention.ms": str(1 << 40), "retention.bytes": str(1 << 40)}
+    assert f"Set retention.bytes={1 << 40}, retention.ms={1 << 40} for a.old" in messages
     assert "Warning" not in messages
 
 
@@ -95,7 +95,7 @@ def test_an_inherited_value_that_the_level_lacks_is_named(client, backup, monkey
     assert "too low" not in backup("restore", "--topic old --as same.")
     monkeypatch.setattr(restored_settings, "_defaults", of_a_lower_level)
     messages = backup("restore", "--topic old --as lower.")
-    assert "topics inherited retention.ms=-1 in the backup. This is not restored" in " ".join(messages.split())
+    assert f"topics inherited retention.ms={1 << 40} in the backup. This is not restored" in " ".join(messages.split())
     assert "retention.ms" not in configs(client, "lower.old")
 
 
@@ -137,9 +137,10 @@ def test_a_second_attempt_applies_its_settings_and_warns_of_retention(client, ba
         patch.setattr("ottla.backup.restore.finish_topics", interrupt)
         with pytest.raises(InterruptedError):
             backup("restore", "--topic old --as c.")
-    messages = backup("restore", "--topic old --as c. -c retention.ms=1d")
+    messages = backup("restore", "--topic old --as c. -c retention.ms=1d -c retention.bytes=1")
     assert configs(client, "c.old")["retention.ms"] == "86400000"
-    assert "records of c.old exceed retention.ms" in messages
+    assert "records of c.old exceed retention.bytes" in messages
+    assert "exceed retention.ms" not in messages
 
 
 def test_a_backup_without_records_does_not_displace_one_with_them(backup, tmp_path: Path) -> None:
@@ -258,7 +259,7 @@ def test_a_whole_restore_leaves_the_topics_users_and_groups_of_the_cluster(
         messages = backup("restore", f"--servers {servers.servers[0]}", tmp_path / "b")
 
         settings = {entry.name: entry.value for entry in new.admin.broker_config(None)}
-        assert (settings["log.retention.ms"], settings["log.segment.bytes"]) == ("604800000", str(1 << 24))
+        assert (settings["log.retention.ms"], settings["log.segment.bytes"]) == ("-1", str(1 << 24))
         assert configs(new, "theirs") == {"retention.ms": "3600000"}
         assert "log.retention.ms=3600000 is not restored, because it would change mine" in messages
         assert f"Changed cluster settings: log.segment.bytes={1 << 24}." in messages

@@ -34,7 +34,7 @@ from ottla.log.segment.producer_snapshot import decode_snapshot
 from .recovery import Operator
 from .remote_store import SimulatedStore, StoreFaults
 from .restoring import Abort, Objects, back_up, folder_of, lost, parts_in, restore_into, run_new, trim
-from .tiered import Tiered, run_tiered, value_of
+from .tiered import SETTINGS, Tiered, run_tiered, value_of
 
 pytestmark = pytest.mark.slow
 
@@ -89,6 +89,28 @@ def test_a_restore_copies_no_part_and_never_deletes_those_of_the_old_cluster() -
         await delete_topic(t)
 
     assert run_new(story, old.objects) == old.objects
+
+
+def test_restored_parts_get_a_whole_period_also_after_a_trim() -> None:
+    old, day_s = lost(), 86_400
+
+    async def pass_days(t: Tiered, days: int) -> None:
+        t.cluster.loop.passed_s += days * day_s
+        await asyncio.sleep(15)
+
+    async def story(t: Tiered) -> None:
+        t.written = dict(old.backed_up)
+        await pass_days(t, 10)
+        await restore_into(t, configs={"retention.ms": str(7000 * day_s)})
+        await pass_days(t, 3)
+        await t.client.admin.delete_records("t", {0: (start := old.pointer.end_offset // 2)})
+        await pass_days(t, 3)
+        assert await t.read() == t.written_from(start)
+        await pass_days(t, 2)
+        await t.cluster.until(lambda: not t.pointer.has_records, "expired")
+
+    with mock.patch.dict(SETTINGS, clock_jump_grace_ms=1000):
+        run_new(story, old.objects)
 
 
 def test_a_replica_without_the_store_does_not_copy_the_old_producers_and_a_recovery_keeps_the_old_parts() -> None:

@@ -1,5 +1,6 @@
 """Settings of topics and brokers: their effective values, the source of each, and their effect on open logs."""
 
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import msgspec
@@ -29,6 +30,8 @@ from ottla.raft.peers.feature_levels import KNOWN
 from ...compatibility.topic_configs import kafka_topic_configs
 from ..small_quorum import OTHER, TOPIC, A, OneBroker, SmallQuorum
 
+WEEK_MS = 604_800_000
+
 
 def create(quorum: SmallQuorum, **configs: str) -> None:
     named = {key.replace("_", "."): value for key, value in configs.items()}
@@ -47,7 +50,21 @@ def alter(quorum: SmallQuorum, broker: str | None, **configs: str) -> None:
 def test_our_defaults_are_the_rules_defaults(level: int) -> None:
     quorum = SmallQuorum(A, level=level)
     create(quorum, **{key.replace(".", "_"): rule.default for key, rule in tables_at(level).topic.items()})
-    assert log_config(quorum.image, quorum.image.topics["t"], A) == LogConfig(flush="os" if level == 6 else "ack")
+    expected = LogConfig(flush="os", retention_ms=WEEK_MS) if level == 6 else LogConfig()
+    assert log_config(quorum.image, quorum.image.topics["t"], A) == expected
+
+
+@pytest.mark.parametrize("level", KNOWN)
+async def test_the_default_retention_is_unlimited_once_an_upgrade_is_finalized(level: int) -> None:
+    quorum = SmallQuorum(A, level=level)
+    create(quorum, protected="true")
+    config, shown = log_config(quorum.image, quorum.image.topics["t"], A), str(WEEK_MS if level == 6 else -1)
+    assert (config.retention_ms, config.roll_ms == WEEK_MS) == ((WEEK_MS, True) if level == 6 else (None, False))
+    assert await described(api_of(quorum), "t", "retention.ms") == (shown, "default")
+    assert await described(api_of(quorum), None, "log.retention.ms") == (shown, "default")
+    keep_the_week = AlterConfigsRequest(None, "", (ConfigOp("log.retention.ms", "set", str(WEEK_MS)),))
+    with nullcontext() if level == 6 else pytest.raises(ApiError, match="protected"):
+        await api_of(quorum).alter(keep_the_week)
 
 
 @pytest.mark.parametrize("level", KNOWN)
@@ -325,7 +342,11 @@ def test_the_log_understands_the_values_that_kafka_accepts() -> None:
         quorum, cleanup_policy="", retention_bytes="-5", min_cleanable_dirty_ratio="1e-4", internal_segment_bytes="99"
     )
     assert log_config(quorum.image, quorum.image.topics["t"], A) == LogConfig(
-        cleanup_policy=frozenset(), retention_bytes=None, min_cleanable_dirty_ratio=0.0001, segment_bytes=99
+        cleanup_policy=frozenset(),
+        retention_bytes=None,
+        min_cleanable_dirty_ratio=0.0001,
+        segment_bytes=99,
+        has_segment_ms=False,
     )
 
 
@@ -337,7 +358,9 @@ def test_the_throttle_understands_lists_with_empty_elements(value: str, throttle
 def test_blanks_that_level_2_has_stored_do_not_change_the_meaning() -> None:
     quorum = SmallQuorum(A, level=2)
     quorum.decide(legacy.CreateTopic3("t", TOPIC, 1, 1, configs={"flush": " ack", "compression.type": "gzip "}))
-    assert log_config(quorum.image, quorum.image.topics["t"], A) == LogConfig(flush="ack", compression_type="gzip")
+    assert log_config(quorum.image, quorum.image.topics["t"], A) == LogConfig(
+        flush="ack", compression_type="gzip", retention_ms=WEEK_MS, has_segment_ms=False
+    )
     assert share_limits({"share.isolation.level": " read_committed"}, Settings()).isolation_committed
 
 
@@ -345,7 +368,7 @@ async def test_every_topic_config_of_kafka_is_listed_with_kafkas_default_and_acc
     expected = kafka_topic_configs()
     assert len(expected) == 37
     reported = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest("t"))).configs}
-    assert {name: reported[name].value for name in expected} == expected
+    assert {name: reported[name].value for name in expected} == expected | {"retention.ms": "-1"}
     for name, default in expected.items():
         await api.alter(AlterConfigsRequest("t", "", (ConfigOp(name, "set", default),)))
     reported = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest("t"))).configs}

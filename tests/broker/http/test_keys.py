@@ -242,7 +242,7 @@ def test_a_search_reads_everything_if_the_index_cannot_be_used(topic: Topic) -> 
 
 
 def test_a_new_index_warns_of_retention(servers: LocalCluster) -> None:
-    assert ask(servers, "POST", "/v1/topics", {"topic": "old"}).status == 200
+    assert ask(servers, "POST", "/v1/topics", {"topic": "old", "configs": {"retention.ms": "7d"}}).status == 200
     change = partial(ask, servers, "PATCH", "/v1/topics/old/configs?dry_run=true")
     assert "retention.ms=604800000" in change({"configs": INDEXED}).body["warning"]
     assert change({"configs": {**INDEXED, "retention.ms": "-1"}}).body["warning"].startswith("With a key index, keys")

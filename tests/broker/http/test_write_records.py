@@ -135,16 +135,6 @@ def test_the_last_records(ottla_cluster: LocalCluster) -> None:
     assert [record["value"]["data"] for record in shown] == [16, 18]
 
 
-def test_a_record_that_its_topic_deletes_is_named(topic: LocalCluster) -> None:
-    body = b'{"value": {"data": 1}}{"value": {"data": 2}, "timestamp": "2020-11-01T00:00Z"}'
-    now, old = json.loads(ask(topic, V1, body))
-    assert "warning" not in now
-    assert "older than retention.ms=604800000, and the oldest of these is from 2020-11-01 00:00 UTC" in old["warning"]
-    with sync.connect(topic) as client:
-        client.admin.alter_topic_config("t", {"retention.ms": -1})
-    assert not any("warning" in one for one in json.loads(ask(topic, V1, body)))
-
-
 @pytest.mark.ottla_cluster(num_partitions=1, disk_reserve_bytes=1 << 50)
 def test_a_full_disk_refuses_records_instead_of_letting_them_time_out(ottla_cluster: LocalCluster) -> None:
     for _ in range(2):  # the producer goes on after a refusal

@@ -41,7 +41,7 @@ def described(servers: LocalCluster, kind: int, name: str) -> dict[str, tuple]:
 RETENTION = (
     ("log.retention.ms", "2000", OF_BROKER),
     ("log.retention.ms", "3000", OF_CLUSTER),
-    ("log.retention.hours", "168", DEFAULT),
+    ("log.retention.hours", "-1", DEFAULT),
 )
 
 
@@ -76,7 +76,7 @@ def test_a_broker_has_the_configs_that_tools_expect(servers: LocalCluster) -> No
     assert configs["advertised.listeners"][0] == f"KAFKA://{servers.kafka_servers[0]}"
     assert configs["listeners"][0].startswith("KAFKA://127.0.0.1:")
     names = ("broker.id", "node.id", "delete.topic.enable", "log.retention.hours")
-    assert [configs[name][0] for name in names] == ["1", "1", "true", "168"]
+    assert [configs[name][0] for name in names] == ["1", "1", "true", "-1"]
     of_all = described(servers, BROKER, "")
     assert of_all["log.retention.ms"] == ("3000", *RETENTION[1:])
     assert "broker.id" not in of_all

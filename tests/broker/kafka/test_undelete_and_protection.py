@@ -90,7 +90,7 @@ def test_a_protected_topic_refuses_every_loss(client, servers):
     admin, config = AdminClient(servers), {"protected": "true", "retention.ms": "-1"}
     client.admin.create_topic("p", 1, config=config)
     write(servers, "p")
-    changes = {}, {"retention.ms": "1"}, config | {"retention.bytes": "1"}, config | {"cleanup.policy": "compact"}
+    changes = {"retention.ms": "1"}, config | {"retention.bytes": "1"}, config | {"cleanup.policy": "compact"}
     refused = [admin.alter_configs([ConfigResource("topic", "p", each)]) for each in changes]
     refused += admin.delete_topics(["p"]), admin.delete_records([kafka.TopicPartition("p", 0, 5)])
     assert set(map(outcome, refused)) == {"POLICY_VIOLATION"}

@@ -7,7 +7,7 @@ from unittest.mock import patch
 import aiohttp
 import pytest
 
-from ottla.broker.progress import tracker
+from ottla.broker.progress import backlog, tracker
 from ottla.client import OttlaError, connect
 from ottla.client.testing import cluster
 from tests.helpers.polling import until
@@ -27,6 +27,12 @@ def servers():
 async def client(servers):
     async with connect(servers) as connected:
         yield connected
+
+
+@pytest.fixture
+def arrived_in_time(monkeypatch):
+    """Let records count as if they had arrived at their timestamps."""
+    monkeypatch.setattr(backlog, "_retention_time_ms", lambda log, *_: log.active_segment.largest_timestamp_ms)
 
 
 async def write(client, topic, *ages_h, **options):
@@ -66,13 +72,14 @@ async def test_markers_and_aborted_records_are_no_backlog_and_an_open_transactio
 @pytest.mark.parametrize(
     ("config", "risk"),
     [
-        ({}, "time"),
-        ({"retention.ms": -1}, ""),
-        ({"cleanup.policy": "compact"}, ""),
+        ({"retention.ms": 168 * HOUR_MS}, "time"),
+        ({}, ""),
+        ({"retention.ms": 168 * HOUR_MS, "cleanup.policy": "compact"}, ""),
         ({"retention.ms": -1, "retention.bytes": 11_000}, "size"),
         ({"retention.ms": -1, "retention.bytes": 20_000}, ""),
     ],
 )
+@pytest.mark.usefixtures("arrived_in_time")
 async def test_the_risk_follows_the_settings_of_the_topic(client, config, risk):
     topic = "risk-" + "-".join(map(str, config.values()))
     await client.admin.create_topic(topic, config=config)
@@ -83,7 +90,15 @@ async def test_the_risk_follows_the_settings_of_the_topic(client, config, risk):
     assert (await progress(client, topic, topic, 10)).risk == ""
 
 
+async def test_imported_records_are_not_at_risk(client):
+    await client.admin.create_topic("imported", config={"retention.ms": 168 * HOUR_MS})
+    await write(client, "imported", 150)
+    assert (await progress(client, "imported", "imported", 0)).risk == ""
+
+
+@pytest.mark.usefixtures("arrived_in_time")
 async def test_a_newer_record_in_the_segment_postpones_the_warning(client):
+    await client.admin.create_topic("mixed", config={"retention.ms": 168 * HOUR_MS})
     await write(client, "mixed", 150, 1)
     found = await progress(client, "mixed", "mixed", 0)
     assert (round(found.behind_s / 3600), found.risk) == (150, "")

@@ -102,7 +102,9 @@ def test_an_upgrade_is_finished(capfd: pytest.CaptureFixture[str], monkeypatch: 
         assert run(["upgrade", "status", *servers]) == 0
         assert f"All nodes know level {KNOWN.newest}." in capfd.readouterr().out
         assert run(["upgrade", "finalize", "--yes", *servers]) == 0
-        assert f"The cluster is at level {KNOWN.newest}." in capfd.readouterr().err
+        messages = " ".join(capfd.readouterr().err.split())
+        assert f"The cluster is at level {KNOWN.newest}." in messages
+        assert messages.index("ottla config set log.retention.ms=7d") < messages.index("The cluster is at level")
         assert run(["upgrade", "status", *servers]) == 0
         shown = capfd.readouterr().out
         assert shown.startswith(f"level    {KNOWN.newest}\n")

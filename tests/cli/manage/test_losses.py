@@ -74,9 +74,9 @@ def test_only_a_terminal_is_asked_and_only_about_a_loss(client):
     assert "ottla topic set s retention.ms=-1" in ottla("topic set s retention.ms=30d")
     ottla("topic set s retention.ms=20d -y", "")
     assert "Up to 6 records" in ottla("topic set s retention.ms=1d --dry-run", "")
-    assert "No record of s" in ottla("topic set s retention.ms=", "y")
+    assert "No record of s" in ottla("topic set s retention.ms=7d", "y")
     ottla("topic set s retention.ms=5d", "y")
-    for harmless in ("retention.ms=", "retention.ms=8d", "segment.ms=1d", "retention.ms=1 'cleanup.policy= '"):
+    for harmless in ("retention.ms=8d", "retention.ms=", "segment.ms=1d", "retention.ms=1 'cleanup.policy= '"):
         assert "Warning" not in ottla(f"topic set s {harmless}", "")
     ottla("topic set s retention.ms=soon", "", code=1)
 

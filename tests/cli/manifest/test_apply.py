@@ -310,7 +310,9 @@ def test_if_not_exists_keeps_what_exists():
         await ottla("topic create t --if-not-exists")
         assert (await ottla("user add u --generate --if-not-exists")).out
         before = await ottla.export()
-        for line in ("topic create t -p 3", "user add u --generate --super"):
+        for line in ("topic create t -p 3", "topic create t -c retention.ms=1d", "user add u --generate --super"):
+            assert "exists, but" in (await ottla(f"{line} --if-not-exists", 1)).err
+        for line in ("topic create t -p 1 -c retention.ms=-1", "user add u --generate"):
             await ottla(line, 1)
             ended = await ottla(f"{line} --if-not-exists")
             assert (ended.out, "stays as it is" in ended.err) == ("", True)

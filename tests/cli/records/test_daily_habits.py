@@ -113,12 +113,3 @@ def test_an_offset_that_is_deleted_means_the_first_record_after_it(servers: Loca
     assert b"trimmed-0 begins at offset 8: the records before it were deleted." in done.stderr
     with urllib.request.urlopen(f"http://{next(iter(servers))}/v1/topics/trimmed/records?from=0") as response:
         assert [record["offset"] for record in json.load(response)] == [8, 9]
-
-
-def test_records_that_their_topic_deletes_are_named(servers: LocalCluster) -> None:
-    given = b'{"value": 1}\n{"value": 2, "timestamp": "2020-11-01T00:00Z"}\n'
-    done = ottla(servers, "produce", "old", "--json", given=given)
-    assert done.returncode == 0
-    assert b"Warning: old deletes records that are older than retention.ms=604800000" in done.stderr
-    assert ottla(servers, "topic", "set", "old", "retention.ms=-1").returncode == 0
-    assert b"Warning" not in ottla(servers, "produce", "old", "--json", given=given).stderr

@@ -77,6 +77,7 @@ def test_retention_is_named_by_a_change_and_by_the_doctor(
     servers: LocalCluster, command: Command, client: sync.Client, caplog: pytest.LogCaptureFixture
 ) -> None:
     client.admin.create_topic("week", partitions=1)
+    client.admin.alter_broker_config(None, {"log.retention.ms": 604_800_000})
     assert ottla(servers, "topic", "set", "week", "key.index=true").stderr.count(b"topic set week retention.ms=-1") == 1
     assert [severity for severity, _ in findings(command, "week")] == ["warning"]
     client.admin.alter_topic_config("week", {"key.index": True, "retention.ms": 1 << 30})
@@ -86,6 +87,7 @@ def test_retention_is_named_by_a_change_and_by_the_doctor(
     client.admin.alter_topic_config("week", {"key.index": True, "cleanup.policy": "compact"})
     assert "week has" not in caplog.text
     assert findings(command, "week") == findings(command, "ledger") == []
+    client.admin.alter_broker_config(None, {"log.retention.ms": None})
 
 
 def test_the_doctor_names_keys_in_the_wrong_partition(servers, command: Command, client: sync.Client, caplog) -> None:

@@ -119,18 +119,3 @@ async def test_the_stored_records_of_a_part_that_fails_are_counted(parts: Parts)
     with pytest.raises(OttlaError):
         await parts.send(b"first\n", (b"x" * 600 + b"\n") * 2, max_in_flight=1)
     assert len(parts.stored()) == 2
-
-
-async def test_a_timestamp_of_zero_is_the_oldest_for_the_warning_about_retention() -> None:
-    reading, writing = os.pipe()
-    os.write(writing, b'{"value": "a", "timestamp": 0}\n{"value": "b", "timestamp": 1700000000000}\n')
-    os.close(writing)
-    try:
-        async with FakeCluster() as cluster, connect(cluster.servers) as client:
-            cluster.create("t")
-            async with client.producer() as producer:
-                sending = InputSender(producer, OPTIONS, (), client.cluster.clock)
-                await sending.send_all([ProduceInput(reading, JsonReader)])
-    finally:
-        os.close(reading)
-    assert (sending.stored, sending.oldest_ms) == (2, 0)
