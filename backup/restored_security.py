@@ -200,6 +200,6 @@ def _quotas_to_add(stored: Quotas, present: Quotas, users: Mapping[str, User]) -
 
 
 def user_change(name: str, user: User) -> UserChange:
-    """Return the change that creates this user, or replaces its SCRAM credentials."""
+    """Return the change that creates this user, or replaces its SCRAM credentials. Tokens are copied separately."""
     credentials = tuple(ScramCredential(**msgspec.structs.asdict(each)) for each in user.credentials)
-    return UserChange(name, known=None, is_super=user.is_super, credentials=credentials)
+    return UserChange(name, None, user.is_super, credentials, keeps_tokens=True, user_id=user.user_id)

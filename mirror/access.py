@@ -25,6 +25,7 @@ from ottla.protocol.message import pieces
 from ottla.protocol.mirror_state import MirrorState, Notice
 from ottla.protocol.security import requests
 from ottla.protocol.security.requests import AT_ONCE, AclEntry
+from ottla.raft.metadata.feature_levels import REVOCATION_LEVEL, level_to_use
 from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
 from ottla.raft.metadata.image import MetadataImage, Security, User
 
@@ -215,7 +216,14 @@ class AccessFollower:
         wanted = {name for name, user in theirs.items() if name in owned or _is_same(ours.get(name, user), user)}
         if not wanted <= owned:
             await self._stored.update(lambda state: replace(state, users=state.users | wanted))
-        changed = [name for name in sorted(wanted) if name not in ours or not _is_same(ours[name], theirs[name])]
+        has_ids = level_to_use(here) >= REVOCATION_LEVEL
+        changed = [
+            name
+            for name in sorted(wanted, key=lambda name: (not theirs[name].is_super, name))  # one super user must stay
+            if name not in ours
+            or not _is_same(ours[name], theirs[name])
+            or (has_ids and ours[name].user_id != theirs[name].user_id)
+        ]
         for some in pieces(changed, AT_ONCE):
             changes = tuple(_replacement(name, theirs[name], ours.get(name)) for name in some)
             request = requests.AlterUsersRequest(changes, self._new_id())

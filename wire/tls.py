@@ -10,7 +10,7 @@ import ssl
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 from ottla.common.system import CORK, UNSENT_LIMIT
 from ottla.log.environment.file_region import FileRegion
@@ -24,6 +24,16 @@ _APPLICATION_VERIFICATION = 50
 """OpenSSL's code for a certificate that the application refuses."""
 
 
+class CertifiedUser(NamedTuple):
+    """The user that a client's certificate names. Only certificates of the cluster's own CA have a ``user_id``."""
+
+    name: str = ""
+    user_id: int | None = None
+
+
+NOBODY = CertifiedUser()
+
+
 class ServerContext(ssl.SSLContext):
     """The context of a server. ``certificate`` is the SHA-256 of the certificate that it shows.
 
@@ -31,16 +41,16 @@ class ServerContext(ssl.SSLContext):
     """
 
     certificate: bytes
-    user_of: Callable[[Mapping[str, Any]], str] | None = None
+    user_of: Callable[[Mapping[str, Any]], CertifiedUser] | None = None
 
 
-def certified_user(transport: asyncio.BaseTransport | None) -> str:
-    """Return the user that the client's certificate names, or "" without one."""
+def certified_user(transport: asyncio.BaseTransport | None) -> CertifiedUser:
+    """Return the user that the client's certificate names, or NOBODY without one."""
     context = None if transport is None else transport.get_extra_info("sslcontext")
     if transport is None or not isinstance(context, ServerContext) or context.user_of is None:
-        return ""
+        return NOBODY
     shown = transport.get_extra_info("peercert")
-    return context.user_of(shown) if shown else ""
+    return context.user_of(shown) if shown else NOBODY
 
 
 def require_uris(context: ssl.SSLContext, accepts: Callable[[Sequence[str]], bool], problem: str) -> None:

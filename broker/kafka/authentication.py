@@ -13,7 +13,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.image import Mechanism, MetadataImage
 
 from ..security.access import ANONYMOUS, AccessControl, is_private
-from ..security.accounts import Accounts, Authentication, LoginFailed, SaslStep
+from ..security.accounts import REVOKED, Accounts, Authentication, LoginFailed, SaslStep
 from ..security.issuer.tokens import IssuedTokens
 from ..security.plain import Passwords, TooManyLogins, read_plain
 from ..security.scram import ScramExchange
@@ -85,7 +85,16 @@ class SaslAuthenticator:
             log.warning(event, client=caller.client_id, software=caller.software, host=caller.host, hint=hint)
 
     def refuses(self, caller: KafkaClient) -> bool:
-        """Return whether the connection needs TLS and has none. If so, log a warning, as the client gets no error."""
+        """Return whether the connection lacks TLS that it needs, or has a revoked certificate.
+
+        If so, log a warning, as the client gets no error.
+        """
+        if (certified := caller.certified) and self.access.mode != "open" and not self._accounts.is_valid(certified):
+            self.access.log.login_failed(caller, certified.user, REVOKED)
+            self._warn("kafka.certificate.revoked", caller, f"There is no such user {certified.user} any more.")
+            if self.access.is_on:
+                return True
+            caller.certified = None
         if not self.access.is_exposed(caller.host, has_tls=caller.has_tls):
             return False
         self._warn(

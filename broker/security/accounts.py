@@ -10,6 +10,7 @@ import msgspec
 from ottla.protocol.security.scram import ITERATIONS, SALT_BYTES, SECRET_OWNER, credential_for, password_of_secret
 from ottla.raft.metadata.image import ITERATIONS_MIN, Credential, Mechanism, Security
 from ottla.raft.metadata.security.decisions import RESERVED_NAMES
+from ottla.wire.tls import CertifiedUser
 
 HASHES: dict[Mechanism, str] = {"SCRAM-SHA-256": "sha256", "SCRAM-SHA-512": "sha512"}
 
@@ -24,7 +25,8 @@ class LoginFailed(Exception):
 
 CERTIFIED, ISSUED = -1, -2
 """In place of a user's version: the login is a certificate, or a token of another issuer. Neither depends on the user's
-password, nor on whether the cluster knows the user."""
+password. Only a certificate of the cluster's own CA needs a user that the cluster knows."""
+REVOKED = "the user of the client certificate was removed, or never added"
 NO_ROLES: frozenset[str] = frozenset()
 
 
@@ -42,6 +44,7 @@ class Authentication(NamedTuple):
     roles: frozenset[str] = NO_ROLES
     may_be_super: bool = True  # False: the login is not valid for a super user
     is_console: bool = False  # with a token of the console, which proves less than the password
+    user_id: int | None = None  # that a certificate of the cluster's own CA names
 
     @property
     def by_password(self) -> bool:
@@ -59,9 +62,9 @@ def can_be_user(name: str) -> bool:
     return bool(name) and name.isprintable() and name not in RESERVED_NAMES
 
 
-def certified_login(user: str) -> Authentication | None:
+def certified_login(user: CertifiedUser) -> Authentication | None:
     """Return the login of a client whose certificate names this user, or None if no user can have this name."""
-    return Authentication(user, CERTIFIED) if can_be_user(user) else None
+    return Authentication(user.name, CERTIFIED, user_id=user.user_id) if can_be_user(user.name) else None
 
 
 class SaslStep(NamedTuple):
@@ -123,6 +126,8 @@ class Accounts:
         """Return whether a login still holds after changes of users and tokens. Its expiry time is not checked."""
         security = self.security
         user = security.users.get(login.user)
+        if login.user_id is not None:
+            return user is not None and user.user_id == login.user_id
         if login.version in (CERTIFIED, ISSUED):
             return login.may_be_super or user is None or not user.is_super
         known = login.token is None or login.token in security.tokens

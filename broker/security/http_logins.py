@@ -14,9 +14,10 @@ from ottla.common.clock import Clock
 from ottla.common.randomness import RandomSource
 from ottla.protocol.security.scram import SECRET_OWNER
 from ottla.raft.metadata.image import Security
+from ottla.wire.tls import NOBODY, CertifiedUser
 
 from .access import ANONYMOUS, AccessControl, Caller, is_private
-from .accounts import NO_ROLES, AccountsAndOwner, Authentication, LoginFailed, certified_login
+from .accounts import NO_ROLES, REVOKED, AccountsAndOwner, Authentication, LoginFailed, certified_login
 from .audit import SecurityLog
 from .issuer.tokens import IssuedTokens
 from .plain import Passwords, read_plain
@@ -111,18 +112,24 @@ class HttpLogins:
         program: str = "",
         *,
         has_tls: bool = False,
-        certified: str = "",
+        certified: CertifiedUser = NOBODY,
     ) -> Caller:
         """Return the sender of a request with this ``Authorization`` header. Raises LoginFailed or TooManyLogins.
 
         Without the header, it is the ``certified`` user, whom the client's certificate names. Security mode ``open``
         ignores both, and the sender is anonymous. ``program`` is the name that the client's software reports.
         """
+        login = None if self.access.mode == "open" else certified_login(certified)
+        if login is not None:
+            self._require_users(login.user)
+            if not self._accounts.is_valid(login):  # also with a password, since a certificate may be required
+                self.access.log.login_failed(self.of_login(None, host, program, has_tls=has_tls), login.user, REVOKED)
+                if self.access.is_on:
+                    raise LoginFailed(login.user, REVOKED)
+                login = None
         if authorization is None or self.access.mode == "open":
-            login = None if self.access.mode == "open" else certified_login(certified)
             caller = self.of_login(login, host, program, has_tls=has_tls)
             if login is not None:
-                self._require_users(login.user)
                 self.access.log.trial.logged_in(caller, ANONYMOUS)
             return caller
         kind, _, text = authorization.partition(" ")

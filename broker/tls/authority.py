@@ -21,6 +21,7 @@ from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.serialization import Encoding, NoEncryption, PrivateFormat, load_pem_public_key
 from cryptography.x509.oid import ExtendedKeyUsageOID, NameOID
 
+from .client_names import USER_URI
 from .contexts import CA_SECRET_BYTES_MIN
 
 LIFE = timedelta(days=90)
@@ -114,9 +115,10 @@ def _alternatives(names: Iterable[str], uri: str) -> x509.SubjectAlternativeName
     return x509.SubjectAlternativeName(alternatives)
 
 
-def client_certificate(authority: Authority, user: str, now: datetime, life: timedelta) -> bytes:
+def client_certificate(authority: Authority, user: str, now: datetime, life: timedelta, user_id: int = 0) -> bytes:
     """Return a new key and its certificate for a client that logs in as ``user``, as PEM."""
-    return _issue(authority, user, ExtendedKeyUsageOID.CLIENT_AUTH, None, now, life)
+    names = _alternatives((), f"{USER_URI}{user_id}") if user_id else None
+    return _issue(authority, user, ExtendedKeyUsageOID.CLIENT_AUTH, names, now, life)
 
 
 def _issue(

@@ -1,7 +1,7 @@
 """Maps TLS client certificates to user names.
 
-A certificate of the cluster's own CA names its user. Others have a distinguished name (DN), which rules map to a
-user's name. The rules have Kafka's grammar (ssl.principal.mapping.rules):
+A certificate of the cluster's own CA names its user and that user's id. Others have a distinguished name (DN), which
+rules map to a user's name. The rules have Kafka's grammar (ssl.principal.mapping.rules):
 
     RULE:PATTERN/REPLACEMENT/, or with L or U at the end for lower or upper case; DEFAULT is the whole DN
 
@@ -16,8 +16,10 @@ from typing import Any, NamedTuple
 from ottla.common.errors import ConfigError
 from ottla.raft.metadata.config_tables import TLS_CLIENT_AUTH_HTTP
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage
+from ottla.wire.tls import CertifiedUser
 
 OFF, OPTIONAL, REQUIRED = "off", "optional", "required"
+USER_URI = "urn:x-ottla-user:"
 _SHORT = {
     "commonName": "CN",
     "organizationalUnitName": "OU",
@@ -112,6 +114,12 @@ def common_name(certificate: Mapping[str, Any]) -> str:
     return str(names[0]) if len(names) == 1 else ""
 
 
+def _own_user(certificate: Mapping[str, Any]) -> CertifiedUser:
+    uris = (str(name) for kind, name in certificate.get("subjectAltName", ()) if kind == "URI")
+    user_id = next((int(each.removeprefix(USER_URI)) for each in uris if each.startswith(USER_URI)), 0)
+    return CertifiedUser(common_name(certificate), user_id)
+
+
 class ClientCertificates(NamedTuple):
     """The policy for client certificates: OFF, OPTIONAL or REQUIRED per port, and the name mapping rules."""
 
@@ -119,10 +127,10 @@ class ClientCertificates(NamedTuple):
     http: str = OFF
     rules: tuple[PrincipalMappingRule, ...] = (PrincipalMappingRule(""),)
 
-    def user_of(self, *, is_own_ca: bool) -> Callable[[Mapping[str, Any]], str]:
+    def user_of(self, *, is_own_ca: bool) -> Callable[[Mapping[str, Any]], CertifiedUser]:
         if is_own_ca:
-            return common_name
-        return lambda certificate: apply_rules(self.rules, distinguished_name(certificate))
+            return _own_user
+        return lambda certificate: CertifiedUser(apply_rules(self.rules, distinguished_name(certificate)))
 
 
 NO_CLIENT_AUTH = ClientCertificates()

@@ -12,7 +12,7 @@ from pathlib import Path
 from typing import Any, NamedTuple
 
 from ottla.common.errors import ConfigError
-from ottla.wire.tls import ServerContext
+from ottla.wire.tls import CertifiedUser, ServerContext
 
 from .client_names import NO_CLIENT_AUTH, OFF, REQUIRED, ClientCertificates
 
@@ -92,12 +92,12 @@ def load(files: CertificateFiles, clients: ClientCertificates = NO_CLIENT_AUTH) 
 
 
 def _noting_other_ca(
-    user_of: Callable[[Mapping[str, Any]], str], issuer: object, users: set[str]
-) -> Callable[[Mapping[str, Any]], str]:
-    def noting(certificate: Mapping[str, Any]) -> str:
+    user_of: Callable[[Mapping[str, Any]], CertifiedUser], issuer: object, users: set[str]
+) -> Callable[[Mapping[str, Any]], CertifiedUser]:
+    def noting(certificate: Mapping[str, Any]) -> CertifiedUser:
         user = user_of(certificate)
         if certificate.get("issuer") != issuer and len(users) < OTHER_CA_USERS_MAX:
-            users.add(user)
+            users.add(user.name)
         return user
 
     return noting

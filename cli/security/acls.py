@@ -49,17 +49,13 @@ def row_of(entry: "AclEntry") -> dict[str, Any]:
 def grant(servers: str, who: str, wanted: Permissions, output: Output) -> None:
     """Create ACL entries, and print them. Raises ConfigError, OttlaError."""
 
+    from ottla.client.administration.security_admin import unknown_user_warning
+
     async def create(admin: "Admin") -> "Sequence[AclEntry]":
         operations, resources, groups, host, deny = wanted
         entries = await admin.grant(who, operations, resources, groups=groups, host=host, deny=deny)
-        name = entries[0].principal.removeprefix("User:")
-        with suppress(NotAuthorized):
-            is_user = name not in (entries[0].principal, "*", "ANONYMOUS")
-            if is_user and all(user.name != name for user in await admin.list_users()):
-                eprint(
-                    f"Warning: there is no user {name}. The entries apply to a later user of that name, and to such "
-                    "logins by a certificate or an identity provider."
-                )
+        if warning := await unknown_user_warning(admin, entries[0].principal):
+            eprint(f"Warning: {warning}")
         return entries
 
     with_admin(servers, create, lambda entries: _show(entries, output))

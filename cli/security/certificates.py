@@ -7,10 +7,13 @@ import ssl
 import sys
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
+from shlex import quote
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from ottla.client.errors import ConnectFailed, OttlaError
+from ottla.client.errors import AuthenticationFailed, ConnectFailed, NotAuthorized, OttlaError, RequestFailed
+from ottla.common.command_errors import NotFound
 from ottla.common.messages import eprint
+from ottla.protocol.error_codes import ErrorCode
 
 from ..output import Output, show_rows, time_cell
 from ..sdk import describe_cluster, read_secret, with_client
@@ -89,15 +92,37 @@ def print_ca(servers: str, secret_file: Path | None) -> None:
         eprint(f"SHA-256 fingerprint: {each}")
 
 
-def print_client_certificate(user: str, secret_file: Path, expires_s: float) -> None:
+def print_client_certificate(servers: str, user: str, secret_file: Path, expires_s: float) -> None:
     """Print a key and its certificate, with which a client logs in as ``user``. Raises OttlaError."""
-    from ottla.broker.security.accounts import certified_login
+    from ottla.broker.security.accounts import can_be_user
     from ottla.broker.tls.authority import client_certificate
 
-    if certified_login(user) is None or len(user) > NAME_MAX:
+    if not can_be_user(user) or len(user) > NAME_MAX:
         raise OttlaError(f"no certificate can be issued for the user {user!a}.", code="OTTLA-USAGE")
-    issued = client_certificate(_authority(secret_file), user, datetime.now(UTC), timedelta(seconds=expires_s))
-    sys.stdout.write(issued.decode())
+    authority, life = _authority(secret_file), timedelta(seconds=expires_s)
+    user_id = _id_of_user(servers, user, secret_file)
+    sys.stdout.write(client_certificate(authority, user, datetime.now(UTC), life, user_id).decode())
+
+
+def _id_of_user(servers: str, user: str, secret_file: Path) -> int:
+    from ottla.client.administration.security_admin import id_of_user
+
+    def ask(secret: Path | None) -> int:
+        try:
+            return with_client(servers, lambda client: id_of_user(client.cluster, user), secret_file=secret)
+        except RequestFailed as error:
+            if error.error is ErrorCode.RESOURCE_NOT_FOUND:
+                hint = f"Add it first: ottla user add {quote(user)} --generate"
+                raise NotFound(f"there is no user {user}.", hint=hint) from error
+            raise
+
+    try:
+        return ask(secret_file)
+    except (AuthenticationFailed, ConnectFailed) as of_secret:
+        try:
+            return ask(None)  # while the secret is being changed, the nodes take no login with the new one
+        except (AuthenticationFailed, ConnectFailed, NotAuthorized):
+            raise of_secret from None
 
 
 def _authority(secret_file: Path) -> "Authority":

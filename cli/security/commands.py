@@ -212,6 +212,7 @@ def _passwd(
     keep_old: Annotated[
         bool, typer.Option("--keep-old", help="Keep the old password valid, so that no program fails.")
     ] = False,
+    keep_tokens: Annotated[bool, typer.Option("--keep-tokens", help="Keep the user's tokens valid.")] = False,
     drop_old: Annotated[
         bool, typer.Option("--drop-old", help="Only end the old password, when all programs have the new one.")
     ] = False,
@@ -220,7 +221,7 @@ def _passwd(
     from .users import change_password, drop_old_password
 
     if drop_old:
-        if password_file or generate or old_password_file or keep_old:
+        if password_file or generate or old_password_file or keep_old or keep_tokens:
             raise UsageProblem("--drop-old sets no password, and takes no option for one")
         drop_old_password(servers, name, secret_file)
         return
@@ -232,6 +233,7 @@ def _passwd(
         secret_file=secret_file,
         old_password_file=old_password_file,
         keep_old=keep_old,
+        keep_tokens=keep_tokens,
     )
 
 
@@ -264,7 +266,7 @@ def cert_app() -> typer.Typer:
     app.command("ca", help="Print the certificate of the cluster's CA.", epilog=examples("ottla cert ca"))(_ca)
     app.command(
         "client",
-        help="Issue a client certificate for logging in. It needs the cluster's secret.",
+        help="Issue a client certificate with which a user logs in. It needs the cluster's secret.",
         epilog=examples("ottla cert client billing --secret-file cluster.key"),
     )(_client)
     app.command("show", help="Show the certificate of each node.", epilog=examples("ottla cert show"))(
@@ -292,10 +294,11 @@ def _client(
             help="How long it is valid, such as 90d.",
         ),
     ] = 365 * 86_400.0,
+    servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from .certificates import print_client_certificate
 
-    print_client_certificate(user, secret_file, expires)
+    print_client_certificate(servers, user, secret_file, expires)
 
 
 def _show_certificates(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:

@@ -1,7 +1,6 @@
 """`ottla user`: adds, changes, lists and removes users."""
 
 import sys
-import time
 from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Any
@@ -59,31 +58,26 @@ def change_password(
     secret_file: Path | None,
     old_password_file: Path | None = None,
     keep_old: bool = False,
+    keep_tokens: bool = False,
 ) -> None:
     """Change a user's password, which needs a permission or the old password. Raises OttlaError."""
     if secret_file is not None and old_password_file is not None:
         raise UsageProblem("--secret-file and --old-password-file exclude each other")
     password = new_password(name, password_file, generate)
 
-    async def change_user(admin: "Admin") -> list[str] | None:
-        tokens = await _tokens_of(admin, name)  # first, because the change may end this login
+    async def change_user(admin: "Admin") -> None:
         if keep_old:
             await admin.add_password(name, password, check_length=True)
         else:
-            await admin.change_user(name, password=password, check_length=True)
-        return tokens
+            await admin.change_user(name, password=password, check_length=True, keep_tokens=keep_tokens)
 
-    def report(tokens: list[str] | None) -> None:
+    def report(_: None) -> None:
         report_change(f"Changed the password of {name}.", password if generate else None)
         if keep_old:
             then = f"ottla user passwd {quote(name)} --drop-old"
-            eprint(f"The old password stays valid. When all programs have the new one: {then}")
-        if tokens is None:
-            eprint(
-                f"Tokens of {name} stay valid, also those of ottla login. A super user can list them: ottla token ls"
-            )
-        elif tokens:
-            eprint(f"Tokens of {name} stay valid: {', '.join(tokens)}. To remove one: ottla token rm ID")
+            eprint(f"The old password and the tokens stay valid. When all programs have the new password: {then}")
+        elif not keep_tokens:
+            eprint(f"The tokens of {name} have ended, also those of ottla login.")
 
     def change(old: str | None) -> None:
         with_admin(servers, change_user, report, secret_file, login=None if old is None else (name, old))
@@ -105,14 +99,6 @@ def drop_old_password(servers: str, name: str, secret_file: Path | None) -> None
     """Invalidate the old password that ``change_password`` kept with ``keep_old``. Raises NotFound, OttlaError."""
     message = f"Only the newest password of {name} is valid now."
     with_admin(servers, lambda admin: admin.drop_old_password(name), lambda _: eprint(message), secret_file)
-
-
-async def _tokens_of(admin: "Admin", name: str) -> list[str] | None:
-    try:
-        tokens = await admin.list_tokens()
-    except NotAuthorized:
-        return None
-    return [token.token_id for token in tokens if token.user == name and token.expires_at_ms > time.time() * 1000]
 
 
 def report_change(message: str, generated: str | None) -> None:
@@ -191,24 +177,5 @@ def _row(user: "UserDescription") -> dict[str, Any]:
 
 def remove(servers: str, name: str, *, yes: bool) -> None:
     """Remove a user. Raises NotFound."""
-    confirm(f"Remove the user {name} with its password and tokens, and end the connections that use them?", yes)
-
-    async def remove_user(admin: "Admin") -> tuple[int, bool]:
-        # First, because the removal may end this login.
-        own, shared = await admin.list_acls(name), await admin.list_acls("User:*")
-        await admin.remove_user(name)
-        return len(own), any(entry.permission == "allow" for entry in shared)
-
-    def report(found: tuple[int, bool]) -> None:
-        left, has_shared = found
-        eprint(f"Removed user {name}.")
-        if left or has_shared:
-            eprint(f"A client certificate for {name}, or an identity provider's token, logs in until it expires.")
-        if left:
-            entries = "1 ACL entry still names" if left == 1 else f"{left:,} ACL entries still name"
-            eprint(f"{entries} this user. Remove them: ottla acl revoke {quote(name)}")
-        if has_shared:
-            deny = f"ottla acl grant {quote(name)} all 'topic:*' 'group:*' 'transactional-id:*' cluster --deny"
-            eprint(f"Such a login also has the permissions of User:*. Deny them last: {deny}")
-
-    with_admin(servers, remove_user, report)
+    confirm(f"Remove the user {name}, and end its permissions, tokens, certificates and connections?", yes)
+    with_admin(servers, lambda admin: admin.remove_user(name), lambda _: eprint(f"Removed user {name}."))

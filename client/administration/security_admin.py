@@ -56,7 +56,7 @@ from ottla.protocol.security.scram import MECHANISMS, SALT_BYTES, credential_for
 
 from ..cluster.metadata import Cluster
 from ..consume.options import check_name
-from ..errors import ConfigError, RequestFailed, error_for
+from ..errors import ConfigError, NotAuthorized, RequestFailed, error_for
 from .acl_texts import check_topics, entries_for, operation_of, principal_of, resource_of
 from .refusals import RefusalList, list_refusals
 from .requests import ask, change, wait_for_live_brokers
@@ -144,6 +144,30 @@ async def users_with_old_password(cluster: Cluster) -> tuple[str, ...]:
     return (await ask(cluster, ListUsersRequest(), ListUsersResponse)).with_old_password
 
 
+async def id_of_user(cluster: Cluster, name: str) -> int:
+    """Return the id that the certificates of a user must have. Raises RequestFailed if there is no such user."""
+    found = await ask(cluster, ListUsersRequest((), _user(name)), ListUsersResponse)
+    if not found.salts:
+        raise error_for(ErrorCode.RESOURCE_NOT_FOUND, f"there is no user {name}")
+    return found.user_id
+
+
+async def unknown_user_warning(admin: "SecurityAdmin", principal: str) -> str | None:
+    """Return a warning if ACL entries name a user that the cluster lacks, as far as this client may know that."""
+    kind, _, name = principal.partition(":")
+    if kind != "User" or name in ("*", "ANONYMOUS"):
+        return None
+    try:
+        if any(user.name == name for user in await admin.list_users()):
+            return None
+    except NotAuthorized:
+        return None
+    return (
+        f"there is no user {name}. The entries apply to a later user of that name, and to such logins by your own CA "
+        "or an identity provider."
+    )
+
+
 class SecurityAdmin:
     """The part of ``Admin`` for users and permissions."""
 
@@ -169,17 +193,31 @@ class SecurityAdmin:
         )
 
     async def change_user(
-        self, name: str, *, password: str | None = None, is_super: bool | None = None, check_length: bool = False
+        self,
+        name: str,
+        *,
+        password: str | None = None,
+        is_super: bool | None = None,
+        check_length: bool = False,
+        keep_tokens: bool = False,
     ) -> None:
         """Change a user's password, or whether it is a super user. An argument of None leaves that unchanged.
 
-        Users who have logged in with their password may change it without a permission. ``check_length`` is as in
-        ``add_user``. Raises RequestFailed with RESOURCE_NOT_FOUND if there is no such user.
+        A new password ends the user's tokens, unless ``keep_tokens``. Users who have logged in with their password may
+        change it without a permission. ``check_length`` is as in ``add_user``. Raises RequestFailed: RESOURCE_NOT_FOUND
+        if there is no such user, and POLICY_VIOLATION if no super user would remain.
         """
         credentials = () if password is None else self._credentials(password)
         user, length = _user(name), _length(password, check_length)
         await self._alter_user(
-            UserChange(user, known=True, is_super=is_super, credentials=credentials, password_length=length)
+            UserChange(
+                user,
+                known=True,
+                is_super=is_super,
+                credentials=credentials,
+                password_length=length,
+                keeps_tokens=keep_tokens,
+            )
         )
 
     async def add_password(self, name: str, password: str, *, check_length: bool = False) -> None:
@@ -212,9 +250,9 @@ class SecurityAdmin:
         return salts
 
     async def remove_user(self, name: str) -> None:
-        """Remove a user. Its ACL entries remain, and apply to its client certificates: see ``revoke``.
+        """Remove a user, and end its permissions, quotas, tokens, certificates and connections. Denials remain.
 
-        Raises RequestFailed with RESOURCE_NOT_FOUND if there is no such user.
+        Raises RequestFailed: RESOURCE_NOT_FOUND if there is no such user, and POLICY_VIOLATION for the only super user.
         """
         await change(self._cluster, RemoveUserRequest(_user(name), new_id(self._cluster.rng)), ConfigsAltered)
 

@@ -47,7 +47,9 @@ class UserChange(Message):
     declares ``password_length``, which senders cap at ``DECLARED_LENGTH_MAX``.
 
     With ``old_password`` "keep", the present password stays valid until "drop", and the credentials must use its salts.
-    Such a change is alone in its request.
+    Such a change is alone in its request. Any other new password ends the user's tokens, unless ``keeps_tokens``.
+
+    Restores and mirrors give the ``user_id`` that the user has in the other cluster.
     """
 
     name: UserName
@@ -57,6 +59,8 @@ class UserChange(Message):
     without: Annotated[tuple[Mechanism, ...], msgspec.Meta(max_length=2)] = ()
     password_length: int | None = None
     old_password: Literal["keep", "drop"] | None = None
+    keeps_tokens: bool = False
+    user_id: Annotated[int, msgspec.Meta(ge=0)] | None = None
 
 
 class AlterUsersRequest(Message, tag="alter_users"):
@@ -82,7 +86,7 @@ class UsersAltered(Message, tag="users_altered"):
 
 
 class RemoveUserRequest(Message, tag="remove_user"):
-    """Remove a user. ACL entries that name the user remain. The response is ConfigsAltered."""
+    """Remove a user, with its tokens, permissions and quotas. The response is ConfigsAltered."""
 
     name: UserName
     change_id: ChangeId = ""
@@ -114,6 +118,7 @@ class ListUsersResponse(Message, tag="list_users"):
     users: tuple[UserDescription, ...]
     with_old_password: tuple[str, ...] = ()
     salts: tuple[tuple[Mechanism, bytes, int], ...] | None = None
+    user_id: int = 0  # of ``salts_of``
 
 
 # --- acls -------------------------------------------------------------------------------------------------------------

@@ -17,7 +17,7 @@ from ottla.protocol.sites import Site
 
 from .image import Degradation, Listener, MoveReason
 from .replica_ranges import BOUND_CHARACTERS_MAX
-from .security.commands import SecurityCommand
+from .security.commands import SecurityCommand, SecurityCommand2
 
 MAX_COMMAND_BYTES = 1024 * 1024
 MAX_REPLICAS = 32
@@ -531,6 +531,7 @@ Body = (
     | PurgeTrash
     | ExpireTrash
     | SecurityCommand
+    | SecurityCommand2
 )
 
 

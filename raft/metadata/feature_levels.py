@@ -13,6 +13,7 @@ from ..peers.feature_levels import KNOWN
 from .commands import AlterConfigs, AlterGroupConfigs, Body, CreateTopic, RegisterBroker5
 from .image import MetadataImage
 from .legacy import COMMAND_LEVELS, EarlyGrowth
+from .security.commands import AlterUsers2, RemoveUser2
 
 T = TypeVar("T")
 
@@ -24,10 +25,14 @@ DEFAULT_FACTOR_LEVEL = 7
 """A new topic's partitions record that nobody has chosen their number of replicas."""
 UNLIMITED_RETENTION_LEVEL = 7
 """The default of ``retention.ms`` is -1, and no longer a week."""
+REVOCATION_LEVEL = 7
+"""Users have ids, and their removal or a new password ends what was issued or granted to them."""
 
 _COMMANDS: Mapping[type, int] = {
     **COMMAND_LEVELS,
     RegisterBroker5: UNSYNCED_REPLICAS_LEVEL,
+    AlterUsers2: REVOCATION_LEVEL,
+    RemoveUser2: REVOCATION_LEVEL,
     # add new commands here, with the level that is not released yet
 }
 

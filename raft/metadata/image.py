@@ -70,12 +70,16 @@ class OldPassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class User(msgspec.Struct, frozen=True, forbid_unknown_fields=True, omit_defaults=True):
-    """A user. ``version`` is the Raft index of its last change, so it also rises if the user is created again."""
+    """A user. ``version`` is the Raft index of its last change, so it also rises if the user is created again.
+
+    ``user_id`` distinguishes it from other users that have had its name. Restores and mirrors copy it.
+    """
 
     version: int
     is_super: bool  # may do everything, whatever the ACLs are
     credentials: tuple[Credential, ...]  # at least one, sorted by mechanism, and one of each
     old: OldPassword | None = None  # from feature level 5 on
+    user_id: int = 0  # 0 for a founder's admin, and for users from before feature level 7
 
 
 class Token(msgspec.Struct, frozen=True, forbid_unknown_fields=True):

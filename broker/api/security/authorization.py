@@ -159,6 +159,8 @@ class RequestAuthorizer:
             return False
         if not change.known or change.is_super is not None or change.without or not change.credentials:
             return False
+        if change.user_id is not None:  # an earlier user's id would make that user's certificates valid again
+            return False
         if self.caller.login is not None:
             return self.caller.login.by_password
         return self.caller.principal != ANONYMOUS

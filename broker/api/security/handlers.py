@@ -48,6 +48,7 @@ from ottla.protocol.security.requests import (
     UserFailure,
     UsersAltered,
 )
+from ottla.raft.metadata.feature_levels import REVOCATION_LEVEL, level_to_use
 from ottla.raft.metadata.image import (
     NO_SECURITY,
     AclEntry,
@@ -71,13 +72,16 @@ from ottla.raft.metadata.security.commands import (
     AddToken,
     AlterQuotas,
     AlterUsers,
+    AlterUsers2,
     CreateAcls,
     DeleteAcls,
     RemoveTokens,
     RemoveUser,
+    RemoveUser2,
     RotatePassword,
     SetMode,
     UserChange,
+    UserChange2,
 )
 from ottla.raft.metadata.security.decisions import CLUSTER, acl_entry_error
 
@@ -339,7 +343,7 @@ def _is_allowed(authorizer: Authorizer, source: TrialClient, lack: MissingPermis
 
 
 async def alter_users(
-    controller: ControllerClient, request: AlterUsersRequest, password_length_min: int
+    controller: ControllerClient, request: AlterUsersRequest, password_length_min: int, level: int
 ) -> UsersAltered:
     """Add or change users. Raises ApiError if a password is too short, or the quorum cannot decide."""
     for change in request.changes:
@@ -349,16 +353,21 @@ async def alter_users(
     if any(change.old_password for change in request.changes):
         return await _rotate_password(controller, request)
     changes = tuple(
-        UserChange(
+        UserChange2(
             change.name,
             change.known,
             change.is_super,
             tuple(map(_stored_credential, change.credentials)),
             change.without,
+            change.keeps_tokens,
+            change.user_id,
         )
         for change in request.changes
     )
-    result, index = await controller.decide(AlterUsers(changes), request.change_id)
+    command: AlterUsers = AlterUsers2(changes)
+    if level < REVOCATION_LEVEL:
+        command = AlterUsers(tuple(UserChange(*msgspec.structs.astuple(each)[:-2]) for each in changes))
+    result, index = await controller.decide(command, request.change_id)
     assert isinstance(result, QuorumUsersAltered)
     failed = (UserFailure(each.name, ErrorCode.named(each.code), each.message) for each in result.failed)
     return UsersAltered(index, tuple(failed))
@@ -383,24 +392,25 @@ def _stored_credential(credential: ScramCredential) -> Credential:
         raise ApiError(ErrorCode.UNACCEPTABLE_CREDENTIAL, f"the credential is not valid: {error}") from None
 
 
-async def remove_user(controller: ControllerClient, request: RemoveUserRequest) -> ConfigsAltered:
+async def remove_user(controller: ControllerClient, request: RemoveUserRequest, level: int) -> ConfigsAltered:
     """Remove a user. Raises ApiError, for example RESOURCE_NOT_FOUND if there is no such user."""
-    _, index = await controller.decide(RemoveUser(request.name), request.change_id)
+    command = RemoveUser(request.name) if level < REVOCATION_LEVEL else RemoveUser2(request.name)
+    _, index = await controller.decide(command, request.change_id)
     return ConfigsAltered(index)
 
 
 def list_users(security: Security, request: ListUsersRequest) -> ListUsersResponse:
     """List users without their SCRAM keys. Salts are included only for the user ``request.salts_of``."""
     names = security.users.keys() if request.names is None else security.users.keys() & set(request.names)
-    salts = None
+    salts, user = None, security.users.get(request.salts_of or "")
     if request.salts_of is not None:
-        user = security.users.get(request.salts_of)
         salts = () if user is None else tuple((c.mechanism, c.salt, c.iterations) for c in user.credentials)
     return ListUsersResponse(
         security.shown_mode,
         tuple(_summary(name, security.users[name]) for name in sorted(names)),
         tuple(sorted(name for name in names if security.users[name].old is not None)),
         salts,
+        0 if user is None else user.user_id,
     )
 
 
@@ -443,11 +453,12 @@ class SecurityApi:
         self._indexed = NO_SECURITY
 
     async def handle(self, request: SecurityRequest) -> SecurityResponse | ConfigsAltered:
+        level = level_to_use(self._manager.image)
         match request:
             case AlterUsersRequest():
-                return await alter_users(self._controller, request, self._password_length_min)
+                return await alter_users(self._controller, request, self._password_length_min, level)
             case RemoveUserRequest():
-                return await remove_user(self._controller, request)
+                return await remove_user(self._controller, request, level)
             case CreateAclsRequest():
                 return await create_acls(self._controller, request)
             case DeleteAclsRequest():

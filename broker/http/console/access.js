@@ -43,7 +43,7 @@ function NewPassword({ user, close, done }) {
   const [password, setPassword] = useState('');
   return html`<${Form} title=${`A new password for ${user}`} action="Change" close=${close} done=${done} command=${`ottla user passwd ${shell(user)}`}
       run=${() => send('PATCH', `v1/users/${encodeURIComponent(user)}`, { password })}>
-    <p>Connections that use the old password are closed.</p><${Field} name="Password" value=${password} set=${setPassword} type="password" autocomplete="new-password" required /><//>`;
+    <p>The user's tokens end, and connections that use the old password are closed.</p><${Field} name="Password" value=${password} set=${setPassword} type="password" autocomplete="new-password" required /><//>`;
 }
 
 function Users({ query, setQuery, refusal }) {
@@ -65,7 +65,7 @@ function Users({ query, setQuery, refusal }) {
     ${dialog?.change && html`<${NewPassword} user=${dialog.change} close=${close} done=${poll.refresh} />`}
     ${dialog?.remove && html`<${Confirm} title=${`Remove ${dialog.remove}?`} name=${dialog.remove} action="Remove the user" close=${close} command=${`ottla user rm ${shell(dialog.remove)}`}
       run=${async () => { await send('DELETE', `v1/users/${encodeURIComponent(dialog.remove)}`); poll.refresh(); }}>
-      <p>Its connections end. Its permissions remain, and apply again if a user of this name is added. To remove them: <code>ottla acl revoke ${shell(dialog.remove)}</code></p><//>`}`;
+      <p>Its permissions, tokens, certificates and connections end.</p><//>`}`;
 }
 
 function Refused({ mode, changeMode }) {

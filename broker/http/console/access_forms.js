@@ -31,7 +31,7 @@ export function OwnPassword({ close }) {
   const [old, setOld] = useState('');
   const [password, setPassword] = useState('');
   return user && html`<${Form} title="Change your password" action="Change" close=${close} done=${() => location.reload()} command=${`ottla user passwd ${shell(user)}`} run=${() => changeOwnPassword(user, old, password)}>
-    <p>Connections that use the old password are closed.</p>
+    <p>Your tokens end, and connections that use the old password are closed.</p>
     <${Field} name="Old password" value=${old} set=${setOld} type="password" autocomplete="current-password" required />
     <${Field} name="New password" value=${password} set=${setPassword} type="password" autocomplete="new-password" required /><//>`;
 }

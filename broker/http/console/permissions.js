@@ -20,7 +20,7 @@ function groupAcls(acls) {
   return [...rows.values()];
 }
 
-function Grant({ first, close, done }) {
+function Grant({ first, close, done, warn }) {
   const [user, setUser] = useState(first.user || '');
   const [what, setWhat] = useState(first.operation || 'consume');
   const [resources, setResources] = useState(first.resource || '');
@@ -30,7 +30,7 @@ function Grant({ first, close, done }) {
   const named = what === 'consume' || what === 'manage' ? words(groups) : [];
   const command = ['ottla acl grant', shell(user || 'NAME'), what, ...words(resources).map(shell), ...named.map((each) => `-g ${shell(each)}`), deny ? '--deny' : ''].join(' ');
   return html`<${Form} title="New permission" action=${deny ? 'Deny' : 'Grant'} close=${close} done=${done} command=${command}
-      run=${() => send('POST', 'v1/acls', { user, operations: what, resources: words(resources), groups: named, deny })}>
+      run=${async () => warn((await send('POST', 'v1/acls', { user, operations: what, resources: words(resources), groups: named, deny })).warning)}>
     <${Field} name="User (* is everybody)" value=${user} set=${setUser} required />
     <${Choice} name="Operations" value=${what} set=${setWhat} of=${OPERATIONS} />
     ${what in BUNDLES ? html`<${Field} name=${what === 'team' ? 'Prefix, such as pay.*' : 'Topics (logs-* is every name that begins with logs-)'} value=${resources} set=${setResources} />
@@ -77,8 +77,10 @@ export function Permissions({ query, setQuery, refusal }) {
   const match = query.match || '';
   const poll = usePages(`v1/acls?limit=1000&match=${encodeURIComponent(match)}`, SLOW_POLL_MS);
   const [dialog, setDialog] = useState(null);
+  const [warning, setWarning] = useState(null);
   const close = () => setDialog(null);
   return html`<${PermissionTest} refusal=${refusal} grant=${(first) => setDialog({ first })} />
+    ${warning && html`<p class="note" role="status">Warning: ${warning}</p>`}
     <div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => setQuery({ match: event.target.value })} /></label>
       <${Action} refusal=${refusal} class="main" onClick=${() => setDialog({ first: {} })}>New permission<//></div>
     <${Loaded} of=${poll}>${({ acls, total }) => total === 0
@@ -88,6 +90,6 @@ export function Permissions({ query, setQuery, refusal }) {
           <td class="soft small">${row.host === '*' ? 'any address' : row.host}</td>
           <td class="number"><${Action} refusal=${refusal} class="danger" onClick=${() => setDialog({ row })} aria-label=${`Remove ${person(row.principal)}: ${row.operations.join(', ')} ${row.resource}`}>Remove<//></td></tr>`)}</tbody></table>
         ${poll.footer('entries')}`}<//>
-    ${dialog?.first && html`<${Grant} first=${dialog.first} close=${close} done=${poll.refresh} />`}
+    ${dialog?.first && html`<${Grant} first=${dialog.first} close=${close} done=${poll.refresh} warn=${setWarning} />`}
     ${dialog?.row && html`<${Remove} row=${dialog.row} close=${close} done=${poll.refresh} />`}`;
 }

@@ -8,7 +8,7 @@ import msgspec
 
 from ottla.client.administration import security_modes as modes
 from ottla.client.administration.acl_texts import resource_text
-from ottla.client.administration.security_admin import NAMES, id_of_token
+from ottla.client.administration.security_admin import NAMES, id_of_token, unknown_user_warning
 from ottla.client.administration.security_modes import by_client, refused_row
 from ottla.client.errors import RequestFailed
 from ottla.common.errors import OttlaError
@@ -146,7 +146,8 @@ async def grant(context: RestContext, query: Nothing, body: NewAcls) -> Entries:
     entries = await admin.grant(
         body.user, body.operations, body.resources, groups=body.groups, host=body.host, deny=body.deny
     )
-    return Entries(_rows(entries))
+    warning = await unknown_user_warning(admin, entries[0].principal)
+    return Entries(_rows(entries), warning or msgspec.UNSET)
 
 
 async def revoke(context: RestContext, query: Revoked) -> Entries:
@@ -239,12 +240,14 @@ async def change_user(context: RestContext, query: Nothing, body: UserChanges, *
     if body.password is not None:
         _require_secure_transport()
         _check_old_password(user)
-    await (await context.admin()).change_user(user, password=body.password, is_super=body.is_super, check_length=True)
+    await (await context.admin()).change_user(
+        user, password=body.password, is_super=body.is_super, check_length=True, keep_tokens=body.keep_tokens
+    )
     return Done(done=True)
 
 
 async def remove_user(context: RestContext, query: Nothing, *, user: str) -> Done:
-    """Remove a user. The ACL entries for this name remain."""
+    """Remove a user, and end its permissions, tokens, certificates and connections."""
     await (await context.admin()).remove_user(user)
     return Done(done=True)
 

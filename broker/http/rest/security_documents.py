@@ -82,10 +82,11 @@ class NewUser(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
 
 
 class UserChanges(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """Changes of a user. A field that is null stays as it is."""
+    """Changes of a user. A field that is null stays as it is. A password ends its tokens, unless ``keep_tokens``."""
 
     password: PasswordText | None = None
     is_super: bool | None = msgspec.field(name="super", default=None)
+    keep_tokens: bool = False
 
 
 class TokenRow(msgspec.Struct, kw_only=True):
@@ -157,9 +158,10 @@ class NewAcls(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
 
 
 class Entries(msgspec.Struct):
-    """The entries that were added, or removed."""
+    """The entries that were added, or removed. A grant to a user who does not exist has a ``warning``."""
 
     acls: list[AclRow]
+    warning: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class AclDecision(msgspec.Struct):

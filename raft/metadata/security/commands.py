@@ -37,6 +37,19 @@ class AlterUsers(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="A
     changes: Annotated[tuple[UserChange, ...], msgspec.Meta(max_length=AT_ONCE)]
 
 
+class UserChange2(UserChange, frozen=True, forbid_unknown_fields=True):
+    """A change to one user. A copy of another cluster's user has its ``user_id``; other new users get an unused one."""
+
+    keeps_tokens: bool = False
+    user_id: Annotated[int, msgspec.Meta(ge=0)] | None = None
+
+
+class AlterUsers2(AlterUsers, frozen=True, forbid_unknown_fields=True, tag="AlterUsers/2"):
+    """Add or change users. In version 2, a replaced password ends its user's tokens, and a removal is RemoveUser2."""
+
+    changes: Annotated[tuple[UserChange2, ...], msgspec.Meta(max_length=AT_ONCE)]
+
+
 class RotatePassword(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="RotatePassword/1"):
     """Set a new password and keep the old one valid. Empty ``credentials`` revoke the old one. Needs feature level 5.
 
@@ -51,6 +64,10 @@ class RemoveUser(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="R
     """Remove a user and all of the user's tokens. ACL entries that name the user remain."""
 
     name: UserName
+
+
+class RemoveUser2(RemoveUser, frozen=True, forbid_unknown_fields=True, tag="RemoveUser/2"):
+    """Remove a user with its tokens, its quotas and the ACL entries that allow it something. One super user stays."""
 
 
 class CreateAcls(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="CreateAcls/1"):
@@ -94,3 +111,4 @@ class AlterQuotas(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="
 SecurityCommand = (
     AlterUsers | RemoveUser | CreateAcls | DeleteAcls | AddToken | RemoveTokens | SetMode | AlterQuotas | RotatePassword
 )
+SecurityCommand2 = AlterUsers2 | RemoveUser2

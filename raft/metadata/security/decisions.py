@@ -5,7 +5,10 @@ ASCII escapes, because Python releases differ in which other characters they esc
 """
 
 import re
+from collections.abc import Collection, Mapping
 from itertools import islice
+
+from msgspec.structs import replace
 
 from ..decision import Decision, DecisionContext, refuse
 from ..image import (
@@ -26,14 +29,17 @@ from .commands import (
     AddToken,
     AlterQuotas,
     AlterUsers,
+    AlterUsers2,
     CreateAcls,
     DeleteAcls,
     RemoveTokens,
     RemoveUser,
+    RemoveUser2,
     RotatePassword,
     SecurityCommand,
     SetMode,
     UserChange,
+    UserChange2,
 )
 from .events import AclsChanged, ModeChanged, QuotasChanged, SecurityEvent, TokensChanged, UsersChanged
 
@@ -157,14 +163,21 @@ class _Illegal(Exception):
         self.code = code
 
 
-def alter_users(context: DecisionContext, body: AlterUsers) -> Decision:
+def alter_users(context: DecisionContext, body: AlterUsers, now_ms: int) -> Decision:
     """Add or change users, each independently of the others. Removing a user's last credential deletes the user."""
     users = dict(context.image.security.users)
     changed: dict[str, User | None] = {}
     failed: list[UserRefusal] = []
+    reset: set[str] = set()
     for change in body.changes:
         try:
-            user = _altered(users.get(change.name), change, context.index, len(users))
+            user = _altered(before := users.get(change.name), change, context.index, len(users))
+            if isinstance(change, UserChange2):
+                _keep_super_user(users, change.name, user)
+                # The index alone could be that of a user who was copied from another cluster.
+                user = _identified(user, before, change, now_ms * 1000 + context.index % 1000)
+                if before is not None and user is not None and _ends_tokens(before, user, change):
+                    reset.add(change.name)
         except _Illegal as illegal:
             failed.append(UserRefusal(change.name, illegal.code, str(illegal)))
             continue
@@ -173,7 +186,10 @@ def alter_users(context: DecisionContext, body: AlterUsers) -> Decision:
         if user is not None:
             users[change.name] = user
     events: list[SecurityEvent] = [UsersChanged(changed)] if changed else []
-    events += _without_tokens(context.image.security, {name for name, user in changed.items() if user is None})
+    removed = {name for name, user in changed.items() if user is None}
+    events += _without_tokens(context.image.security, removed | reset)
+    if isinstance(body, AlterUsers2):
+        return Decision([*events, *_without_grants(context, removed)], UsersAltered(tuple(failed)))
     return Decision(events, UsersAltered(tuple(failed)))
 
 
@@ -198,7 +214,27 @@ def _altered(user: User | None, change: UserChange, index: int, count: int) -> U
         return None
     is_super = change.is_super if change.is_super is not None else user is not None and user.is_super
     old = None if user is None or change.credentials or change.without else user.old
-    return User(index, is_super, tuple(credentials[mechanism] for mechanism in sorted(credentials)), old)
+    kept = tuple(credentials[mechanism] for mechanism in sorted(credentials))
+    return User(index, is_super, kept, old, 0 if user is None else user.user_id)
+
+
+def _identified(user: User | None, before: User | None, change: UserChange2, unused_id: int) -> User | None:
+    if user is None or (change.user_id is None and before is not None):
+        return user
+    return replace(user, user_id=unused_id if change.user_id is None else change.user_id)
+
+
+def _ends_tokens(before: User, user: User, change: UserChange2) -> bool:
+    """Return whether the change replaces the user, or resets a password. Adding a second mechanism does neither."""
+    replaced = {each.mechanism for each in change.credentials} & {each.mechanism for each in before.credentials}
+    return user.user_id != before.user_id or (bool(replaced) and not change.keeps_tokens)
+
+
+def _keep_super_user(users: Mapping[str, User], name: str, after: User | None) -> None:
+    """Raise _Illegal if ``name`` is the only super user, and would not be one ``after`` a change."""
+    is_demoted = name in users and users[name].is_super and (after is None or not after.is_super)
+    if is_demoted and not any(user.is_super for other, user in users.items() if other != name):
+        raise _Illegal("POLICY_VIOLATION", f"{name} is the only super user; add another one first")
 
 
 def rotate_password(context: DecisionContext, body: RotatePassword) -> Decision:
@@ -216,7 +252,7 @@ def rotate_password(context: DecisionContext, body: RotatePassword) -> Decision:
 def _rotated(user: User, body: RotatePassword, index: int) -> User:
     credentials = tuple(sorted(body.credentials, key=lambda each: each.mechanism))
     if not credentials:
-        return User(user.version, user.is_super, user.credentials)
+        return replace(user, old=None)
     if credentials == user.credentials:
         return user
     if user.old is not None:
@@ -226,7 +262,7 @@ def _rotated(user: User, body: RotatePassword, index: int) -> User:
         raise _Illegal("UNACCEPTABLE_CREDENTIAL", f"the password of {body.name} has changed meanwhile; try again")
     for credential in credentials:
         _check_keys(credential)
-    return User(index, user.is_super, credentials, OldPassword(user.version, user.credentials))
+    return replace(user, version=index, credentials=credentials, old=OldPassword(user.version, user.credentials))
 
 
 def user_name_error(name: str) -> str | None:
@@ -248,11 +284,31 @@ def _check_keys(credential: Credential) -> None:
 
 
 def remove_user(context: DecisionContext, body: RemoveUser) -> Decision:
-    """Remove a user and all of the user's tokens."""
-    if body.name not in context.image.security.users:
+    """Remove a user and all of the user's tokens. Version 2 also removes what was granted to it."""
+    security = context.image.security
+    if body.name not in security.users:
         return refuse("RESOURCE_NOT_FOUND", f"there is no user {body.name}")
-    tokens = _without_tokens(context.image.security, {body.name})
-    return Decision([UsersChanged({body.name: None}), *tokens], Done())
+    events = [UsersChanged({body.name: None}), *_without_tokens(security, {body.name})]
+    if not isinstance(body, RemoveUser2):
+        return Decision([*events], Done())
+    try:
+        _keep_super_user(security.users, body.name, None)
+    except _Illegal as illegal:
+        return refuse(illegal.code, str(illegal))
+    return Decision([*events, *_without_grants(context, {body.name})], Done())
+
+
+def _without_grants(context: DecisionContext, removed: Collection[str]) -> list[AclsChanged | QuotasChanged]:
+    """Remove the permissions and quotas of users. Denials stay, since another issuer's login may have the name."""
+    if not removed:
+        return []
+    principals, events = {f"User:{name}" for name in removed}, list[AclsChanged | QuotasChanged]()
+    acls = context.image.security.acls
+    if entries := sorted(each for each in acls if each.principal in principals and each.permission == "allow"):
+        events.append(AclsChanged(removed=tuple(entries)))
+    if entities := sorted(each for each in context.image.quotas if dict(each).get("user") in removed):
+        events.append(QuotasChanged(tuple((each, {}) for each in entities)))
+    return events
 
 
 def _without_tokens(security: Security, removed: set[str]) -> list[SecurityEvent]:
@@ -267,7 +323,7 @@ def decide_security(context: DecisionContext, body: SecurityCommand, now_ms: int
     """Decide a command on users, ACLs, tokens, quotas or the security mode. ``now_ms`` is when it was proposed."""
     match body:
         case AlterUsers():
-            return alter_users(context, body)
+            return alter_users(context, body, now_ms)
         case RotatePassword():
             return rotate_password(context, body)
         case RemoveUser():
