@@ -22,7 +22,7 @@ from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.requests import Request, Response
 from ottla.protocol.topic_names import MAX_TOPIC_NAME
 from ottla.raft.metadata.config_rules import MIN_INSYNC, canonical, elements
-from ottla.raft.metadata.config_tables import NEWEST_TABLES, RETENTION_GROUPS, TLS_CLIENT_AUTH_HTTP, groups_of
+from ottla.raft.metadata.config_tables import NEWEST_TABLES, RETENTION_GROUPS, groups_of, without_upgrade_exceptions
 from ottla.raft.metadata.feature_levels import NEWEST
 from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
@@ -218,7 +218,7 @@ async def restore_cluster_settings(
 
     Returns the settings that were applied. Raises OttlaError.
     """
-    configs = image.broker_configs.get(ALL_BROKERS)
+    configs = without_upgrade_exceptions(image.broker_configs.get(ALL_BROKERS, {}))
     if not configs:
         return {}
     _, present = await nodes.read_metadata()
@@ -233,9 +233,7 @@ async def restore_cluster_settings(
         if (config := NEWEST_TABLES.defaults.get(name)) is not None:
             new = {canonical(NEWEST_TABLES.topic[config], value)}
             affected = [topic for topic, values in inherited.items() if values.get(config, new) != new]
-        if name == TLS_CLIENT_AUTH_HTTP:  # as with the security mode, a restore must not let more clients in
-            eprint(f"The cluster setting {name}={value} is not restored, because it decides who may log in.")
-        elif affected:
+        if affected:
             eprint(
                 f"The cluster setting {name}={value} is not restored, because it would change {some_of(affected)}. "
                 "Restored topics that inherited it get it as their own setting."

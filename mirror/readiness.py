@@ -21,7 +21,7 @@ from ottla.protocol.addresses import Address
 from ottla.protocol.mirror_state import Notice
 from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
 from ottla.raft.metadata.config_rules import elements
-from ottla.raft.metadata.config_tables import NEWEST_TABLES, TLS_CLIENT_AUTH_HTTP
+from ottla.raft.metadata.config_tables import NEWEST_TABLES
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage
 
@@ -189,7 +189,6 @@ _RULES: dict[str, dict[str, Callable[[str, str], bool]]] = {
     },
     "logins over TLS could fail": {
         "tls.client.auth": _is_stricter_auth,
-        TLS_CLIENT_AUTH_HTTP: lambda ours, theirs: _is_off(theirs, ours),
         "ssl.principal.mapping.rules": _is_other,
     },
     "requests that the source accepts could be refused": {
@@ -221,8 +220,6 @@ _RULES: dict[str, dict[str, Callable[[str, str], bool]]] = {
 
 
 def _of_settings(here: Mapping[str, set[str]], there: Mapping[str, set[str]]) -> Iterator[tuple[str, str]]:
-    if "required" not in here.get("tls.client.auth", ()):  # then it has no effect
-        here = {name: values for name, values in here.items() if name != TLS_CLIENT_AUTH_HTTP}
     for effect, tests in _RULES.items():
         differences, of_nodes, of_cluster = [], list[str](), list[str]()
         for name in sorted(tests.keys() & here.keys() & there.keys()):

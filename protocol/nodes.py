@@ -64,7 +64,6 @@ class TlsDescription(msgspec.Struct, array_like=True, frozen=True):
     exposed_files: tuple[str, ...] = ()
     # Who has logged in with a certificate of ``secret.file.previous``. None: the node trusts no such CA.
     other_ca_users: tuple[str, ...] | None = None
-    exempts_http: bool = False  # it has tls.client.auth=required, but serves HTTP clients without a certificate
 
 
 class Unsettled(msgspec.Struct, array_like=True, frozen=True):

@@ -26,7 +26,6 @@ from ottla.raft.metadata.config_tables import (
     NEWEST_TABLES,
     PROTECTED,
     RESTORE_BACKUP,
-    TLS_CLIENT_AUTH_HTTP,
     TRASH_RETENTION,
     ConfigTables,
     tables_at,
@@ -217,7 +216,7 @@ def _alteration(request: AlterConfigsRequest, topic: Topic | None, image: Metada
     changes = tuple(LongConfigChange(change.key, change.op, change.value) for change in request.changes)
     if request.replace:  # tools that replace all configs know only Kafka's, and only those that they have set
         present = image.broker_configs.get(request.broker, {}) if topic is None else topic.configs
-        kept = {PROTECTED, DELETE_TOPIC_ENABLE, TLS_CLIENT_AUTH_HTTP, TRASH_RETENTION, RESTORE_BACKUP}
+        kept = {PROTECTED, DELETE_TOPIC_ENABLE, TRASH_RETENTION, RESTORE_BACKUP}
         kept |= {KEY_INDEX, "retention.bytes", "retention.ms"} if is_indexed(present) else set()
         if present.get(FLUSH) == "ack" and image.broker_configs.get(ALL_BROKERS, {}).get("log.flush") == "os":
             kept.add(FLUSH)

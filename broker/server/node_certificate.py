@@ -13,7 +13,7 @@ from ottla.raft.metadata.image import MetadataImage, Security
 
 from ..settings import Settings
 from ..tls.certificates import Certificates, ConfiguredFiles, OwnCertificate, names_of_this_machine
-from ..tls.client_names import client_certificates, is_http_exempt
+from ..tls.client_names import client_certificates
 from ..tls.contexts import NODE_URI, BadCertificate, CertificateFiles
 from .startup import exposed_files
 
@@ -60,10 +60,7 @@ class NodeCertificate:
         now, plain = self._certificates.now, tuple(sorted(set(clients)))[:PLAIN_CLIENTS_MAX]
         problem = self._certificates.problem if self._certificates.is_wanted else ""
         exposed = tuple(path for _, path in exposed_files(self._settings))
-        exempts_http = is_http_exempt(self._settings.tls_client_auth, image)
-        description = TlsDescription(
-            None, "", (), problem, image.security.needs_tls, plain, exposed, None, exempts_http
-        )
+        description = TlsDescription(None, "", (), problem, image.security.needs_tls, plain, exposed)
         if now is None:
             return description
         digest = now.server.certificate.hex()

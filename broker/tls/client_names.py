@@ -14,8 +14,7 @@ from functools import lru_cache
 from typing import Any, NamedTuple
 
 from ottla.common.errors import ConfigError
-from ottla.raft.metadata.config_tables import TLS_CLIENT_AUTH_HTTP
-from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage
+from ottla.raft.metadata.image import MetadataImage
 from ottla.wire.tls import CertifiedUser
 
 OFF, OPTIONAL, REQUIRED = "off", "optional", "required"
@@ -151,10 +150,4 @@ def client_certificates(auth: str | None, rules: str) -> ClientCertificates:
 
 def is_required_over_http(auth: str | None, image: MetadataImage) -> bool:
     """Return whether HTTP clients that use TLS need a certificate. In mode ``open``, nobody logs in."""
-    return auth == REQUIRED and image.security.mode != "open" and not is_http_exempt(auth, image)
-
-
-def is_http_exempt(auth: str | None, image: MetadataImage) -> bool:
-    """Return whether ``required`` applies only to the Kafka ports, as it did up to 0.4.0."""
-    is_off = image.broker_configs.get(ALL_BROKERS, {}).get(TLS_CLIENT_AUTH_HTTP) == "false"
-    return auth == REQUIRED and is_off
+    return auth == REQUIRED and image.security.mode != "open"

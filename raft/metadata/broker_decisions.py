@@ -22,7 +22,7 @@ from .commands import (
     SetLevel,
     UnfenceBroker,
 )
-from .config_tables import AUTO_BALANCE, TLS_CLIENT_AUTH_HTTP, TRASH_RETENTION
+from .config_tables import AUTO_BALANCE, TLS_CLIENT_AUTH_HTTP, TRASH_RETENTION, without_upgrade_exceptions
 from .decision import Decision, DecisionContext, current_broker, moved, moved_each, refuse
 from .election import (
     Brokers,
@@ -47,6 +47,7 @@ from .events import (
     PartitionChanged,
     SuccessorJoined,
 )
+from .feature_levels import SAFE_DEFAULTS_LEVEL
 from .image import ALL_BROKERS, Broker, MetadataImage, Partition, Rules, Topic
 from .legacy import AUTO_BALANCE_LEVEL, HTTP_CERTIFICATES_LEVEL, TRASH_LEVEL, EarlyRegistration
 from .placement import colocation_error
@@ -365,7 +366,7 @@ def set_level(context: DecisionContext, body: SetLevel) -> Decision:
 def open_level(context: DecisionContext, body: OpenLevel) -> Decision:
     """Enable the feature level, now that no older release can start on any member's data directory.
 
-    The level's commands may then be used even if a member is unreachable. An upgrade turns some new features off.
+    The level's commands may then be used even if a member is unreachable. Earlier levels turned some features off.
     """
     image = context.image
     if body.level != image.feature_level:
@@ -378,8 +379,12 @@ def open_level(context: DecisionContext, body: OpenLevel) -> Decision:
         off[TRASH_RETENTION] = "0"
     if image.open_level < HTTP_CERTIFICATES_LEVEL <= body.level:  # its HTTP clients may have no certificates
         off[TLS_CLIENT_AUTH_HTTP] = "false"
-    if off:
-        events.append(ConfigsChanged(None, ALL_BROKERS, {**image.broker_configs.get(ALL_BROKERS, {}), **off}))
+    before = image.broker_configs.get(ALL_BROKERS, {})
+    configs = {**before, **off}
+    if image.open_level < SAFE_DEFAULTS_LEVEL <= body.level:
+        configs = without_upgrade_exceptions(configs)
+    if off or configs != before:
+        events.append(ConfigsChanged(None, ALL_BROKERS, configs))
     return Decision(events, Done())
 
 

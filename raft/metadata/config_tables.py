@@ -107,11 +107,16 @@ class ConfigTables(NamedTuple):
         broker: Mapping[str, ConfigRule],
         defaults: Mapping[str, str],
         cluster_only: Collection[str],
+        removed: Collection[str] = (),
     ) -> "ConfigTables":
-        """Return a copy with more rules. Each broker config in ``defaults`` gets the rule of its topic config."""
+        """Return a copy with more rules. Each broker config in ``defaults`` gets the rule of its topic config.
+
+        The copy lacks the broker configs in ``removed``.
+        """
         topic, defaults = {**self.topic, **topic}, {**self.defaults, **defaults}
         broker = {**self.broker, **broker, **{name: topic[topic_name] for name, topic_name in defaults.items()}}
-        return ConfigTables(topic, broker, defaults, self.cluster_only.union(cluster_only))
+        broker = {name: rule for name, rule in broker.items() if name not in removed}
+        return ConfigTables(topic, broker, defaults, self.cluster_only.union(cluster_only).difference(removed))
 
 
 class FixedConfig(ConfigRule):
@@ -384,9 +389,20 @@ _LEVEL_7 = _LEVEL_6.extended(
         # name of the default for all topics: name of the topic config
     },
     cluster_only=(),
+    removed=(TLS_CLIENT_AUTH_HTTP,),
 )
 
 TABLES = {1: _LEVEL_1, 2: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5, 6: _LEVEL_6, 7: _LEVEL_7}
+
+
+def without_upgrade_exceptions(configs: Mapping[str, str]) -> dict[str, str]:
+    """Return a cluster's configs without those with which an upgrade to level 6 kept the older, unsafe behaviour.
+
+    That upgrade set both configs. So in a cluster without the first one, it was an operator who turned the trash off.
+    """
+    is_exception = TLS_CLIENT_AUTH_HTTP in configs and configs.get(TRASH_RETENTION) == "0"
+    removed = {TLS_CLIENT_AUTH_HTTP, TRASH_RETENTION} if is_exception else {TLS_CLIENT_AUTH_HTTP}
+    return {name: value for name, value in configs.items() if name not in removed}
 
 
 def tables_at(level: int) -> ConfigTables:

@@ -25,6 +25,8 @@ DEFAULT_FACTOR_LEVEL = 7
 """A new topic's partitions record that nobody has chosen their number of replicas."""
 UNLIMITED_RETENTION_LEVEL = 7
 """The default of ``retention.ms`` is -1, and no longer a week."""
+SAFE_DEFAULTS_LEVEL = 7
+"""An upgraded cluster gets the trash, as a new one does."""
 REVOCATION_LEVEL = 7
 """Users have ids, and their removal or a new password ends what was issued or granted to them."""
 

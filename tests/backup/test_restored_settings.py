@@ -185,16 +185,13 @@ def test_a_restore_into_the_original_cluster_lets_nobody_in_again(backup, tmp_pa
         old.admin.add_token("ann", expires_s=3600)
         for user in ("ann", "*"):
             old.admin.grant(user, "produce", "pay")
-        old.admin.alter_broker_config(None, {"tls.client.auth.http": False})
         backup("create", f"--servers {servers.servers[0]}", tmp_path / "b")
-        old.admin.alter_broker_config(None, {"tls.client.auth.http": True})
         for user in ("ann", "*"):
             old.admin.revoke(user)
         old.admin.remove_user("ann")
         old.admin.delete_topic("pay")
         messages = backup("restore", f"--servers {servers.servers[0]}", tmp_path / "b")
         assert not [*old.admin.list_users(), *old.admin.list_tokens(), *old.admin.list_acls()]
-        assert {each.name: each.value for each in old.admin.broker_config()}["tls.client.auth.http"] == "true"
         assert "Users that were removed since: ann." in messages
         assert "allow User:* write topic:pay" in messages
 

@@ -36,7 +36,6 @@ def site(settings: str = "", cas=(), names=(), nodes=1, **image) -> SiteFacts:
         (site("kafka=off"), site("kafka=a:1"), "kafka=HOST:PORT"),
         (site("oauth.issuer="), site("oauth.issuer=x"), "oauth.issuer=x"),
         (site("tls.client.auth=required"), site("tls.client.auth=optional"), "logins over TLS"),
-        (*(site(f"tls.client.auth=required tls.client.auth.http={on}") for on in ("true", "false")), "http=false"),
         (site("frame.bytes.max=9|10"), site("frame.bytes.max=10"), "frame.bytes.max is 9"),
         (site("group.min.session.timeout.ms=10"), site("group.min.session.timeout.ms=9"), "timeout.ms=9"),
     ],

@@ -40,7 +40,6 @@ from .queues import queue_problems
 from .readers import examine_readers
 from .security import (
     certificate_problems,
-    exempt_http,
     hidden_resources,
     old_passwords,
     second_secret,
@@ -157,5 +156,4 @@ def examine(
         *unprotected_nodes(cluster),
         *clock_problems(cluster),
         *second_secret(cluster),
-        *exempt_http(cluster),
     ]

@@ -11,8 +11,7 @@ from ottla.protocol.nodes import SECURE_REMEDY, describe_unprotected
 from ottla.protocol.security.hosts import host_error
 
 from ...sdk import missing_permission
-from ..upgrade import responses_of
-from .findings import ADVICE, ERROR, WARNING, DoctorFinding, few, few_have
+from .findings import ADVICE, ERROR, WARNING, DoctorFinding, few
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription
@@ -63,14 +62,6 @@ def unmatchable_acls(entries: "Iterable[AclEntry]") -> list[DoctorFinding]:
             then = f"Grant it again with an address or a network. Then: {revoke}{' --deny' if denies else ''}"
             findings.append(DoctorFinding(WARNING if denies else ADVICE, visible(what), visible(then)))
     return findings
-
-
-def exempt_http(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
-    """Report nodes that require certificates only of Kafka clients."""
-    if names := [f"n{number}" for number, details in responses_of(cluster) if details.tls and details.tls.exempts_http]:
-        what = f"{few_have(names)} tls.client.auth=required, but HTTP clients and the SDK need no certificate."
-        then = "Give each of them one. Then: ottla config set tls.client.auth.http=true"
-        yield DoctorFinding(WARNING, what, then)
 
 
 def second_secret(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:

@@ -136,14 +136,18 @@ def test_mode_trial_is_set_although_a_node_gets_no_certificate(directory, monkey
 def test_a_required_certificate_is_required_of_http_clients(directory, tmp_path, capsys, monkeypatch) -> None:
     ca, shown = tmp_path / "ca.pem", tmp_path / "shop.pem"
     ca.write_bytes(authority_of(SECRET).pem)
-    shown.write_bytes(client_certificate(authority_of(SECRET), "shop", datetime.now(UTC), timedelta(days=1)))
     password = {"user": "admin", "password": "password"}
     with cluster(secret_file=str(directory / "cluster.key"), tls_client_auth="required") as servers:
         with sync.connect(servers) as client:
             client.admin.add_user(*password.values(), is_super=True)
+            client.admin.add_user("shop", "password")
             token = client.admin.add_token("admin", expires_s=3600)
             client.admin.set_security_mode("on")
         [address] = servers
+        assert (
+            run(["cert", "client", "shop", "--secret-file", str(directory / "cluster.key"), "--servers", address]) == 0
+        )
+        shown.write_text(capsys.readouterr().out)
 
         def status_of(path):
             headers = {"Authorization": "Basic " + b64encode(b"admin:password").decode()}
@@ -170,9 +174,8 @@ def test_a_required_certificate_is_required_of_http_clients(directory, tmp_path,
             assert run(log_in) == run(["topic", "ls", "--servers", address]) == 0
         # The hourly backup logs in like this.
         with sync.connect(servers, ca=ca, user=SECRET_OWNER, password=password_of_secret(SECRET)) as client:
-            client.admin.alter_broker_config(None, {"tls.client.auth.http": False})
-        assert status_of("/v1/topics") == 200
-        assert "ottla config set tls.client.auth.http=true" in command("doctor")
+            client.admin.remove_user("shop")
+        assert "client certificate was removed" in command("topic", "ls", "--cert", str(shown))
 
 
 async def test_a_reset_after_the_handshake_is_a_refusal_too(directory: Path) -> None:
