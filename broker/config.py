@@ -136,7 +136,7 @@ def _check_protection(settings: Settings) -> None:
                 f"{setting_name(listener)} {getattr(settings, listener)} is reachable from the network, "
                 "and no secret protects the nodes.",
                 code="OTTLA-INSECURE",
-                hint="Use --secret-file FILE (the same on every node), or --insecure on a private network.",
+                hint="Use --secret-file FILE and --admin-password-file FILE, the same on all nodes, or --insecure.",
             )
 
 

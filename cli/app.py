@@ -277,9 +277,7 @@ def _start(
             metavar="FILE", help="Found a new cluster with TLS and logins. The user admin gets this password."
         ),
     ] = None,
-    insecure: Annotated[
-        bool, typer.Option("--insecure", help="Serve the network without logins or a secret, and without a warning.")
-    ] = False,
+    insecure: Annotated[bool, typer.Option("--insecure", help="Serve the network without logins or a secret.")] = False,
     tls_cert: Annotated[
         str | None,
         typer.Option(metavar="FILE", help="PEM file with a certificate for TLS. Default: one of the cluster's own CA"),

@@ -21,7 +21,7 @@ from ottla.log.environment.storage import Storage
 from ottla.protocol.addresses import Address
 from ottla.protocol.security.scram import MECHANISMS, SALT_BYTES, credential_for
 from ottla.raft.membership.identity import DirectoryIdentity, LockedDirectory
-from ottla.raft.metadata.image import Credential, Security
+from ottla.raft.metadata.image import NO_SECURITY, Credential, Security
 from ottla.raft.metadata.results import UsersAltered
 from ottla.raft.metadata.security.commands import ADMIN, AlterUsers, UserChange
 
@@ -65,15 +65,22 @@ class SecuredStart:
         identity = self._directory.identity
         return self._is_first_run and identity.founded_secured and identity.is_voter
 
-    def check_founder(self) -> None:
-        """Raise OttlaError if the cluster secret or the admin password is unfit for founding a secured cluster."""
+    def check_founder(self, is_secured: bool) -> None:
+        """Raise OttlaError if the secret or the admin password is unfit, or the cluster would be open unasked."""
         if self._problem is not None:
             raise self._problem
+        if not is_secured and (listeners := unprotected_listeners(self._settings, NO_SECURITY)):
+            raise ConfigError(
+                f"this node would found an open cluster, in which every client that reaches {listeners[0]} may do "
+                "everything.",
+                code="OTTLA-INSECURE",
+                hint=f"Add --admin-password-file FILE. {CREATE_HINT}. If it is meant to be open, add --insecure.",
+            )
 
     async def formed(self, run_blocking: RunBlocking, *, requires_login: bool) -> None:
         """Store the security mode of the cluster that this node has formed or joined. Raises OttlaError."""
         if self._is_founding:
-            self.check_founder()
+            self.check_founder(is_secured=True)
         if self._is_first_run and (self._is_founding or requires_login):
             self._mode.presumed = "on-tls" if self._is_founding else "on"
             await run_blocking(self._mode.follow)

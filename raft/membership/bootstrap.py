@@ -116,7 +116,8 @@ class BootstrapHandler:
         )
         self.members: Callable[[], Collection[str]] = tuple  # returns the addresses of this node's cluster
         self.wants_secured = False  # a cluster that this node founds must begin in mode on
-        self.check_founder: Callable[[], None] = lambda: None  # raises if this node must not found a cluster
+        # Raises if this node must not found a cluster, which is secured or not.
+        self.check_founder: Callable[[bool], None] = lambda is_secured: None
         self.requires_login: Callable[[], bool] = lambda: False  # returns whether this node's cluster is in mode on
         self.others_require_login = False  # the cluster that this node joins is in mode on
         self.queried_by_stranger = asyncio.Event()  # set while ``find_original`` has a node to query
@@ -389,7 +390,7 @@ async def form(
                 return await _become(handler, decision, run_blocking)
             case WriteVoters() as decision:
                 if (original := await _original_cluster(handler, session, decision, founding_delay_s)) is None:
-                    handler.check_founder()
+                    handler.check_founder(decision.secured)
                     return await _become(handler, decision, run_blocking)
                 handler.local = replace(handler.local, join=original.addresses)
                 reason = f"cluster {original.cluster_id} has a member at this address, so this node joins it"

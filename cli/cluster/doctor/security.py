@@ -87,7 +87,7 @@ async def old_passwords(client: "Client") -> list[DoctorFinding]:
 def unprotected_nodes(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
     """Report nodes that serve a network without logins."""
     if what := describe_unprotected(node.details for node in cluster.nodes):
-        yield DoctorFinding(WARNING, what, SECURE_REMEDY)
+        yield DoctorFinding(ERROR, what, SECURE_REMEDY)
 
 
 async def hidden_resources(client: "Client") -> list[DoctorFinding]:

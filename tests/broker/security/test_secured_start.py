@@ -219,21 +219,32 @@ def test_a_secured_standby_follows_its_primary(tmp_path: Path, secured: dict[str
 
 @pytest.mark.slow
 @pytest.mark.parametrize("kind", ["open", "insecure", "secured"])
-def test_an_open_cluster_on_a_network_warns(
+def test_an_open_cluster_on_a_network_is_an_error_unless_it_is_meant(
     kind: str,
     secret: dict[str, Any],
     secured: dict[str, Any],
     capsys: pytest.CaptureFixture[str],
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
-    monkeypatch.setattr("ottla.broker.server.secured_start.is_loopback", lambda host: False)
+    def move_to_a_network() -> None:
+        monkeypatch.setattr("ottla.broker.server.secured_start.is_loopback", lambda host: False)
+
+    if kind != "open":
+        move_to_a_network()
     monkeypatch.setenv("OTTLA_USER", "admin" if kind == "secured" else "")
     monkeypatch.setenv("OTTLA_PASSWORD_FILE", secured["admin_password_file"])
     settings = {"open": secret, "insecure": {**secret, "insecure": True}, "secured": secured}[kind]
     with capture_logs() as lines, cluster(**settings) as servers:
+        if kind == "open":  # it still restarts there, but could not be founded there
+            move_to_a_network()
+            servers.kill(1)
+            servers.start(1)
+            with pytest.raises(OttlaError, match="would found an open cluster"), cluster(**secret):
+                pass
         for command in ("status", "doctor"):
-            run([command, "--servers", servers.servers[0]])
+            status = run([command, "--servers", servers.servers[0]])
             assert ("The cluster is open" in capsys.readouterr().out) == (kind == "open")
+        assert bool(status) == (kind == "open")
         if kind != "secured":
             with urllib.request.urlopen(f"http://{servers.servers[0]}/v1/cluster") as response:
                 assert ("OTTLA-INSECURE" in str(json.load(response)["problems"])) == (kind == "open")
