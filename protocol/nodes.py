@@ -64,6 +64,7 @@ class TlsDescription(msgspec.Struct, array_like=True, frozen=True):
     exposed_files: tuple[str, ...] = ()
     # Who has logged in with a certificate of ``secret.file.previous``. None: the node trusts no such CA.
     other_ca_users: tuple[str, ...] | None = None
+    exempts_http: bool = False  # only a node of 0.5.0 sets it, and nothing reads it
 
 
 class Unsettled(msgspec.Struct, array_like=True, frozen=True):

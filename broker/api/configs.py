@@ -173,6 +173,8 @@ class ConfigsApi:
         cluster = configs.get(ALL_BROKERS, {})
         entries = []
         for key, rule in sorted(tables_at(level_to_use(self._manager.image)).broker.items()):
+            if key not in NEWEST_TABLES.broker:  # it has no effect in this release
+                continue
             source = "broker" if key in own else "cluster" if key in cluster else "default"
             default = rule.default if key == "log.retention.ms" else NEWEST_TABLES.broker[key].default
             value = canonical(rule, own.get(key, cluster.get(key, default)))

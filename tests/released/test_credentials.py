@@ -34,6 +34,9 @@ def test_valid_credentials_keep_their_permissions_and_ended_ones_stay_refused(co
         assert visible(user="ann", password=PASSWORD) == allowed
         assert visible(token=token("ann")) == allowed
         assert visible(cert=workspace.directory / "ann.pem") == allowed
-        assert visible(cert=workspace.directory / "service.pem") == allowed
+        # One has never been a user, and the other was removed.
+        assert [visible(cert=workspace.directory / f"{name}.pem") for name in ("service", "bob")] == [refused] * 2
+        node.client.admin.add_user("service", PASSWORD)
+        assert visible(cert=workspace.directory / "service.pem") == (refused if level == "newest" else allowed)
         assert visible(user="bob", password=PASSWORD) == refused
         assert [visible(token=token(name)) for name in ("bob", "revoked", "expired")] == [refused] * 3

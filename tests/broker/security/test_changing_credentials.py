@@ -1,6 +1,6 @@
 """Passwords, client certificates and the cluster's secret change while programs run."""
 
-import shlex
+import asyncio
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
@@ -14,7 +14,8 @@ import pytest
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.tls.authority import authority_of, client_certificate
 from ottla.cli.main import run
-from ottla.client import AuthenticationFailed, RequestFailed, sync
+from ottla.client import AuthenticationFailed, RequestFailed, connect, sync
+from ottla.client.administration.security_admin import id_of_user
 from ottla.client.testing import LocalCluster, cluster
 from tests.broker.kafka.kio_bytes import request_class
 from tests.broker.kafka.node import Raw
@@ -179,8 +180,16 @@ def test_a_file_may_change_before_the_password(
             assert topics_of(client) == [user]
 
 
-def issue(path: Path, secret: bytes, user: str) -> Path:
-    path.write_bytes(client_certificate(authority_of(secret), user, datetime.now(UTC), timedelta(days=1)))
+def issue(servers: LocalCluster, admin: sync.Client, path: Path, secret: bytes, user: str) -> Path:
+    if user not in [each.name for each in admin.admin.list_users()]:
+        admin.admin.add_user(user, OLD)
+
+    async def ask() -> int:
+        async with connect(servers, user="admin", password="password") as client:
+            return await id_of_user(client.cluster, user)
+
+    user_id = asyncio.run(ask())
+    path.write_bytes(client_certificate(authority_of(secret), user, datetime.now(UTC), timedelta(days=1), user_id))
     return path
 
 
@@ -188,10 +197,10 @@ def test_a_renewed_certificate_is_shown_to_the_next_node(
     servers: LocalCluster, files: Path, admin: sync.Client, user: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.delenv("OTTLA_USER")
-    certificate = issue(tmp_path / "client.pem", SECRET, "stranger")
+    certificate = issue(servers, admin, tmp_path / "client.pem", SECRET, "stranger")
     with sync.connect(servers, ca=files / "ca.pem", cert=certificate) as client:
         assert topics_of(client) == []
-        renewed = issue(certificate, SECRET, user).read_text()
+        renewed = issue(servers, admin, certificate, SECRET, user).read_text()
         for text in (renewed, renewed[renewed.index("-----BEGIN CERT") :]):  # the second is half written
             certificate.write_text(text)
             servers.kill(1)
@@ -199,27 +208,13 @@ def test_a_renewed_certificate_is_shown_to_the_next_node(
             assert topics_of(client) == [user]
 
 
-def test_the_commands_that_end_a_removed_users_certificate(
-    servers: LocalCluster, files: Path, admin: sync.Client, user: str, tmp_path: Path, as_admin, monkeypatch
-) -> None:
-    monkeypatch.delenv("OTTLA_USER")
-    admin.admin.grant("User:*", "consume", user)
-    printed = as_admin("user", "rm", user, "-y")
-    assert "client certificate" in printed
-    commands = [shlex.split(line.partition(": ottla ")[2]) for line in printed.splitlines() if ": ottla " in line]
-    with sync.connect(servers, ca=files / "ca.pem", cert=issue(tmp_path / "client.pem", SECRET, user)) as client:
-        for words in commands:
-            assert topics_of(client) == [user]
-            as_admin(*words, *(["-y"] if "revoke" in words else []))
-        assert topics_of(client) == []
-    admin.admin.revoke("User:*")
-
-
 def test_doctor_names_the_certificates_of_the_old_secret(
-    servers: LocalCluster, files: Path, tmp_path: Path, as_admin
+    servers: LocalCluster, files: Path, admin: sync.Client, tmp_path: Path, as_admin
 ) -> None:
     assert "The secret is being changed" in as_admin("doctor")
     for secret, name in ((SECRET, "renewed"), (PREVIOUS, "forgotten")):
-        with sync.connect(servers, ca=files / "ca.pem", cert=issue(tmp_path / "client.pem", secret, name)):
+        with sync.connect(
+            servers, ca=files / "ca.pem", cert=issue(servers, admin, tmp_path / "client.pem", secret, name)
+        ):
             pass
     assert "secret.file.previous have logged in: forgotten." in as_admin("doctor")

@@ -83,7 +83,9 @@ def test_a_waiting_fetch_of_a_kafka_client_ends(
         assert raw.receive() is None
 
 
-@pytest.mark.parametrize(("change", "error"), [(revoke, NotAuthorized), (remove, AuthenticationFailed)])
+@pytest.mark.parametrize(
+    ("change", "error"), [(revoke, NotAuthorized), (remove, (AuthenticationFailed, NotAuthorized))]
+)
 @pytest.mark.parametrize("group", [None, "g"])
 def test_a_reader_with_the_sdk_ends(
     servers: LocalCluster, admin: sync.Client, change: Callable[[sync.Client], None], error: Any, group: str | None

@@ -23,6 +23,7 @@ from ottla.broker.tls.authority import authority_of, client_certificate, node_ce
 from ottla.broker.tls.between_nodes import NodesContext
 from ottla.broker.tls.certificates import names_of_this_machine
 from ottla.client import ConfigError, ConnectFailed, OttlaError, sync
+from ottla.client.administration.security_admin import id_of_user
 from ottla.client.cluster import worker_port
 from ottla.client.cluster.worker_authentication import HttpAuthenticator
 from ottla.client.cluster.worker_port import TlsOptions, WorkerTls, serving
@@ -30,6 +31,7 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.connect.workers.groups import group_of
 from ottla.connect.workers.start import run_worker
 from ottla.protocol.nodes import DescribeNodeResponse
+from ottla.protocol.security.scram import SECRET_OWNER, password_of_secret
 from ottla.streams import App
 from ottla.streams.queries.service import OtherWorkers
 from ottla.streams.registry.reader import read_registry
@@ -170,7 +172,9 @@ async def test_logins_from_other_machines_need_tls(secured: Secured) -> None:
 
 async def test_the_workers_client_certificate_is_not_its_callers(secured: Secured, tmp_path: Path) -> None:
     file = tmp_path / "admin.pem"
-    file.write_bytes(client_certificate(authority_of(SECRET), "admin", datetime.now(UTC), timedelta(days=1)))
+    async with ottla.connect(secured.servers, user=SECRET_OWNER, password=password_of_secret(SECRET)) as owner:
+        user_id = await id_of_user(owner.cluster, "admin")
+    file.write_bytes(client_certificate(authority_of(SECRET), "admin", datetime.now(UTC), timedelta(days=1), user_id))
     async with ottla.connect(secured.servers, ca=secured.ca, cert=file) as client:
         with pytest.raises(ottla.AuthenticationFailed):
             await HttpAuthenticator(client.cluster).check(None, "127.0.0.1", "alter", "cluster")

@@ -77,10 +77,6 @@ def test_a_certificate_is_a_login(tmp_path: Path, capsys: pytest.CaptureFixture[
     (tmp_path / "cluster.key").write_bytes(SECRET)
     ca = node_files(tmp_path).ca
     assert ca is not None
-    for user in ("billing", "stranger"):
-        assert run(["cert", "client", user, "--secret-file", str(tmp_path / "cluster.key")]) == 0
-        (tmp_path / f"{user}.pem").write_text(capsys.readouterr().out)
-    assert run(["cert", "client", "*", "--secret-file", str(tmp_path / "cluster.key")]) == 1
     old = client_certificate(authority_of(SECRET), "billing", datetime.now(UTC) - timedelta(days=2), timedelta(days=1))
     (tmp_path / "old.pem").write_bytes(old)
     owner = client_certificate(authority_of(SECRET), "*", datetime.now(UTC), timedelta(days=1))
@@ -90,8 +86,16 @@ def test_a_certificate_is_a_login(tmp_path: Path, capsys: pytest.CaptureFixture[
         with sync.connect(servers) as client:
             client.admin.create_topic("orders", partitions=1)
             client.admin.add_user("admin", "password", is_super=True)
+            for user in ("billing", "stranger"):
+                client.admin.add_user(user, "password")
             client.admin.grant("billing", "consume", "orders")
             client.admin.set_security_mode("on")
+        issue = ["cert", "client", "--secret-file", str(tmp_path / "cluster.key"), "--servers", *servers]
+        for user in ("billing", "stranger"):
+            assert run([*issue, user]) == 0
+            (tmp_path / f"{user}.pem").write_text(capsys.readouterr().out)
+        assert (run([*issue, "*"]), run([*issue, "nobody"])) == (1, 3)
+        assert "ottla user add nobody" in capsys.readouterr().err
         assert topics_seen(kafka, shown(ca, tmp_path / "billing.pem")) == ["orders"]
         assert topics_seen(kafka, shown(ca, tmp_path / "stranger.pem")) == []
         for refused in (trusting(ca), shown(ca, tmp_path / "owner.pem")):
@@ -118,6 +122,6 @@ def test_the_rules_apply_to_certificates_of_a_foreign_ca(tmp_path: Path) -> None
     clients = client_certificates("required", "RULE:^CN=(.*)$/$1/L")
     loaded = load(CertificateFiles(certificate, None, ca), clients)
     assert (loaded.kafka.verify_mode, loaded.server.verify_mode) == (ssl.CERT_REQUIRED, ssl.CERT_OPTIONAL)
-    assert clients.user_of(is_own_ca=False)({"subject": ((("commonName", "Alice"),),)}) == "alice"
+    assert clients.user_of(is_own_ca=False)({"subject": ((("commonName", "Alice"),),)}) == ("alice", None)
     with pytest.raises(ConfigError, match=r"tls\.client\.auth"):
         client_certificates("maybe", "DEFAULT")

@@ -58,8 +58,7 @@ def test_a_user_is_added_shown_changed_and_removed(ottla: Shell, servers: LocalC
     assert (shown["super"], [acl["resource"] for acl in shown["acls"]]) == (False, ["group:billing", "topic:orders"])
     assert "topic:orders" in ottla("user show billing")[0]
     ottla("user passwd billing --generate")
-    assert "2 ACL entries still name this user" in ottla("user rm billing -y")[1]
-    ottla("acl revoke billing -y")
+    assert "Removed user billing." in ottla("user rm billing -y")[1]
     for words in ("user rm billing -y", "user show billing", "user passwd billing --generate", "acl revoke billing -y"):
         assert "OTTLA-NOT-FOUND" in ottla.refused(words, 3)
 
@@ -134,9 +133,9 @@ def test_names_with_spaces_are_quoted_in_advice(servers: LocalCluster, capsys: p
     assert run(["acl", "revoke", "a b", "-y", *to]) == 3
     assert "ottla acl ls --for 'a b'" in capsys.readouterr().err
     assert run(["user", "add", "a b", "--generate", *to]) == run(["acl", "grant", "a b", "consume", "t", *to]) == 0
+    assert run(["user", "passwd", "a b", "--generate", "--keep-old", *to]) == 0
+    assert "ottla user passwd 'a b' --drop-old" in capsys.readouterr().err
     assert run(["user", "rm", "a b", "-y", *to]) == 0
-    assert "ottla acl revoke 'a b'" in capsys.readouterr().err
-    assert run(["acl", "revoke", "a b", "-y", *to]) == 0
 
 
 def test_a_missing_token_is_looked_up_among_the_tokens(ottla: Shell) -> None:

@@ -28,6 +28,10 @@ def test_users_are_added_changed_and_removed() -> None:
         [alice] = other.admin.list_users()
         assert (alice.name, alice.is_super) == ("alice", True)
         assert alice.mechanisms == (("SCRAM-SHA-256", 8192), ("SCRAM-SHA-512", 8192))
+        for call in (lambda: one.admin.remove_user("alice"), lambda: one.admin.change_user("alice", is_super=False)):
+            with pytest.raises(RequestFailed, match="alice is the only super user"):
+                call()
+        one.admin.add_user("root", "secret", is_super=True)
         other.admin.change_user("alice", password="new", is_super=False)
         assert not one.admin.list_users()[0].is_super
         for call, error in (
@@ -45,7 +49,7 @@ def test_users_are_added_changed_and_removed() -> None:
         with pytest.raises(ConfigError, match="empty"):
             one.admin.add_user("bob", "")
         one.admin.remove_user("alice")
-        assert other.admin.list_users() == ()
+        assert [user.name for user in other.admin.list_users()] == ["root"]
 
 
 def test_permissions_are_granted_tested_and_revoked(servers: LocalCluster) -> None:

@@ -361,19 +361,23 @@ def test_a_saved_login_that_does_not_fit_is_named_and_can_be_removed(
     assert logins.stat().st_mode & 0o777 == 0o600
 
 
-def test_a_new_password_names_the_tokens_that_stay_valid(
+def test_a_lost_password_is_recovered_with_the_secret_and_ends_the_tokens(
     servers: LocalCluster, directory: Path, capsys: pytest.CaptureFixture[str]
 ) -> None:
     with sync.connect(servers, user="admin", password="password") as client:
         client.admin.add_user("leaked", "password")
         own, other = (id_of_token(client.admin.add_token(name, expires_s=600)) for name in ("leaked", "shop"))
     passwd = ["user", "passwd", "leaked", "--password-file", str(directory / "password"), "--servers", *servers]
+
+    def tokens():
+        with sync.connect(servers, user="admin", password="password") as client:
+            return {own, other} & {each.token_id for each in client.admin.list_tokens()}
+
+    assert run([*passwd, "--old-password-file", str(directory / "password"), "--keep-tokens"]) == 0
+    assert tokens() == {own, other}
     assert run([*passwd, "--secret-file", str(directory / "cluster.key")]) == 0
-    reported = capsys.readouterr().err
-    assert f"Tokens of leaked stay valid: {own}." in reported
-    assert other not in reported
-    assert run([*passwd, "--old-password-file", str(directory / "password")]) == 0
-    assert f"Tokens of leaked stay valid: {own}." in capsys.readouterr().err, "users may list their own tokens"
+    assert "The tokens of leaked have ended" in capsys.readouterr().err
+    assert tokens() == {other}
 
 
 @pytest.mark.parametrize("is_saved", [False, True])
