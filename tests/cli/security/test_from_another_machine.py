@@ -16,7 +16,7 @@ printf '127.0.0.1 localhost\n10.77.0.1 a\n' > hosts
 mount --bind hosts /etc/hosts
 umask 077
 head -c 32 /dev/urandom | base64 | tee cluster.key > password
-ottla start --advertise a --secret-file cluster.key 2> node.log &
+ottla start --advertise a --secret-file cluster.key --insecure 2> node.log &
 export OTTLA_SERVERS=a:7080 OTTLA_LOGINS=$PWD/logins.json
 ottla health -w --exit-when-healthy
 """

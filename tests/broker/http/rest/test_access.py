@@ -72,8 +72,10 @@ def test_users_are_added_changed_and_removed(ask: Rest, servers: LocalCluster) -
     assert ([row["user"] for row in found["users"]], found["total"], found["next"]) == (["etl/night"], 2, "etl/night")
     assert ask("GET", "/v1/users")["users"] == ask.shown("user ls")
     assert ask.refused("POST", "/v1/users", {"user": "shop", "password": "long enough"})[0] == 409
+    assert ask.refused("DELETE", "/v1/users/etl%2Fnight")[0] == 400, "the only super user"
+    ask("POST", "/v1/users", {"user": "root", "password": "secret and long", "super": True})
     ask("PATCH", "/v1/users/etl%2Fnight", {"password": "second and long", "super": False})
-    assert not any(row["super"] for row in ask("GET", "/v1/users")["users"])
+    assert [row["user"] for row in ask("GET", "/v1/users")["users"] if row["super"]] == ["root"]
     ask("DELETE", "/v1/users/etl%2Fnight")
     assert ask.refused("DELETE", "/v1/users/etl%2Fnight")[0] == 404
     ask("DELETE", "/v1/users/shop")
@@ -81,6 +83,7 @@ def test_users_are_added_changed_and_removed(ask: Rest, servers: LocalCluster) -
 
 def test_permissions_are_granted_tried_and_revoked(ask: Rest) -> None:
     granted = ask("POST", "/v1/acls", {"user": "shop", "operations": "consume", "resources": ["t"], "groups": ["g"]})
+    assert granted["warning"].startswith("there is no user shop.")
     assert [(row["operation"], row["resource"]) for row in granted["acls"]] == [
         ("read", "topic:t"),
         ("read", "group:g"),
