@@ -13,6 +13,9 @@ A node is in one of three states:
 * **Alone:** there is no other machine to compare with. It follows a jump of its wall clock at once, because the machine
   may have slept. But for a grace period, things expire by the time before the jump.
 
+Locks, sessions and transactions time out by ``observed_s``, which stands still while the node does: their owners could
+not reach it meanwhile.
+
 Invariant: ``expiry_ms() <= now_ms()``.
 """
 
@@ -31,6 +34,8 @@ VOTE_S = 3.0
 """The time in which the other nodes report a jump, if their clocks have made it too."""
 RETRIES_S = 600.0
 """The time for which producers may retry a batch that they sent before a jump."""
+STALL_S = 1.5
+"""A longer time between two readings of ``observed_s`` is a stall of this node, since ``tick`` reads it each second."""
 NOTHING_EXPIRES = 0
 """The expiry time of a clock that is not trusted: nothing is older."""
 
@@ -55,7 +60,8 @@ class ClusterClock:
         self._is_confirmed = self._is_of_majority = False
         self._is_in_use = False  # the logs are open, so something may have been stamped
         self._jumps: tuple[_Jump, ...] = ()
-        self._ticked_s = self._agreed_s = local.monotonic()
+        self._ticked_s = self._agreed_s = self._ran_s = local.monotonic()
+        self._stalled_s = 0.0  # the sum of all stalls
         self._compared_ms = 0
         self.jumped_s = -math.inf  # when a majority has last moved the cluster time
 
@@ -129,6 +135,14 @@ class ClusterClock:
 
     # --- changes -----------------------------------------------------------------------------------------------------
 
+    def observed_s(self) -> float:
+        """Note that the node runs, and return the monotonic time without its stalls."""
+        now_s = self.monotonic()
+        if now_s - self._ran_s > STALL_S:
+            self._stalled_s += now_s - self._ran_s
+        self._ran_s = now_s
+        return now_s - self._stalled_s
+
     def confirm(self, time_ms: int) -> None:
         """Adopt the time of a majority of several machines."""
         origin_ms = self._origin_of(time_ms)
@@ -147,6 +161,7 @@ class ClusterClock:
 
     def tick(self) -> None:
         """Note that the node runs, and follow the wall clock if it is alone."""
+        self.observed_s()
         self._is_confirmed, self._ticked_s = self.is_confirmed, self.monotonic()
         if not self.disagrees:
             self._agreed_s = self._ticked_s
@@ -176,6 +191,11 @@ class ClusterClock:
 def expiry_ms(clock: Clock) -> int:
     """Return ``ClusterClock.expiry_ms``. Offline tools open logs with a plain clock, which is trusted."""
     return clock.expiry_ms() if isinstance(clock, ClusterClock) else clock.now_ms()
+
+
+def observed_s(clock: Clock) -> float:
+    """Return ``ClusterClock.observed_s``, or the monotonic time of a plain clock."""
+    return clock.observed_s() if isinstance(clock, ClusterClock) else clock.monotonic()
 
 
 def producer_expiry_ms(clock: Clock) -> int:

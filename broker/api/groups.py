@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 import msgspec
 
+from ottla.common.cluster_clock import observed_s
 from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.protocol.classic_groups import HeartbeatRequest, JoinGroupRequest, LeaveGroupRequest, SyncGroupRequest
 from ottla.protocol.committed_offsets import (
@@ -298,7 +299,7 @@ class GroupsApi:
         self, shard: GroupCoordinatorContext, request: OffsetCommitRequest, waiter: object, sender: TrialSender | None
     ) -> GroupResult:
         clock = self._coordinator.clock
-        result = shard.state.commit(request, waiter, clock.monotonic(), clock.now_ms())
+        result = shard.state.commit(request, waiter, observed_s(clock), clock.now_ms())
         if request.member_id or request.transaction is not None or isinstance(request, MirrorOffsetsRequest):
             return result
         return self._undoable(shard, request.group_id, result, Cause.RESET, self._committer(sender))
@@ -421,7 +422,7 @@ class GroupsApi:
         identity: ClientIdentity,
     ) -> GroupResult:
         clock, state = self._coordinator.clock, shard.state
-        now_s, now_ms = clock.monotonic(), clock.now_ms()
+        now_s, now_ms = observed_s(clock), clock.now_ms()
         if isinstance(request, MirrorOffsetsRequest):  # in this step, so that no fenced commit follows a promotion's
             require_writer((self._manager.image.topics.get(each.topic) for each in request.partitions), request.writer)
         match request:

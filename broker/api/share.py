@@ -2,6 +2,7 @@
 
 from heapq import nlargest
 
+from ottla.common.cluster_clock import observed_s
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import (
@@ -183,7 +184,7 @@ def _lock_ms(fetched: ShareFetchResult) -> int:
 def _described(share_partition: SharePartition) -> DescribedJobs:
     jobs = share_partition.in_flight
     assert jobs is not None
-    now_s, now_ms = share_partition.clock.monotonic(), share_partition.clock.now_ms()
+    now_s, now_ms = observed_s(share_partition.clock), share_partition.clock.now_ms()
     held = [
         HeldJob(offset, job.attempts, max(0, int(((job.until_s or now_s) - now_s) * 1000)), job.member)
         for offset, job in jobs.acquired_records()

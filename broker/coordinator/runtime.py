@@ -40,6 +40,7 @@ from typing import Any, Generic, Protocol, TypeVar
 import structlog
 
 from ottla.common.clock import Clock
+from ottla.common.cluster_clock import observed_s
 from ottla.common.scheduling import RunBlocking
 from ottla.common.tasks import cancel_and_wait, wait_at_most
 from ottla.log.batch.records import batches_in
@@ -93,7 +94,10 @@ class Future(Protocol):
 
 
 class CoordinatorShard(Protocol[RecordT, ResponseT]):
-    """A coordinator's state machine for one partition. Its durable state changes only by replaying records."""
+    """A coordinator's state machine for one partition. Its durable state changes only by replaying records.
+
+    Its timers run by ``observed_s``, so a stall of this node ends no session and no transaction.
+    """
 
     timers: Timers[Any]
 
@@ -247,7 +251,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         if not self.leads:
             return False
         self.end = self.replica.log.log_end_offset
-        self.state.loaded(self._clock.monotonic(), self._clock.now_ms())
+        self.state.loaded(observed_s(self._clock), self._clock.now_ms())
         self.loaded = True
         self._arm()
         self.report_loaded(records, round(self._clock.monotonic() - started_s, 3))
@@ -476,14 +480,14 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         if self._timer is not None:
             self._timer.cancel()
         self._timer_s = next_s
-        delay_s = max(0.0, next_s - self._clock.monotonic())
+        delay_s = max(0.0, next_s - observed_s(self._clock))
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._tick)
 
     def _tick(self) -> None:
         self._timer = None
         if not self.leads:
             return
-        now_s = self._clock.monotonic()
+        now_s = observed_s(self._clock)
         for key in self.state.timers.expired(now_s, TIMEOUTS_AT_ONCE):
             if self.closed:  # a flush has failed
                 return

@@ -19,6 +19,7 @@ Invariants:
 * At most one write is in flight. All changes made meanwhile share the next one (group commit).
 * Jobs are delivered, and acknowledgements confirmed, only after their write is committed. So a deposed leader does
   neither. Kafka does not store acquisitions; here locks and attempt counts survive a failover.
+* Locks run by ``observed_s``: no worker can renew one while this node stalls.
 * A dead letter is written only after the job's archiving state is committed, and the job is dead only after that.
 """
 
@@ -33,6 +34,7 @@ import structlog
 
 from ottla.common.backoff import Backoff
 from ottla.common.clock import Clock
+from ottla.common.cluster_clock import observed_s
 from ottla.common.randomness import RandomSource
 from ottla.common.scheduling import TurnLimit
 from ottla.log.environment.page_cache import ReadPending
@@ -170,7 +172,7 @@ class SharePartition:
             return
         if not stored.number:  # a new group's first jobs must follow the configs that were set just before
             await self._context.catch_up()
-        now_s, now_ms = self.clock.monotonic(), self.clock.now_ms()
+        now_s, now_ms = observed_s(self.clock), self.clock.now_ms()
         cut = None
         # After an unclean election, the state may describe records that this log never had. From the end of the
         # writer's epoch on, the same offsets are other jobs, which must not count as done.
@@ -413,7 +415,7 @@ class SharePartition:
         """Release jobs that were acquired but not delivered. This does not count as an attempt."""
         if self.in_flight is None or not self.leads:
             return
-        now_s, now_ms = self.clock.monotonic(), self.clock.now_ms()
+        now_s, now_ms = observed_s(self.clock), self.clock.now_ms()
         for jobs in acquired.acquired_ranges:
             for offset in map(Offset, range(jobs.first, jobs.last + 1)):
                 self.in_flight.acknowledge(
@@ -423,7 +425,7 @@ class SharePartition:
 
     def begin_locks(self, acquired: AcquiredRecords) -> None:
         assert self.in_flight is not None
-        self.in_flight.begin_locks(acquired.acquired_ranges, self.clock.monotonic())
+        self.in_flight.begin_locks(acquired.acquired_ranges, observed_s(self.clock))
         self._arm()
 
     # --- writing -----------------------------------------------------------------------------------------------------
@@ -509,7 +511,7 @@ class SharePartition:
             and (self._timer_s if self._timer is not None else inf) <= self.in_flight.next_lock_s
         ):
             return  # fast path
-        now_s = self.clock.monotonic()
+        now_s = observed_s(self.clock)
         next_s = self.in_flight.next_event(now_s, self.clock.now_ms())
         if next_s is None or (self._timer is not None and self._timer_s <= next_s):
             return
@@ -521,5 +523,5 @@ class SharePartition:
     def _tick(self) -> None:
         self._timer = None
         if self.in_flight is not None and self.leads:
-            self.in_flight.expire(self.clock.monotonic(), self.clock.now_ms(), DELAYS_AT_ONCE)
+            self.in_flight.expire(observed_s(self.clock), self.clock.now_ms(), DELAYS_AT_ONCE)
             self.state_changed()

@@ -13,6 +13,7 @@ from typing import NamedTuple
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 
 from ottla.common.clock import Clock
+from ottla.common.cluster_clock import observed_s
 from ottla.common.randomness import RandomSource
 from ottla.common.scheduling import TurnLimit
 from ottla.common.tasks import wait_at_most
@@ -187,8 +188,8 @@ def acknowledge(share_partition: SharePartition, acknowledgements: Acknowledgeme
     if acknowledgements.how is AcknowledgeType.RENEW and not share_partition.limits().renew_enabled:
         # Kafka's clients, which send no acquisition number, expect Kafka's code. The SDK would take it for a lost lock.
         return ErrorCode.INVALID_RECORD_STATE if acknowledgements.acquisition is None else ErrorCode.POLICY_VIOLATION
-    now_s, now_ms = clock.monotonic(), clock.now_ms()
-    share_partition.used_s = now_s
+    now_s, now_ms = observed_s(clock), clock.now_ms()
+    share_partition.used_s = clock.monotonic()
     in_flight.expire(now_s, now_ms)
     if acknowledgements.how is AcknowledgeType.ACK and in_flight.accept_range(
         Offset(acknowledgements.first),

@@ -13,7 +13,7 @@ import structlog
 from msgspec.structs import replace
 
 from ottla.common.clock import Clock
-from ottla.common.cluster_clock import expiry_ms
+from ottla.common.cluster_clock import expiry_ms, observed_s
 from ottla.common.randomness import RandomSource, new_id
 from ottla.common.scheduling import RunBlocking, TurnLimit, in_turns
 from ottla.common.tasks import cancel_and_wait
@@ -136,7 +136,7 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
                     return
                 computed = await run_blocking(partial(state.target_input(group).compute, state.find_topic))
                 if computed is not None and self.leads and state.groups.get(group_id) is group:
-                    result, is_newest = state.set_target(group, computed, self._clock.monotonic())
+                    result, is_newest = state.set_target(group, computed, observed_s(self._clock))
                     self.apply_result(result)
                     if not is_newest:
                         self._outdated.add(group_id)
@@ -243,7 +243,7 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
     def end_sessions(self) -> None:
         """Let the sessions of all members time out now, so that a mirror can write their groups' offsets."""
         for key in [key for key in self.state.timers if key[0] == SESSION]:
-            self.state.timers.set(key, self._clock.monotonic())
+            self.state.timers.set(key, observed_s(self._clock))
         self._arm()
 
     def _sweep_saved(self) -> Iterator[int]:

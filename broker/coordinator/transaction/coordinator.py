@@ -9,7 +9,7 @@ from typing import Any
 import structlog
 
 from ottla.common.clock import Clock
-from ottla.common.cluster_clock import expiry_ms
+from ottla.common.cluster_clock import expiry_ms, observed_s
 from ottla.common.failpoints import failpoint
 from ottla.common.scheduling import RunBlocking
 from ottla.log.model import Offset, ProducerId, TopicId, TopicPartition
@@ -148,7 +148,7 @@ class TransactionCoordinatorContext(
     def _complete(self, name: str) -> None:
         held = self._held.pop(name, {})
         waiting = [(request, waiter) for waiter, request in held.items() if not waiter.done()]
-        now_s, now_ms = self._clock.monotonic(), self._clock.now_ms()
+        now_s, now_ms = observed_s(self._clock), self._clock.now_ms()
         try:
             self.apply_result(self.state.completed(name, waiting, now_s, now_ms))
         finally:
@@ -160,7 +160,7 @@ class TransactionCoordinatorContext(
 
         If that transaction has not ended at ``until_s``, the response is CONCURRENT_TRANSACTIONS.
         """
-        now_s = self._clock.monotonic()
+        now_s = observed_s(self._clock)
         try:
             return self.state.handle(request, waiter, now_s, self._clock.now_ms())
         except ApiError as declined:
@@ -288,7 +288,7 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
     async def handle(self, request: TransactionRequest) -> TransactionResponse:
         """Handle a request for a transactional id. Waits briefly if its previous transaction is still completing."""
         name, clock = request.transactional_id, self.clock
-        until_s = clock.monotonic() + HOLD_S
+        until_s = observed_s(clock) + HOLD_S
         while True:
             try:
                 if isinstance(request, AddToTransactionRequest) and request.verifies:
@@ -313,7 +313,7 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
                 and len(self._manager.image.brokers) == 1
             ):
                 await shard.until_ended(name, self._commit_timeout_s)
-            if response.error is not ErrorCode.CONCURRENT_TRANSACTIONS or clock.monotonic() >= until_s:
+            if response.error is not ErrorCode.CONCURRENT_TRANSACTIONS or observed_s(clock) >= until_s:
                 return response
 
     async def _confirmed(
@@ -339,7 +339,7 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
     async def note_open(self, name: str, found: OpenInPartition) -> None:
         """Call ``TransactionShard.note_open``, and wait until the id's state is committed. Raises ApiError."""
         shard, request = self.context(name), AddToTransactionRequest(name, found.producer_id, found.producer_epoch, ())
-        decide = partial(shard.state.note_open, request, self.clock.monotonic(), self.clock.now_ms())
+        decide = partial(shard.state.note_open, request, observed_s(self.clock), self.clock.now_ms())
         if (response := await shard.handle(request, decide)).error:
             raise ApiError(response.error, response.message)
 

@@ -540,10 +540,14 @@ class TransactionShard:
         now_s: float,
         now_ms: int,
     ) -> TransactionResult:
+        before = self.ongoing.get(name) if name in self.timers else None
+
         # Timers change only after the record is accepted: if the log refuses an end, the timeout must still abort.
         def accept() -> list[tuple[ResponseHandle, TransactionResponse]]:
             if changed is not None and changed.state is TransactionState.ONGOING:
-                self._watch(name, changed, now_s, now_ms)
+                # A running timer stays, because the wall clock also counts this node's stalls and its own jumps.
+                if before is None or (before.started_ms, before.timeout_ms) != (changed.started_ms, changed.timeout_ms):
+                    self._watch(name, changed, now_s, now_ms)
             elif changed is not None:
                 self.timers.cancel(name)
             return []

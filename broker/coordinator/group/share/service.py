@@ -8,6 +8,7 @@ from typing import Any, TypeVar
 
 from msgspec.structs import replace
 
+from ottla.common.cluster_clock import observed_s
 from ottla.common.scheduling import in_turns
 from ottla.log.model import TopicId, TopicPartitionKey
 from ottla.protocol.committed_offsets import OffsetDeleteRequest, OffsetDeleteResponse
@@ -85,7 +86,7 @@ class ShareService:
 
         async def decide(beat: ShareGroupHeartbeatRequest) -> ShareGroupHeartbeatResponse:
             response = await shard.handle(
-                beat, lambda waiter: shard.state.share.heartbeat(beat, waiter, clock.monotonic(), clock.now_ms())
+                beat, lambda waiter: shard.state.share.heartbeat(beat, waiter, observed_s(clock), clock.now_ms())
             )
             assert isinstance(response, ShareGroupHeartbeatResponse)
             return response
