@@ -176,7 +176,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     producer_id_expiration_ms: _LongMilliseconds = 86_400_000  # forget idempotent producers that were silent this long
     producer_id_expiration_min_ms: _LongMilliseconds = 600_000  # the same in a partition with over 10,000 producers
     log_retention_check_interval_ms: _Milliseconds = 300_000  # interval of deleting expired segments
-    clock_jump_grace_ms: _LongMilliseconds = 3_600_000  # how long a node that is alone distrusts a jump of its clock
+    clock_jump_grace_ms: _LongMilliseconds = 3_600_000  # how long a node distrusts a jump of the cluster time
     log_scrub_interval_ms: _LongMilliseconds = 7 * 86_400_000  # interval of reading every log to find damage
     log_cleaner_backoff_ms: _Milliseconds = 15_000  # interval of looking for compacted logs to clean
     log_cleaner_dedupe_buffer_size: _Bytes = 128 << 20  # memory for the keys of one compaction

@@ -10,8 +10,11 @@ A node is in one of three states:
 * **Confirmed:** ``now_ms`` is its wall clock if that is within SKEW_MS_MAX of the cluster time. Otherwise ``now_ms`` is
   the cluster time, and nothing expires. Refusing to delete would not be enough: an offset or a delete horizon that was
   stamped a year too early would expire on a healthy node.
-* **Alone:** there is no other machine to compare with. It follows a jump of its wall clock at once, because the machine
-  may have slept. But for a grace period, things expire by the time before the jump.
+* **Alone:** there is no other machine to compare with, so the cluster time is its wall clock.
+
+The cluster time follows a *jump* of the only clock or of a majority at once, because the machines may have slept. But a
+common time server may be wrong too. So things expire by the time before the jump for a grace period, and after a jump
+ahead until the trash is ready for what retention will delete (broker/trash/clock_jumps.py).
 
 Locks, sessions and transactions time out by ``observed_s``, which stands still while the node does: their owners could
 not reach it meanwhile.
@@ -20,6 +23,7 @@ Invariant: ``expiry_ms() <= now_ms()``.
 """
 
 import math
+from collections.abc import Callable, Collection
 from typing import NamedTuple
 
 from .clock import Clock
@@ -36,11 +40,15 @@ RETRIES_S = 600.0
 """The time for which producers may retry a batch that they sent before a jump."""
 STALL_S = 1.5
 """A longer time between two readings of ``observed_s`` is a stall of this node, since ``tick`` reads it each second."""
+GAP_MS_MAX = 86_400_000
+"""A longer time between two runs counts as a jump: a node cannot tell a long stop from a wrong clock."""
 NOTHING_EXPIRES = 0
 """The expiry time of a clock that is not trusted: nothing is older."""
 
 
-class _Jump(NamedTuple):
+class Jump(NamedTuple):
+    """A step of the cluster time that is not trusted yet."""
+
     origin_ms: int  # before the jump
     until_s: float  # the end of its grace period
 
@@ -59,7 +67,9 @@ class ClusterClock:
         self._origin_ms: int | None = None  # None until the first agreement
         self._is_confirmed = self._is_of_majority = False
         self._is_in_use = False  # the logs are open, so something may have been stamped
-        self._jumps: tuple[_Jump, ...] = ()
+        self._jumps: tuple[Jump, ...] = ()
+        self._last_run_ms: int | None = None  # its last expiry time, until the cluster time is known
+        self.on_due_jump: Callable[[], None] = lambda: None
         self._ticked_s = self._agreed_s = self._ran_s = local.monotonic()
         self._stalled_s = 0.0  # the sum of all stalls
         self._compared_ms = 0
@@ -89,7 +99,7 @@ class ClusterClock:
             return None
         local_ms, now_s = self.local_ms(), self.monotonic()
         skew_ms = self._skew_of(local_ms)
-        times = [jump.origin_ms + int(now_s * 1000) for jump in self._jumps if now_s < jump.until_s]
+        times = [jump.origin_ms + int(now_s * 1000) for jump in self._untrusted(now_s)]
         if self.is_alone or abs(skew_ms) <= PRECISION_MS:
             times.append(local_ms)
         if abs(skew_ms) > PRECISION_MS:
@@ -123,9 +133,18 @@ class ClusterClock:
     def untrusted_jump(self) -> tuple[int, float] | None:
         """Return by how many milliseconds the time has jumped, and the seconds left of the grace period."""
         now_s = self.monotonic()
-        if self._origin_ms is None or not (jumps := [jump for jump in self._jumps if now_s < jump.until_s]):
+        if self._origin_ms is None or not (jumps := self._untrusted(now_s)):
             return None
-        return self._origin_ms - min(jumps).origin_ms, min(jumps).until_s - now_s
+        return self._origin_ms - min(jumps).origin_ms, max(0.0, min(jumps).until_s - now_s)
+
+    def due_jumps(self) -> list[Jump]:
+        """Return the jumps ahead whose grace period is over. They postpone expiries until ``accept`` is called."""
+        now_s = self.monotonic()
+        return [jump for jump in self._untrusted(now_s) if now_s >= jump.until_s]
+
+    def _untrusted(self, now_s: float) -> list[Jump]:
+        limit_ms = (self._origin_ms or 0) - SKEW_MS_MAX
+        return [jump for jump in self._jumps if now_s < jump.until_s or jump.origin_ms < limit_ms]
 
     def _skew_of(self, local_ms: int) -> int:
         return 0 if self._origin_ms is None else self._origin_of(local_ms) - self._origin_ms
@@ -148,10 +167,13 @@ class ClusterClock:
         origin_ms = self._origin_of(time_ms)
         if self._origin_ms is None and self._is_in_use:  # so what it has stamped meanwhile may look too old
             self._note_jump(min(origin_ms, self._origin_of(self.local_ms())), origin_ms)
+        elif self._origin_ms is not None and self._is_in_use:
+            self._note_jump(self._origin_ms, origin_ms)
         if self._origin_ms is not None and origin_ms - self._origin_ms > SKEW_MS_MAX:
             self.jumped_s = self.monotonic()
         self._origin_ms, self._is_confirmed, self.is_alone = origin_ms, True, False
         self._ticked_s, self._compared_ms, self._is_of_majority = self.monotonic(), 0, True
+        self._compare_with_last_run()
 
     def set_alone(self, is_alone: bool) -> None:
         """Note whether this node lacks another machine to compare with."""
@@ -170,22 +192,34 @@ class ClusterClock:
             if self._origin_ms is not None:
                 self._note_jump(self._origin_ms, origin_ms)
             self._origin_ms, self._is_of_majority = origin_ms, False
+            self._compare_with_last_run()
+        if self._jumps and self.due_jumps():
+            self.on_due_jump()
 
-    def begin(self, jumped_from_ms: int | None = None) -> None:
-        """Note that the node opens its logs. ``jumped_from_ms`` makes the time since then count as a jump."""
-        self._is_in_use = True
-        if jumped_from_ms is not None and self._origin_ms is not None:
-            self._note_jump(self._origin_of(jumped_from_ms), self._origin_ms)
+    def begin(self, last_run_ms: int | None = None) -> None:
+        """Note that the node opens its logs. ``last_run_ms`` is the last expiry time of its previous run."""
+        self._is_in_use, self._last_run_ms = True, last_run_ms
+        self._compare_with_last_run()
+
+    def accept(self, jumps: Collection[Jump]) -> None:
+        """Let things expire by the time after these jumps."""
+        self._jumps = tuple(jump for jump in self._jumps if jump not in jumps)
+
+    def _compare_with_last_run(self) -> None:
+        if self._last_run_ms is not None and self._origin_ms is not None:
+            old_ms, self._last_run_ms = self._origin_of(self._last_run_ms), None
+            if not 0 <= self._origin_ms - old_ms <= GAP_MS_MAX:
+                self._note_jump(old_ms, self._origin_ms)
 
     def _note_jump(self, old_ms: int, new_ms: int) -> None:
         if abs(new_ms - old_ms) <= SKEW_MS_MAX:
             return
         now_s = self.monotonic()
-        current = [jump for jump in self._jumps if now_s < jump.until_s]
+        current = self._untrusted(now_s)
         kept = [jump for jump in current if abs(jump.origin_ms - new_ms) > SKEW_MS_MAX]
         # The correction of a clock that was behind still needs a grace period, for what that clock has stamped.
         is_undone = new_ms < old_ms and len(kept) < len(current)
-        self._jumps = tuple(kept) if is_undone else (*kept, _Jump(old_ms, now_s + self._grace_s))
+        self._jumps = tuple(kept) if is_undone else (*kept, Jump(old_ms, now_s + self._grace_s))
 
 
 def expiry_ms(clock: Clock) -> int:

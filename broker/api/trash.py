@@ -30,7 +30,7 @@ from ottla.protocol.trash import (
 )
 from ottla.raft.metadata.commands import NoteRemovals, PurgeTrash
 from ottla.raft.metadata.image import Topic, TrashEntry
-from ottla.raft.metadata.trash_decisions import kept_ms, protection_error, trash_retention_ms
+from ottla.raft.metadata.trash_decisions import kept_ms, protection_error, stamped, trash_retention_ms
 
 from ..errors import ApiError
 from ..replication.replica import Replica
@@ -87,7 +87,7 @@ class TrashApi:
         for piece in pieces(entries, PIECE):
             survey = await self._cluster.survey([each.topic.topic_id for each in piece])
             async for some in in_turns(piece, 50):
-                items += (item for each in some for item in _items(survey, each))
+                items += (item for each in some for item in _items(survey, stamped(each, self._manager.clock.now_ms())))
         items.sort(key=lambda each: (-each.time_ms, each.name))
         retention_ms = trash_retention_ms(image, {})
         full = (await self._cluster.survey([])).full if request.with_full_nodes and retention_ms else ()

@@ -61,6 +61,7 @@ from ottla.raft.metadata.commands import (
     RestoreRemotePointers,
     RetireNode,
     SetDrained,
+    StampTrash,
     TruncateMirrored,
     UpdateRemotePointers,
 )
@@ -533,6 +534,7 @@ _OF_BROKERS = (
     | NoteRemovals
     | PurgeTrash
     | ExpireTrash
+    | StampTrash
     | SecurityCommand
 )
 

@@ -1,14 +1,15 @@
 """Feeds a node's ``ClusterClock``, reports its problems, and remembers its time for the next start."""
 
-import math
+import asyncio
 from collections.abc import Iterable
 from functools import partial
 from pathlib import Path
 
 import structlog
 
-from ottla.common.cluster_clock import PRECISION_MS, ClusterClock
+from ottla.common.cluster_clock import NOTHING_EXPIRES, PRECISION_MS, ClusterClock
 from ottla.common.scheduling import RunBlocking, next_tick
+from ottla.common.tasks import wait_at_most
 from ottla.log.environment.storage import Storage
 from ottla.log.partition.checkpoint import write_atomically
 from ottla.protocol.nodes import ClockProblem
@@ -17,10 +18,8 @@ from ottla.raft.controller.sessions import ClockReport, ClockVerdict
 log = structlog.get_logger(__name__)
 
 FILE_NAME = "last-time"
-"""Has the expiry time of a node that is alone, in decimal milliseconds. Other nodes ask the majority at their start."""
+"""Has the expiry time of this node in decimal milliseconds, so that a restart does not hide a jump of the time."""
 STORE_S = 600.0
-GAP_MS_MAX = 86_400_000
-"""A longer time between two runs counts as a jump: a node cannot tell a long stop from a wrong clock."""
 UNCONFIRMED_TICKS = 10
 """Nodes that start together need a moment to agree, which is no problem to report."""
 
@@ -40,6 +39,7 @@ class ClockWatch:
         self._path = directory / FILE_NAME
         self._run_blocking = run_blocking
         self._unconfirmed_ticks = 0
+        self._is_trusted_again = asyncio.Event()
 
     def report(self) -> ClockReport:
         return ClockReport(self._clock.local_ms(), self._clock.follows_majority)
@@ -56,8 +56,7 @@ class ClockWatch:
             self._clock.confirm(verdict.time_ms)
 
     def begin(self) -> None:
-        last_ms = self._last_time_ms() if self._clock.is_alone else None
-        self._clock.begin(None if last_ms is None or 0 <= self._clock.now_ms() - last_ms <= GAP_MS_MAX else last_ms)
+        self._clock.begin(self._last_time_ms())
 
     def _last_time_ms(self) -> int | None:
         try:
@@ -67,7 +66,12 @@ class ClockWatch:
             return None
 
     async def run(self) -> None:
-        clock, reported, stored_s = self._clock, "", -math.inf
+        async with asyncio.TaskGroup() as tasks:  # a disk that hangs must not stop the ticks
+            tasks.create_task(self._tick_forever())
+            tasks.create_task(self._store_forever())
+
+    async def _tick_forever(self) -> None:
+        clock, reported = self._clock, ""
         while True:
             clock.tick()
             self._unconfirmed_ticks = 0 if clock.is_confirmed else self._unconfirmed_ticks + 1
@@ -76,12 +80,18 @@ class ClockWatch:
                 log.warning(f"clock.{problem.kind}", problem=problem.describe("this node"), hint=problem.remedy)
             elif problem is None and reported:
                 log.info("clock.trusted")
-                stored_s = -math.inf
+                self._is_trusted_again.set()
             reported = "" if problem is None else problem.kind
-            if clock.is_alone and clock.monotonic() - stored_s >= STORE_S:
-                stored_s = clock.monotonic()
-                await self._store(clock.expiry_ms())
             await next_tick(1.0)
+
+    async def _store_forever(self) -> None:
+        while True:
+            self._is_trusted_again.clear()
+            if (time_ms := self._clock.expiry_ms()) == NOTHING_EXPIRES:
+                await next_tick(1.0)
+            else:
+                await self._store(time_ms)
+                await wait_at_most(STORE_S, self._is_trusted_again.wait())
 
     async def _store(self, time_ms: int) -> None:
         try:

@@ -24,6 +24,7 @@ from ..scrub.scrub_steps import ScrubSteps
 from ..scrub.scrubber import Scrubber
 from ..security.audit import Audit
 from ..settings import Settings
+from ..trash.clock_jumps import ClockJumps
 from ..trash.keeper import TrashManager
 
 
@@ -79,6 +80,7 @@ class StorageComponents:
             erase=lambda partition_log: self.log_cleaner.erase(partition_log),
         )
         metrics.add_gauges(self.trash)
+        self._clock_jumps = ClockJumps(manager, environment.clock, execute)
         self.log_cleaner = self._make_log_cleaner()
         metrics.add_gauges(self.log_cleaner)
         metrics.add_gauges(self.scrubber)
@@ -120,6 +122,7 @@ class StorageComponents:
                 removed.run,
                 self.trash.keep_files,
                 self.trash.keep_entries,
+                self._clock_jumps.run,
             ),
             holds_retention=lambda it: self._manager.image.holds_retention(it.topic_id, it.topic_partition.partition),
             to_trash=self.trash.take_segments,

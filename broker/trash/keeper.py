@@ -8,7 +8,7 @@ from math import inf
 
 import structlog
 
-from ottla.common.cluster_clock import expiry_ms
+from ottla.common.cluster_clock import SKEW_MS_MAX, ClusterClock, expiry_ms
 from ottla.common.scheduling import in_turns
 from ottla.common.tasks import wait_at_most
 from ottla.log.directory.directories import LogDirectories
@@ -21,10 +21,11 @@ from ottla.log.segment.segment import Segment
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import PIECE, pieces
 from ottla.protocol.trash import FULL_PERCENT, CopiesDescribed, CopyRead, LogCopy, ReadCopyRequest, UndeleteMark
-from ottla.raft.metadata.commands import Body, ExpireTrash, NoteRemovals
+from ottla.raft.metadata.commands import Body, ExpireTrash, NoteRemovals, StampTrash
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP
+from ottla.raft.metadata.feature_levels import STAMP_TRASH_LEVEL, level_to_use
 from ottla.raft.metadata.image import MetadataImage, TrashEntry
-from ottla.raft.metadata.trash_decisions import unexpired
+from ottla.raft.metadata.trash_decisions import stamped, unexpired
 
 from ..errors import ApiError
 from ..peers.controller_channel import ControllerUnavailable
@@ -207,6 +208,7 @@ class TrashManager:
                 with suppress(ControllerUnavailable, TimeoutError):  # the next round tries again
                     await self._review_replicas()
                     if self._leads_quorum():
+                        await self._stamp()
                         await self._expire()
                 await asyncio.sleep(len(self._manager.image.trash) / PIECE)
             await wait_at_most(REVIEW_S / 3 if self._manager.image.trash else None, self._entries_changed.wait())
@@ -226,6 +228,18 @@ class TrashManager:
                     await self._erase(replica.log)
         for ranges in pieces(starts, PIECE):
             await self._execute(NoteRemovals(is_trim=False, ranges=ranges))
+
+    async def _stamp(self) -> None:
+        """Give the cluster time to the entries that a clock has stamped while it was unconfirmed or ahead."""
+        image, clock, ahead = self._manager.image, self._manager.clock, list[TopicId]()
+        bounds = clock.bounds() if isinstance(clock, ClusterClock) and not clock.disagrees else None
+        if bounds is None or level_to_use(image) < STAMP_TRASH_LEVEL:
+            return
+        _, latest_ms = bounds  # an earlier time would shorten the retention if a jump ahead turns out to be right
+        async for some in in_turns(list(image.trash.values())):
+            ahead += (each.topic.topic_id for each in some if stamped(each, latest_ms + SKEW_MS_MAX) != each)
+        for piece in pieces(sorted(ahead), PIECE):
+            await self._execute(StampTrash(piece, latest_ms))
 
     async def _expire(self) -> None:
         image, now_ms = self._manager.image, expiry_ms(self._manager.clock)

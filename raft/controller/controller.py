@@ -54,12 +54,14 @@ from ..metadata.commands import (
     encode_command,
 )
 from ..metadata.digests import DigestVotes
+from ..metadata.feature_levels import STAMP_TRASH_LEVEL, level_to_use
 from ..metadata.image import Broker, MetadataImage
 from ..metadata.large_placements import with_placement
 from ..metadata.legacy import is_outdated
 from ..metadata.results import CommandResult, Refused, decode_result, encode_result
 from ..metadata.security.commands import SecurityCommand
 from ..metadata.state_machine import MetadataStateMachine
+from ..metadata.trash_decisions import UNSTAMPED_MS
 from .balance_manager import BalanceManager
 from .clock_votes import ClockVotes
 from .demotions import Demotions
@@ -216,9 +218,7 @@ class Controller:
             body = replace(body, full=self._moves.avoided(self._machine.image, body))
         if self._run_blocking is not None:
             body = await with_placement(body, self._machine, self._run_blocking)
-        # Tokens expire by this time, while the trash stores it. An untrusted clock must shorten neither's life.
-        time_ms = expiry_ms(self._clock) if isinstance(body, SecurityCommand) else self._clock.now_ms()
-        data = encode_command(replace(command, proposed_at_ms=time_ms, body=body))
+        data = encode_command(replace(command, proposed_at_ms=self._time_ms_of(body), body=body))
         if len(data) > MAX_COMMAND_BYTES:
             return Submitted(SubmitOutcome.FAILED, self._leader_id(), reason="COMMAND_TOO_LARGE")
         proposal = await self._quorum.propose(data, self._settings.propose_timeout_s)
@@ -228,6 +228,14 @@ class Controller:
         if outcome is not SubmitOutcome.OK:
             return Submitted(outcome, self._leader_id(), reason=proposal.reason)
         return Submitted(outcome, self._leader_id(), proposal.index, proposal.result)
+
+    def _time_ms_of(self, body: Body) -> int:
+        """Tokens expire by a command's time, and the trash stores it. A wrong clock must shorten neither's life."""
+        clock = self._clock
+        if isinstance(body, SecurityCommand):
+            return expiry_ms(clock)
+        is_unknown = isinstance(body, _STAMPED_FOR_TRASH) and isinstance(clock, ClusterClock) and not clock.is_confirmed
+        return UNSTAMPED_MS if is_unknown and level_to_use(self._machine.image) >= STAMP_TRASH_LEVEL else clock.now_ms()
 
     async def _until_clock_is_confirmed(self) -> None:
         """Wait for the cluster time during a new controller's first session timeout. The clocks may never agree."""

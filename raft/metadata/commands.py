@@ -491,6 +491,13 @@ class ExpireTrash(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="
     now_ms: int
 
 
+class StampTrash(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="StampTrash/1"):
+    """Replace the times after ``now_ms`` in the trash's entries of these topics with ``now_ms``."""
+
+    topic_ids: Annotated[tuple[_TopicId, ...], Many]
+    now_ms: int
+
+
 Body = (
     RegisterBroker
     | RegisterBroker4
@@ -530,6 +537,7 @@ Body = (
     | NoteRemovals
     | PurgeTrash
     | ExpireTrash
+    | StampTrash
     | SecurityCommand
     | SecurityCommand2
 )

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import TypeVar
 
 from ..peers.feature_levels import KNOWN
-from .commands import AlterConfigs, AlterGroupConfigs, Body, CreateTopic, RegisterBroker5
+from .commands import AlterConfigs, AlterGroupConfigs, Body, CreateTopic, RegisterBroker5, StampTrash
 from .image import MetadataImage
 from .legacy import COMMAND_LEVELS, EarlyGrowth
 from .security.commands import AlterUsers2, RemoveUser2
@@ -29,12 +29,17 @@ SAFE_DEFAULTS_LEVEL = 7
 """An upgraded cluster gets the trash, as a new one does."""
 REVOCATION_LEVEL = 7
 """Users have ids, and their removal or a new password ends what was issued or granted to them."""
+STAMP_TRASH_LEVEL = 7
+"""A time in the trash that came from a wrong or unconfirmed clock is replaced with the cluster time."""
+TOMBSTONE_HOLDS_LEVEL = 7
+"""Before a compaction, a replica asks the group coordinators which tombstones are unread."""
 
 _COMMANDS: Mapping[type, int] = {
     **COMMAND_LEVELS,
     RegisterBroker5: UNSYNCED_REPLICAS_LEVEL,
     AlterUsers2: REVOCATION_LEVEL,
     RemoveUser2: REVOCATION_LEVEL,
+    StampTrash: STAMP_TRASH_LEVEL,
     # add new commands here, with the level that is not released yet
 }
 

@@ -56,6 +56,7 @@ from .commands import (
     SetDegraded,
     SetDrained,
     SetLevel,
+    StampTrash,
     TruncateMirrored,
     UnfenceBroker,
     UpdateRemotePointers,
@@ -85,7 +86,14 @@ from .results import ProducerIdBlock, Refused, decode_result, encode_result
 from .security.commands import SecurityCommand
 from .security.decisions import decide_security
 from .topic_decisions import create_partitions, create_topic, delete_topic
-from .trash_decisions import expire_trash, note_removals, purge_trash, with_lowered_retention, with_trashed_topic
+from .trash_decisions import (
+    expire_trash,
+    note_removals,
+    purge_trash,
+    stamp_trash,
+    with_lowered_retention,
+    with_trashed_topic,
+)
 
 __all__ = ["Decision", "MetadataStateMachine", "Observer", "decide", "replay"]
 
@@ -244,6 +252,8 @@ def _decide_body(context: DecisionContext, command: Command) -> Decision:
             return purge_trash(context.image, body, command.proposed_at_ms)
         case ExpireTrash():
             return expire_trash(context.image, body)
+        case StampTrash():
+            return stamp_trash(context.image, body)
         case CreatePartitions():
             return create_partitions(context, body)
         case AlterPartition():

@@ -10,7 +10,7 @@ from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.mirrors import MIRROR_WRITER, MIRRORED_MS
 from ottla.protocol.trash import DELETION_DISABLED, UndeleteMark
 
-from .commands import ExpireTrash, NoteRemovals, PurgeTrash
+from .commands import ExpireTrash, NoteRemovals, PurgeTrash, StampTrash
 from .config_tables import DELETE_TOPIC_ENABLE, PROTECTED, RESTORE_BACKUP, TRASH_RETENTION, tables_at
 from .decision import Decision, refuse
 from .events import ConfigsChanged, Event, RemotePointerChanged, TrashChanged
@@ -21,6 +21,8 @@ from .retention import Retention
 
 REMOVALS_MAX = 24
 """The removals of one kind within this fraction of the trash's retention are merged, which bounds the metadata."""
+UNSTAMPED_MS = 2**47
+"""The time of a deletion while the controller's clock is unconfirmed. It lies ahead, so ``stamped`` replaces it."""
 PURGED_MS = 60_000
 """A purge stays in the metadata for this long, so that nodes delete the files without their usual delays."""
 
@@ -188,6 +190,22 @@ def unexpired(image: MetadataImage, entry: TrashEntry, now_ms: int) -> TrashEntr
         removals=tuple(each for each in entry.removals if each.time_ms > oldest_ms),
         purged_ms=entry.purged_ms if (entry.purged_ms or 0) > now_ms - PURGED_MS else None,
     )
+
+
+def stamped(entry: TrashEntry, now_ms: int) -> TrashEntry:
+    """Return an entry with ``now_ms`` instead of all later times."""
+    return replace(
+        entry,
+        deleted_ms=entry.deleted_ms and min(entry.deleted_ms, now_ms),
+        removals=tuple(replace(each, time_ms=min(each.time_ms, now_ms)) for each in entry.removals),
+        purged_ms=entry.purged_ms and min(entry.purged_ms, now_ms),
+    )
+
+
+def stamp_trash(image: MetadataImage, body: StampTrash) -> Decision:
+    """Let the retention of these entries begin now, where their time lies ahead."""
+    entries = (image.trash[each] for each in body.topic_ids if each in image.trash)
+    return Decision([TrashChanged(each.topic.topic_id, stamped(each, body.now_ms)) for each in entries], Done())
 
 
 def expire_trash(image: MetadataImage, body: ExpireTrash) -> Decision:

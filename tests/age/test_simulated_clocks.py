@@ -37,7 +37,9 @@ async def send(client):
 async def begin(cluster):
     cluster.start_all()
     await cluster.until_ready()
-    await as_client(cluster, lambda client: client.admin.create_topic("orders", 3))
+    await as_client(
+        cluster, lambda client: client.admin.create_topic("orders", 3, config={"retention.ms": 7 * DAY_S * 1000})
+    )
     await as_client(cluster, send)
 
 
@@ -143,7 +145,7 @@ def test_a_laptop_works_at_once_after_its_sleep_and_deletes_in_the_end(brokers):
         await begin(cluster)
         cluster.loop.passed_s += 8 * DAY_S
         await as_client(cluster, send)
-        await cluster.until(lambda: log_starts(cluster) == {1}, "deleted", 5 if brokers > 1 else GRACE_S + 5)
+        await cluster.until(lambda: log_starts(cluster) == {1}, "deleted", GRACE_S + 10)
         logs = cluster.members["b1"].node.components.logs.logs()
         assert {len(each._producers) for each in logs if each.topic_partition.topic == "orders"} == {2}, "for retries"
         assert await problems(cluster) == {}
@@ -152,27 +154,100 @@ def test_a_laptop_works_at_once_after_its_sleep_and_deletes_in_the_end(brokers):
 
 
 @pytest.mark.parametrize(
-    ("brokers", "restarts"),
-    [pytest.param(1, 0, marks=pytest.mark.smoke), (1, 2), (3, 0)],
-    ids=["one", "restarted", "processes"],
+    ("brokers", "restarts", "machine"),
+    [pytest.param(1, 0, "one", marks=pytest.mark.smoke), (1, 2, "one"), (3, 0, "one"), (3, 0, None), (3, 2, None)],
+    ids=["one", "restarted", "processes", "machines", "restarted machines"],
 )
-def test_one_machine_postpones_deletions_after_a_jump(brokers, restarts):
+def test_a_jump_of_all_clocks_postpones_deletions(brokers, restarts, machine):
     async def story(cluster):
         await begin(cluster)
         await asyncio.sleep(3)
         cluster.loop.passed_s = YEAR_S
         for _ in range(restarts):
-            cluster.kill("b1")
+            for host in cluster.hosts:
+                cluster.kill(host)
             cluster.start_all()
+            await cluster.until_ready()
             await asyncio.sleep(3)
         await asyncio.sleep(5)
         assert await problems(cluster) == dict.fromkeys(cluster.hosts, "jumped")
         cluster.loop.passed_s = 0
-        await asyncio.sleep(GRACE_S if restarts else 2)
+        await asyncio.sleep(GRACE_S if restarts else 4)
         assert await problems(cluster) == {}
         assert log_starts(cluster) == {0}
 
-    check(story, brokers=brokers, settings=SETTINGS | {"machine": "one"})
+    check(story, brokers=brokers, settings=SETTINGS | ({"machine": machine} if machine else {}))
+
+
+@pytest.mark.parametrize("brokers", [1, 3])
+def test_what_a_lasting_jump_deletes_is_in_the_trash_for_the_usual_time(brokers):
+    async def undelete(client):
+        assert [(each.name, each.records) for each in await client.admin.list_trash()] == [("orders", 3)]
+        await client.admin.undelete_topic("orders", "back")
+        async with client.consumer("back") as consumer:
+            assert [record.value async for record in consumer.read_to_end()] == [b"x"] * 3
+
+    async def story(cluster):
+        await begin(cluster)
+        cluster.loop.passed_s = YEAR_S
+        await cluster.until(lambda: log_starts(cluster) == {1}, "deleted", GRACE_S + 10)
+        cluster.loop.passed_s = 0
+        await asyncio.sleep(GRACE_S + 10)
+        await as_client(cluster, undelete)
+        (item,) = await as_client(cluster, lambda client: client.admin.list_trash())
+        assert item.expires_ms < cluster.members["b1"].node.clock.now_ms() + 7 * DAY_S * 1000
+
+    check(story, brokers=brokers, settings=SETTINGS)
+
+
+def test_a_node_without_a_quorum_deletes_nothing_after_a_jump():
+    async def story(cluster):
+        await begin(cluster)
+        cluster.loop.passed_s = YEAR_S
+        await asyncio.sleep(5)
+        for host in "b2", "b3":
+            cluster.kill(host)
+        await asyncio.sleep(2 * GRACE_S)
+        assert log_starts(cluster) == {0}
+
+    check(story, settings=SETTINGS)
+
+
+def test_a_stall_of_the_node_ends_no_lock_session_or_transaction():
+    async def work(cluster, client):
+        attempts, lost, is_over = [], [], asyncio.Event()
+
+        async def handle(job):
+            attempts.append(job.attempt)
+            await is_over.wait()
+
+        async with (
+            client.queue("orders", group="workers") as queue,
+            client.consumer("orders", group="readers", on_lost=lost.append) as consumer,
+            client.transaction("writer", timeout_s=30) as transaction,
+        ):
+            running = asyncio.create_task(queue.run(handle, concurrency=8))
+            await anext(aiter(consumer))
+            await transaction.send("orders", b"before", partition=0)
+            await asyncio.sleep(3)
+            member_id = consumer.member_id
+            cluster.pause("b1")
+            await asyncio.sleep(50)
+            cluster.resume("b1")
+            await asyncio.sleep(5)
+            await transaction.send("orders", b"after", partition=1)
+            await asyncio.sleep(5)
+            (described,) = (await client.admin.describe_group("readers")).members
+            assert (attempts, described.member_id) == ([1, 1, 1], member_id)
+            is_over.set()
+            queue.stop()
+            await running
+
+    async def story(cluster):
+        await begin(cluster)
+        await as_client(cluster, partial(work, cluster))
+
+    check(story, brokers=1)
 
 
 @pytest.mark.parametrize("restarts", [False, True])

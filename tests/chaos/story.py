@@ -128,7 +128,8 @@ def _settings(config: Config) -> dict[str, object]:
     """
     rots = {"log_scrub_interval_ms": SCRUB_MS} if ROT_KINDS.keys() & set(config.nemeses) else {}
     own = (tiering.SETTINGS if config.remote else {}) | getattr(WORKLOADS[config.workload], "settings", {})
-    return {"auto_leader_rebalance_enable": "member" in config.nemeses, **rots, **own, **config.settings}
+    jumps = {"clock_jump_grace_ms": 1000} if "clock" in config.nemeses else {}  # the checkers expect deletions
+    return {"auto_leader_rebalance_enable": "member" in config.nemeses, **rots, **jumps, **own, **config.settings}
 
 
 def _whole_again_s(cluster: SimulatedCluster) -> float:

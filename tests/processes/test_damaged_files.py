@@ -9,7 +9,6 @@ import pytest
 from ottla.backup.create import BackupSelection, make_backup
 from ottla.backup.locations import DirectoryLocation
 from ottla.client.client import connect
-from tests.helpers.polling import until
 from tests.simulation.damage.files import HARMS, HISTORY, REAL_KINDS, harmed, kind_of, unknown_kinds
 
 from .harness import Cluster, NodeProcess
@@ -47,7 +46,6 @@ async def test_a_secured_node_replaces_its_other_files(tmp_path: Path, harm: str
             await client.admin.set_security_mode("trial")
             while not (await client.admin.describe_cluster()).nodes[0].details.tls.fingerprint:
                 await asyncio.sleep(0.02)
-        await until((node.directory / "last-time").exists)
         ca.write_bytes((node.directory / "tls" / "ca.pem").read_bytes())
         older = await secure(node, ca, plain_text=True)
         (node.directory / "tls" / "node.pem").unlink()  # so that the next one differs

@@ -54,6 +54,7 @@ def aging(name):
             stack.enter_context(mock.patch.multiple(coordinators, TRANSACTION_SWEEP_S=CHECK_S, SHARE_SWEEP_S=CHECK_S))
         if name in DAYS:
             stack.enter_context(mock.patch.object(cluster_clock, "RETRIES_S", CHECK_S))
+            stack.enter_context(mock.patch.dict(world.DEFAULTS, clock_jump_grace_ms=1))  # the days are no wrong clock
         elif name is not None:
             stack.enter_context(mock.patch.object(log_cleaner, "expired_count", _checked(log_cleaner.expired_count)))
         yield

@@ -30,7 +30,6 @@ from ottla.log.remote.part import PartName, decode_footer, encode_footer, footer
 from ottla.log.remote.reader import RemoteAccess, RemoteLog
 from ottla.log.remote_pointer import RemotePart
 from ottla.protocol.fetch import DivergingEpoch, FetchPartition
-from tests.soak.known_faults import expected_failure, known_fault
 
 from .remote_store import StoreFaults
 from .restoring import folder_of, parts_in
@@ -664,10 +663,7 @@ def test_idle_partitions_cause_no_request_and_a_failover_needs_no_store(partitio
     run_checked(story)
 
 
-STAMPED_AHEAD = known_fault("The trash keeps a trim by the controller's own clock. Seed 512909203 has found this.")
-
-
-@pytest.mark.parametrize("is_confirmed", [True, pytest.param(False, marks=STAMPED_AHEAD)])
+@pytest.mark.parametrize("is_confirmed", [True, False])
 def test_a_controller_whose_clock_is_ahead_keeps_trimmed_parts_no_longer(
     monkeypatch: pytest.MonkeyPatch, is_confirmed: bool
 ) -> None:
@@ -691,5 +687,4 @@ def test_a_controller_whose_clock_is_ahead_keeps_trimmed_parts_no_longer(
         invariants.check()
         assert not invariants.unused(), "trimmed parts stay"
 
-    with expected_failure("trimmed parts stay"):
-        run_tiered(story)
+    run_tiered(story)

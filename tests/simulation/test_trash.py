@@ -10,7 +10,7 @@ from ottla.broker.remote import deletions
 from ottla.broker.replication.log_tasks import LogOpener
 from ottla.broker.trash import keeper
 from ottla.client.errors import OttlaError, TopicExists, TopicNotFound
-from ottla.common.cluster_clock import NOTHING_EXPIRES, ClusterClock
+from ottla.common.cluster_clock import ClusterClock
 from ottla.log.directory import trash
 from ottla.log.remote.part import PartName
 
@@ -278,7 +278,8 @@ def test_an_item_keeps_its_time_while_the_clocks_are_unconfirmed(monkeypatch):
     async def story(cluster, client):
         await client.admin.create_topic("t")
         with monkeypatch.context() as patch:
-            patch.setattr(ClusterClock, "expiry_ms", lambda _: NOTHING_EXPIRES)
+            patch.setattr(ClusterClock, "is_confirmed", False)
+            patch.setattr(ClusterClock, "now_ms", lambda clock: clock.local_ms() - 365 * 86_400_000)
             await client.admin.delete_topic("t")
         await asyncio.sleep(10)
         assert len(await client.admin.list_trash()) == 1

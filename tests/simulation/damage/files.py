@@ -48,14 +48,15 @@ KINDS = (
     "identity.json",
     "voters.json",
     "run.json",
+    "last-time",
     "log-directories.json",
     "metadata-at-level-N.snapshot",
     "ballast",
 )
 """The kinds that simulated nodes have. P stands for a partition, ID for its topic's id, and N for a number."""
 
-REAL_KINDS = ("last-backup", "last-time", "lock", "login-required", "tls/ca.pem", "tls/node.pem")
-"""The kinds that only real or single nodes have (tests/processes/test_damaged_files.py)."""
+REAL_KINDS = ("last-backup", "lock", "login-required", "tls/ca.pem", "tls/node.pem")
+"""The kinds that only real nodes have (tests/processes/test_damaged_files.py)."""
 
 HISTORY = "history/*"
 """The files of the history, whose names depend on the time. The same test damages all of them."""
