@@ -31,6 +31,7 @@ if TYPE_CHECKING:
     from .client import Client, connect
     from .cluster.connection import ConnectionLost
     from .cluster.tasks import CallbackFailed
+    from .consume.missed_tombstones import TombstonesMissed
     from .consume.options import ConsumerOptions, LogTruncated, NotAssigned
     from .consume.reader import BadInterceptor
     from .consume.single_reader import ConsumerBusy
@@ -144,6 +145,7 @@ __all__ = [
     "SchemaInvalid",
     "SchemaNotFound",
     "TopicDescription",
+    "TombstonesMissed",
     "TopicExists",
     "TopicNotFound",
     "Transaction",
@@ -186,6 +188,7 @@ _MODULES = {
     "Progress": "ottla.protocol.progress",
     "ProgressList": "ottla.client.administration.group_descriptions",
     "ListedGroup": "ottla.protocol.group_admin",
+    "TombstonesMissed": "ottla.client.consume.missed_tombstones",
     "LogTruncated": "ottla.client.consume.options",
     "NEW": "ottla.client.keys",
     "NodeDescription": "ottla.client.admin",

@@ -31,6 +31,7 @@ from .consume.unfinished_records import ColumnDelivery
 from .errors import ConfigError, ConnectFailed, OttlaError, RequestFailed
 from .group.commits import OffsetAndMetadata, ToCommit
 from .group.following import FollowingMembership
+from .group.missed_records import require_tombstones
 from .group.options import GroupOptions
 from .group.partitions import Consumed, GroupPartitions, MakeMembership, in_callback
 from .metrics import ConsumerMetrics
@@ -516,3 +517,9 @@ def is_at_end(consumer: GroupConsumer[Any, Any], topic: str, partition: int) -> 
     if found is None or found.failures or found.is_unstable or found.is_end_stale:
         return False
     return found.lag(consumer._position(found)) == 0
+
+
+async def check_tombstones(consumer: GroupConsumer[Any, Any], keys: Iterable[tuple[str, int]]) -> None:
+    """Raise TombstonesMissed now for these new partitions. A commit before their first fetch would hide the loss."""
+    partitions = consumer._fetcher.partitions
+    await require_tombstones(consumer._cluster, filter(None, (partitions.get(TopicPartition(*key)) for key in keys)))

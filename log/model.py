@@ -75,3 +75,17 @@ class ProducerIdAndEpoch(NamedTuple):
 
     producer_id: ProducerId
     producer_epoch: ProducerEpoch
+
+
+class RemovedTombstones(NamedTuple):
+    """Compaction has removed tombstones from a log, all of them at offsets less than ``below``.
+
+    The last one was removed at ``removed_ms``. The records that it deletes had left the log at ``compacted_ms``.
+    """
+
+    below: Offset
+    compacted_ms: int
+    removed_ms: int
+
+
+NO_TOMBSTONES = RemovedTombstones(Offset(0), 0, 0)

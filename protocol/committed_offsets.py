@@ -91,7 +91,7 @@ class OffsetFetchRequest(Message, tag="offset_fetch"):
     UNKNOWN_MEMBER_ID). With ``require_stable``, partitions get UNSTABLE_OFFSET_COMMIT if an open transaction may still
     change their offset. Otherwise open transactions are ignored, but ``with_pending`` also returns their offsets. Kafka
     clients may commit negative offsets, which are returned only if ``with_negative`` is true.
-    Without ``with_inactive``, offsets past their retention count as deleted, as Kafka's clients expect.
+    Without ``with_inactive``, offsets past their retention count as deleted unless they are dormant.
     With ``as_of_join``, a member of the consumer protocol needs only the commits from before it first joined.
     """
 
@@ -122,6 +122,7 @@ class FetchedOffset(Message):
     error: ErrorCode = ErrorCode.NONE
     pending: Offset | None = None
     expired: Offset | None = None
+    committed_ms: int | None = None
 
 
 class OffsetFetchResponse(Message, tag="offset_fetch"):

@@ -4,7 +4,7 @@ from typing import Annotated
 
 import msgspec
 
-from ottla.log.model import BrokerId, LeaderEpoch, Offset, ProducerId, TopicId
+from ottla.log.model import NO_TOMBSTONES, BrokerId, LeaderEpoch, Offset, ProducerId, RemovedTombstones, TopicId
 
 from .error_codes import ErrorCode
 from .message import FetchOffset, Int32, Many, Message
@@ -93,6 +93,7 @@ class RemovalNotice(Message):
     below: Offset
     count: int
     clean_below: Offset
+    tombstones: RemovedTombstones = NO_TOMBSTONES
 
 
 class AbortedRange(Message):
@@ -127,6 +128,7 @@ class FetchResult(Message, gc=False):
     last_stable_offset: Offset | None = None  # all transactions below it have ended
     aborted: tuple[AbortedRange, ...] | None = None
     removed: RemovalNotice | None = None  # for a follower, with OFFSET_OUT_OF_RANGE
+    tombstones: RemovedTombstones | None = None  # for a consumer, if it fetches below them
 
 
 class FetchResponse(Message, tag="fetch", omit_defaults=True):

@@ -57,7 +57,8 @@ class OffsetResult(Message):
     leader: BrokerId | None = None
     timestamp_ms: int | None = None
     remote: RemoteExtent | None = None
-    removed_below: int = 0  # compaction may have removed tombstones and transaction markers below this offset
+    removed_below: int = 0  # compaction may have removed tombstones below this offset
+    removed_ms: int = 0  # when it has removed the last of them
 
 
 class ListOffsetsResponse(Message, tag="list_offsets"):

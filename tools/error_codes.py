@@ -217,6 +217,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "An unclean election or a failover lost records that were read.",
         "`seek`, or `ottla group seek`, to the offset in the message. A later one skips records.",
     ),
+    "TOMBSTONES-MISSED": (
+        "Compaction has removed tombstones that the reader had not read, so its copy may have deleted keys.",
+        "Empty the copy and `seek` to the start, or to the same offset to keep it. For a group: `ottla group seek`.",
+    ),
     "METADATA-DIVERGED METADATA-STOPPED RAFT-STOPPED": (
         "The node has stopped, because its metadata may be inconsistent.",
         "Restart it. If it stops again, test its disk and memory.",

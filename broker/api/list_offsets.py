@@ -246,7 +246,8 @@ async def _handle(
         size_bytes=replica.log.size_bytes,
         timestamp_ms=None if found is None else found.timestamp_ms,
         remote=_remote_extent(replica) if query.position == EARLIEST else None,
-        removed_below=replica.log.removals.tombstones_below,
+        removed_below=replica.log.removals.tombstones.below,
+        removed_ms=replica.log.removals.tombstones.removed_ms,
     )
 
 

@@ -7,7 +7,7 @@ second task, because a failover would otherwise replay all that they got during 
 
 import asyncio
 from collections import deque
-from collections.abc import Callable, Coroutine, Iterable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
@@ -45,6 +45,7 @@ from ottla.log.segment.segment import Segment
 from ottla.protocol.message import INTERNAL_TOPICS
 
 from ..replication.absent_replicas import AbsentReplicas
+from .tombstone_holds import NO_HOLD, Hold
 
 log = structlog.get_logger(__name__)
 
@@ -99,6 +100,7 @@ class LogCleaner:
         on_log_start: Callable[[PartitionLog], None] = lambda _: None,
         loader: PageLoader | None = None,
         others: AbsentReplicas | None = None,
+        hold_of: Callable[[PartitionLog], Awaitable[Hold]] = lambda _: asyncio.sleep(0, NO_HOLD),
         is_held: Callable[[PartitionLog], bool] = lambda _: False,
         fork_of: Callable[[PartitionLog], Offset | None] = lambda _: None,
         holds_retention: Callable[[PartitionLog], bool] = lambda _: False,
@@ -109,7 +111,8 @@ class LogCleaner:
         No compaction begins while ``must_rest`` returns true. ``free_space`` frees a little space on a full disk.
         ``on_log_start`` is called when retention has raised a log start offset. A compacted log does not change while
         ``is_held`` returns true for it. ``fork_of`` is explained at ``ReplicaManager.fork_of``.
-        ``to_trash`` may take the files of segments that have left a log.
+        ``to_trash`` may take the files of segments that have left a log. ``hold_of`` returns the tombstones that groups
+        still need.
         """
         self.tally = CleanerTotals()
         self._logs = logs
@@ -125,7 +128,7 @@ class LogCleaner:
         self._free_space = free_space
         self._loader = loader or PageLoader()
         self._others = others
-        self._is_held = is_held
+        self._is_held, self._hold_of = is_held, hold_of
         self._fork_of = fork_of
         self._holds_retention, self._to_trash = holds_retention, to_trash
         self._postponed: list[PartitionLog] = []  # they keep expired tombstones or markers for another replica
@@ -425,9 +428,10 @@ class LogCleaner:
         self._sampled[partition_log] = occasion
         clean = [each for each in partition_log.segments[:-1] if each.next_offset <= partition_log.first_dirty_offset]
         epochs, no_keys, shares = partition_log.epochs_of_markers(), KeyMap(0, Offset(0)), []
+        hold = await self._hold_of(partition_log) if clean else NO_HOLD
         for segment, position in sample_positions(clean):
             sample = await self._loader.read(read_sample, segment, position)
-            rules = self._rules(partition_log, no_keys, {}, CleanedTransactions((), epochs))
+            rules = self._rules(partition_log, no_keys, {}, CleanedTransactions((), epochs), hold)
             shares.append(await self._run_blocking(partial(expired_share, sample, rules)))
         if sum(shares) > EXPIRED_SHARE_MIN * len(shares):
             self._expired.add(partition_log)
@@ -489,7 +493,8 @@ class LogCleaner:
         await in_pieces(note_dirty(self._storage, dirty, keys, transactions), self._run_blocking, self._clock)
         if partition_log.config.early_roll_bytes is not None and partition_log.first_unwritten_snapshot is not None:
             await self._sync(partition_log)  # from an older snapshot, recovery would miss the markers that are removed
-        rules = self._rules(partition_log, keys, last_batches, transactions)
+        hold = await self._hold_of(partition_log)
+        rules = self._rules(partition_log, keys, last_batches, transactions, hold)
         reached = [segment for segment in segments if segment.base_offset < keys.end]
         stats = CleaningStats()
         config = partition_log.config
@@ -502,7 +507,7 @@ class LogCleaner:
         if partition_log.cuts != cuts:
             return False
         partition_log.first_dirty_offset = max(partition_log.first_dirty_offset, keys.end)
-        self._note_cleaned(partition_log, stats)
+        self._note_cleaned(partition_log, stats, hold)
         return True
 
     def _rules(
@@ -511,6 +516,7 @@ class LogCleaner:
         keys: KeyMap,
         last_batches: dict[ProducerId, Offset],
         transactions: CleanedTransactions,
+        hold: Hold,
     ) -> CompactionRules:
         return CompactionRules(
             keys,
@@ -521,6 +527,7 @@ class LogCleaner:
             keeps_expired=bool(self._awaited(partition_log)),
             expiry_ms=expiry_ms(self._clock),
             commit_retention_ms=self._commit_retention_ms(partition_log),
+            read_below=hold.offset,
         )
 
     def _commit_retention_ms(self, partition_log: PartitionLog) -> int | None:
@@ -546,7 +553,7 @@ class LogCleaner:
         if new is None:
             return True
         try:
-            may_swap = await self._announce(partition_log, stats.removed_below) and not self._is_held(partition_log)
+            may_swap = await self._announce(partition_log, stats) and not self._is_held(partition_log)
             is_prepared = (
                 may_swap and self._is_in_place(partition_log, moves) and partition_log.prepare_swap(group, new)
             )
@@ -562,7 +569,6 @@ class LogCleaner:
         await self._sync_swap(partition_log, new)
         if self._high_watermark(partition_log) is None or not partition_log.swap(group, new):
             return False
-        partition_log.removals.raise_to(stats.tombstones_below)
         if stats.removed_below is not None:
             partition_log.removals.count += 1  # in the step of the swap, so that no follower reads in between
         self._throw_away(partition_log, group)
@@ -572,17 +578,17 @@ class LogCleaner:
         is_in_use = self._high_watermark(partition_log) is not None
         return self._others.awaited(partition_log) if self._others is not None and is_in_use else []
 
-    async def _announce(self, partition_log: PartitionLog, removed_below: Offset | None) -> bool:
-        """Record on disk that tombstones and transaction markers below ``removed_below`` may be missing.
+    async def _announce(self, partition_log: PartitionLog, stats: CleaningStats) -> bool:
+        """Record on disk that tombstones and transaction markers below ``stats.removed_below`` may be missing.
 
         Call it before compacted segments are swapped in. Returns False if the swap must not happen, because a replica
         still needs those records or the log is out of use. Raises OSError.
         """
-        if removed_below is None:
+        if stats.removed_below is None:
             return True
         if self._awaited(partition_log) or self._high_watermark(partition_log) is None:
             return False
-        partition_log.removals.raise_to(removed_below, has_tombstones=False)
+        partition_log.removals.raise_to(stats.removed_below, stats.tombstones._replace(removed_ms=self._clock.now_ms()))
         await self._store_removals(partition_log)
         return True
 
@@ -607,7 +613,7 @@ class LogCleaner:
                 await self._run_blocking(new.delete)
             raise
 
-    def _note_cleaned(self, partition_log: PartitionLog, stats: CleaningStats) -> None:
+    def _note_cleaned(self, partition_log: PartitionLog, stats: CleaningStats, hold: Hold) -> None:
         total = self.tally.cleaned
         self.tally.cleanings += 1
         total.read_bytes += stats.read_bytes
@@ -624,6 +630,13 @@ class LogCleaner:
             read_records=stats.read_records,
             kept_records=stats.kept_records,
         )
+        if stats.unread:
+            log.info(
+                "cleaning.tombstones_unread",
+                partition=str(partition_log.topic_partition),
+                from_offset=hold.offset,
+                reason=hold.reason,
+            )
         if stats.postponed and partition_log not in self._postponed:
             self._postponed.append(partition_log)
             log.warning(

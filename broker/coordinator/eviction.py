@@ -14,6 +14,13 @@ REMEMBERED_MAX = 1_000
 _WORD = re.compile(r"[^\W_]+")
 _HEXADECIMAL = re.compile(r"[a-fA-F]{4,}")  # a part of a UUID may have no digit
 
+_GENERATED = re.compile(r"(?!20\d{6}$)(\d{5,}|[a-fA-F\d]{8,}|(?=.{8}).*\d\D+\d+\D.*|(?=.{8}).*\D\d+\D+\d.*)")
+
+
+def looks_generated(name: str) -> bool:
+    """Whether a name has a long number other than a date, or a long word of hexadecimal or mixed digits and letters."""
+    return any(_GENERATED.fullmatch(word[:64]) for word in _WORD.findall(name))
+
 
 def _family_of(name: str) -> tuple[str, ...]:
     return tuple(word if word.isalpha() and not _HEXADECIMAL.fullmatch(word) else "" for word in _WORD.findall(name))
@@ -28,15 +35,18 @@ class EvictionQueue:
     def add(self, name: str, used_ms: int) -> None:
         heappush(self._families.setdefault(_family_of(name), []), (used_ms, name))
 
-    def surplus(self) -> Iterator[str]:
-        """Yield names until REMEMBERED_MAX are left. Call it once."""
+    def families(self) -> list[list[tuple[int, str]]]:
+        """Return the times and names of each family, as a heap."""
         alone: dict[tuple[tuple[str, ...], int], list[tuple[int, str]]] = {}
         for words, names in self._families.items():
             if len(names) == 1:
                 heappush(alone.setdefault((words[:-1][:1], len(names[0][1])), []), names[0])
+        return [*alone.values(), *(names for names in self._families.values() if len(names) > 1)]
+
+    def surplus(self) -> Iterator[str]:
+        """Yield names until REMEMBERED_MAX are left. Call it once."""
         surplus = sum(map(len, self._families.values())) - REMEMBERED_MAX
-        others = (names for names in self._families.values() if len(names) > 1)
-        families = [(-len(names), names) for names in (*alone.values(), *others)]
+        families = [(-len(names), names) for names in self.families()]
         heapify(families)
         for _ in range(surplus):
             _, names = heappop(families)

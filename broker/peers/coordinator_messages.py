@@ -3,8 +3,8 @@
 A leader has the transaction coordinator add or verify a partition of a transaction, and queries all coordinators about
 a transaction that does not end. The coordinator has the leaders write the markers that end a transaction.
 
-The same stream carries the share coordinator's messages, the probes, the queries for backlogs and the history,
-although its route is `/internal/transaction`.
+The same stream carries the share coordinator's messages, the probes, the queries for backlogs, readers and the
+history, although its route is `/internal/transaction`.
 """
 
 from collections.abc import Iterable
@@ -388,8 +388,37 @@ class BacklogsResponse(msgspec.Struct, frozen=True, tag="backlogs_found"):
     backlogs: tuple[Backlog | None, ...]
 
 
+# --- readers of compacted topics --------------------------------------------------------------------------------------
+# See broker/cleaning/tombstone_holds.py.
+
+
+class ReadersRequest(msgspec.Struct, frozen=True, tag="find_readers"):
+    """Asks for the groups in these partitions of `__consumer_offsets` that need the tombstones of a partition."""
+
+    coordinated: tuple[int, ...]
+    topic: str
+    topic_id: TopicId
+    partition: int
+
+
+class CommittedReader(NamedTuple):
+    """A group's committed offset. ``dormant_ms`` is the time of its commit, if it is dormant."""
+
+    offset: Offset
+    group: str
+    dormant_ms: int | None
+
+
+class ReadersResponse(msgspec.Struct, frozen=True, tag="readers_found"):
+    """The dormant groups, and of the others the one with the lowest offset. None if this broker cannot tell."""
+
+    readers: tuple[CommittedReader, ...] | None
+
+
 TransactionPeerRequest = WriteMarkersRequest | AddPartitionsRequest | FindTransactionsRequest
-CoordinatorRequest = TransactionPeerRequest | SharePeerRequest | ProbeRequest | BacklogsRequest | HistoryPeerRequest
+CoordinatorRequest = (
+    TransactionPeerRequest | SharePeerRequest | ProbeRequest | BacklogsRequest | ReadersRequest | HistoryPeerRequest
+)
 CoordinatorResponse = (
     WriteMarkersResponse
     | AddPartitionsResponse
@@ -397,6 +426,7 @@ CoordinatorResponse = (
     | SharePeerResponse
     | ProbeResponse
     | BacklogsResponse
+    | ReadersResponse
     | HistoryPeerResponse
 )
 

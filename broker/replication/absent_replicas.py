@@ -61,7 +61,9 @@ class AbsentReplicas:
             return None
         if follower in replica.require_leader().isr.maximal or (state is not None and follower in state.elr):
             return None
-        return RemovalNotice(stored.removals.below, stored.removals.count, stored.first_dirty_offset)
+        return RemovalNotice(
+            stored.removals.below, stored.removals.count, stored.first_dirty_offset, stored.removals.tombstones
+        )
 
     def note_fresh_start(self, replica: Replica, log_end: Offset, notice: RemovalNotice) -> None:
         """Count and log that a follower dropped its log, because compaction may have removed tombstones it lacks."""

@@ -773,6 +773,8 @@ def read(
         return failed_read(replica, fetch, error), b""
     result = response_of(replica, leader, len(data), diverging)
     result.last_stable_offset = stable
+    if fetch.fetch_offset < (tombstones := replica.log.removals.tombstones).below:
+        result.tombstones = tombstones
     return _with_aborted(replica, fetch, result, data) if committed and diverging is None else (result, data)
 
 
@@ -911,6 +913,7 @@ def read_as_follower(
         leader=replica.known_leader,
         leader_epoch=replica.leader_epoch,
         last_stable_offset=stable,
+        tombstones=log.removals.tombstones if fetch.fetch_offset < log.removals.tombstones.below else None,
     )
     return _with_aborted(replica, fetch, result, data) if committed else (result, data)
 

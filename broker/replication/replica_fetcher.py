@@ -646,7 +646,7 @@ class ReplicaFetcher:
         missed the removed records. Each call does one step, and the leader repeats the notice until it is accepted.
         """
         own = replica.log
-        own.removals.raise_to(notice.below)
+        own.removals.raise_to(notice.below, notice.tombstones)
         log_end = own.log_end_offset
         is_empty = log_end <= own.local_start_offset
         if not own.removals.is_stored(own.directory):

@@ -26,6 +26,7 @@ from ottla.wire.stream import WebSocketStream
 
 from ..api.backups import StoreHandler
 from ..api.security.audited_changes import automatic_change
+from ..cleaning.tombstone_holds import find_readers
 from ..coordinator.group.member_changes import MemberChange
 from ..health.disk_work import DiskWork
 from ..health.monitor import HealthMonitor
@@ -45,6 +46,7 @@ from ..peers.coordinator_messages import (
     CoordinatorRequest,
     CoordinatorResponse,
     ProbeRequest,
+    ReadersRequest,
     SharePeerRequest,
 )
 from ..progress.backlog import Backlogs
@@ -126,6 +128,7 @@ class Components(QuorumComponents):
             execute=self._execute,
             leads_quorum=lambda: self.quorum.is_leader,
             sdk=lambda: self.sdk_handlers,
+            send=lambda broker, request: self.apis.coordinator_client.send(broker, request),
         )
         self.replication = ReplicationComponents(
             manager=self.manager,
@@ -378,6 +381,8 @@ class Components(QuorumComponents):
             return handle_probe(self.manager.image, request)
         if isinstance(request, BacklogsRequest):
             return await self._backlogs.handle(request)
+        if isinstance(request, ReadersRequest):
+            return await find_readers(self.groups, request)
         if isinstance(request, HistoryPeerRequest):
             return await self.history.queries.handle(request)
         if isinstance(request, SharePeerRequest):

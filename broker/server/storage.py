@@ -9,6 +9,7 @@ from ottla.raft.metadata.results import CommandResult
 
 from ..cleaning.log_cleaner import LogCleaner, LogCleanerSettings
 from ..cleaning.removed_replicas import RemovedReplicas
+from ..cleaning.tombstone_holds import TombstoneHolds
 from ..coordinator.runtime import BackupHold
 from ..disks.directory_balance import DirectoryBalancer
 from ..disks.directory_moves import DirectoryMoves
@@ -17,6 +18,7 @@ from ..http.sdk_handlers import SdkHandlers
 from ..keys.key_indexes import KeyIndexes
 from ..metrics.backup_age import BackupAge
 from ..metrics.node_metrics import Metrics
+from ..peers.node_streams import SendToBroker
 from ..replication.replica_manager import ReplicaManager
 from ..resources.environment import Environment
 from ..scrub.replica_comparison import ReplicaComparison
@@ -43,6 +45,7 @@ class StorageComponents:
         execute: Callable[[Body], Awaitable[CommandResult]],
         leads_quorum: Callable[[], bool],
         sdk: Callable[[], SdkHandlers],
+        send: SendToBroker,
     ) -> None:
         self._manager, self._logs, self._settings, self._environment = manager, logs, settings, environment
         self.directory_moves = DirectoryMoves(manager, logs, environment.storage, environment.rng)
@@ -81,6 +84,7 @@ class StorageComponents:
         )
         metrics.add_gauges(self.trash)
         self._clock_jumps = ClockJumps(manager, environment.clock, execute)
+        self._tombstone_holds = TombstoneHolds(manager, send)
         self.log_cleaner = self._make_log_cleaner()
         metrics.add_gauges(self.log_cleaner)
         metrics.add_gauges(self.scrubber)
@@ -126,6 +130,7 @@ class StorageComponents:
             ),
             holds_retention=lambda it: self._manager.image.holds_retention(it.topic_id, it.topic_partition.partition),
             to_trash=self.trash.take_segments,
+            hold_of=self._tombstone_holds.hold_of,
             is_held=self.scrub_steps.holds,
             fork_of=self._manager.fork_of,
             must_rest=lambda: self.backup_hold.keeps,

@@ -6,7 +6,7 @@ from typing import NamedTuple
 
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.errors import CorruptBatch
-from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicIdPartition
+from ottla.log.model import BrokerId, LeaderEpoch, Offset, RemovedTombstones, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import (
     INITIAL_EPOCH,
@@ -25,6 +25,7 @@ from ..cluster.leader_requests import ask_leader
 from ..cluster.metadata import Cluster
 from ..errors import CorruptBatchError, OttlaError, error_for
 from .fetch_buffer import FetchBuffer
+from .missed_tombstones import tombstones_missed
 from .options import PARTITION_BYTES, ConsumerOptions, FetchedBatch, LogTruncated, PartitionState
 
 METADATA_AGE_S = 30.0
@@ -219,7 +220,8 @@ class FetchExchange:
         if stable is not None or result.high_watermark is not None:
             partition.high_watermark = result.high_watermark if stable is None else stable
             partition.is_unstable = stable is not None and stable < (result.high_watermark or 0)
-        has_failed = result.error or result.diverging is not None
+        missed = None if result.tombstones is None else self._missed(partition, result, result.tombstones)
+        has_failed = result.error or result.diverging is not None or missed is not None
         if has_failed and partition.is_suspended:  # the fetch after the pause finds out whether the error still applies
             self._read_ahead.remove((partition,))
             partition.rewind()
@@ -233,12 +235,24 @@ class FetchExchange:
             return self._refused(partition, result)
         elif result.diverging is not None:
             self._diverged(partition, result.diverging.end_offset)
+        elif missed is not None:
+            self._fail(partition, missed)
         else:
             self._buffer(partition, part, result.aborted or ())
         return None
 
+    def _missed(self, partition: PartitionState, result: FetchResult, removed: RemovedTombstones) -> OttlaError | None:
+        offset = partition.fetch_offset or 0
+        if offset <= (result.log_start_offset or 0):
+            partition.tombstones.restart(None)
+        if not partition.tombstones.has_missed(offset, removed):
+            return None
+        return tombstones_missed(partition.key, partition.position or 0, removed)
+
     def _buffer(self, partition: PartitionState, part: memoryview, aborted: Sequence[AbortedRange]) -> None:
-        partition.failures = 0
+        partition.failures, partition.tombstones.unchecked_offset = 0, None
+        if partition.tombstones.since_ms is None:
+            partition.tombstones.restart(self._cluster.time.now_ms())
         if part:
             self._fetch_order = partition.fetch_order = self._fetch_order + 1
             if partition.window is not None:

@@ -68,6 +68,18 @@ async def partition_offset(
     return result.offset
 
 
+async def partition_starts(cluster: Cluster, topic_id: str, partitions: Iterable[int]) -> dict[int, OffsetResult]:
+    """Return the earliest offset of each partition, with its removed tombstones. Raises OttlaError."""
+    starts = {}
+    for number, result in (
+        await list_offsets(cluster, TopicId(topic_id), partitions, EARLIEST, timeout_s=30.0)
+    ).items():
+        if isinstance(result, OttlaError):
+            raise result
+        starts[number] = result
+    return starts
+
+
 async def list_offsets_of(
     cluster: Cluster,
     targets: Iterable[TopicIdPartition],

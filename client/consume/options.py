@@ -11,6 +11,7 @@ from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId, TopicIdParti
 
 from ..errors import ConfigError, OttlaError
 from .arguments import check_flag, check_number, check_whole
+from .missed_tombstones import TombstoneCheck, TombstonesMissed
 
 # --- leader epochs ----------------------------------------------------------------------------------------------------
 # The leader epochs of the records that a consumer has read from a partition.
@@ -232,6 +233,7 @@ class PartitionState:
         "restart_at",
         "start",
         "target",
+        "tombstones",
         "topic",
         "trail",
         "window",
@@ -256,6 +258,7 @@ class PartitionState:
         self.fetch_until: Offset | None = None  # records from here on are not needed, for now
         self.last_epoch: LeaderEpoch | None = None  # of the record before ``fetch_offset``
         self.trail = ReadEpochs()
+        self.tombstones = TombstoneCheck()
         self.markers = range(0)  # the last fetched run of offsets that has only markers and aborted records
         self.lost_position = 0  # from which a failover has moved the position back
         self.generation = 0
@@ -347,6 +350,10 @@ class PartitionState:
     def fetched(self, batch: RecordBatch) -> None:
         self.trail.add(batch.base_offset, batch.next_offset, batch.leader_epoch)
         self.fetch_offset, self.last_epoch = batch.next_offset, batch.leader_epoch
+
+    def hides_missed_tombstones(self, offset: int) -> bool:
+        """Whether a commit of ``offset`` could keep the group's next consumer from raising TombstonesMissed."""
+        return offset == self.tombstones.unchecked_offset or isinstance(self.failure, TombstonesMissed)
 
     def past_markers(self, offset: int) -> int:
         """Advance an offset to commit past the fetched markers. Once deleted, they would look like unread records."""

@@ -39,6 +39,7 @@ from ottla.log.model import Offset, TopicPartition
 
 from ..records import ConsumerRecord, RecordColumns
 from .fetcher import Fetcher
+from .missed_tombstones import TombstonesMissed
 from .options import PartitionState
 from .reader import Decode
 
@@ -288,6 +289,10 @@ class UnfinishedRecords:
         """Continue where the application says. Finished records are fetched again, since the log may have changed."""
         first = self.offsets().get(partition.key, partition.position)
         self.forget((partition.key,))
+        if isinstance(partition.failure, TombstonesMissed):
+            partition.tombstones.restart(None)
+        else:
+            partition.tombstones.seek_from(partition.position)
         if first is not None and offset >= first:
             self._fetcher.go_to({partition: offset})
         else:

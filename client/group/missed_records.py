@@ -1,12 +1,14 @@
-"""Warns a returning group of unread records and tombstones whose deletion no fetch reports."""
+"""Tells a returning group of unread records and tombstones that were deleted, where no fetch does so in time."""
 
 import logging
 from collections.abc import Iterable
 
 from ottla.common.messages import some_of
+from ottla.log.model import Offset, RemovedTombstones
 from ottla.protocol.offsets import EARLIEST, OffsetResult
 
 from ..cluster.metadata import Cluster
+from ..consume.missed_tombstones import tombstones_missed
 from ..consume.offsets import list_offsets_of
 from ..consume.options import PartitionState
 
@@ -32,20 +34,12 @@ async def warn_of_deleted_records(cluster: Cluster, group: str, unread: Iterable
         log.warning(message, group, some_of(missed))
 
 
-async def warn_of_missed_tombstones(
-    cluster: Cluster, group: str, resumed: Iterable[tuple[PartitionState, int]]
-) -> None:
-    """Log a warning if compaction may have removed a tombstone at or after one of these committed offsets."""
-    offsets = {partition.target: (partition.key, offset) for partition, offset in resumed}
-    found = await list_offsets_of(cluster, offsets, EARLIEST, timeout_s=TIMEOUT_S)
-    missed = [
-        str(key)
-        for target, (key, offset) in offsets.items()
-        if isinstance(result := found[target], OffsetResult) and offset < result.removed_below
-    ]
-    if missed:
-        log.warning(
-            "The group %s may have missed tombstones in %s, which compaction removes after delete.retention.ms. A "
-            "table or copy that it keeps may still have deleted keys: rebuild it, and raise that setting.",
-            *(group, some_of(missed)),
-        )
+async def require_tombstones(cluster: Cluster, partitions: Iterable[PartitionState]) -> None:
+    """Raise TombstonesMissed as the first fetch of these partitions would. A failed lookup leaves that to the fetch."""
+    resumed = {it.target: it for it in partitions if it.tombstones.unchecked_offset and is_compacted(cluster, it.topic)}
+    for target, start in (await list_offsets_of(cluster, resumed, EARLIEST, timeout_s=TIMEOUT_S)).items():
+        check = resumed[target].tombstones
+        if isinstance(start, OffsetResult) and (offset := check.unchecked_offset or 0) > (start.offset or 0):
+            removed = RemovedTombstones(Offset(start.removed_below), 0, start.removed_ms)
+            if check.has_missed(offset, removed):
+                raise tombstones_missed(resumed[target].key, offset, removed)

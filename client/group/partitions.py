@@ -25,7 +25,7 @@ from ..errors import CommitUnknown, ConfigError, OttlaError
 from .commits import CommitFailed, Commits, MemberIdentity, NoCommits, OffsetAndMetadata, commit_in_transaction
 from .following import FollowingMembership, MakeMembership as MakeMembership
 from .membership import Membership, PartitionNames
-from .missed_records import is_compacted, warn_of_deleted_records, warn_of_missed_tombstones
+from .missed_records import warn_of_deleted_records
 from .options import GroupOptions, OnPartitions
 from .parked import ParkedPartitions
 
@@ -69,7 +69,7 @@ class Consumed:
             if parts.commits.to_commit is not None:
                 if (chosen := parts.commits.to_commit(*key, offset, has_moved)) is not None:
                     self._offsets[key] = OffsetAndMetadata.at(partition, *chosen)
-            elif has_moved:
+            elif has_moved and not partition.hides_missed_tombstones(offset):
                 self._offsets[key] = OffsetAndMetadata.at(partition, offset)
         return bool(self._offsets)
 
@@ -231,7 +231,7 @@ class GroupPartitions:
             offset = unfinished.get(key, partition.position)
             if is_last:
                 offset = partition.past_markers(offset)
-            if self.commits.stored.get(key) != offset:
+            if self.commits.stored.get(key) != offset and not partition.hides_missed_tombstones(offset):
                 offsets[key] = OffsetAndMetadata.at(partition, offset)
         return offsets
 
@@ -329,6 +329,7 @@ class GroupPartitions:
             # An offset with another topic id belongs to a deleted topic of the same name.
             if commit is not None and commit.offset is not None and commit.topic_id in (None, topic.topic_id):
                 partition.begin_at(commit.offset, commit.leader_epoch)  # even if the log no longer reaches it
+                partition.tombstones.resume(commit.offset, commit.committed_ms)
                 self.commits.transacted[key] = commit.offset, commit.metadata
                 if commit.expired is None:  # otherwise the next commit must make it active again
                     self.commits.stored[key] = commit.offset
@@ -351,8 +352,8 @@ class GroupPartitions:
         return started
 
     def _warn_of_expiry(self, begun: list[PartitionState], committed: dict[TopicPartition, FetchedOffset]) -> None:
-        """Report the offsets and tombstones that have expired while the group did not read these partitions."""
-        cluster, group = self._cluster, self._coordinator.group
+        """Report the offsets that have expired while the group did not read these partitions."""
+        group = self._coordinator.group
         commits = [(partition, committed[partition.key]) for partition in begun if partition.key in committed]
         if lost := [
             f"{each.key} at {it.expired}" for each, it in commits if it.offset is None and it.expired is not None
@@ -367,8 +368,6 @@ class GroupPartitions:
         if skipping := [str(each.key) for each in absent if each.position]:
             message = "The group %s has no offset in %s, so its option start skips the records that came meanwhile."
             log.warning(message, group, some_of(skipping))
-        if compacted := [(each, it.offset) for each, it in commits if it.offset and is_compacted(cluster, it.topic)]:
-            self.tasks.begin(warn_of_missed_tombstones(cluster, group, compacted))
 
     def _check_new_partitions(
         self, begun: list[PartitionState], committed: dict[TopicPartition, FetchedOffset]

@@ -9,11 +9,12 @@ from ..cluster.grants import grants_hint, refused_need
 from ..cluster.metadata import matching
 from ..cluster.moves import Move, OnMove
 from ..cluster.succession import ClusterReplaced
-from ..consume.offsets import partition_offset
+from ..consume.offsets import partition_offset, partition_starts
 from ..consume.options import check_rack
 from ..group.assignors import Assignment, CooperativeStickyAssignor, TopicPartition
 from ..group.commits import commits_of, fetch_group_commits, partitions_with_offsets
 from ..group_consumer import (
+    check_tombstones,
     commit_with_metadata,
     decide_commits,
     end_at_move,
@@ -47,6 +48,7 @@ __all__ = [
     "TopicPartition",
     "check_permission",
     "check_rack",
+    "check_tombstones",
     "commit_with_metadata",
     "commits_of",
     "decide_commits",
@@ -63,6 +65,7 @@ __all__ = [
     "last_commit",
     "matching",
     "partition_offset",
+    "partition_starts",
     "partitions_with_offsets",
     "past_markers",
     "require_all",

@@ -7,7 +7,7 @@ from typing import Any
 
 import msgspec
 
-from ottla.client import Client, OttlaError
+from ottla.client import Client, OttlaError, TombstonesMissed
 
 log = logging.getLogger("ottla.connect")
 
@@ -44,6 +44,9 @@ class TopicReader:
                         for record in batch:
                             self._replay_record(record)
                         self._notify()
+            except TombstonesMissed as error:
+                error.hint = "Start the worker again, which then reads the topic from its beginning."
+                raise
             except OttlaError as error:
                 log.warning("%s cannot be read: %s", self._topic, error)
                 if error.code == "OTTLA-OFFSET-OUT-OF-RANGE":  # the log was truncated: read it from its beginning

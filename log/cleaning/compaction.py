@@ -11,7 +11,8 @@ Records of aborted transactions are removed at once. A transaction's marker stay
 then until its own delete horizon has passed: a follower may have copied the records before they were removed.
 No consumer needs a commit marker, so a state log keeps those only briefly (``commit_retention_ms``).
 
-The caller may postpone the removal of tombstones and markers (``keeps_expired``). ``CleaningStats`` reports removals.
+The caller may postpone the removal of tombstones and markers (``keeps_expired``), and that of the tombstones which a
+group has not read (``read_below``). ``CleaningStats`` reports removals.
 """
 
 from array import array
@@ -24,7 +25,7 @@ from ..batch.markers import read_marker
 from ..batch.rebuilding import each_span, rebuilt, spans_of
 from ..batch.records import RecordBatch
 from ..environment.storage import Buffer
-from ..model import Offset, ProducerEpoch, ProducerId
+from ..model import NO_TOMBSTONES, Offset, ProducerEpoch, ProducerId, RemovedTombstones
 from ..segment.txn_index import AbortedTransaction
 from .key_map import KeyMap
 
@@ -96,8 +97,9 @@ class CleaningStats:
     read_records: int = 0
     kept_records: int = 0
     removed_below: Offset | None = None  # end of the last batch that has lost a tombstone or marker
-    tombstones_below: Offset = Offset(0)  # the same without markers, for the whole pass  # noqa: RUF009
+    tombstones: RemovedTombstones = NO_TOMBSTONES  # those that the whole pass has removed
     postponed: int = 0  # batches that have kept one only because of ``keeps_expired``
+    unread: int = 0  # batches that have kept tombstones only because of ``read_below``
 
     def forget_removals(self) -> None:
         """Reset ``removed_below`` before the next new segment, since it is reported for each segment."""
@@ -122,6 +124,7 @@ class CompactionRules:
     keeps_expired: bool = False
     expiry_ms: int | None = None  # replaces ``now_ms`` in comparisons with delete horizons
     commit_retention_ms: int | None = None  # a shorter time for commit markers; with 0, they get no delete horizon
+    read_below: Offset | None = None  # a batch that ends after this offset keeps its tombstones
 
     def removes_at_once(self, marker: RecordBatch) -> bool:
         """Return whether a marker is removed together with its last record."""
@@ -132,6 +135,9 @@ class CompactionRules:
         if self.commit_retention_ms is not None and _commits(marker):
             return min(self.delete_retention_ms, self.commit_retention_ms)
         return min(self.delete_retention_ms, MARKER_RETENTION_MS_MAX)
+
+    def is_read(self, batch: RecordBatch) -> bool:
+        return self.read_below is None or batch.next_offset <= self.read_below
 
     def has_passed(self, horizon_ms: int) -> bool:
         return (self.now_ms if self.expiry_ms is None else self.expiry_ms) >= horizon_ms
@@ -174,13 +180,17 @@ def cleaned(batch: RecordBatch, rules: CompactionRules, stats: CleaningStats, *,
 
 def _is_removed(batch: RecordBatch, rules: CompactionRules, stats: CleaningStats) -> bool:
     """Return whether a batch's expired tombstones or marker may be removed now, and record that in ``stats``."""
+    if not (batch.is_control or rules.is_read(batch)):
+        stats.unread += 1
+        return False
     if rules.keeps_expired:
         stats.postponed += 1
-    else:
-        stats.removed_below = batch.next_offset
-        if not batch.is_control:
-            stats.tombstones_below = batch.next_offset
-    return not rules.keeps_expired
+        return False
+    stats.removed_below = batch.next_offset
+    if not batch.is_control:
+        compacted_ms = max(0, (batch.delete_horizon_ms or 0) - rules.delete_retention_ms)
+        stats.tombstones = RemovedTombstones(batch.next_offset, compacted_ms, rules.now_ms)
+    return True
 
 
 def _cleaned_control(batch: RecordBatch, rules: CompactionRules, stats: CleaningStats, keep_empty: bool) -> Buffer:

@@ -73,7 +73,7 @@ def _expired_bytes(batch: RecordBatch, rules: CompactionRules) -> int:
     if batch.is_control:
         is_needed = batch.producer_id is None or rules.transactions.end(batch)
         return batch.size_bytes if not is_needed and (has_expired or rules.removes_at_once(batch)) else 0
-    tombstones = sum(span.is_tombstone for span in spans_of(batch)[1]) if has_expired else 0
+    tombstones = sum(span.is_tombstone for span in spans_of(batch)[1]) if has_expired and rules.is_read(batch) else 0
     if tombstones < batch.record_count:
         rules.transactions.note_kept(batch)
     return batch.size_bytes * tombstones // batch.record_count

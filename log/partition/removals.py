@@ -3,16 +3,22 @@
 A replica whose log ends below that offset may have records whose tombstone or marker it will never receive. So the
 offset is durable before anything is removed, and a replica that copies such a log adopts the offset.
 
-The file has one line, ``<offset> <CRC-32C of the offset's digits>``. If it is missing or damaged, every closed segment
-counts as affected. That costs an unnecessary copy at worst.
+Each line of the file has numbers, and then the CRC-32C of their text:
+
+    <offset> <CRC>
+    <below> <compacted_ms> <removed_ms> <CRC>     the ``RemovedTombstones``, if the offset is not 0
+
+If the file is missing or damaged, every closed segment counts as affected. That costs an unnecessary copy at worst.
+Readers get an error for removed tombstones, so a missing file, which is usual after a log's first roll, names none.
 """
 
 import threading
+from collections.abc import Iterable
 from pathlib import Path
 
 from ..batch.checksum import crc32c
 from ..environment.storage import Storage
-from ..model import Offset
+from ..model import NO_TOMBSTONES, Offset, RemovedTombstones
 from .checkpoint import write_atomically
 
 REMOVALS_FILE = "tombstones-removed"
@@ -25,14 +31,15 @@ class Removals:
     log was opened, even if ``below`` stays, because a marker may be removed after later markers.
     """
 
-    __slots__ = ("_lock", "_storage", "_stored", "below", "count", "tombstones_below")
+    __slots__ = ("_lock", "_storage", "_stored", "below", "count", "tombstones")
 
     def __init__(self, storage: Storage) -> None:
         self.below = Offset(0)
-        self.tombstones_below = Offset(0)  # like ``below``, without the markers that were removed since the start
+        self.tombstones = NO_TOMBSTONES  # without markers, which no consumer misses
         self.count = 0
         self._storage = storage
-        self._stored: tuple[Path, Offset] | None = None  # a log that moves to another directory leaves its file behind
+        # A log that moves to another directory leaves its file behind.
+        self._stored: tuple[Path, Offset, RemovedTombstones] | None = None
         self._lock = threading.Lock()
 
     def load(self, directory: Path, cleanable_end: Offset) -> None:
@@ -40,31 +47,46 @@ class Removals:
         try:
             data = self._storage.read_bytes(directory / REMOVALS_FILE)
         except FileNotFoundError:
-            data = b""
-        digits = data.partition(b" ")[0]
-        if digits.isdigit() and data == _line(digits):
-            self.below = Offset(int(digits))
-            self._stored = directory, self.below
-        else:
             self.below = cleanable_end
-        self.tombstones_below = self.below
+            return
+        match [_numbers(line) for line in data.splitlines(keepends=True)]:
+            case [[below], [end, compacted_ms, removed_ms]]:
+                self.below, self.tombstones = Offset(below), RemovedTombstones(Offset(end), compacted_ms, removed_ms)
+            case [[below]]:
+                self._assume_tombstones(directory, Offset(below))
+            case _:
+                self._assume_tombstones(directory, cleanable_end)
+                return
+        self._stored = directory, self.below, self.tombstones
 
-    def raise_to(self, offset: Offset, *, has_tombstones: bool = True) -> None:
+    def _assume_tombstones(self, directory: Path, below: Offset) -> None:
+        written_ms = self._storage.modified_ms(directory / REMOVALS_FILE) or 0
+        self.raise_to(below, RemovedTombstones(below, written_ms, written_ms))
+
+    def raise_to(self, offset: Offset, tombstones: RemovedTombstones = NO_TOMBSTONES) -> None:
         """Advance ``below`` in memory. Call ``store`` before removing tombstones or markers below ``offset``."""
         self.below = max(self.below, offset)
-        if has_tombstones:
-            self.tombstones_below = max(self.tombstones_below, offset)
+        if tombstones.below > self.tombstones.below:
+            self.tombstones = tombstones
 
     def is_stored(self, directory: Path) -> bool:
-        return self._stored == (directory, self.below)
+        return self._stored == (directory, self.below, self.tombstones)
 
     def store(self, directory: Path) -> None:
         """Write the file durably. Blocks: call it from an executor. Raises OSError."""
         with self._lock:
-            below = self.below
-            write_atomically(self._storage, directory / REMOVALS_FILE, _line(b"%d" % below))
-            self._stored = directory, below
+            tombstones, below = self.tombstones, self.below  # ``raise_to`` sets them in the opposite order
+            data = _line([below]) + (_line(tombstones) if below else b"")
+            write_atomically(self._storage, directory / REMOVALS_FILE, data)
+            self._stored = directory, below, tombstones
 
 
-def _line(digits: bytes) -> bytes:
-    return b"%s %d\n" % (digits, crc32c(digits))
+def _line(numbers: Iterable[int]) -> bytes:
+    text = b" ".join(b"%d" % each for each in numbers)
+    return b"%s %d\n" % (text, crc32c(text))
+
+
+def _numbers(line: bytes) -> list[int]:
+    """Return the numbers of a line, or none if it is damaged."""
+    numbers = [int(word) for word in line.split()[:-1] if word.isdigit() and len(word) < 20]
+    return numbers if line == _line(numbers) else []

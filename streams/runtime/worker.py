@@ -20,6 +20,7 @@ from ottla.client import (
     GroupConsumer,
     NotAuthorized,
     OttlaError,
+    TombstonesMissed,
     TopicNotFound,
     TransactionAborted,
     connect,
@@ -53,7 +54,7 @@ from ..state.standbys import Standbys, copy_route
 from ..state.storage import Storages, in_memory
 from ..state.task_file import StoreCache, TaskFile
 from ..steps.topic_limits import RecordLimits, TopicLimits, follow_limits, is_refused_record, read_limits
-from ..tools.checks import NO_INPUT, check_start, explain_refusal, trimmed_hint
+from ..tools.checks import NO_INPUT, check_start, explain_refusal, missed_tombstones_hint, trimmed_hint
 from .app_definition import AppDefinition
 from .assignor import TaskAssignor, WorkerSubscription
 from .cluster_io import ClusterTransactionalIO, GroupInputs, PromptOutputs
@@ -281,6 +282,8 @@ class ApplicationWorker:
                 except OttlaError as error:
                     if error.code == "OTTLA-OFFSET-OUT-OF-RANGE":
                         error.hint = trimmed_hint(app)
+                    elif isinstance(error, TombstonesMissed):
+                        error.hint = missed_tombstones_hint(app)
                     raise
 
     async def _open_port(

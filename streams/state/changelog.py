@@ -8,7 +8,7 @@ from typing import Protocol
 from msgspec.structs import replace
 
 from ottla.client import Client
-from ottla.client.spi.cluster import partition_offset
+from ottla.client.spi.cluster import partition_offset, partition_starts
 from ottla.client.spi.origins import TopicOrigin, origin_of
 
 from ..legacy import idle_watermarks
@@ -57,21 +57,28 @@ class ClusterChangelogs:
         # A consumer would fetch the metadata of all partitions, and every task asks for its own.
         topic_id, origin = await self._history(topic)
         cluster = self._client.cluster
-        offset = partial(partition_offset, cluster, str((await cluster.topic(topic)).topic_id), partition)
-        start, end = await offset("earliest"), await offset("latest")
+        present_id = str((await cluster.topic(topic)).topic_id)
+        offset = partial(partition_offset, cluster, present_id, partition)
+        start, end = (await partition_starts(cluster, present_id, [partition]))[partition], await offset("latest")
         while await offset("latest", committed=True) < end:  # noqa: ASYNC110 - the cluster tells nobody
             await asyncio.sleep(PAUSE_S)
-        return ChangelogBounds(topic_id, start, end, partition, origin)
+        return ChangelogBounds(
+            topic_id, start.offset or 0, end, partition, origin, start.removed_below, start.removed_ms
+        )
 
     async def ends(self, topic: str) -> Mapping[int, ChangelogBounds]:
         """Return each partition's log start offset and last stable offset. Raises OttlaError."""
         topic_id, origin = await self._history(topic)
         async with self._client.consumer(topic, start="latest") as consumer:
-            starts, ends = await consumer.beginning_offsets(), await consumer.end_offsets()
+            present_id = str((await self._client.cluster.topic(topic)).topic_id)
+            starts = await partition_starts(self._client.cluster, present_id, consumer.partitions)
+            ends = await consumer.end_offsets()
         return {
-            number: ChangelogBounds(topic_id, starts[number], end, number, origin)
-            for number, end in ends.items()
-            if number in starts
+            number: ChangelogBounds(
+                topic_id, it.offset or 0, ends[number], number, origin, it.removed_below, it.removed_ms
+            )
+            for number, it in starts.items()
+            if number in ends
         }
 
     async def read(

@@ -60,6 +60,9 @@ class StandbyTask:
 
         A new standby that is far behind first tries to download the owner's state file with ``fetch``.
         """
+        since_ms = self.complete_ms or 0
+        if any(ends[it.topic][self._number].lacks_tombstones(it.position or 0, since_ms) for it in self._loadings):
+            self._close()  # opening the file again empties such a store
         if not self._loadings:
             self._file.open()
             bounds = {spec.changelog: ends[spec.changelog][self._number] for spec in self._specs}

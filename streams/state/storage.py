@@ -8,6 +8,9 @@ from ottla.client.spi.origins import TopicOrigin, continues
 
 from .store import CommittedEntries, MemoryEntries, StoreSpec
 
+CLOCKS_MS = 5_000
+"""A worker's time may be this far ahead of a node's."""
+
 
 class ChangelogBounds(NamedTuple):
     """The start and end offsets of a changelog partition. ``topic_id`` tells a recreated topic from the old one."""
@@ -17,6 +20,12 @@ class ChangelogBounds(NamedTuple):
     end: int
     partition: int = 0
     origin: TopicOrigin | None = None  # its ``topic_id`` has the same form
+    removed_below: int = 0  # compaction has removed tombstones below this offset, the last one at ``removed_ms``
+    removed_ms: int = 0
+
+    def lacks_tombstones(self, position: int, since_ms: int) -> bool:
+        """Whether a store that has been at ``position`` since this time may have missed tombstones."""
+        return self.start < position < self.removed_below and since_ms <= self.removed_ms + CLOCKS_MS
 
     def has_position(self, topic_id: str, position: int) -> bool:
         """Whether a store restored up to ``position`` of the topic ``topic_id`` can resume from this changelog."""

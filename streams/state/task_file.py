@@ -293,7 +293,7 @@ CREATE TABLE IF NOT EXISTS changelogs (topic TEXT PRIMARY KEY, id TEXT, position
 WITHOUT ROWID
 """
 TOMBSTONES_MS = 20 * 3_600_000
-"""A file that lags and is older than this is discarded: it may have missed a tombstone, which is kept for a day."""
+"""A file that lags and is older than this is discarded: a copied changelog does not tell of removed tombstones."""
 
 
 class TaskFile:
@@ -449,7 +449,11 @@ class TaskFile:
             "SELECT id, position, noted_ms FROM changelogs WHERE topic = ?", (topic,)
         ):
             has_seen_all = position == bounds.end or self._now_ms() - noted_ms < TOMBSTONES_MS
-            if bounds.has_position(topic_id, position) and has_seen_all:
+            if (
+                bounds.has_position(topic_id, position)
+                and has_seen_all
+                and not bounds.lacks_tombstones(position, noted_ms)
+            ):
                 return int(position)
         self.run("DELETE FROM changelogs WHERE topic = ?", (topic,))
         self.run(f"DROP TABLE IF EXISTS {_table(topic)}")

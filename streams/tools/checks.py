@@ -29,7 +29,6 @@ from ..runtime.app_definition import AppDefinition
 from ..runtime.internal_topics import internal_configs, layout_of
 from ..state.changelog import TIMES
 from ..state.store import StoreSpec
-from ..state.task_file import TOMBSTONES_MS
 from ..steps.topic_limits import broker_settings
 from .lost_offsets import LostOffsetsCheck
 
@@ -108,6 +107,11 @@ def trimmed_hint(app: AppDefinition) -> str:
         f"ottla group seek {app.name} --to TOPIC:PARTITION:OFFSET, with the start that ottla topic show lists. "
         f"{START_OVER}"
     )
+
+
+def missed_tombstones_hint(app: AppDefinition) -> str:
+    """Return the error hint for an input whose unread tombstones were removed."""
+    return f"Continue without these deletions: ottla group seek {app.name} --to TOPIC:PARTITION:OFFSET. {START_OVER}"
 
 
 async def check_start(client: Client, app: AppDefinition, transactional_id: str) -> Deployment:
@@ -358,9 +362,6 @@ class StartChecks:
             self._refuse("topic", topic, ConfigError(text, hint=hint))
         elif is_deleting:
             self.warnings.append(("topic", topic, f"{text} {hint}"))
-        if topic in self._graph.changelogs and int(config.get("delete.retention.ms", TOMBSTONES_MS)) < TOMBSTONES_MS:
-            text = f"{topic} may remove tombstones that a stopped worker's file lacks, so that deleted keys return."
-            self.warnings.append(("topic", topic, f"{text} Run: ottla topic set {topic} delete.retention.ms=1d"))
 
     # --- positions and stores ----------------------------------------------------------------------------------------
 

@@ -78,20 +78,3 @@ def test_a_group_is_told_of_deleted_records_in_an_added_partition():
             assert ("has not read them: t-1 below 1" in asyncio.get_running_loop().trace.tail()) == (group == "monthly")
 
     run(work)
-
-
-def test_removed_markers_are_no_missed_tombstones():
-    async def work(client, _):
-        config = {"cleanup.policy": "compact", "segment.ms": 1000, "delete.retention.ms": 0}
-        await client.admin.create_topic("t", 1, config=config | {"min.cleanable.dirty.ratio": 0})
-        for value in b"value", None:
-            for number in range(4):
-                async with client.transaction("writer") as transaction:
-                    await transaction.send("t", value, key=b"key" if value else b"%d" % number)
-                await asyncio.sleep(35)
-            await client.admin.set_offsets("table", {("t", 0): 1})
-            async with client.consumer("t", group="table"):
-                await asyncio.sleep(5)
-            assert ("missed tombstones" in asyncio.get_running_loop().trace.tail()) == (value is None)
-
-    run(work)

@@ -1,10 +1,11 @@
 """The committed offsets of groups: their in-memory state, and commits, fetches and expiry. No I/O.
 
-Where Kafka deletes an offset after ``offsets.retention.minutes`` (KIP-211), it is rewritten as *inactive* here. Kafka's
-clients, listings, metrics and ``group.max.groups`` no longer see it, but the SDK can tell its group from a new one:
+Where Kafka deletes an offset after ``offsets.retention.minutes`` (KIP-211), it is rewritten as *inactive* here.
+Listings, metrics and ``group.max.groups`` no longer see it, but its group can be told from a new one:
 
-* DORMANT, with the default retention: the SDK continues at the offset.
-* EXPIRED, with a retention that the operator has chosen: the SDK warns, and begins at its ``start``.
+* DORMANT, with the default retention: every client continues at the offset.
+* EXPIRED, with a retention that the operator has chosen: Kafka's clients get no offset. The SDK warns, and begins at
+  its ``start``.
 
 A partition has an active or an inactive offset, never both. Inactive ones end with a commit, with their topic or group,
 or by ``eviction``.
@@ -213,7 +214,9 @@ def fetch(
     With ``require_stable``, a partition with a pending offset of a transaction gets UNSTABLE_OFFSET_COMMIT instead.
     """
     held = offsets.of(request.group_id)
-    inactive = offsets.inactive.get(request.group_id, {}) if request.with_inactive else {}
+    inactive = offsets.inactive.get(request.group_id, {})
+    if inactive and not request.with_inactive:
+        inactive = {where: value for where, value in inactive.items() if value.state == DORMANT}
     waiting = offsets.pending.of(request.group_id)
     unstable = waiting if request.require_stable else {}
     pending = waiting if request.with_pending else {}
@@ -259,7 +262,14 @@ def _fetched(
     offset = value.offset if value.state in (ACTIVE, DORMANT) else None
     expired = None if value.state == ACTIVE else value.offset
     return FetchedOffset(
-        *where, offset, value.leader_epoch, value.metadata, value.topic_id, pending=pending, expired=expired
+        *where,
+        offset,
+        value.leader_epoch,
+        value.metadata,
+        value.topic_id,
+        pending=pending,
+        expired=expired,
+        committed_ms=value.timestamp_ms,
     )
 
 

@@ -10,9 +10,10 @@ from itertools import accumulate, groupby
 
 import msgspec
 
-from ottla.client import CallbackFailed, Client, GroupConsumer, OttlaError, TopicNotFound
+from ottla.client import CallbackFailed, Client, ConfigError, GroupConsumer, OttlaError, TombstonesMissed, TopicNotFound
 from ottla.client.capture.table_headers import BLOBS, QUOTED, UNSET
 from ottla.client.spi.cluster import (
+    check_tombstones,
     finished_offsets,
     hand_records_on,
     has_backlog,
@@ -175,6 +176,10 @@ class SinkGroupInputs(SinkInputs):
         if not (ready := [each for each in topic_partitions if not self.held.is_paused(each[0])]):
             return
         with self._progress.calling("the positions of the sink"):
+            try:
+                await check_tombstones(self.consumer, ready)
+            except TombstonesMissed as error:
+                raise self._without_tombstones(error) from error
             for name, topic in (await self._cluster.topics(ready)).items():
                 try:
                     await self._subscription.copy_empty_tables(self._sink, self._progress, name)
@@ -188,6 +193,14 @@ class SinkGroupInputs(SinkInputs):
                 for number, offset in offsets.items():
                     await self.consumer.seek(name, number, offset)
                     self._begun.add((name, number))
+
+    def _without_tombstones(self, error: TombstonesMissed) -> ConfigError:
+        """Return an error that is final, since a restart could continue after a newer commit."""
+        hint = (
+            f"Empty the destination and run ottla group seek connect-{self._progress.name} --to earliest, or continue "
+            "without these deletions: --to TOPIC:PARTITION:OFFSET. Then restart the sink."
+        )
+        return ConfigError(error.args[0], code=error.code, hint=hint)
 
     def _pause(self, topic_partitions: Collection[TopicPartitionKey]) -> None:
         if topic_partitions:
@@ -272,6 +285,8 @@ class SinkGroupInputs(SinkInputs):
             if isinstance(error.__cause__, Exception):
                 raise error.__cause__ from error.__cause__.__cause__
             raise
+        except TombstonesMissed as error:
+            raise self._without_tombstones(error) from error
         except OttlaError as error:
             if self._has_new_topic:
                 raise TopicsChanged from error

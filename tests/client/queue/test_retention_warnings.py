@@ -11,7 +11,6 @@ from aiohttp import ClientSession
 import ottla.client as ottla
 from ottla.client import sync
 from tests.helpers.inside_node import one_node
-from tests.helpers.polling import until
 
 pytestmark = pytest.mark.slow
 
@@ -122,18 +121,3 @@ async def test_http(node, client):
     await post("", value={"data": 3})
     assert "Up to 2 jobs of web were deleted" in (await post("/groups/web/leases", wait_s=60))["warning"]
     assert "warning" not in await post("/groups/web/leases")
-
-
-async def test_a_group_that_was_behind_removed_tombstones(node, client, caplog):
-    await client.admin.create_topic("table", config={"cleanup.policy": "compact"})
-    async with client.producer() as producer:
-        for _ in range(3):
-            await producer.send("table", b"", b"key")
-    node.on("table", lambda replica: replica.log.removals.raise_to(2))
-    for group, offset in (("current", 2), ("behind", 1)):
-        await client.admin.set_offsets(group, {("table", 0): offset})
-    async with client.consumer("table", group="current") as current:
-        await anext(aiter(current))
-        async with client.consumer("table", group="behind"):
-            await until(lambda: "behind may have missed tombstones in table-0" in caplog.text)
-    assert "current may have" not in caplog.text

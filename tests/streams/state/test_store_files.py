@@ -240,6 +240,9 @@ def test_a_file_that_fails_during_the_work_is_restored(tmp_path: Path, is_read: 
         (ChangelogBounds("id", 6, 8), 0, 6),  # records after the file's position were deleted
         (ChangelogBounds("id", 0, 8), task_file.TOMBSTONES_MS, 0),  # tombstones after the position may be gone
         (ChangelogBounds("id", 0, 5), task_file.TOMBSTONES_MS, 5),
+        (ChangelogBounds("id", 0, 8, removed_below=6, removed_ms=1), 0, 0),
+        (ChangelogBounds("id", 0, 8, removed_below=5, removed_ms=1), 0, 5),
+        (ChangelogBounds("id", 0, 8, removed_below=6, removed_ms=-60_000), 0, 5),  # gone before the file was written
     ],
 )
 def test_a_file_that_does_not_fit_its_changelog_is_emptied(

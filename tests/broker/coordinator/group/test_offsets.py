@@ -243,7 +243,9 @@ def test_the_offsets_of_sinks_and_applications_never_expire(limits: GroupLimits)
 
 @pytest.mark.parametrize("end", ["commit", "delete offset", "delete group"])
 @pytest.mark.parametrize(("limits", "resumed"), [(GroupLimits(), 5), (GroupLimits(retention_ms=60_000), None)])
-def test_only_the_sdk_sees_an_offset_after_its_retention(limits: GroupLimits, resumed: int | None, end: str) -> None:
+def test_every_client_gets_a_dormant_offset_and_none_an_expired_one(
+    limits: GroupLimits, resumed: int | None, end: str
+) -> None:
     here, asked = World(limits=limits, topics={"t": (topic_id("t"), 1)}), (OffsetPartition("t", 0),)
 
     def fetched(**options: bool) -> tuple[int | None, int | None]:
@@ -256,7 +258,7 @@ def test_only_the_sdk_sees_an_offset_after_its_retention(limits: GroupLimits, re
     for compact in (False, True):
         here.failover(compact=compact)
         assert (here.shard.all_ids(), here.shard.count_all()) == ([], (0, 0))
-        assert (fetched(), fetched(with_inactive=False)) == ((resumed, 5), (None, None))
+        assert (fetched(), fetched(with_inactive=False)) == ((resumed, 5), (resumed, resumed))
         assert committed(here) == ({("t", 0): 5} if resumed else {})
     if end == "commit":
         commit(here, CommitPartition("t", 0, 6))
