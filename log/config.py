@@ -13,6 +13,9 @@ _LZ4_FAST = 9
 RESTORING = "restoring:"
 """The prefix of the config ``restore.backup`` until everything is restored."""
 
+Urgency = Literal["records", "progress", "internal"]
+"""How much of a full disk's reserve the appends to a log may use (partition/reserve.py)."""
+
 
 class LogConfig(msgspec.Struct, frozen=True, dict=True):
     """The settings of one log. Names are Kafka's with underscores for dots; Kafka's -1 ("no limit") is None.
@@ -67,6 +70,8 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
     site_refusal: str = ""  # why the cluster's role forbids writes
     confirms_retries: bool = False  # despite that, since the successor gets all its batches
     is_in_drill: bool = False  # its records from before the drill must stay as they are
+
+    urgency: Urgency = "records"
 
     key_index: bool = False
     key_partitions: int = 0  # with a key index, the number of the topic's partitions, which decides where a key belongs

@@ -8,6 +8,7 @@ from ottla.log.model import BrokerId
 
 Cause = Literal[
     "disk_hung",
+    "disk_full",
     "unreachable",
     "link_cut",
     "flapping",
@@ -25,6 +26,7 @@ CANNOT_VOTE = frozenset({"disk_hung", "unreachable"})
 _FIREWALL = "Check firewalls, routes and the MTU in both directions, and the address in --advertise."
 _REMEDIES: dict[str, str] = {
     "disk_hung": "Check its disk and the kernel's log.",
+    "disk_full": "Free some space, or enlarge the disk. Consumers, workers and sinks continue meanwhile.",
     "unreachable": _FIREWALL,
     "link_cut": _FIREWALL,
     "flapping": "Check its network, and whether its process is paused or swapped out.",

@@ -3,13 +3,16 @@
 Each change to a log is one short step on the event loop. Long reads and writes run in an executor, in pieces. After
 each piece they pause for as long as it took: so a cleaning uses at most half a core. The coordinators' logs have a
 second task, because a failover would otherwise replay all that they got during the compaction of a large topic.
+
+A disk that is nearly full waits for no interval: retention runs every few seconds, and unused files go at once. On a
+full disk, every log with new records is compacted, into the reserve (log/partition/reserve.py).
 """
 
 import asyncio
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Iterator, Sequence
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -41,6 +44,7 @@ from ottla.log.errors import CorruptBatch, LogError, StorageFull
 from ottla.log.model import BrokerId, Offset, ProducerId
 from ottla.log.partition.data_directory import NO_SPACE
 from ottla.log.partition.partition_log import PartitionLog
+from ottla.log.partition.reserve import COMPACTION, PARTS
 from ottla.log.segment.segment import Segment
 from ottla.protocol.message import INTERNAL_TOPICS
 
@@ -55,6 +59,10 @@ SEGMENTS_AT_ONCE = 64
 """Limit of segments that one step removes from a log."""
 COORDINATOR_CHECKS = 5
 """The coordinators' logs are checked this many times in each backoff."""
+ROOM_GROWTH = 1.25
+"""A compaction that has lacked space is repeated once its room has grown by this factor, or its log has."""
+ROLL_BYTES_MIN = 64 << 10
+"""A smaller active segment is not rolled to free its space."""
 _END = object()
 
 
@@ -136,6 +144,8 @@ class LogCleaner:
         # The interval in which each state log was last sampled, and its retention of commit markers then.
         self._sampled: WeakKeyDictionary[PartitionLog, tuple[float, int | None]] = WeakKeyDictionary()
         self._expired: WeakSet[PartitionLog] = WeakSet()  # state logs whose clean segments count as dirty
+        # The logs whose compaction has lacked space, with the room and the end of the cleanable segments at that time.
+        self._cramped: WeakKeyDictionary[PartitionLog, tuple[int, Offset]] = WeakKeyDictionary()
         self._uncleanable: list[PartitionLog] = []  # damaged logs; the log that replaces one is compacted again
         self._garbage: deque[tuple[float, Path]] = deque()  # files to remove, each with its due time
 
@@ -173,6 +183,7 @@ class LogCleaner:
     async def _clean_coordinators_forever(self) -> None:
         while True:
             await asyncio.sleep(self._settings.cleaner_backoff_s / COORDINATOR_CHECKS)
+            await self.free_short_disks()
             internal = (each for each in self._logs.logs() if each.topic_partition.topic in INTERNAL_TOPICS)
             await self._clean_due(list(filter(_is_large_state_log, internal)))
 
@@ -199,6 +210,19 @@ class LogCleaner:
                 partition_log.roll()
         except (LogError, OSError) as error:
             log.warning("log.roll_failed", partition=str(partition_log.topic_partition), problem=str(error))
+
+    async def free_short_disks(self) -> None:
+        """Delete now what may be deleted from disks that are nearly full."""
+        if not any(each.is_short for each in self._logs.measure_space()):
+            return
+        async for some in in_turns(self._logs.logs()):
+            for partition_log in (each for each in some if each.data_directory.is_short):
+                if _is_mostly_deleted(partition_log):
+                    self._roll(partition_log, partition_log.roll)
+                if _may_expire(partition_log):
+                    await self._retain_log(partition_log)
+        await self.checkpoint()
+        await self.empty_garbage()
 
     async def offload(self, partition_log: PartitionLog) -> None:
         """Apply local retention to a tiered log at once. Call this when its ``RemotePointer`` has changed."""
@@ -349,9 +373,9 @@ class LogCleaner:
             self._garbage.extend((due_s, path) for path in segment.paths)
 
     async def empty_garbage(self) -> None:
-        now_s = self._clock.monotonic()
-        due = [path for due_s, path in self._garbage if due_s <= now_s]
-        self._garbage = deque(entry for entry in self._garbage if entry[0] > now_s)
+        now_s, short = self._clock.monotonic(), {each.path for each in self._logs.measure_space() if each.is_short}
+        due = {path: None for due_s, path in self._garbage if due_s <= now_s or path.parent.parent in short}
+        self._garbage = deque(entry for entry in self._garbage if entry[1] not in due)
         for path in due:
             try:
                 await self._run_blocking(lambda path=path: self._storage.remove(path))  # type: ignore[misc]
@@ -372,6 +396,8 @@ class LogCleaner:
             await self._load_timestamps(partition_log)
             if _is_large_state_log(partition_log) and self._may_compact() and self._is_cleanable(partition_log):
                 await self._prepare_state_log(partition_log)
+            if partition_log.data_directory.is_full and self._may_compact() and self._is_cleanable(partition_log):
+                await self._prepare_full_log(partition_log)
             if partition_log.segment_count > 1:
                 with suppress(OSError):  # a cleaning tries again, and reports the error
                     await self._store_removals(partition_log)
@@ -396,7 +422,7 @@ class LogCleaner:
             if self._is_cleanable(partition_log):
                 self._roll_if_old(partition_log)
                 plan = self._plan(partition_log)
-                if plan is not None and plan.is_due:
+                if plan is not None and (plan.is_due or (plan.dirty and partition_log.data_directory.is_full)):
                     due.append((partition_log, plan))
         return max(due, key=lambda found: found[1].dirty_ratio, default=None)
 
@@ -415,6 +441,15 @@ class LogCleaner:
                 await self._sync(partition_log)  # only synced records are compacted
         except (LogError, OSError) as error:
             log.warning("cleaning.failed", partition=str(partition_log.topic_partition), problem=str(error))
+
+    async def _prepare_full_log(self, partition_log: PartitionLog) -> None:
+        """Let compaction reach the active segment of a log on a full disk. A state log has its own rule."""
+        plan, is_large = self._plan(partition_log), partition_log.active_segment.size_bytes >= ROLL_BYTES_MIN
+        is_reached = plan is not None and plan.cleanable == partition_log.segment_count - 1
+        if is_large and is_reached and partition_log.config.early_roll_bytes is None:
+            self._roll(partition_log, partition_log.roll)
+            with suppress(LogError):  # the next write reports a failed disk
+                await self._sync(partition_log)
 
     async def _sync(self, partition_log: PartitionLog) -> None:
         partition_log.save_epochs()
@@ -437,10 +472,13 @@ class LogCleaner:
             self._expired.add(partition_log)
 
     def _roll_if_old(self, partition_log: PartitionLog) -> None:
+        self._roll(partition_log, partition_log.roll_if_old)
+
+    def _roll(self, partition_log: PartitionLog, roll: Callable[[], object]) -> None:
         if self._high_watermark(partition_log) is None or self._logs.failed is not None:
             return
         try:
-            partition_log.roll_if_old()
+            roll()
         except LogError as error:
             log.warning("log.roll_failed", partition=str(partition_log.topic_partition), problem=str(error))
 
@@ -484,6 +522,9 @@ class LogCleaner:
     async def _clean(self, partition_log: PartitionLog, plan: CleaningPlan) -> bool:
         cuts, last_batches = partition_log.cuts, partition_log.last_batches()
         segments = partition_log.segments[: plan.cleanable]
+        room_bytes, end = await self._room_bytes(partition_log), segments[-1].next_offset
+        if (before := self._cramped.get(partition_log)) and room_bytes <= before[0] * ROOM_GROWTH and end == before[1]:
+            return False  # it would read everything in vain again
         salt, records_max = self._rng.token_bytes(SALT_BYTES), segments[-1].next_offset - plan.first_dirty
         keys = KeyMap(self._settings.dedupe_buffer_bytes, plan.first_dirty, salt, records_max)
         marker_epochs = partition_log.epochs_of_markers()
@@ -502,13 +543,29 @@ class LogCleaner:
         sizes = groups_by_size(partition_log.facts()[: len(reached)], config.segment_bytes, span_ms)
         for size in sizes:
             group, reached = reached[:size], reached[size:]
-            if not await self._replace(partition_log, group, rules, stats):
-                return False
-        if partition_log.cuts != cuts:
+            try:
+                if not await self._replace(partition_log, group, rules, stats):
+                    return False
+            except StorageFull as error:
+                log.warning("cleaning.no_room", partition=str(partition_log.topic_partition), problem=str(error))
+                self._cramped[partition_log] = room_bytes, end
+                # Later segments may shrink and make room. But they would lose the index of their aborted transactions.
+                start, stop = group[0].base_offset, group[-1].next_offset
+                if await self._loader.read(partition_log.aborted_transactions, start, stop):
+                    return False
+                rules = replace(rules, is_partial=True)
+        if partition_log.cuts != cuts or rules.is_partial:
             return False
+        self._cramped.pop(partition_log, None)
         partition_log.first_dirty_offset = max(partition_log.first_dirty_offset, keys.end)
         self._note_cleaned(partition_log, stats, hold)
         return True
+
+    async def _room_bytes(self, partition_log: PartitionLog) -> int:
+        """Return how much a compaction may write. Raises OSError."""
+        disk = partition_log.data_directory
+        free_bytes = await self._run_blocking(partial(self._storage.free_bytes, disk.path))
+        return max(0, free_bytes - disk.reserve_bytes * COMPACTION // PARTS)
 
     def _rules(
         self,
@@ -538,15 +595,13 @@ class LogCleaner:
     async def _replace(
         self, partition_log: PartitionLog, group: Sequence[Segment], rules: CompactionRules, stats: CleaningStats
     ) -> bool:
-        """Compact adjacent segments into one. Returns False if disk space is short, or the swap must be given up."""
-        needed = sum(segment.size_bytes for segment in group)
-        if await self._run_blocking(self._logs.usable_bytes) < needed:
-            log.warning("cleaning.no_room", partition=str(partition_log.topic_partition), needed_bytes=needed)
-            return False
+        """Compact adjacent segments into one. Returns False if the swap must be given up. Raises StorageFull."""
+        room_bytes = await self._room_bytes(partition_log)
         if partition_log.is_journaled:  # a replay must not write into the segment that takes the name of an old one
             await self._run_blocking(partition_log.releasing())
         interval, moves = partition_log.config.index_interval_bytes, partition_log.moves
-        rewriting = SegmentRewriter(self._storage, [CleanableSegment.of(s) for s in group], rules, interval, stats)
+        sources = [CleanableSegment.of(each) for each in group]
+        rewriting = SegmentRewriter(self._storage, sources, rules, interval, stats, room_bytes)
         stats.forget_removals()
         await in_pieces(rewriting.run(), self._run_blocking, self._clock)
         new = rewriting.segment
@@ -572,6 +627,8 @@ class LogCleaner:
         if stats.removed_below is not None:
             partition_log.removals.count += 1  # in the step of the swap, so that no follower reads in between
         self._throw_away(partition_log, group)
+        if any(each.is_short for each in self._logs.measure_space()):  # the next segment needs that space
+            await self.empty_garbage()
         return True
 
     def _awaited(self, partition_log: PartitionLog) -> list[BrokerId]:
@@ -659,6 +716,12 @@ async def in_pieces(work: Iterator[None], run_blocking: RunBlocking, clock: Cloc
 def _is_large_state_log(partition_log: PartitionLog) -> bool:
     limit = partition_log.config.early_roll_bytes
     return limit is not None and partition_log.size_bytes >= limit
+
+
+def _is_mostly_deleted(partition_log: PartitionLog) -> bool:
+    """Return whether the log starts in the second half of its active segment, which cannot be deleted yet."""
+    active, start = partition_log.active_segment, partition_log.log_start_offset
+    return active.size_bytes >= ROLL_BYTES_MIN and start - active.base_offset > active.next_offset - start
 
 
 def _is_tiered(partition_log: PartitionLog) -> bool:

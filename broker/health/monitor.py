@@ -15,6 +15,7 @@ from ottla.protocol.traffic import RATE_WINDOW_S
 from ottla.raft.controller.demotions import FRESH_S, marked_outliers
 from ottla.raft.controller.evidence import WINDOW_SAMPLES, HealthReport, Window, to_report
 from ottla.raft.controller.outliers import cut_off
+from ottla.raft.metadata.feature_levels import level_to_use
 
 from ..metrics.node_metrics import Metrics
 from ..peers.node_streams import SendToBroker
@@ -29,6 +30,7 @@ log = structlog.get_logger(__name__)
 SAMPLE_S = 0.963
 """Not a round number, or all samples could fall into the same phase of a CPU quota's period."""
 PEAK_DECAY = 0.9997
+FULL_DISKS_LEVEL = 7
 
 
 class _Totals(NamedTuple):
@@ -118,7 +120,17 @@ class HealthMonitor:
             disk_rate=disk_bytes / span_s,
             network_rate=network_bytes / span_s,
             network_rate_peak=max(network_bytes / span_s, self._report.network_rate_peak * PEAK_DECAY),
+            full_share=self._sample_disks(),
         )
+
+    def _sample_disks(self) -> float:
+        """Return the share of this node's log directories that are full, and forget outdated news of other nodes."""
+        if self._clock.monotonic() - self._diagnosed_s >= FRESH_S:
+            self.note_full(())
+        states = self._manager.logs.measure_space()
+        if level_to_use(self._manager.image) < FULL_DISKS_LEVEL:
+            return 0.0
+        return sum(each.is_full for each in states) / max(1, len(states))
 
     def _note_cpu(self) -> None:
         """Give the traffic meters the CPU use of the time that their rates cover."""
@@ -155,6 +167,10 @@ class HealthMonitor:
                 log.warning(event, id=each.node, cause=each.cause, problem=each.describe(), hint=each.remedy)
         for number in before:
             log.info("node.outlier_cleared", id=number)
+
+    def note_full(self, nodes: Sequence[BrokerId]) -> None:
+        """Take the nodes whose disks are all full from a heartbeat response."""
+        self._manager.health.note_full(frozenset(nodes) - {self._manager.local})
 
     def outliers(self) -> tuple[Outlier, ...]:
         """Return the controller's diagnosis. Without a controller, return what this node knows by itself."""

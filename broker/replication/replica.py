@@ -17,7 +17,7 @@ from ottla.log.batch.records import RecordBatch
 from ottla.log.batch.validation import validated_from_leader
 from ottla.log.environment.file_region import Content
 from ottla.log.environment.page_cache import PageLoader
-from ottla.log.errors import CorruptLog, LogError
+from ottla.log.errors import CorruptLog, LogError, StorageFull
 from ottla.log.model import BrokerId, Buffer, LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.log.partition.leader_epochs import EpochStart
 from ottla.log.partition.partition_log import AppendResult, PartitionLog, RemoteRecords
@@ -289,8 +289,8 @@ class Replica:
             raise ApiError(ErrorCode.NOT_ENOUGH_REPLICAS, f"{self.name} takes no records {self._until_writable()}")
         if need_all and not leader.enough_replicas():
             raise self._too_few_replicas(leader)
-        if leader.health.is_degraded and not leader.health.has_capacity():  # see ReplicaManager.wait_for_capacity
-            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"the disk of {self.name} does not keep up: see ottla doctor")
+        if leader.health.may_refuse:
+            self._require_disks(leader)
         end_before = self.log.log_end_offset
         try:
             result = self.log.append_as_leader(
@@ -304,6 +304,22 @@ class Replica:
             traffic.messages_in += self.log.log_end_offset - end_before
             self._note_growth(leader)
         return result
+
+    def _require_disks(self, leader: PartitionLeader) -> None:
+        """Raise ApiError if this broker's disk is too slow, or too few replicas have room to commit more records."""
+        health = leader.health
+        if health.is_degraded and not health.has_capacity():  # see ReplicaManager.wait_for_capacity
+            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"the disk of {self.name} does not keep up: see ottla doctor")
+        self._require_room(leader)
+
+    def _require_room(self, leader: PartitionLeader) -> None:
+        """Records that the followers cannot store would keep every later transaction marker from being committed."""
+        in_sync = leader.isr.committed
+        full = leader.health.full.intersection(in_sync)
+        if full and self.log.config.urgency == "records" and len(in_sync) - len(full) < leader.min_insync:
+            nodes = " and ".join(f"n{each}" for each in sorted(full))
+            problem = f"too few replicas of {self.name} have room, because the disk is full on {nodes}"
+            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"{problem}; {StorageFull.ADVICE}")
 
     def require_complete(self) -> None:
         """Raise a retriable ApiError while the topic is being undeleted. Its end offset is not final."""
@@ -371,6 +387,7 @@ class Replica:
         if batches or first != end:
             if not leader.enough_replicas():
                 raise self._too_few_replicas(leader)
+            self._require_room(leader)
             self._append_copied(leader, first, batches)
             self.traffic.messages_in += self.log.log_end_offset - first
         return self.log.log_end_offset
@@ -391,7 +408,7 @@ class Replica:
                 self.on_deletion(self)
                 self.wake_readers()
             if data:
-                own.append_as_follower(data)
+                own.append_as_follower(data, None, is_follower=False)
                 self.traffic.bytes_in += len(data)
         finally:  # a failed append may have written the batches of one segment
             self._note_growth(leader)
@@ -622,7 +639,11 @@ class Replica:
         if batches:
             if self.copied_clean_below and self.follower is not None and self.follower.removals is None:
                 self.copied_clean_below = Offset(0)  # this leader has not said how far it has compacted
-            own.append_as_follower(batches, now_ms)
+            try:
+                own.append_as_follower(batches, now_ms)
+            except StorageFull:
+                self.replicate(b"", committed, log_start, now_ms)  # a higher log start offset frees space
+                raise
             if own.may_need_syncs:
                 self.on_growth(self)
         # A follower that is catching up gets a high watermark beyond its own log.

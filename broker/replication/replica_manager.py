@@ -32,6 +32,7 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 import structlog
+from msgspec.structs import replace
 
 from ottla.common.clock import Clock
 from ottla.common.scheduling import RunBlocking, Submit, in_turns, submitting
@@ -59,6 +60,7 @@ from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.mirrors import STATE_PREFIX
 from ottla.protocol.produce import NO_REPLICA
+from ottla.raft.metadata.config_tables import RETENTION_GROUPS
 from ottla.raft.metadata.events import PartitionChanged
 from ottla.raft.metadata.feature_levels import level_to_use
 from ottla.raft.metadata.image import MetadataImage, Partition, Topic, empty_image
@@ -75,7 +77,7 @@ from .log_tasks import DeletionWriter, LogOpener, LogRemover
 from .mirror_truncations import MirrorTruncations
 from .replica import Replica
 from .replica_roles import FollowerStep, PartitionLeader, ReplicationHealth
-from .state_topics import early_roll_bytes
+from .state_topics import early_roll_bytes, urgency_of
 from .throttle import (
     FOLLOWER_RATE,
     FOLLOWER_REPLICAS,
@@ -155,6 +157,8 @@ LEADERSHIPS_LOGGED = 100
 ROLES_AT_ONCE = 500
 """Most partitions whose changes are applied in one turn of the event loop."""
 GROUP_COMMIT_LEVEL = 7
+QUEUE_SEGMENTS_PER_DISK, QUEUE_SEGMENT_BYTES_MIN = 256, 1 << 20
+"""Finished jobs free their space a segment at a time, so a queue's segments are a small part of the disk."""
 RETRY_S = 1.0
 """Pause between attempts to open a log while the disk is full, or the limit of open files is reached."""
 
@@ -427,8 +431,8 @@ class ReplicaManager:
         if self.uses_group_commit():
             self.logs.enable_journal()
         if before.brokers is not image.brokers or not self._took_roles:
-            self.health.degraded = frozenset(number for number, each in image.brokers.items() if each.degradation)
-            self.health.is_degraded = self.local in self.health.degraded
+            degraded = frozenset(number for number, each in image.brokers.items() if each.degradation)
+            self.health.note_degraded(degraded, self.local)
         if self.remote is not None and before.remote is not image.remote:
             self.remote.image_changed(before, image)
         if not self.active:
@@ -541,11 +545,17 @@ class ReplicaManager:
         internal = topic.name if topic.name in INTERNAL_TOPICS else ""  # these have rules of their own
         may_tier = bool(self.image.remote.store_id) and not internal
         key_partitions = len(topic.partitions) if is_indexed(topic.configs) else 0
-        kind = internal, early_roll_bytes(self.image, topic), role_configs(self.image, topic)
+        urgency = urgency_of(self.image, topic)
+        kind = internal, urgency, early_roll_bytes(self.image, topic), role_configs(self.image, topic)
         settings = frozenset(topic.configs.items()), kind, may_tier, level_to_use(self.image), key_partitions
         config = self._configs.get(settings)
         if config is None:
-            config = self._configs[settings] = log_config(self.image, topic, self.local)
+            config = replace(log_config(self.image, topic, self.local), urgency=urgency)
+            if topic.configs.get(RETENTION_GROUPS):
+                with suppress(OSError):  # the next write reports a failed disk
+                    limit = max(QUEUE_SEGMENT_BYTES_MIN, self.logs.smallest_disk_bytes() // QUEUE_SEGMENTS_PER_DISK)
+                    config = replace(config, segment_bytes=min(config.segment_bytes, limit))
+            self._configs[settings] = config
         return config
 
     def _throttle(self, replica: Replica, topic: Topic, state: Partition, min_insync: int) -> None:

@@ -19,8 +19,8 @@ cdef class AckTimer:
 
 @cython.final
 cdef class ReplicationHealth:
-    cdef public bint is_degraded
-    cdef public frozenset degraded
+    cdef public bint is_degraded, may_refuse
+    cdef public frozenset degraded, full
     cdef public object now_s, has_capacity, timers
 
 

@@ -109,6 +109,15 @@ class ReplicationHealth:
         self.timers: defaultdict[BrokerId, AckTimer] = defaultdict(AckTimer)
         self.degraded: frozenset[BrokerId] = frozenset()
         self.is_degraded = False  # this broker
+        self.full: frozenset[BrokerId] = frozenset()  # the other brokers whose disks are all full
+        self.may_refuse = False  # because of one of these two, so that each append checks only this
+
+    def note_degraded(self, degraded: frozenset[BrokerId], local: BrokerId) -> None:
+        self.degraded, self.is_degraded = degraded, local in degraded
+        self.note_full(self.full)
+
+    def note_full(self, full: frozenset[BrokerId]) -> None:
+        self.full, self.may_refuse = full, self.is_degraded or bool(full)
 
 
 # --- partition leader -------------------------------------------------------------------------------------------------

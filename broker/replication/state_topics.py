@@ -6,7 +6,9 @@ covers the topics of earlier releases, and of programs whose users may not alter
 
 from ottla.common.connect_topics import OFFSETS_TOPIC, OWN_OFFSETS_PREFIX, TABLES_TOPIC
 from ottla.common.streams_topics import CHANGELOG_SUFFIX, REGISTRY_MESSAGE_BYTES, REGISTRY_SUFFIX
+from ottla.log.config import Urgency
 from ottla.protocol.message import INTERNAL_TOPICS
+from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
 from ottla.raft.metadata.image import MetadataImage, Topic
 
 COORDINATOR_BYTES = 64 << 10
@@ -20,6 +22,14 @@ def early_roll_bytes(image: MetadataImage, topic: Topic) -> int | None:
     if topic.name in INTERNAL_TOPICS:
         return COORDINATOR_BYTES
     return PROGRAM_BYTES if _is_of_streams(topic) or _is_of_connect(image, topic.name) else None
+
+
+def urgency_of(image: MetadataImage, topic: Topic) -> Urgency:
+    """Return ``LogConfig.urgency``. Workers and sinks cannot pass a record without dead letters and their state."""
+    if topic.name in INTERNAL_TOPICS:
+        return "internal"
+    is_state = "compact" in topic.configs.get("cleanup.policy", "") and _is_of_connect(image, topic.name)
+    return "progress" if is_state or topic.name.startswith(DEAD_LETTERS_PREFIX) else "records"
 
 
 def _is_of_streams(topic: Topic) -> bool:

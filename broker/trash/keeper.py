@@ -181,8 +181,6 @@ class TrashManager:
             directory.count_trash()
 
     async def _free_space(self, directory: LogManager) -> None:
-        if not directory.trash_bytes:
-            return
         image, trash = self._manager.image, directory.trash
         space = await self._manager.run_blocking(partial(self._storage.disk_space, directory.path))
         if max(excess_bytes(space, directory.trash_bytes), lack := -room_bytes(space, directory.reserve_bytes)) <= 0:
@@ -192,10 +190,11 @@ class TrashManager:
         excess = excess_bytes(space, directory.trash_bytes, sum(each.size_bytes for each in copied if each))
         for each in eviction_order(image, self._manager.local, logs.values()):
             is_wanted = freed < lack or (freed < excess and each.key.topic_id not in in_use)
-            if is_wanted and (content := trash.contents.get(each.path.name)) and content.size_bytes:
+            content = trash.contents.get(each.path.name)
+            if is_wanted and content and (size_bytes := content.inodes * space.inode_bytes or content.size_bytes):
                 await self._manager.run_blocking(partial(trash.delete, each))
                 self._note_evicted(str(each.path), content.size_bytes, "the disk needs the space")
-                freed += content.size_bytes
+                freed += size_bytes
         directory.count_trash()
 
     # --- entries ------------------------------------------------------------------------------------------------------

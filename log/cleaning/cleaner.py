@@ -8,11 +8,12 @@ and change nothing that the event loop owns. The event loop decides whether the 
 from collections.abc import Iterator, Sequence
 from contextlib import closing
 from dataclasses import dataclass, field, replace
+from math import inf
 from pathlib import Path
 
 from ..batch.records import RecordBatch, whole_batches_in
 from ..environment.storage import Buffer, File, Storage
-from ..errors import CorruptBatch
+from ..errors import CorruptBatch, StorageFull
 from ..model import Offset
 from ..segment.segment import Segment
 from ..segment.segment_names import CLEANED
@@ -67,12 +68,16 @@ class SegmentRewriter:
     rules: CompactionRules
     index_interval_bytes: int
     stats: CleaningStats = field(default_factory=CleaningStats)
+    room_bytes: float = inf  # the most that it may write
     segment: Segment | None = None
     _target: Segment | None = None
     _unwritten: list[Buffer] = field(default_factory=list)
 
     def run(self) -> Iterator[None]:
-        """Write the new segment, yielding after each megabyte. An error (CorruptBatch, OSError) deletes its files."""
+        """Write the new segment, yielding after each megabyte. An error deletes its files.
+
+        Raises CorruptBatch and OSError, and StorageFull if the segment would exceed ``room_bytes``.
+        """
         try:
             if len(self.sources) > 1:
                 self._target = self._make_target()
@@ -134,8 +139,10 @@ class SegmentRewriter:
         parts, self._unwritten = self._unwritten, []
         if parts:
             assert self._target is not None
+            if self._target.size_bytes + (size := sum(map(len, parts))) > self.room_bytes:
+                raise StorageFull(f"the records that stay in {self.sources[0].path} need more space than is free")
             self._target.append(parts, [RecordBatch.parse_header(part) for part in parts])
-            self.stats.written_bytes += sum(map(len, parts))
+            self.stats.written_bytes += size
 
 
 def batches_of(file: File, source: CleanableSegment) -> Iterator[RecordBatch | None]:

@@ -125,6 +125,8 @@ class CompactionRules:
     expiry_ms: int | None = None  # replaces ``now_ms`` in comparisons with delete horizons
     commit_retention_ms: int | None = None  # a shorter time for commit markers; with 0, they get no delete horizon
     read_below: Offset | None = None  # a batch that ends after this offset keeps its tombstones
+    # The pass has skipped earlier records, whose tombstones and markers must neither go nor begin to expire.
+    is_partial: bool = False
 
     def removes_at_once(self, marker: RecordBatch) -> bool:
         """Return whether a marker is removed together with its last record."""
@@ -194,7 +196,7 @@ def _is_removed(batch: RecordBatch, rules: CompactionRules, stats: CleaningStats
 
 
 def _cleaned_control(batch: RecordBatch, rules: CompactionRules, stats: CleaningStats, keep_empty: bool) -> Buffer:
-    if batch.producer_id is None or rules.transactions.end(batch):
+    if batch.producer_id is None or rules.transactions.end(batch) or rules.is_partial:
         return batch.buffer
     if not batch.record_count:
         return batch.buffer if keep_empty else b""
@@ -223,7 +225,7 @@ def _cleaned_data(batch: RecordBatch, rules: CompactionRules, stats: CleaningSta
     data, spans = spans_of(batch)
     horizon_ms = batch.delete_horizon_ms
     has_expired = horizon_ms is not None and rules.has_passed(horizon_ms) and any(span.is_tombstone for span in spans)
-    tombstones_go = has_expired and _is_removed(batch, rules, stats)
+    tombstones_go = has_expired and not rules.is_partial and _is_removed(batch, rules, stats)
     base, keys = batch.base_offset, rules.keys
     end, is_newest = keys.end, keys.is_newest
     stays = bytes(
@@ -236,6 +238,6 @@ def _cleaned_data(batch: RecordBatch, rules: CompactionRules, stats: CleaningSta
     if not count:
         return _emptied(batch, rules, keep_empty)
     rules.transactions.note_kept(batch)
-    if horizon_ms is None and any(span.is_tombstone for span in compress(spans, stays)):
+    if horizon_ms is None and not rules.is_partial and any(span.is_tombstone for span in compress(spans, stays)):
         return rebuilt(batch, data, compress(spans, stays), rules.now_ms + rules.delete_retention_ms)
     return batch.buffer if count == len(spans) else rebuilt(batch, data, compress(spans, stays), None)

@@ -32,7 +32,7 @@ from ..environment.storage import File, Storage
 from ..errors import LogError, StorageFailed
 from ..model import BrokerEpoch, Offset, TopicId, TopicPartition
 from ..partition.checkpoint import write_atomically
-from ..partition.data_directory import NO_SPACE
+from ..partition.data_directory import NO_SPACE, DataDirectory
 from ..partition.partition_log import PartitionLog
 from ..partition.producer_state import EXPIRATION_MIN_MS, EXPIRATION_MS
 from ..partition.recent_batches import RecentBudget
@@ -454,6 +454,14 @@ class LogDirectories:
         """Close all files without syncing them."""
         for manager in self.managers:
             manager.close()
+
+    def measure_space(self) -> list[DataDirectory]:
+        """Check whether the disks are full, and return the state of each healthy directory."""
+        return [state for manager in self.healthy for state in manager.measure_space()]
+
+    def smallest_disk_bytes(self) -> int:
+        """Return the size of the smallest file system. Raises OSError."""
+        return min(manager.smallest_disk_bytes() for manager in self.healthy or self.managers)
 
     def usable_bytes(self) -> int:
         """Return the free bytes above the reserve in the fullest healthy directory, or 0 if none is healthy."""

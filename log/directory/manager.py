@@ -56,12 +56,13 @@ from ..partition.durability import FLUSH_MARKER_FILE, FlushMarker
 from ..partition.partition_log import LogConfig, PartitionLog
 from ..partition.producer_state import EXPIRATION_MIN_MS, EXPIRATION_MS
 from ..partition.recent_batches import RecentBudget
+from ..partition.reserve import PARTS, parts_left_by
 from .directory_checkpoints import DirectoryCheckpoints, LogOffsets
 from .flusher import Flusher
 from .trash import NOT_TRASHED, UNKNOWN, Extent, Kind, TrashDirectory, Trashed
 
 RESERVE_BYTES = 128 << 20
-"""Free space that appends do not use. It is left to the Raft log, snapshots and checkpoints when the disk is full."""
+"""Free space that producers do not use. See partition/reserve.py."""
 NAME_BYTES_MAX = 255
 JOURNAL_LOST_FILE = "lost-journal"
 """It exists from the start that has found the journal damaged until the quorum knows of it."""
@@ -255,6 +256,7 @@ class LogManager:
         self, directory: Path, topic_partition: TopicPartition, topic_id: TopicId, config: LogConfig
     ) -> PartitionLog:
         if is_new := not self._storage.exists(directory):
+            self._require_inodes(config)
             self._release(topic_partition)
             if (
                 self._is_registered
@@ -284,6 +286,13 @@ class LogManager:
         ):  # so that its first write can use the journal
             log.tail.begin_sync()()
         return log
+
+    def _require_inodes(self, config: LogConfig) -> None:
+        """Raise StorageFull if a new log would take the inodes that more urgent ones need."""
+        if self._is_registered and (space := self._storage.disk_space(self.path)).inode_bytes:
+            parts_left = parts_left_by(config.urgency, is_follower=True)
+            if space.free_bytes <= self.reserve_bytes * parts_left // PARTS:
+                raise self._shared.lack_of_space(0, 0, parts_left)
 
     def _release(self, topic_partition: TopicPartition) -> None:
         """Cancel the journal's entries of an earlier log of this name, whose files are gone."""
@@ -550,6 +559,15 @@ class LogManager:
         Call it from an executor. After an OSError the old files are unchanged, and the next call tries again.
         """
         self._checkpoints.write_log_starts()
+
+    def measure_space(self) -> list[DataDirectory]:
+        """Check whether the disk is full, and return the state of this directory, as LogDirectories does."""
+        self._shared.measure_space()
+        return [self._shared]
+
+    def smallest_disk_bytes(self) -> int:
+        """Return the size of the file system. Raises OSError."""
+        return self._storage.disk_space(self.path).total_bytes
 
     def usable_bytes(self) -> int:
         return self._storage.free_bytes(self.path) - self._shared.reserve_bytes

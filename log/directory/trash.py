@@ -57,6 +57,7 @@ class Content(NamedTuple):
     first: int
     end: int
     size_bytes: int
+    inodes: int = 1
 
 
 class TrashedLog(NamedTuple):
@@ -112,7 +113,8 @@ class TrashDirectory:
         storage, content = self._storage, Content(0, 0, 0)
         try:
             sizes = {base: storage.file_size(log.path / segment_name(base)) or 0 for base in _bases(storage, log.path)}
-            content = Content(min(sizes, default=0), max(sizes, default=0), sum(sizes.values()))
+            inodes = 1 + len(storage.listdir(log.path))
+            content = Content(min(sizes, default=0), max(sizes, default=0), sum(sizes.values()), inodes)
             for base in [base for base, size in sizes.items() if size][-2:]:  # earlier ones were synced at their roll
                 with closing(storage.open(log.path / segment_name(base))) as file:
                     file.sync()

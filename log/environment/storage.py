@@ -24,17 +24,31 @@ from ..model import Buffer as Buffer
 from .file_region import Content
 from .system_file import SystemFile
 
+INODE_BYTES_MIN = 256 << 10
+"""So the default reserve has 512 inodes, and the inodes of an ordinary disk count only when they are nearly used up."""
+
 
 class DirectoryLocked(OSError):
     """Another process has locked this data directory."""
 
 
 class DiskSpace(NamedTuple):
-    """The size and the free space of a file system. Directories with the same ``device`` share that space."""
+    """The size and the free space of a file system. Directories with the same ``device`` share that space.
+
+    Inodes count as space. If they are scarcer than bytes, ``free_bytes`` is their number times ``inode_bytes``.
+    """
 
     device: int
     total_bytes: int
     free_bytes: int
+    inode_bytes: int = 0  # what each file counts for; 0 while bytes are scarcer
+
+    def with_inodes(self, total: int, free: int) -> "DiskSpace":
+        """Return the space that is left with these inodes. A file system without a limit has a ``total`` of 0."""
+        inode_bytes = max(INODE_BYTES_MIN, self.total_bytes // max(1, total))
+        if not total or free * inode_bytes >= self.free_bytes:
+            return self
+        return self._replace(free_bytes=free * inode_bytes, inode_bytes=inode_bytes)
 
 
 class File(Protocol):
@@ -155,7 +169,7 @@ class Storage(Protocol):
         ...
 
     def free_bytes(self, path: Path) -> int:
-        """Return the free bytes of the file system that has ``path``."""
+        """Return the free bytes of the file system that has ``path``, as in ``DiskSpace``."""
         ...
 
     def disk_space(self, path: Path) -> DiskSpace:
@@ -264,13 +278,16 @@ class SystemStorage:
             drop_cached(file.fileno())
 
     def free_bytes(self, path: Path) -> int:
-        stats = os.statvfs(path)
-        return stats.f_bavail * stats.f_frsize
+        return self._space(path, 0).free_bytes
 
     def disk_space(self, path: Path) -> DiskSpace:
+        return self._space(path, path.stat().st_dev)
+
+    def _space(self, path: Path, device: int) -> DiskSpace:
         stats = os.statvfs(path)
         blocks = stats.f_blocks - stats.f_bfree + stats.f_bavail  # without those reserved for root, as df counts
-        return DiskSpace(path.stat().st_dev, blocks * stats.f_frsize, stats.f_bavail * stats.f_frsize)
+        space = DiskSpace(device, blocks * stats.f_frsize, stats.f_bavail * stats.f_frsize)
+        return space.with_inodes(stats.f_files, stats.f_favail)
 
     def modified_ms(self, path: Path) -> int | None:
         try:

@@ -3,7 +3,7 @@
 import errno
 from collections import deque
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 from ottla.common.clock import Clock
@@ -14,6 +14,7 @@ from ..model import Offset, TopicPartition
 from .journal import Journal
 from .producer_state import EXPIRATION_MIN_MS, EXPIRATION_MS
 from .recent_batches import RecentBudget
+from .reserve import FULL_DIVISOR, JOURNAL_DIVISOR, PARTS
 
 # --- data directory ---------------------------------------------------------------------------------------------------
 # State shared by all logs of a data directory: disk failure, free-space reserve, and unsynced bytes.
@@ -67,6 +68,8 @@ class DataDirectory:
         self.unsynced_bytes_max = UNSYNCED_BYTES_MAX
         self.reserve_bytes = reserve_bytes
         self.trash_bytes = 0
+        self.is_full = False  # at the last ``measure_space``; see reserve.py
+        self.is_short = False  # less than twice the reserve was free then
         self.on_low_space: Callable[[], None] = _nothing
         # The logs that may need a restart point, so that idle ones cost nothing. Executors add, the flusher removes.
         self.changed_logs: dict[TopicPartition, None] = {}
@@ -85,15 +88,41 @@ class DataDirectory:
     def has_capacity(self) -> bool:
         return self.unsynced_bytes < self.unsynced_bytes_max and self.failed is None
 
-    def admit(self, size_bytes: int, now_ms: int) -> None:
-        """Check that ``size_bytes`` may be written without using the reserve. Raises StorageFull or StorageFailed."""
+    def admit(self, size_bytes: int, now_ms: int) -> bool:
+        """Return whether ``size_bytes`` may be written without using the reserve. Raises StorageFailed."""
         if self.failed is not None:
             self.on_flush_wanted()  # wakes the flusher, which notices the failure now and not only after a second
             raise StorageFailed(self._with_advice(self.failed))
         if size_bytes > self._unchecked_bytes or not 0 <= now_ms - self._checked_at_ms < RECHECK_MS:
             self._checked_at_ms = now_ms
-            self._check_free_space(size_bytes)
+            self._unchecked_bytes = min(self._room_for(size_bytes), max(RECHECK_BYTES, size_bytes))
+            if size_bytes > self._unchecked_bytes:
+                return False
         self._unchecked_bytes -= size_bytes
+        return True
+
+    def admit_to_reserve(self, size_bytes: int, parts_left: int) -> None:
+        """Raise StorageFull unless these eighths of the reserve stay free after a write that ``admit`` has refused."""
+        room = self._unchecked_bytes + self.reserve_bytes * (PARTS - parts_left) // PARTS
+        if room < size_bytes:
+            raise self.lack_of_space(room, size_bytes, parts_left)
+        self._unchecked_bytes -= size_bytes
+
+    def lack_of_space(self, room_bytes: int, size_bytes: int, parts_left: int) -> StorageFull:
+        """Return the error for a write that has only ``room_bytes`` above these eighths of the reserve."""
+        space, kept = self._storage.disk_space(self.path), self.reserve_bytes * parts_left // PARTS
+        if space.inode_bytes:
+            problem = f"only {space.free_bytes // space.inode_bytes} inodes are free, which are kept in reserve"
+        else:
+            problem = f"{max(0, room_bytes)} bytes are free above the reserve of {kept}, {size_bytes} are needed"
+        return StorageFull(f"{self.path}: the disk is full: {problem}; {StorageFull.ADVICE}")
+
+    def measure_space(self) -> None:
+        """Update ``is_full`` and ``is_short``."""
+        with suppress(OSError):  # the next write reports a failed disk
+            room = self._room_for(0)
+            self.is_full, self.is_short = room <= self.reserve_bytes // FULL_DIVISOR, room <= self.reserve_bytes
+            self.journal.seal_early(self.reserve_bytes // JOURNAL_DIVISOR if self.is_full else None)
 
     def admit_epoch_file(self) -> bool:
         """Rate-limit the writes of leader epoch files on the event loop. False means: leave this one to the flusher."""
@@ -157,17 +186,13 @@ class DataDirectory:
         text = str(cause)
         return text if text.endswith(ADVICE) else f"{self.path}: {text}; {ADVICE}"
 
-    def _check_free_space(self, size_bytes: int) -> None:
+    def _room_for(self, size_bytes: int) -> int:
+        """Return the free bytes above the reserve. If they are few, have the trash give way for this write."""
         free = self._storage.free_bytes(self.path) - self.reserve_bytes
         if self.trash_bytes and free < self.reserve_bytes + size_bytes:
             self.on_low_space()
             free += min(self.trash_bytes, self.reserve_bytes // 2)  # so that no append fails while the trash is deleted
-        self._unchecked_bytes = min(free, max(RECHECK_BYTES, size_bytes))
-        if free < size_bytes:
-            raise StorageFull(
-                f"{self.path}: {max(0, free)} bytes are free above the reserve of {self.reserve_bytes}, "
-                f"{size_bytes} are needed; {StorageFull.ADVICE}"
-            )
+        return free
 
 
 def _nothing() -> None:

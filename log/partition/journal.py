@@ -97,6 +97,7 @@ class Journal:
         self.is_enabled = False  # an older release would ignore the journal
         self.is_full = False  # the disk has refused a write of the current generation
         self._is_closed = False
+        self._seal_bytes = SEAL_BYTES
         self._storage = storage
         self._disk = disk
         self._rng: RandomSource | None = None
@@ -285,7 +286,11 @@ class Journal:
 
     def needs_flush(self) -> bool:
         """Return whether the flusher should seal the current generation now, whatever its age."""
-        return self.is_full or self._current.size_bytes >= SEAL_BYTES
+        return self.is_full or self._current.size_bytes >= self._seal_bytes
+
+    def seal_early(self, size_bytes: int | None) -> None:
+        """Have generations sealed at a lower size, or with None at the usual one."""
+        self._seal_bytes = SEAL_BYTES if size_bytes is None else min(SEAL_BYTES, max(FILE_BYTES_MIN, size_bytes))
 
     def seal(self) -> None:
         """Begin a new generation, unless the last one is not retired yet."""

@@ -46,7 +46,7 @@ cdef class PartitionLog:
         self, data, leader_epoch, bint allow_unknown_producer=*, bint in_transaction=*, bint by_coordinator=*, now_ms=*
     )
     cdef _append_stamped(self, RecordBatch batch, leader_epoch, time_ms, i64 now_ms)
-    cpdef i64 append_as_follower(self, data, now_ms=*)
+    cpdef i64 append_as_follower(self, data, now_ms=*, bint is_follower=*)
 
     @cython.locals(last=RecordBatch, batch=RecordBatch)
-    cdef _append_run(self, list run, parts, i64 size, i64 now_ms)
+    cdef _append_run(self, list run, parts, i64 size, i64 now_ms, bint is_follower=*)

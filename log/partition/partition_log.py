@@ -67,6 +67,7 @@ from .producer_state import OpenTransaction, ProducerStateManager
 from .recent_batches import BATCH_BYTES_MAX, RecentBatches
 from .recovery import OFFSET_MAX, RecoveredLog, recover
 from .removals import Removals
+from .reserve import parts_left_by
 from .swap import PendingSwap, finish_swaps, is_compacted, is_deleting, mark_compacted
 from .truncation_mark import mark_truncated, marked_epoch
 
@@ -272,6 +273,10 @@ class PartitionLog:
     @property
     def active_segment(self) -> Segment:
         return self._segments.active
+
+    @property
+    def data_directory(self) -> DataDirectory:
+        return self._shared
 
     @property
     def unsynced_bytes(self) -> int:
@@ -630,12 +635,12 @@ class PartitionLog:
         self._append_run([batch], (stored,), batch.size_bytes, now_ms)
         self.recent.add(batch.base_offset, batch.next_offset, stored)
 
-    def append_as_follower(self, data: Buffer, now_ms: int | None = None) -> Offset:
+    def append_as_follower(self, data: Buffer, now_ms: int | None = None, is_follower: bool = True) -> Offset:
         """Append whole batches exactly as the leader stored them; returns the new log end offset.
 
         Everything is checked before anything is written. Raises CorruptBatch, UnexpectedOffset, StorageFull or
         StorageFailed. If ``data`` spans two segments and the second write fails, the first part stays; the log is valid
-        in both cases.
+        in both cases. A leader that copies a backup or a mirror's source passes ``is_follower=False`` (reserve.py).
         """
         if self.log_end_offset == self.log_start_offset:
             self._start_inside_first(data)
@@ -644,14 +649,14 @@ class PartitionLog:
         end = self.log_end_offset
         batches = validated_from_leader(data, end, self.latest_epoch)
         if batches and self._segments.is_one_run(batches, len(data)):
-            self._append_run(batches, (data,), len(data), now_ms)
+            self._append_run(batches, (data,), len(data), now_ms, is_follower)
             return self.log_end_offset
         self._expect_gaps(batches, end)
         view = memoryview(data)
         position = 0
         for run in self._segments.runs(batches):
             size = sum([batch.size_bytes for batch in run])
-            self._append_run(run, (view[position : position + size],), size, now_ms)
+            self._append_run(run, (view[position : position + size],), size, now_ms, is_follower)
             position += size
         return self.log_end_offset
 
@@ -873,10 +878,13 @@ class PartitionLog:
             end = batch.next_offset
 
     @failpoint("log.append")
-    def _append_run(self, run: list[RecordBatch], parts: Sequence[Buffer], size: int, now_ms: int) -> None:
+    def _append_run(
+        self, run: list[RecordBatch], parts: Sequence[Buffer], size: int, now_ms: int, is_follower: bool = False
+    ) -> None:
         """Append batches to one segment, and update epochs and producer state. ``parts`` are their ``size`` bytes."""
         last, segments = run[-1], self._segments
-        self._shared.admit(size, now_ms)
+        if not self._shared.admit(size, now_ms):
+            self._use_reserve(run, size, is_follower)
         epochs_before = None
         try:
             if segments.roll_if_needed(size, last.last_offset, last.max_timestamp, now_ms):
@@ -907,6 +915,11 @@ class PartitionLog:
         self._shared.note_appended(size, self._sync_point)
         if self.counts_once_durable:
             self.tail.appended(parts, size)
+
+    def _use_reserve(self, run: list[RecordBatch], size: int, is_follower: bool) -> None:
+        """Raise StorageFull unless these batches may be written to a full disk."""
+        urgency = "internal" if all(batch.is_control for batch in run) else self.config.urgency
+        self._shared.admit_to_reserve(size, parts_left_by(urgency, is_follower=is_follower))
 
     def _note_rolled(self) -> None:
         self.recent.clear()  # as in Kafka, a read ends with its segment

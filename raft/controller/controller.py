@@ -176,6 +176,7 @@ class Controller:
             balance=None if self._moves is None else self._moves.status,
             clock=self._clocks.verdict(self._machine.image.brokers, self._voters(), now),
             outliers=self._demotions.outliers,
+            full=self._demotions.full,
         )
 
     def note_logs(self, report: LogReport) -> None:

@@ -4,6 +4,8 @@
     outlier  -> degraded    no other machine is degraded for an equally harmful cause, and another machine can take over
     degraded -> healthy     it has been no outlier for its backoff, or another machine needs the demotion more
 
+A full disk is an exception to the limit of one machine: its node is demoted if a replica with room can take over.
+
 The metadata has only the mark of a degraded node (``Degradation``). The rest is in the active controller's memory, and
 a new controller begins each wait again. Times are the caller's monotonic seconds.
 """
@@ -33,7 +35,7 @@ BACKOFF_S, BACKOFF_S_MAX, BACKOFF_RESET_S = 30.0, 3_600.0, 86_400.0
 LOAD_DEPENDENT, LOAD_DEPENDENT_FACTOR = frozenset({"cpu", "leader"}), 4
 """A demotion takes away the load that has shown these faults, so a lack of evidence says less."""
 STOPS_WRITES = frozenset({"disk_hung", "unreachable", "link_cut"})
-JUDGED_ALONE = frozenset({"disk_hung", "flapping"})
+JUDGED_ALONE = frozenset({"disk_hung", "disk_full", "flapping"})
 FENCINGS, FENCINGS_S = 3, 60.0
 JOIN_S = 3.0
 """A new node that has waited so long to be reached is reported."""
@@ -82,6 +84,7 @@ class Demotions:
     def clear(self, image: MetadataImage, now: float) -> None:
         """Forget the evidence, because this node becomes or stops being the controller."""
         self.outliers = tuple(marked_outliers(image).values())
+        self.full: tuple[BrokerId, ...] = ()  # the nodes whose disks are all full
         self._began_s, self._judged_s = now, -math.inf
         self._reports: dict[BrokerId, _Report] = {}
         self._named: set[BrokerId] = set()  # by the last judgement
@@ -150,6 +153,7 @@ class Demotions:
             if number in brokers and brokers[number].active and now - report.received_s < FRESH_S
         }
         reports = {number: report.evidence for number, report in self._reports.items()}
+        self.full = tuple(number for number, report in sorted(reports.items()) if report.full_share == 1)
         known = {*degraded, *self._found}
         if now - self._began_s >= SETTLE_S or known:
             named |= {each.node: each for each in find_outliers(brokers, reports, known, controller)}
@@ -213,9 +217,11 @@ class Demotions:
 
     def _yields(self, image: MetadataImage, number: BrokerId, now: float) -> bool:
         """Return whether a degraded node must return early, because another machine does more harm."""
+        if not _mark(image, number).is_exclusive:
+            return False
         machine = image.brokers[number].failure_domain
         harm = {True: 0, False: 0}  # by whether the outlier is on this machine
-        for each in self._found.values():
+        for each in (it for it in self._found.values() if it.cause != "disk_full"):
             is_here = image.brokers[each.node].failure_domain == machine
             harm[is_here] = max(harm[is_here], 0 if each.note else 1 + (each.cause in STOPS_WRITES))
         if image.brokers[number].active and _mark(image, number).cause in LOAD_DEPENDENT:
@@ -237,11 +243,26 @@ class Demotions:
         others = [each for each in image.brokers.values() if each.failure_domain != machine]
         if not is_demotion_on(image):
             return f"It is not demoted, because {AUTO_DEMOTE} is report."
-        if any(each.broker_id in self._faulty_s for each in others):
+        if outlier.cause == "disk_full":
+            return (
+                ""
+                if self._can_hand_over(image, outlier.node)
+                else "It is not demoted, because no other replica has room."
+            )
+        if any(each.broker_id in self._faulty_s and _mark(image, each.broker_id).is_exclusive for each in others):
             return "It is not demoted, because another machine is degraded."
         if not any(each.active for each in others):
             return "It is not demoted, because no other machine runs."
         return outlier.note
+
+    def _can_hand_over(self, image: MetadataImage, number: BrokerId) -> bool:
+        """Return whether a full node is in an ISR with a node that has room, which then need not wait for it."""
+        roomy = {n for n, each in self._reports.items() if not each.evidence.full_share and image.brokers[n].willing}
+        return bool(roomy) and any(
+            number in state.isr and not roomy.isdisjoint(state.isr)
+            for topic in image.topics.values()
+            for state in topic.partitions
+        )
 
     def _explained(self, image: MetadataImage, outlier: Outlier, now: float) -> Outlier:
         if outlier.node not in self._faulty_s:

@@ -78,6 +78,7 @@ class HealthReport(msgspec.Struct, frozen=True, omit_defaults=True):
     disk_rate: float = 0.0
     network_rate: float = 0.0
     network_rate_peak: float = 0.0  # of about the last hour
+    full_share: float = 0.0  # of its log directories, those whose disks are full
 
 
 def to_report(

@@ -2,7 +2,7 @@
 
 Kafka leaves this to Cruise Control's SlowBrokerFinder. A delay is a fault if it is sustained, and at least FACTOR times
 its *reference* plus a margin. The reference is the same measurement on other machines, so that a uniform overload has
-no outlier. Only hung disk work and an unreachable peer need no reference.
+no outlier. Only hung disk work, a full disk and an unreachable peer need no reference.
 
 A *link* is a pair of nodes, with the worse of its two directions. If most links of a node are bad, the node is faulty.
 Otherwise the link is, and one of its ends is named.
@@ -73,7 +73,7 @@ def find_outliers(
     """Return the outliers among the nodes with ``reports``, each with its most specific cause."""
     facts = _Comparison(brokers, reports, known)
     found: dict[BrokerId, Outlier] = {}
-    for check in (facts.hung_disk, facts.bad_links, facts.slow_disk):
+    for check in (facts.hung_disk, facts.full_disk, facts.bad_links, facts.slow_disk):
         found |= {node: outlier for node in sorted(reports.keys() - found) if (outlier := check(node))}
     for outlier in facts.single_links(set(found), controller):
         found.setdefault(outlier.node, outlier)
@@ -115,6 +115,11 @@ class _Comparison:
         if own.unfinished_s < FACTOR * min((each.disk_work.worst_s for each in self._others(node)), default=0.0):
             return Outlier(node, "disk_hung", evidence, note="It is not demoted, because all other disks are slow too.")
         return Outlier(node, "disk_hung", evidence)
+
+    def full_disk(self, node: BrokerId) -> Outlier | None:
+        if not (share := self._reports[node].full_share):
+            return None
+        return Outlier(node, "disk_full", "its disk is full" if share == 1 else "one of its disks is full")
 
     def slow_disk(self, node: BrokerId) -> Outlier | None:
         own = self._reports[node]

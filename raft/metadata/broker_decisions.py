@@ -183,6 +183,7 @@ def set_degraded(context: DecisionContext, body: SetDegraded) -> Decision:
     """Demote a broker, unless one of another machine is degraded; or end its demotion.
 
     A fenced new broker that others cannot reach gets a mark too, until it is unfenced. It does not count as degraded.
+    Any number of brokers may be demoted for full disks.
     """
     image = context.image
     if (known := image.brokers.get(body.broker_id)) is None:
@@ -191,7 +192,7 @@ def set_degraded(context: DecisionContext, body: SetDegraded) -> Decision:
     if broker.is_unreached and not broker.never_served:
         return refuse("INVALID_REQUEST", f"broker {body.broker_id} has joined")
     brokers = _with(image, broker)
-    machines = {each.failure_domain for each in brokers.values() if each.degradation and not each.is_unreached}
+    machines = {each.failure_domain for each in brokers.values() if each.degradation and each.degradation.is_exclusive}
     if body.mark is not None and len(machines) > 1:
         return refuse("POLICY_VIOLATION", "another machine is degraded")
 

@@ -324,6 +324,11 @@ class Degradation(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     peer: BrokerId | None = None
     count: Annotated[int, msgspec.Meta(ge=1)] = 1  # its recent demotions, including this one
 
+    @property
+    def is_exclusive(self) -> bool:
+        """Whether no other machine may be degraded meanwhile. A full disk is a fact, and no result of a comparison."""
+        return self.cause not in ("new", "disk_full")
+
 
 class Broker(msgspec.Struct, frozen=True, omit_defaults=True):
     """One registered broker."""

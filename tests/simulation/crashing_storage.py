@@ -276,6 +276,7 @@ class CrashingStorage:
     """A tree of files in memory. Public attributes a test may read or set:
 
     ``capacity``: bytes all files together may hold, None for no limit (ENOSPC beyond, with a partial write);
+    ``inodes``: files and directories that it reports room for, None for no limit;
     ``changes``: how many changes (writes, cuts, syncs, names) have been made: the clock of ``cut_power_at``;
     ``restarts``: how often it was killed or crashed before;
     ``holes``: whether a crash may also leave zero-filled sectors inside unsynced writes;
@@ -288,6 +289,7 @@ class CrashingStorage:
 
     def __init__(self, seed: int = 0, capacity: int | None = None, holes: bool = False) -> None:
         self.capacity = capacity
+        self.inodes: int | None = None
         self.changes = self.restarts = 0
         self.holes = holes
         self.on_power_cut: Callable[[], None] = lambda: None
@@ -407,6 +409,11 @@ class CrashingStorage:
         """Return the size of all files together."""
         return self._used(self._root)
 
+    def used_inodes(self, node: _Node | None = None) -> int:
+        """Return the number of all files and directories."""
+        node = node or self._root
+        return 1 if isinstance(node, _FileNode) else 1 + sum(map(self.used_inodes, node.current.values()))
+
     # The Storage protocol
 
     def open(self, path: Path, *, create: bool = False) -> CrashingFile:
@@ -522,10 +529,17 @@ class CrashingStorage:
 
     def free_bytes(self, path: Path) -> int:
         self._check_alive()
-        return 1 << 50 if self.capacity is None else max(0, self.capacity - self._used(self._root))
+        return self._space().free_bytes if self.inodes else self._unused_bytes()
 
     def disk_space(self, path: Path) -> DiskSpace:
-        return DiskSpace(0, 1 << 50 if self.capacity is None else self.capacity, self.free_bytes(path))
+        return self._space()._replace(free_bytes=self.free_bytes(path))
+
+    def _unused_bytes(self) -> int:
+        return 1 << 50 if self.capacity is None else max(0, self.capacity - self._used(self._root))
+
+    def _space(self) -> DiskSpace:
+        space = DiskSpace(0, 1 << 50 if self.capacity is None else self.capacity, self._unused_bytes())
+        return space.with_inodes(self.inodes, max(0, self.inodes - self.used_inodes())) if self.inodes else space
 
     def modified_ms(self, path: Path) -> int | None:
         self._check_alive()
@@ -559,7 +573,7 @@ class CrashingStorage:
 
     def _reborn(self) -> "CrashingStorage":
         successor = CrashingStorage(self._seed, self.capacity, self.holes)
-        successor._root = self._root
+        successor._root, successor.inodes = self._root, self.inodes
         successor._boot, successor.restarts = self._boot, self.restarts + 1
         successor.now_ms = self.now_ms
         successor.on_wait = self.on_wait
@@ -600,7 +614,7 @@ class CrashingStorage:
         if fault is not None:
             keep = size // 2 if fault.keep is None else min(fault.keep, size)
             return keep, OSError(fault.error, os.strerror(fault.error), str(path))
-        free = self.free_bytes(path) + allocated
+        free = (self._unused_bytes() if self.inodes else self.free_bytes(path)) + allocated
         if size > free:
             return free, OSError(errno.ENOSPC, os.strerror(errno.ENOSPC), str(path))
         return size, None
