@@ -161,7 +161,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     stream_send_timeout_ms: _Milliseconds = 30_000  # a client that accepts no response for this long is disconnected
     inflight_bytes_max: _Bytes = 256 << 20  # the memory budget for all clients; see resources/memory_budget.py
     log_dirs: str | None = None  # directories of partition logs, comma-separated; None: DATA/logs
-    disk_reserve_bytes: Annotated[int, msgspec.Meta(ge=0, le=1 << 50)] = 128 << 20  # appends leave this much space free
+    disk_reserve_bytes: Annotated[int, msgspec.Meta(ge=0, le=1 << 50)] = 128 << 20  # producers leave this much free
     disk_ballast_bytes: Annotated[int, msgspec.Meta(ge=0, le=64 << 20)] = 2 << 20  # see log/directory/ballast.py
 
     remote_storage_url: str | None = None  # s3://BUCKET/PREFIX, or a directory that all nodes share; None: no tiering

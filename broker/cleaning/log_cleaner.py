@@ -540,7 +540,7 @@ class LogCleaner:
         stats = CleaningStats()
         config = partition_log.config
         span_ms = config.retention_ms if config.deletes else None
-        sizes = groups_by_size(partition_log.facts()[: len(reached)], config.segment_bytes, span_ms)
+        sizes = groups_by_size(partition_log.facts()[: len(reached)], min(config.segment_bytes, room_bytes), span_ms)
         for size in sizes:
             group, reached = reached[:size], reached[size:]
             try:

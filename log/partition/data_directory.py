@@ -117,12 +117,18 @@ class DataDirectory:
             problem = f"{max(0, room_bytes)} bytes are free above the reserve of {kept}, {size_bytes} are needed"
         return StorageFull(f"{self.path}: the disk is full: {problem}; {StorageFull.ADVICE}")
 
+    def admit_journal(self, size_bytes: int, added_bytes: int) -> None:
+        """Raise OSError unless a file of the journal may grow to this size. Executors call it."""
+        if size_bytes > self.reserve_bytes // JOURNAL_DIVISOR > 0:
+            self._unchecked_bytes = 0
+            if self._storage.free_bytes(self.path) - added_bytes < self.reserve_bytes:
+                raise OSError(errno.ENOSPC, "the journal does not grow into the reserve")
+
     def measure_space(self) -> None:
         """Update ``is_full`` and ``is_short``."""
         with suppress(OSError):  # the next write reports a failed disk
             room = self._room_for(0)
             self.is_full, self.is_short = room <= self.reserve_bytes // FULL_DIVISOR, room <= self.reserve_bytes
-            self.journal.seal_early(self.reserve_bytes // JOURNAL_DIVISOR if self.is_full else None)
 
     def admit_epoch_file(self) -> bool:
         """Rate-limit the writes of leader epoch files on the event loop. False means: leave this one to the flusher."""

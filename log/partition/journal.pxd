@@ -16,7 +16,6 @@ cdef class Journal:
     cdef public bint is_enabled, is_full, _is_closed, _has_files
     cdef public Generation _current, _sealed
     cdef dict _files
-    cdef i64 _seal_bytes
     cdef object _storage, _disk, _rng, _lock, _retire_lock
 
     # callbacks: commit, _sync

@@ -70,6 +70,8 @@ class Disk(Protocol):
 
     def translate_error(self, error: OSError, *, fatal: bool = False) -> StorageFull | StorageFailed: ...
 
+    def admit_journal(self, size_bytes: int, added_bytes: int) -> None: ...
+
     def timed_sync(self, sync: Callable[[], None]) -> None: ...
 
 
@@ -97,7 +99,6 @@ class Journal:
         self.is_enabled = False  # an older release would ignore the journal
         self.is_full = False  # the disk has refused a write of the current generation
         self._is_closed = False
-        self._seal_bytes = SEAL_BYTES
         self._storage = storage
         self._disk = disk
         self._rng: RandomSource | None = None
@@ -207,7 +208,9 @@ class Journal:
                 self._create_files()
             file = self._files[generation.file_number]
             if end + SECTOR_BYTES > file.size():
-                self._grow(file, end + SECTOR_BYTES + min(end, GROWTH_BYTES_MAX))
+                size_bytes = end + SECTOR_BYTES + min(end, GROWTH_BYTES_MAX)
+                self._disk.admit_journal(size_bytes, size_bytes - file.size())
+                self._grow(file, size_bytes)
             file.write(position, frame)
         except OSError as error:
             self.is_full = True
@@ -286,11 +289,7 @@ class Journal:
 
     def needs_flush(self) -> bool:
         """Return whether the flusher should seal the current generation now, whatever its age."""
-        return self.is_full or self._current.size_bytes >= self._seal_bytes
-
-    def seal_early(self, size_bytes: int | None) -> None:
-        """Have generations sealed at a lower size, or with None at the usual one."""
-        self._seal_bytes = SEAL_BYTES if size_bytes is None else min(SEAL_BYTES, max(FILE_BYTES_MIN, size_bytes))
+        return self.is_full or self._current.size_bytes >= SEAL_BYTES
 
     def seal(self) -> None:
         """Begin a new generation, unless the last one is not retired yet."""

@@ -24,7 +24,7 @@ COMPACTION = 3
 """The eighths that a compaction leaves free."""
 FULL_DIVISOR, JOURNAL_DIVISOR = 128, 32
 """With less than this fraction of the reserve above it, a disk counts as full, since producers' batches are refused.
-Its journal is then sealed at the second fraction, so that its files do not grow into the reserve."""
+A file of the journal may take the second fraction of the reserve. Beyond it, logs are synced in their segments."""
 
 
 class _Floors(NamedTuple):

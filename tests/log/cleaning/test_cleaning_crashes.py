@@ -225,7 +225,7 @@ def test_a_full_disk_stops_a_cleaning_and_nothing_else() -> None:
     storage = CrashingStorage()
     manager, log = filled(storage)
     content = whole(log)
-    storage.capacity = storage.used_bytes() + 300
+    storage.capacity = storage.used_bytes() + 30  # less than any batch
     clean(manager, storage, log.log_end_offset)
     assert whole(log) == content
     assert manager.failed is None
