@@ -21,18 +21,22 @@ class UndeleteMark(NamedTuple):
     topic_id: TopicId
     is_trimmed: bool = False
     skips_missing: bool = False
+    renames: bool = False  # its replicas take their directories out of the trash, and nothing is copied
 
     def __str__(self) -> str:
-        return f"{_PREFIX}{self.is_trimmed:d}{self.skips_missing:d}{self.topic_id.encode().hex()}"
+        return (
+            f"{_PREFIX}{2 if self.renames else self.is_trimmed:d}{self.skips_missing:d}{self.topic_id.encode().hex()}"
+        )
 
     @classmethod
     def of(cls, configs: Mapping[str, str]) -> "UndeleteMark | None":
         """Return the mark in a topic's configs, or None. A client can set that config, so it grants no permission."""
         text = configs.get("restore.backup", "").partition(_PREFIX)[2]
         try:
-            return cls(TopicId(bytes.fromhex(text[2:]).decode()), text[0] == "1", text[1] == "1") if text[2:] else None
+            topic_id = TopicId(bytes.fromhex(text[2:]).decode())
         except ValueError:
             return None
+        return cls(topic_id, text[0] == "1", text[1] == "1", text[0] == "2") if text[2:] else None
 
 
 class ListTrashRequest(Message, tag="list_trash"):
@@ -68,7 +72,7 @@ class TrashListed(Message, tag="trash_listed"):
 
 
 class UndeleteRequest(Message, tag="undelete"):
-    """Copy an item of the trash into the new topic ``name``. Repeat it with the same ``change_id`` until it is done."""
+    """Make an item of the trash the new topic ``name``. Repeat it with the same ``change_id`` until it is done."""
 
     topic_id: TopicId
     is_trimmed: bool
@@ -127,6 +131,7 @@ class LogCopy(Message):
     high_watermark: int
     log_end: int
     size_bytes: int = 0
+    is_contiguous: bool = False  # no segment between ``first`` and ``end`` is missing or cut short
 
 
 class CopiesDescribed(Message, tag="copies_described"):

@@ -63,6 +63,7 @@ from ottla.raft.metadata.commands import (
     SetDrained,
     StampTrash,
     TruncateMirrored,
+    UndeleteTopic,
     UpdateRemotePointers,
 )
 from ottla.raft.metadata.digests import ImageDigest
@@ -533,6 +534,7 @@ _OF_BROKERS = (
     | RaiseEpochs
     | NoteRemovals
     | PurgeTrash
+    | UndeleteTopic
     | ExpireTrash
     | StampTrash
     | SecurityCommand

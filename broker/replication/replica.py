@@ -357,6 +357,12 @@ class Replica:
         if not log.config.is_restoring:
             raise ApiError(ErrorCode.POLICY_VIOLATION, f"no backup is being restored into {self.name}")
         self._require_end(offset)
+        mark = UndeleteMark.of({"restore.backup": log.config.restore_backup})
+        for each in log.open_transactions() if mark and mark.renames else ():  # no coordinator ends these
+            abort = Marker(
+                each.producer_id, each.producer_epoch, commits=False, coordinator_epoch=each.coordinator_epoch
+            )
+            self.append_marker(abort, raises_epoch=False)
         try:
             first = min(start, RecordBatch.parse_header(batches).base_offset) if batches else start
             self._append_copied(leader, first, batches)

@@ -27,6 +27,7 @@ Invariants:
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from functools import partial
 from itertools import islice
 from pathlib import Path
 from typing import NamedTuple, Protocol
@@ -40,7 +41,7 @@ from ottla.log.config import LogConfig
 from ottla.log.directory.directories import Logs
 from ottla.log.directory.trash import Extent, Kind, Trashed
 from ottla.log.environment.page_cache import PageLoader
-from ottla.log.errors import LogError, StorageFailed, StorageFull
+from ottla.log.errors import CorruptLog, LogError, StorageFailed, StorageFull
 from ottla.log.model import (
     BrokerEpoch,
     BrokerId,
@@ -60,6 +61,7 @@ from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.mirrors import STATE_PREFIX
 from ottla.protocol.produce import NO_REPLICA
+from ottla.protocol.trash import UndeleteMark
 from ottla.raft.metadata.config_tables import RETENTION_GROUPS
 from ottla.raft.metadata.events import PartitionChanged
 from ottla.raft.metadata.feature_levels import level_to_use
@@ -608,6 +610,10 @@ class ReplicaManager:
                     end=replica.log.local_start_offset,
                 )
                 replica.log.accept_start()
+            origin = self.image.origins.get(replica.topic_id)
+            if origin is not None and origin.is_planned and origin.cluster_id == self.image.cluster_id:
+                # In an undeleted topic, producers begin their sequences again.
+                replica.log.forget_producers_below(Offset(origin.end(replica.partition)))
             now_s = self.clock.monotonic()
             replica.lead(
                 self.local, state, min_insync=min_insync, now_s=now_s, lag_s_max=self.lag_s_max, health=self.health
@@ -717,7 +723,7 @@ class ReplicaManager:
         awaits_role = self.active and key not in self.offline and topic.partitions[key.partition].leader is not None
         try:
             config = self._config_of(topic)
-            opened = await self._opener.open(lambda: self.logs.get_or_create(name, topic.topic_id, config))
+            opened = await self._opener.open(self._opening_call(name, topic, config))
         except (LogError, OSError) as error:
             self._opening.pop(key, None)
             before, self.offline[key] = (
@@ -728,6 +734,8 @@ class ReplicaManager:
                 log.error("partition.offline", partition=str(name), problem=str(error))
             if isinstance(self.offline[key], StorageFull):
                 asyncio.get_running_loop().call_later(RETRY_S, self._open_again, key, topic)
+            elif isinstance(error, CorruptLog):
+                self.on_offline()
             return
         self._opening.pop(key, None)
         self.offline.pop(key, None)
@@ -757,6 +765,25 @@ class ReplicaManager:
         if self.active:
             self._apply_state(replica, current, state, self._config_of(current))
             self._log_leaderships()
+
+    def _opening_call(self, name: TopicPartition, topic: Topic, config: LogConfig) -> Callable[[], PartitionLog]:
+        """Return the blocking call that opens a log. An eligible replica of an undeleted topic has it in the trash."""
+        open_log, topic_id = partial(self.logs.get_or_create, name, topic.topic_id, config), topic.topic_id
+        if (mark := UndeleteMark.of(topic.configs)) is None or not mark.renames:
+            return open_log
+        state, origin = self.image.partition(topic_id, name.partition), self.image.origins.get(topic_id)
+        # A client can set the mark, but only an undelete stores this origin.
+        if origin is None or origin.topic_id != mark.topic_id or not state or self.local not in state.isr + state.elr:
+            return open_log
+        end = Offset(origin.end(name.partition))
+
+        def undelete() -> PartitionLog:
+            self.logs.undelete(name, topic_id, mark.topic_id, end)
+            if (opened := open_log()).log_end_offset < end:  # it must not lead, or the other replicas would truncate
+                raise CorruptLog(f"the trash has {name} only up to offset {opened.log_end_offset}, and not {end}")
+            return opened
+
+        return undelete
 
     def _check_start(self, replica: Replica) -> None:
         """Mark a replica as incomplete if its first segments are missing, unless the remote store has their records."""
@@ -811,6 +838,8 @@ class ReplicaManager:
         trashed = self._trashed([key], replica if has_role else None)
         self._unfollow(replica)
         replica.leave()
+        if trashed:
+            replica.log.prepare_trash()
         del self.replicas[key]
         self.mirror_states.pop(replica, None)
         self._queue(replica.name, lambda: self._set_aside(replica.name, replica.topic_id, trashed))

@@ -6,7 +6,8 @@ from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from ottla.log.model import BrokerId
+from ottla.common.randomness import new_id
+from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.admin import CreateTopicRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import AUDIT_TOPIC
@@ -269,7 +270,9 @@ class ApiComponents:
             return await self._sdk().send_or_explain(node, request, TRASH_TIMEOUT_S)
 
         decide = partial(controller.decide, change_id="")
-        cluster = TrashCluster(self._manager, send, decide, self._remote_store)
+        cluster = TrashCluster(
+            self._manager, send, decide, self._remote_store, lambda: TopicId(new_id(self._environment.rng))
+        )
         return TrashApi(cluster, controller, self._node.storage.trash, self._security_log.audit)
 
     async def _read_barrier(self) -> None:

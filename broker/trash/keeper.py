@@ -20,12 +20,11 @@ from ottla.log.partition.partition_log import PartitionLog
 from ottla.log.segment.segment import Segment
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import PIECE, pieces
-from ottla.protocol.trash import FULL_PERCENT, CopiesDescribed, CopyRead, LogCopy, ReadCopyRequest, UndeleteMark
+from ottla.protocol.trash import FULL_PERCENT, CopiesDescribed, CopyRead, LogCopy, ReadCopyRequest
 from ottla.raft.metadata.commands import Body, ExpireTrash, NoteRemovals, StampTrash
-from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.feature_levels import STAMP_TRASH_LEVEL, level_to_use
 from ottla.raft.metadata.image import MetadataImage, TrashEntry
-from ottla.raft.metadata.trash_decisions import stamped, unexpired
+from ottla.raft.metadata.trash_decisions import being_undeleted, stamped, unexpired
 
 from ..errors import ApiError
 from ..peers.controller_channel import ControllerUnavailable
@@ -74,12 +73,6 @@ def eviction_order(image: MetadataImage, node: BrokerId, logs: Iterable[TrashedL
         return topic_id in in_use, not is_copied, is_last, time_ms, each.key, each.extent.log_start
 
     return sorted(logs, key=rank)
-
-
-def being_undeleted(image: MetadataImage) -> set[TopicId]:
-    """Return the ids of the topics from which unfinished undeletes copy."""
-    marks = (UndeleteMark.of(each.configs) for each in image.topics.values() if RESTORE_BACKUP in each.configs)
-    return {each.topic_id for each in marks if each is not None}
 
 
 def is_covered(entry: TrashEntry | None, trashed: TrashedLog) -> bool:
@@ -267,14 +260,17 @@ class TrashManager:
             offsets = own.segments[0].base_offset, end, own.log_start_offset, end, end
             copies.append(LogCopy(replica.topic_id, replica.partition, "", LIVE, *offsets))
         for directory in self._logs.healthy:
+            with suppress(OSError):
+                await self._manager.run_blocking(partial(directory.trash.forget_changed, wanted))
             await self._measure(directory)
             with suppress(OSError):  # the next write reports a failed disk
                 space = await self._manager.run_blocking(partial(self._storage.disk_space, directory.path))
                 room += (own_room := max(0, room_bytes(space, directory.reserve_bytes)))
                 is_full |= not own_room or excess_bytes(space, space.total_bytes) > 0
-            for name, (_, key, (kind, start, committed, end)) in directory.trash.logs.copy().items():
+            for name, (_, key, (kind, start, committed, end, _)) in directory.trash.logs.copy().items():
                 if key.topic_id in wanted and (it := directory.trash.contents.get(name)):
-                    copies.append(LogCopy(*key, name, kind, it.first, it.end, start, committed, end, it.size_bytes))
+                    stored = it.first, it.end, start, committed, end
+                    copies.append(LogCopy(*key, name, kind, *stored, it.size_bytes, it.is_contiguous))
         return CopiesDescribed(tuple(copies), room, is_full)
 
     async def read(self, request: ReadCopyRequest) -> CopyRead:

@@ -80,6 +80,20 @@ def plan_deleted(state: Partition, copies: Copies, pointer: RemotePointer) -> Lo
     return LogPlan(start, end, sources, "" if whole else f"lacks any records that it had from offset {end} on")
 
 
+def holders_of(state: Partition, copies: Copies, plan: LogPlan, removed: RemovedRange | None) -> tuple[BrokerId, ...]:
+    """Return the replicas of a deleted partition whose directories have the whole plan, and may become its logs.
+
+    A directory stays in the trash if it also has trimmed records, which can be undeleted too.
+    """
+    return tuple(
+        node
+        for node, it in copies
+        if node in (*state.isr, *state.elr) and node in state.target and it.kind not in (Kind.PART, LIVE)
+        if it.is_contiguous and it.first <= plan.start and plan.end <= it.end and not plan.doubt
+        if removed is None or min(removed.end, plan.start) <= max(removed.start, it.first)
+    )
+
+
 def plan_removed(
     removed: RemovedRange | None, leader: BrokerId | None, copies: Copies, pointer: RemotePointer
 ) -> LogPlan:

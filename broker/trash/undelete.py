@@ -1,7 +1,7 @@
-"""Copies an item of the trash into a new topic, with the requests that restore a backup.
+"""Makes an item of the trash a new topic, by renaming its directories or else with the requests that restore a backup.
 
-The topic has an ``UndeleteMark`` until all is copied. Each append names the log end offset that it expects, so any node
-can resume the work, even while another one still does it.
+The topic has an ``UndeleteMark`` until it is complete. Each append names the log end offset that it expects, so any
+node can resume the work, even while another one still does it.
 """
 
 import asyncio
@@ -32,7 +32,7 @@ from ottla.protocol.backups import (
     TakeOverRequest,
 )
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.mirrors import OriginChange, TopicOrigin
+from ottla.protocol.mirrors import OriginChange
 from ottla.protocol.offsets import DeleteRecordsPartition, DeleteRecordsRequest, DeleteRecordsResponse
 from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.protocol.saved_offsets import AdoptPositionsRequest, PositionsAdopted
@@ -45,17 +45,28 @@ from ottla.protocol.trash import (
     UndeleteProgress,
     UndeleteRequest,
 )
-from ottla.raft.metadata.commands import AlterOrigins, Body, NoteRemovals, PurgeTrash, RestoreRemotePointers
+from ottla.raft.metadata.commands import (
+    AlterOrigins,
+    Body,
+    NoteRemovals,
+    PurgeTrash,
+    RestoreRemotePointers,
+    UndeleteTopic,
+)
 from ottla.raft.metadata.config_tables import NOT_RESTORED, PROTECTED, RESTORE_BACKUP, RETENTION_GROUPS, SCHEMA_CONFIGS
+from ottla.raft.metadata.feature_levels import RENAMING_UNDELETE_LEVEL, level_to_use
 from ottla.raft.metadata.image import ALL_BROKERS, DEFAULT_REPLICATION_FACTOR, MetadataImage, Topic, TrashEntry
 from ottla.raft.metadata.placement import count_machines, factor_of_copy
 from ottla.raft.metadata.retention import Retention
+from ottla.raft.metadata.trash_decisions import being_undeleted, origin_after
 
 from ..coordinator.group.decision import INTERNAL_TOPIC
 from ..errors import ApiError
 from ..replication.replica_manager import ReplicaManager
 from ..security.access import acting_identity
-from .plan import LogPlan, lacks, plan_deleted, plan_removed
+from ..security.authorizer import Authorizer
+from ..security.visibility import NODE
+from .plan import LIVE, LogPlan, holders_of, lacks, plan_deleted, plan_removed
 from .reader import CommittedReader, Cursor
 
 if TYPE_CHECKING:
@@ -114,6 +125,7 @@ class TrashCluster:
     send: Callable[[BrokerId, Request], Awaitable[Response | str]]
     decide: Callable[[Body], Awaitable[object]]
     store: Callable[[], "RemoteStore | None"]
+    new_topic_id: Callable[[], TopicId]
 
     async def ask(self, node: BrokerId | None, request: Request, kind: type[T]) -> T:
         """Return the response of a node. Raises ApiError."""
@@ -172,23 +184,16 @@ class Undelete:
 
     async def run(self) -> UndeleteProgress:
         request, cluster = self._request, self._cluster
-        self._present()
-        self._survey = await cluster.survey([request.topic_id])
-        self._plans = self._survey.plans(self._entry, is_trimmed=request.is_trimmed)
-        self._note_missing(problems_of(self._entry.topic.name, self._plans))
-        if request.is_trimmed and not self.progress().total:
-            problem = f"no record of {self._entry.topic.name} has been removed yet. Set its former retention again"
-            raise ApiError(ErrorCode.POLICY_VIOLATION, problem)
-        await self._retrying(self._create)
-        await bounded_gather(
-            CONCURRENCY, (partial(self._retrying, partial(self._copy, n)) for n in range(len(self._plans)))
-        )
+        await self._retrying(self._begin)
+        fill, numbers = self._complete if self._mark.renames else self._copy, range(len(self._plans))
+        await bounded_gather(CONCURRENCY, (partial(self._retrying, partial(fill, n)) for n in numbers))
         if not request.is_trimmed:
-            await self._retrying(self._adopt)
+            await self._retrying(self._require_opened if self._mark.renames else self._adopt)
             await self._adopt_positions()
         outdated = await self._retrying(self._keep_outdated)
         await self._retrying(self._finish)
-        if not (request.is_trimmed or self._missing or self._warnings) and request.name == self._entry.topic.name:
+        is_complete = not (request.is_trimmed or self._missing or self._warnings)
+        if self._mark.renames or (is_complete and request.name == self._entry.topic.name):
             await self._retrying(partial(cluster.decide, PurgeTrash(request.topic_id, is_undeleted=True)))
         missing, warnings = (
             tuple(each)[:PROBLEMS_MAX] for each in (self._missing, [*outdated, *self._warnings.values()])
@@ -233,14 +238,71 @@ class Undelete:
             raise ApiError(ErrorCode.TOPIC_ALREADY_EXISTS, f"there is a topic {name} already, so nothing was undeleted")
         return mark
 
+    async def _begin(self) -> None:
+        """Plan the undelete, and create the topic unless an earlier attempt has."""
+        request, entry = self._request, self._entry
+        self._present()
+        self._survey = await self._cluster.survey([request.topic_id])
+        if (mark := self._present()) is not None and mark.renames:  # the trash no longer shows its offsets
+            self._mark, self._topic_id = mark, self._manager.image.topics[request.name].topic_id
+            if (origin := self._manager.image.origins.get(self._topic_id)) is None:
+                raise ApiError(ErrorCode.TOPIC_ALREADY_EXISTS, f"there is a topic {request.name} already")
+            self._plans = self._plans or [LogPlan(0, origin.end(n)) for n in range(len(entry.topic.partitions))]
+            return
+        self._plans = self._survey.plans(entry, is_trimmed=request.is_trimmed)
+        self._note_missing(problems_of(entry.topic.name, self._plans))
+        if request.is_trimmed and not self.progress().total:
+            problem = f"no record of {entry.topic.name} has been removed yet. Set its former retention again"
+            raise ApiError(ErrorCode.POLICY_VIOLATION, problem)
+        if mark is not None or not (holders := self._holders()):
+            await self._create()
+            return
+        mark, topic_id = UndeleteMark(request.topic_id, renames=True), self._cluster.new_topic_id()
+        level, ends = level_to_use(self._manager.image), tuple(each.end for each in self._plans)
+        command = UndeleteTopic(request.topic_id, request.name, topic_id, self._configs(mark), level, holders, ends)
+        await self._cluster.decide(command)
+        self._mark, self._topic_id = mark, topic_id
+
+    def _holders(self) -> tuple[tuple[BrokerId, ...], ...]:
+        """Return the replicas of each partition that can rename their directories, or nothing if a copy is needed."""
+        image, entry, request = self._survey.image, self._entry, self._request
+        if (
+            request.is_trimmed
+            or level_to_use(image) < RENAMING_UNDELETE_LEVEL
+            or request.topic_id in being_undeleted(image)
+        ):
+            return ()
+        if request.name != entry.topic.name and not self._may_delete(entry.topic.name):
+            return ()  # the trash must keep the topic for its owners
+        holders = []
+        for number, (state, plan) in enumerate(zip(entry.topic.partitions, self._plans, strict=True)):
+            is_placed = (
+                image.brokers.keys() >= set(state.target) and len(state.target) == entry.topic.replication_factor
+            )
+            if not is_placed or self._survey.pointer(entry, number).has_records:
+                return ()
+            copies = self._survey.copies.get((request.topic_id, number), [])
+            holders.append(holders_of(state, copies, plan, entry.removed(number)))
+        return tuple(holders) if all(holders) else ()
+
+    def _may_delete(self, name: str) -> bool:
+        security, (principal, host, roles) = self._manager.image.security, self._user
+        if not security.is_on or self._user == NODE:
+            return True
+        return Authorizer(security).decide(principal, host, "delete", "topic", name, roles).allowed
+
+    def _configs(self, mark: UndeleteMark) -> dict[str, str]:
+        old = self._survey.topic(self._entry)
+        dropped = {*NOT_RESTORED, *(SCHEMA_CONFIGS if self._request.name != old.name else ())}  # subjects have its name
+        dropped |= {RETENTION_GROUPS, PROTECTED} if mark.is_trimmed else set()
+        configs = {key: value for key, value in old.configs.items() if key not in dropped}
+        return configs | {**(KEEP_ALL if mark.is_trimmed else {}), RESTORE_BACKUP: str(mark)}
+
     async def _create(self) -> None:
+        """Create the topic into which the records are copied."""
         old, name = self._survey.topic(self._entry), self._request.name
         if (mark := self._present()) is None:
-            dropped = {*NOT_RESTORED, *(SCHEMA_CONFIGS if name != old.name else ())}  # subjects have the old name
-            dropped |= {RETENTION_GROUPS, PROTECTED} if self._request.is_trimmed else set()
-            configs = {key: value for key, value in old.configs.items() if key not in dropped}
-            configs |= {**(KEEP_ALL if self._request.is_trimmed else {}), RESTORE_BACKUP: str(self._mark)}
-            configs["flush"] = "ack"  # so that the copy is durable before it replaces the trash
+            configs = self._configs(self._mark) | {"flush": "ack"}  # the copy is durable before it replaces the trash
             machines = count_machines(self._manager.image.brokers)
             factor = factor_of_copy(old.replication_factor, machines, gains_replicas=old.gains_replicas)
             self._check_room(factor or min(DEFAULT_REPLICATION_FACTOR, machines))
@@ -303,9 +365,7 @@ class Undelete:
     async def _adopt(self) -> None:
         """Give the new topic its origin, and the remote parts of the deleted one."""
         entry, image, ends = self._entry, self._manager.image, tuple(each.end for each in self._plans)
-        generation = 1 if entry.origin is None else entry.origin.generation + 1
-        origin = TopicOrigin(image.cluster_id or "", entry.topic.topic_id, ends, generation=generation)
-        origin = replace(origin, time_ms=entry.deleted_ms or 0, is_planned=not self._missing)
+        origin = origin_after(image, entry, ends, is_complete=not self._missing)
         await self._cluster.decide(AlterOrigins((OriginChange(self._topic_id, "", "", origin),)))
         if self._topic_id in image.remote.pointers:
             await self._cluster.ask(self._manager.local, TakeOverRequest(self._topic_id), TakenOver)
@@ -364,6 +424,27 @@ class Undelete:
         request = RestoreLogRequest(self._topic_id, number, end, self._plans[number].start, batches)
         return (await self._ask_leader(number, request, LogRestored)).log_end
 
+    async def _complete(self, number: int) -> None:
+        """Abort the open transactions of a renamed log. Raises a retriable error until all of it is committed."""
+        plan, present = self._plans[number], await self._described(number)
+        if present.end >= plan.end:
+            for producer_id, first, _ in (each for each in present.uncommitted if each[2] >= plan.end):
+                self._note_left_out(f"{self._entry.topic.name}-{number}", producer_id, first)
+            if await self._append(number, present.log_end) == present.end:
+                self._copied[number] = plan.end - plan.start
+                return
+        raise ApiError(ErrorCode.NOT_ENOUGH_REPLICAS, f"the replicas of {self._request.name}-{number} are behind")
+
+    async def _require_opened(self) -> None:
+        """Raise a retriable error while a replica that could be elected has not taken its log out of the trash."""
+        survey = await self._cluster.survey([self._topic_id])
+        for number, state in enumerate(survey.image.topics[survey.image.topic_names[self._topic_id]].partitions):
+            opened = {node for node, it in survey.copies.get((self._topic_id, number), ()) if it.kind == LIVE}
+            if late := sorted({*state.isr, *state.elr} - opened):
+                raise ApiError(
+                    ErrorCode.REPLICA_NOT_AVAILABLE, f"n{late[0]} has not opened {self._request.name}-{number}"
+                )
+
     async def _copy(self, number: int) -> None:
         """Copy what the partition's leader lacks. Raises a retriable error until the ISR has it."""
         plan, present = self._plans[number], await self._described(number)
@@ -411,5 +492,8 @@ class Undelete:
         if is_lost or may_end:
             self._note_missing([lacks(name, range(batch.base_offset, batch.next_offset))])
         else:
-            text = f"{name} had an open transaction from offset {batch.base_offset} on, whose records were left out"
-            self._warnings.setdefault((name, batch.producer_id), text)
+            self._note_left_out(name, batch.producer_id, batch.base_offset)
+
+    def _note_left_out(self, name: str, producer_id: int | None, first_offset: int) -> None:
+        text = f"{name} had an open transaction from offset {first_offset} on, whose records were left out"
+        self._warnings.setdefault((name, producer_id), text)

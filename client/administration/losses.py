@@ -191,7 +191,9 @@ async def left_in_trash(cluster: Cluster, name: str = "") -> list[TrashItem]:
 
 async def after_deletion(cluster: Cluster, topic: TopicMetadata, option: str = "") -> str:
     """Say what becomes of the records of a topic that is deleted, and how to undo that."""
-    if UndeleteMark.of(topic.configs) is not None:
+    if (mark := UndeleteMark.of(topic.configs)) is not None and mark.renames:
+        return "Its undelete is unfinished, so it can be deleted only after the original was purged."
+    if mark is not None:
         listing = f"ottla topic ls --deleted{option}"
         return f"This gives up its undelete. The trash keeps the original until it expires: {listing}"
     kept_ms = trash_ms(await default_trash_ms(cluster), topic.configs)

@@ -30,7 +30,7 @@ from ottla.common.tasks import cancel_and_wait
 from ..config import LogConfig
 from ..environment.storage import File, Storage
 from ..errors import LogError, StorageFailed
-from ..model import BrokerEpoch, Offset, TopicId, TopicPartition
+from ..model import BrokerEpoch, Offset, TopicId, TopicIdPartition, TopicPartition
 from ..partition.checkpoint import write_atomically
 from ..partition.data_directory import NO_SPACE, DataDirectory
 from ..partition.partition_log import PartitionLog
@@ -325,6 +325,18 @@ class LogDirectories:
         if home.failed is not None:
             raise StorageFailed(f"{home.path}: {home.failed}")
         return home.get_or_create(topic_partition, topic_id, config)
+
+    def undelete(self, name: TopicPartition, topic_id: TopicId, old_id: TopicId, end: Offset) -> None:
+        """Call ``LogManager.undelete`` in the directory that has the log."""
+        key = TopicIdPartition(old_id, name.partition)
+        with self._lock:
+            home = self._homes.get(name)
+            if holder := next((each for each in self.healthy if each.trash.whole_log(key)), None):
+                self._held.subtract([home] if home else [])
+                home = self._homes[name] = holder
+                self._held[home] += 1
+        if home is not None:
+            home.undelete(name, topic_id, old_id, end)
 
     def _choose_directory(self, topic_partition: TopicPartition, topic_id: TopicId) -> LogManager:
         if not self._registered and self.broken:

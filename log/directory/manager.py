@@ -49,6 +49,7 @@ from ..partition.checkpoint import (
     read_partition_metadata,
     write_atomically,
     write_clean_shutdown,
+    write_partition_metadata,
 )
 from ..partition.damage import restore_topic_id
 from ..partition.data_directory import NO_SPACE, UNSYNCED_BYTES_MAX, DataDirectory
@@ -253,7 +254,13 @@ class LogManager:
         return log
 
     def _open_as_it_is(
-        self, directory: Path, topic_partition: TopicPartition, topic_id: TopicId, config: LogConfig
+        self,
+        directory: Path,
+        topic_partition: TopicPartition,
+        topic_id: TopicId,
+        config: LogConfig,
+        *,
+        power_was_lost: bool = False,
     ) -> PartitionLog:
         if is_new := not self._storage.exists(directory):
             self._require_inodes(config)
@@ -279,7 +286,7 @@ class LogManager:
             log_start_offset=self._checkpoints.log_starts.get(topic_partition, Offset(0)),
             first_dirty_offset=self._checkpoints.first_dirty.get(topic_partition, Offset(0)),
             data_directory=self._shared,
-            power_was_lost=self.power_was_lost,
+            power_was_lost=power_was_lost or self.power_was_lost,
         )
         if (
             is_new and log.counts_once_durable and self.journal.is_enabled
@@ -403,6 +410,8 @@ class LogManager:
     def _rename_to_stray(self, topic_partition: TopicPartition, topic_id: TopicId | None, trashed: Trashed) -> Path:
         with suppress(LogError):  # the journal is not replayed into a directory with another name
             self._release_synced(topic_partition)
+            if (log := self._logs.get(topic_partition)) is not None and log.awaits_last_sync:
+                log.sync()
         log = self._close_log(topic_partition)
         if topic_id is not None and (extent := trashed.get(TopicIdPartition(topic_id, topic_partition.partition))):
             return self.trash.add_log(topic_partition, topic_id, self._completed(topic_partition, extent, log))
@@ -417,14 +426,42 @@ class LogManager:
         return target
 
     def _completed(self, name: TopicPartition, extent: Extent, log: PartitionLog | None) -> Extent:
-        """Add the offsets of a log that had no role in this run."""
+        """Add the recovery point, and the offsets of a log that had no role in this run."""
+        if self.journal.is_enabled:  # otherwise an older release may have to read the directory's name
+            point = self._checkpoints.recovery_point(name) if log is None else log.recovery_point
+            extent = extent._replace(recovery_point=point)
         if extent.log_start != UNKNOWN:
             return extent
         is_lost = any(each.topic_partition == name for each in self.quarantined)
         is_unsynced = is_lost or (self.power_was_lost and name not in self._closed_cleanly)
         kind = Kind.UNSYNCED if is_unsynced and extent.kind is Kind.WHOLE else extent.kind
         start = self._checkpoints.log_starts.get(name, 0) if log is None else log.log_start_offset
-        return Extent(kind, start, self.high_watermark(name))
+        return Extent(kind, start, self.high_watermark(name), UNKNOWN, extent.recovery_point)
+
+    def undelete(self, name: TopicPartition, topic_id: TopicId, old_id: TopicId, end: Offset) -> None:
+        """Make the trashed log of the topic ``old_id`` that of a new topic, up to ``end``. Raises OSError, LogError.
+
+        It does nothing without such a log, and may be repeated after an error. The new id is written last: a start
+        puts a directory that still has the old one back into the trash.
+        """
+        directory, storage = self.path / str(name), self._storage
+        if not storage.exists(directory):
+            if (trashed := self.trash.whole_log(TopicIdPartition(old_id, name.partition))) is None:
+                return
+            _, start, high_watermark, _, recovery_point = trashed.extent
+            self.forget(name)
+            offsets = (Offset(min(each, end)) for each in (recovery_point, high_watermark, start, 0))
+            self.expect(name, LogOffsets(*offsets))
+            self.trash.take(trashed, directory)
+            self.count_trash()
+        if self._topic_id_in(directory) != old_id:
+            return
+        opening = partial(self._open_as_it_is, directory, name, old_id, LogConfig(), power_was_lost=True)
+        with suppress(CorruptLog), closing(opening()) as log:  # ``get_or_create`` quarantines a damaged log
+            log.truncate_to(end)  # later records were never committed
+            log.save_epochs()
+            self.expect(name, LogOffsets.of(log, self.high_watermark(name))._replace(recovery_point=log.sync()))
+        write_partition_metadata(storage, directory, topic_id)
 
     @property
     def trash_bytes(self) -> int:

@@ -2,13 +2,15 @@
 
 Each has a directory whose name has all that is known of it, so one rename stores it, even on a full disk::
 
-    topic.<topic id>.<partition>.<kind>.<log start offset>.<high watermark>.<log end offset>-trash
+    topic.<topic id>.<partition>.<kind>.<log start offset>.<high watermark>.<log end offset>[.<recovery point>]-trash
 
-The log end offset is -1 if the log was not open. Files are opened only during a read, and are never changed.
+The log end offset is -1 if the log was not open. Files are opened only during a read, and are never changed. An
+undelete may rename a whole log back (``LogManager.undelete``), and recovers it from its recovery point.
 """
 
 import re
-from collections.abc import Iterator, Mapping, Sequence
+import threading
+from collections.abc import Container, Iterator, Mapping, Sequence
 from contextlib import closing, suppress
 from enum import StrEnum, auto
 from pathlib import Path
@@ -25,7 +27,9 @@ from ..segment.segment_names import DELETED, INDEX_SUFFIX, LOG_SUFFIX, segment_n
 
 READ_BYTES = 512 << 10
 UNKNOWN = -1
-_NAME = re.compile(r".*\.([\w-]{22})\.(\d+)\.(leader|whole|unsynced|part)\.(\d+)\.(\d+)\.(-1|\d+)(?:_\d+)?-trash")
+_NAME = re.compile(
+    r".*\.([\w-]{22})\.(\d+)\.(leader|whole|unsynced|part)\.(\d+)\.(\d+)\.(-1|\d+)(?:\.(\d+))?(?:_\d+)?-trash"
+)
 
 
 class Kind(StrEnum):
@@ -44,6 +48,7 @@ class Extent(NamedTuple):
     log_start: int = UNKNOWN
     high_watermark: int = UNKNOWN
     log_end: int = UNKNOWN
+    recovery_point: int = 0
 
 
 Trashed = Mapping[TopicIdPartition, Extent]
@@ -58,6 +63,7 @@ class Content(NamedTuple):
     end: int
     size_bytes: int
     inodes: int = 1
+    is_contiguous: bool = False
 
 
 class TrashedLog(NamedTuple):
@@ -73,6 +79,7 @@ class TrashDirectory:
 
     def __init__(self, storage: Storage, path: Path, names: Sequence[str]) -> None:
         self._storage, self._path = storage, path
+        self._lock = threading.Lock()  # so that no deletion continues in a directory that is a log again
         self.logs: dict[str, TrashedLog] = {}  # by the name of the directory
         self.contents: dict[str, Content] = {}  # of those that ``measure`` has read
         for name in names:
@@ -80,11 +87,12 @@ class TrashDirectory:
 
     def _add(self, name: str) -> None:
         if (found := _NAME.fullmatch(name)) is not None:
-            extent = Extent(Kind(found[3]), int(found[4]), int(found[5]), int(found[6]))
+            extent = Extent(Kind(found[3]), int(found[4]), int(found[5]), int(found[6]), int(found[7] or 0))
             self.logs[name] = TrashedLog(self._path / name, TopicIdPartition(TopicId(found[1]), int(found[2])), extent)
 
     def _free_path(self, name: TopicPartition, topic_id: TopicId, extent: Extent) -> Path:
-        stem, number = ".".join(map(str, (name.topic[:100], topic_id, name.partition, *extent))), 0
+        known = extent if extent.recovery_point else extent[:-1]
+        stem, number = ".".join(map(str, (name.topic[:100], topic_id, name.partition, *known))), 0
         while self._storage.exists(path := self._path / f"{stem}{f'_{number}' if number else ''}-trash"):
             number += 1
         return path
@@ -112,24 +120,53 @@ class TrashDirectory:
         """Make a directory durable, and store its ``Content``. After an error it counts as empty."""
         storage, content = self._storage, Content(0, 0, 0)
         try:
-            sizes = {base: storage.file_size(log.path / segment_name(base)) or 0 for base in _bases(storage, log.path)}
+            sizes = self._sizes(log)
             inodes = 1 + len(storage.listdir(log.path))
             content = Content(min(sizes, default=0), max(sizes, default=0), sum(sizes.values()), inodes)
-            for base in [base for base, size in sizes.items() if size][-2:]:  # earlier ones were synced at their roll
+            written, ends = [base for base, size in sizes.items() if size], list[int]()
+            for base in written:
                 with closing(storage.open(log.path / segment_name(base))) as file:
-                    file.sync()
+                    if base in written[-2:]:  # earlier ones were synced at their roll
+                        file.sync()
                     position = _indexed(storage, file, log.path, base, 2**63)
-                    content = content._replace(
-                        end=max((it.next_offset for _, it in _headers(file, position)), default=base)
-                    )
+                    ends.append(max((it.next_offset for _, it in _headers(file, position)), default=base))
+            is_contiguous = bool(sizes) and ends[: len(sizes) - 1] == list(sizes)[1:]
+            content = content._replace(end=ends[-1] if ends else content.end, is_contiguous=is_contiguous)
             if content.size_bytes:
                 storage.sync_directory(log.path)
                 storage.sync_directory(self._path)
         finally:
             self.contents[log.path.name] = content
 
+    def forget_changed(self, topic_ids: Container[TopicId]) -> None:
+        """Drop the ``Content`` of these topics' directories whose segments no longer have the measured size."""
+        for name, log in self.logs.copy().items():
+            if log.key.topic_id in topic_ids and (content := self.contents.get(name)) is not None:
+                with suppress(FileNotFoundError):  # it is leaving the trash
+                    if sum(self._sizes(log).values()) != content.size_bytes:
+                        self.contents.pop(name, None)
+
+    def _sizes(self, log: TrashedLog) -> dict[Offset, int]:
+        storage = self._storage
+        return {base: storage.file_size(log.path / segment_name(base)) or 0 for base in _bases(storage, log.path)}
+
     def delete(self, log: TrashedLog) -> None:
-        self._storage.remove_tree(log.path)
+        with self._lock:
+            self._storage.remove_tree(log.path)
+            self._forget(log)
+
+    def whole_log(self, key: TopicIdPartition) -> TrashedLog | None:
+        """Return the log that this node had of a partition when its topic was deleted."""
+        return next((it for it in self.logs.copy().values() if it.key == key and it.extent.kind is not Kind.PART), None)
+
+    def take(self, log: TrashedLog, target: Path) -> None:
+        """Rename a directory out of the trash, durably."""
+        with self._lock:
+            self._storage.replace(log.path, target)
+            self._forget(log)
+        self._storage.sync_directory(self._path)
+
+    def _forget(self, log: TrashedLog) -> None:
         self.logs.pop(log.path.name, None), self.contents.pop(log.path.name, None)
 
 
@@ -172,7 +209,7 @@ def read_batches(storage: Storage, directory: Path, offset: int, end: int, hint:
 
 def _bases(storage: Storage, directory: Path) -> list[Offset]:
     stems = (name.removesuffix(LOG_SUFFIX) for name in storage.listdir(directory))
-    return [Offset(int(stem)) for stem in stems if stem.isdecimal()]
+    return sorted(Offset(int(stem)) for stem in stems if stem.isdecimal())
 
 
 def _headers(file: File, position: int) -> Iterator[tuple[int, RecordBatch]]:

@@ -71,6 +71,7 @@ from .reserve import parts_left_by
 from .swap import PendingSwap, finish_swaps, is_compacted, is_deleting, mark_compacted
 from .truncation_mark import mark_truncated, marked_epoch
 
+TRASH_LAG_BYTES = 1 << 20
 EMPTY_BATCHES_MAX = 20_000
 """A read skips at most this many batches without records, which takes about 30 ms."""
 
@@ -158,6 +159,7 @@ class PartitionLog:
         self.missing_from = recovered.missing_from
         self.removals = Removals(storage)  # of tombstones and markers
         self.written_log_start = Offset(0)  # the log start offset in the checkpoint on disk
+        self.awaits_last_sync = False  # see ``prepare_trash``
         self.cuts = 0  # number of truncations; background work compares it to notice one
         self.moves = 0  # number of moves to another directory, for the same purpose
         self._use_producers(recovered.producers)
@@ -603,6 +605,10 @@ class PartitionLog:
         now_ms = self._clock.now_ms()
         stored = self._producers.check(batch, allow_unknown_producer=True, in_transaction=False, now_ms=now_ms)
         return stored is not None
+
+    def forget_producers_below(self, offset: Offset) -> None:
+        """Let no batch count as a duplicate of one below ``offset``, which was written to a topic with another id."""
+        self._producers.forget_below(offset)
 
     def note_refused(self, batch: RecordBatch) -> None:
         """Note that a batch got a retriable error, so that its producer's later batches cannot overtake it."""
@@ -1181,6 +1187,13 @@ class PartitionLog:
             return False
         self._durability.take_restart_point(self._producers, now_s)
         return True
+
+    def prepare_trash(self) -> None:
+        """Take a last restart point if an undelete would otherwise read much of the log. A ``sync`` stores it."""
+        if self.restart_lag_bytes >= TRASH_LAG_BYTES:
+            self.save_epochs()
+            self._durability.take_restart_point(self._producers, self._clock.monotonic())
+            self.awaits_last_sync = True
 
     @failpoint("log.sync")
     def sync(self) -> Offset:

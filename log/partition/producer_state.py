@@ -179,6 +179,15 @@ class _Producer:
         """Return the last offset of the newest cached batch. At least one batch must be cached."""
         return Offset(_STORED.unpack_from(self._packed, len(self._packed) - _STORED.size)[3])
 
+    def forget_below(self, offset: Offset) -> bool:
+        """Drop the cached batches below ``offset``. Returns whether that has removed the last one."""
+        if not self._packed or _STORED.unpack_from(self._packed)[2] >= offset:
+            return False
+        self._packed = b"".join(_STORED.pack(*each) for each in self.batches if each.base_offset >= offset)
+        if not self._packed:
+            self.next_sequence = -1
+        return not self._packed
+
     def row(self, number: int) -> tuple[int, int, int, int, bytes]:
         return number, self.epoch, self.coordinator_epoch, self.seen_ms, self._packed
 
@@ -384,6 +393,12 @@ class ProducerStateManager:
         # stop at this entry.
         stable = next(iter(self.transactions.open.values()), batch.next_offset)
         return AbortedTransaction(marker.producer_id, first, batch.base_offset, stable)
+
+    def forget_below(self, offset: Offset) -> None:
+        """Forget the batches below ``offset``, and the producers that have neither others nor an open transaction."""
+        for number, producer in list(self._producers.items()):
+            if producer.forget_below(offset) and number not in self.transactions:
+                del self._producers[number]
 
     def expire(self, now_ms: int) -> None:
         """Remove idle producers, and the oldest ones above the limit. Producers with an open transaction stay."""

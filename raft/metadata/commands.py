@@ -484,6 +484,22 @@ class PurgeTrash(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="P
     is_undeleted: bool = False
 
 
+class UndeleteTopic(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="UndeleteTopic/1"):
+    """Create a topic on the replicas of the deleted topic ``old_id``, whose directories it takes over.
+
+    For each partition, ``holders`` has the replicas with all committed records, and ``ends`` the log end offset.
+    Idempotent by topic id.
+    """
+
+    old_id: _TopicId
+    name: Annotated[str, msgspec.Meta(max_length=1024)]
+    topic_id: _TopicId
+    configs: _Configs
+    level: _ConfigLevel
+    holders: _Placement
+    ends: Annotated[tuple[_Count, ...], Many]
+
+
 class ExpireTrash(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="ExpireTrash/1"):
     """Take out of the trash what has expired of these topics at ``now_ms``."""
 
@@ -536,6 +552,7 @@ Body = (
     | RaiseEpochs
     | NoteRemovals
     | PurgeTrash
+    | UndeleteTopic
     | ExpireTrash
     | StampTrash
     | SecurityCommand

@@ -10,7 +10,7 @@ from collections.abc import Mapping
 from typing import TypeVar
 
 from ..peers.feature_levels import KNOWN
-from .commands import AlterConfigs, AlterGroupConfigs, Body, CreateTopic, RegisterBroker5, StampTrash
+from .commands import AlterConfigs, AlterGroupConfigs, Body, CreateTopic, RegisterBroker5, StampTrash, UndeleteTopic
 from .image import MetadataImage
 from .legacy import COMMAND_LEVELS, EarlyGrowth
 from .security.commands import AlterUsers2, RemoveUser2
@@ -21,6 +21,8 @@ NEWEST = KNOWN.newest
 
 UNSYNCED_REPLICAS_LEVEL = 7
 """A registration names the replicas that a power cut may have harmed, and not those that it has left intact."""
+RENAMING_UNDELETE_LEVEL = 7
+"""An undeleted topic may take over the directories in the trash, whose names have their recovery points."""
 DEFAULT_FACTOR_LEVEL = 7
 """A new topic's partitions record that nobody has chosen their number of replicas."""
 UNLIMITED_RETENTION_LEVEL = 7
@@ -40,6 +42,7 @@ _COMMANDS: Mapping[type, int] = {
     AlterUsers2: REVOCATION_LEVEL,
     RemoveUser2: REVOCATION_LEVEL,
     StampTrash: STAMP_TRASH_LEVEL,
+    UndeleteTopic: RENAMING_UNDELETE_LEVEL,
     # add new commands here, with the level that is not released yet
 }
 

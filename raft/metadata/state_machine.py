@@ -58,6 +58,7 @@ from .commands import (
     SetLevel,
     StampTrash,
     TruncateMirrored,
+    UndeleteTopic,
     UnfenceBroker,
     UpdateRemotePointers,
 )
@@ -94,6 +95,7 @@ from .trash_decisions import (
     with_lowered_retention,
     with_trashed_topic,
 )
+from .undelete_decision import undelete_topic
 
 __all__ = ["Decision", "MetadataStateMachine", "Observer", "decide", "replay"]
 
@@ -248,6 +250,8 @@ def _decide_body(context: DecisionContext, command: Command) -> Decision:
             return with_trashed_topic(context.image, body.topic_id, deletion, command.proposed_at_ms)
         case NoteRemovals():
             return note_removals(context.image, body, command.proposed_at_ms)
+        case UndeleteTopic():
+            return undelete_topic(context, body)
         case PurgeTrash():
             return purge_trash(context.image, body, command.proposed_at_ms)
         case ExpireTrash():

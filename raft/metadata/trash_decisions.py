@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from ottla.log.model import TopicId
 from ottla.protocol.message import INTERNAL_TOPICS
-from ottla.protocol.mirrors import MIRROR_WRITER, MIRRORED_MS
+from ottla.protocol.mirrors import MIRROR_WRITER, MIRRORED_MS, TopicOrigin
 from ottla.protocol.trash import DELETION_DISABLED, UndeleteMark
 
 from .commands import ExpireTrash, NoteRemovals, PurgeTrash, StampTrash
@@ -45,6 +45,24 @@ def kept_ms(image: MetadataImage, entry: TrashEntry) -> int:
     return trash_retention_ms(image, (image.topic_by_id(entry.topic.topic_id) or entry.topic).configs)
 
 
+def is_in_trash(image: MetadataImage, topic_id: TopicId) -> bool:
+    """Return whether a deleted topic can be undeleted."""
+    return (entry := image.trash.get(topic_id)) is not None and entry.deleted_ms is not None
+
+
+def being_undeleted(image: MetadataImage) -> set[TopicId]:
+    """Return the ids of the topics whose undeletes are unfinished."""
+    marks = (UndeleteMark.of(each.configs) for each in image.topics.values() if RESTORE_BACKUP in each.configs)
+    return {each.topic_id for each in marks if each is not None}
+
+
+def origin_after(image: MetadataImage, entry: TrashEntry, ends: tuple[int, ...], *, is_complete: bool) -> TopicOrigin:
+    """Return the origin of a topic that continues this deleted one at ``ends``."""
+    generation = 1 if entry.origin is None else entry.origin.generation + 1
+    origin = TopicOrigin(image.cluster_id or "", entry.topic.topic_id, ends, generation=generation)
+    return replace(origin, time_ms=entry.deleted_ms or 0, is_planned=is_complete)
+
+
 def protection_error(topic: Topic, refused: str) -> str | None:
     """Return the message with which a protected topic refuses a change, or None if the topic is not protected."""
     if topic.configs.get(PROTECTED) != "true":
@@ -61,7 +79,12 @@ def with_trashed_topic(image: MetadataImage, topic_id: TopicId, deletion: Decisi
     """Refuse the deletion of a protected topic, or add its entry in the trash."""
     if (topic := image.topic_by_id(topic_id)) is None:
         return deletion
-    is_unfinished = UndeleteMark.of(topic.configs) is not None  # the trash still has its records
+    mark = UndeleteMark.of(topic.configs)
+    is_unfinished = mark is not None  # the trash still has its records
+    if mark is not None and mark.renames and is_in_trash(image, mark.topic_id):
+        problem = f"topic {topic.name!a} is being undeleted, and has the only copy of its records"
+        hint = f"To finish that: ottla topic undelete --as {topic.name} -- {mark.topic_id}"
+        return refuse("POLICY_VIOLATION", f"{problem}. {hint}. To give it up: ottla topic purge -- {mark.topic_id}")
     if image.broker_configs.get(ALL_BROKERS, {}).get(DELETE_TOPIC_ENABLE) == "false":
         hint = f"To allow it: ottla config set {DELETE_TOPIC_ENABLE}=true"
         return refuse("POLICY_VIOLATION", f"{DELETION_DISABLED}. {hint}")

@@ -1,12 +1,11 @@
-"""Compares an undelete with the restore of a backup: ``python -m tests.benchmarks.bench_undelete``.
+"""Compares the undelete of a large topic with that of a small one: ``python -m tests.benchmarks.bench_undelete``.
 
-Records have 1 KB. The nodes are restarted before the undelete, so that their peak memory is its own.
+Records have 1 KB. Each topic is deleted a second after its last write, and undeleted two seconds later.
 """
 
 import argparse
 import asyncio
-import re
-import shutil
+import statistics
 import tempfile
 import time
 from pathlib import Path
@@ -14,31 +13,28 @@ from pathlib import Path
 from ottla.client import connect
 from tests.processes.harness import Cluster
 
-from .bench_backup import TOPIC, command, fill
+from .bench_backup import PROBES, TOPIC, fill
+
+ROUNDS = 3
 
 
-def peak_mb(node):
-    return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{node.pid}/status").read_text())[1]) // 1024
+async def undelete_s(client):
+    await asyncio.sleep(1)
+    await client.admin.delete_topic(TOPIC)
+    await asyncio.sleep(2)
+    began_s = time.perf_counter()
+    await client.admin.undelete_topic(TOPIC)
+    return time.perf_counter() - began_s
 
 
 async def run(megabytes, nodes, directory):
     async with Cluster(directory, nodes) as cluster, connect(cluster.servers) as client:
-        await fill(client, megabytes)
-        backup = str(directory / "backup"), "--servers", ",".join(cluster.servers)
-        await command("backup", "create", *backup)
-        restore_s = await command("backup", "restore", *backup, "--topic", TOPIC, "--as", "new.")
-        await client.admin.delete_topic(f"new.{TOPIC}", for_good=True)
-        shutil.rmtree(backup[0])
-        await client.admin.delete_topic(TOPIC)
-        for node in cluster:
-            await node.stop()
-            await node.start()
-            await node.until_ready()
-        began_s, reports = time.perf_counter(), []
-        await client.admin.undelete_topic(TOPIC, on_progress=reports.append)
-        seconds = time.perf_counter() - began_s
-        print(f"restore {restore_s:.1f} s, undelete {seconds:.1f} s, ratio {seconds / restore_s:.2f}")
-        print(f"{len(reports)} progress reports, peak memory of a node {max(map(peak_mb, cluster))} MB")
+        for size in 1, megabytes:
+            await fill(client, size)
+            times_s = [await undelete_s(client) for _ in range(ROUNDS)]
+            print(f"{size} MB: median {statistics.median(times_s):.2f} s of", *(f"{each:.2f}" for each in times_s))
+            for topic in TOPIC, PROBES:
+                await client.admin.delete_topic(topic, for_good=True)
 
 
 def main():

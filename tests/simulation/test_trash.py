@@ -9,6 +9,7 @@ import pytest
 from ottla.broker.remote import deletions
 from ottla.broker.replication.log_tasks import LogOpener
 from ottla.broker.trash import keeper
+from ottla.broker.trash.undelete import Undelete
 from ottla.client.errors import OttlaError, TopicExists, TopicNotFound
 from ottla.common.cluster_clock import ClusterClock
 from ottla.log.directory import trash
@@ -16,7 +17,7 @@ from ottla.log.remote.part import PartName
 
 from .signals import as_client, check, image_of
 from .tiered import run_tiered
-from .undoing import restart_all
+from .undoing import directories, read, restart_all
 
 pytestmark = pytest.mark.slow
 
@@ -48,15 +49,6 @@ async def fill(client, replication=3, **config):
                         raise InterruptedError
     await asyncio.sleep(4)
     return await read(client)
-
-
-async def read(client, topic="t"):
-    async with client.consumer(topic) as consumer:
-        return {(it.partition, it.offset): (it.key, it.value, it.timestamp_ms) async for it in consumer.read_to_end()}
-
-
-def directories(cluster):
-    return [each for it in cluster.running() for each in it.node.components.logs.managers[0].trash.logs.values()]
 
 
 @pytest.mark.parametrize("config", [{}, {"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.01"}])
@@ -154,7 +146,89 @@ def test_a_lost_segment_comes_from_another_node_or_is_named(replication):
     run(story)
 
 
-def test_another_node_resumes_an_undelete(monkeypatch):
+def segment_files(cluster):
+    """Return the identities of all segments on all disks."""
+    return {
+        member.storage.open(folder / name).identity()
+        for member in cluster.running()
+        for home in member.node.components.logs.managers
+        for folder in (
+            home.path / it for it in member.storage.listdir(home.path) if it.startswith(("t-", "t.", "old-"))
+        )
+        for name in member.storage.listdir(folder)
+        if name.endswith(".log")
+    }
+
+
+@pytest.mark.parametrize("name", ["t", "old"])
+def test_a_whole_topic_gets_its_files_back_and_its_producers_begin_again(name):
+    async def story(cluster, client):
+        await client.admin.create_topic("t", 1)
+        async with client.producer() as producer:
+            await producer.send("t", b"before")
+            files = segment_files(cluster)
+            await client.admin.delete_topic("t")
+            await client.admin.undelete_topic("t", name)
+            assert (segment_files(cluster), await client.admin.list_trash()) == (files, [])
+            await restart_all(cluster)
+            await producer.send(name, b"after")  # with the same sequence number
+        assert [value for _, value, _ in (await read(client, name)).values()] == [b"before", b"after"]
+
+    run(story)
+
+
+@pytest.mark.parametrize("is_noticed", [False, True])
+def test_a_replica_that_has_lost_its_directory_does_not_lead_the_undeleted_topic(is_noticed, monkeypatch):
+    async def story(cluster, client):
+        def evict():
+            for member in cluster.running():
+                home = member.node.components.logs.managers[0].trash
+                for each in list(home.logs.values()):
+                    if leaders[each.key.partition] == member.node.components.node_id:
+                        home.delete(each)
+
+        written = await fill(client)
+        leaders = [each.leader for each in image_of(cluster, "b1").topics["t"].partitions]
+        await client.admin.delete_topic("t")
+        await asyncio.sleep(1)
+        if is_noticed:
+            evict()
+        holders = Undelete._holders
+        monkeypatch.setattr(Undelete, "_holders", lambda self: (holders(self), evict())[0])
+        await client.admin.undelete_topic("t")
+        await cluster.until(cluster.in_sync, "in sync")
+        assert await read(client) == written
+
+    run(story)
+
+
+@pytest.mark.parametrize("seed", range(3))
+def test_an_undelete_by_renaming_survives_a_power_cut_at_any_step(seed):
+    async def story(cluster):
+        cluster.start_all()
+        await cluster.until_ready()
+        written = await as_client(cluster, lambda client: fill(client, 1))
+        await as_client(cluster, lambda client: client.admin.delete_topic("t"))
+        await asyncio.sleep(1)
+
+        def begin(client):
+            cluster.cut_power_at("b1", random.Random(seed).randrange(1, 120))
+            return client.admin.undelete_topic("t")
+
+        undelete = asyncio.create_task(as_client(cluster, begin))
+        await cluster.until(lambda: undelete.done() or not cluster.running(), "cut")
+        cluster.power_loss("b1")
+        cluster.start_all()
+        with suppress(OttlaError):  # it may have finished without a response
+            await undelete
+        await cluster.until_ready()
+        assert await as_client(cluster, read) == written
+
+    check(story, seed, brokers=1, settings=SETTINGS)
+
+
+@pytest.mark.parametrize("renames", [False, True])
+def test_another_node_resumes_an_undelete(renames, monkeypatch):
     async def story(cluster, client):
         written = await fill(client)
         await client.admin.delete_topic("t")
@@ -171,6 +245,8 @@ def test_another_node_resumes_an_undelete(monkeypatch):
         assert (len(killed), await read(client)) == (1, written)
 
     monkeypatch.setattr(trash, "READ_BYTES", 100)
+    if not renames:
+        monkeypatch.setattr(Undelete, "_holders", lambda _: ())
     run(story)
 
 
@@ -362,6 +438,7 @@ def test_neither_an_undelete_nor_equally_full_disks_evict_the_last_copy(is_above
 
     monkeypatch.setattr(keeper, "FULL_PERCENT", 0.01)  # which keeps the disk's reserve out of this
     monkeypatch.setattr(keeper, "SMALL", 0)
+    monkeypatch.setattr(Undelete, "_holders", lambda _: ())
     run(story)
 
 

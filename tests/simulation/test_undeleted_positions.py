@@ -1,7 +1,7 @@
 """Groups, queues and Streams applications continue exactly in an undeleted topic."""
 
 import asyncio
-from contextlib import suppress
+from contextlib import nullcontext, suppress
 from itertools import product
 
 import pytest
@@ -20,16 +20,18 @@ from .undoing import commits, restart_all, run, send, shards
 pytestmark = pytest.mark.slow
 
 
-@pytest.fixture
-def slow_undelete(monkeypatch):
-    """The new topic stays empty for a while."""
-    copy = Undelete._copy
+@pytest.fixture(params=["_complete", "_copy"], ids=["renamed", "copied"])
+def slow_undelete(monkeypatch, request):
+    """The new topic stays unfinished for a while."""
+    fill = getattr(Undelete, request.param)
 
     async def later(self, number):
         await asyncio.sleep(4)
-        await copy(self, number)
+        await fill(self, number)
 
-    monkeypatch.setattr(Undelete, "_copy", later)
+    monkeypatch.setattr(Undelete, request.param, later)
+    if request.param == "_copy":
+        monkeypatch.setattr(Undelete, "_holders", lambda _: ())
 
 
 def test_offsets_and_undo_points_outlast_a_new_topic_a_sweep_and_a_restart():
@@ -123,7 +125,8 @@ def test_a_queue_gets_only_its_unfinished_jobs_after_two_undeletes():
     run(story)
 
 
-def test_an_operator_sees_and_removes_an_unfinished_topic(monkeypatch):
+@pytest.mark.parametrize("renames", [False, True])
+def test_an_operator_sees_an_unfinished_topic_and_removes_it_if_it_is_a_copy(renames, monkeypatch):
     async def story(cluster, client):
         await client.admin.create_topic("t", 1)
         await send(client, range(3))
@@ -131,13 +134,16 @@ def test_an_operator_sees_and_removes_an_unfinished_topic(monkeypatch):
         await client.admin.delete_topic("t")
         with monkeypatch.context() as patched:
             patched.setattr(Undelete, "_finish", lambda self: self._cluster.ask(None, None, None))
+            if not renames:
+                patched.setattr(Undelete, "_holders", lambda _: ())
             undelete = asyncio.create_task(client.admin.undelete_topic("t"))
             await asyncio.sleep(3)
             assert "restore.backup" in (await client.admin.describe_topic("t")).configs
             with pytest.raises(OttlaError):
                 await set_commits(client.cluster, "g", {("t", 0): (0, "")})
-            await client.admin.delete_topic("t")
-            with pytest.raises(OttlaError, match="deleted during"):
+            with pytest.raises(OttlaError, match="only copy") if renames else nullcontext():
+                await client.admin.delete_topic("t")
+            with pytest.raises(OttlaError, match="no progress" if renames else "deleted during"):
                 await undelete
         await asyncio.sleep(3)
         await client.admin.undelete_topic("t")

@@ -32,3 +32,12 @@ async def restart_all(cluster):
         cluster.power_loss(host)
     cluster.start_all()
     await cluster.until(cluster.in_sync, "in sync")
+
+
+async def read(client, topic="t"):
+    async with client.consumer(topic) as consumer:
+        return {(it.partition, it.offset): (it.key, it.value, it.timestamp_ms) async for it in consumer.read_to_end()}
+
+
+def directories(cluster):
+    return [each for it in cluster.running() for each in it.node.components.logs.managers[0].trash.logs.values()]

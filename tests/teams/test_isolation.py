@@ -68,6 +68,7 @@ bench produce -t @bench --count 1 | bench consume -t @bench | bench end-to-end -
 topic trim @spare --to end -y | topic rm @spare -y
 topic undelete @spare | topic trim @spare --to end --for-good -y | topic rm @spare --for-good -y | topic purge @spare -y
 topic create @bin | produce @bin < %.txt | topic rm @bin -y | topic undelete @bin --as @%-bin | topic rm @%-bin -y
+topic create @bin | topic rm @bin -y
 """)
 """Each team runs these for its own prefix, in this order. For the other's, they are refused."""
 LISTS = rows(

@@ -26,6 +26,7 @@ from ottla.raft.metadata.commands import (
     RetireNode,
     SetDrained,
     TruncateMirrored,
+    UndeleteTopic,
 )
 from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Partition
 from ottla.raft.metadata.results import (
@@ -82,7 +83,7 @@ def changes_of(
             old, new = (_role_of(each) for each in (before.site, site))
             if old != new and (result is None or _role_of(after.site) == new):
                 yield AuditedChange("alter", "cluster", f"role={site.role} term={site.term}", old, new)
-        case NoteRemovals() | PurgeTrash() | RestoreRemotePointers() | RaiseEpochs():
+        case NoteRemovals() | PurgeTrash() | UndeleteTopic() | RestoreRemotePointers() | RaiseEpochs():
             pass  # steps of a trim, purge, undelete, restore or promotion, which has its own line
         case AlterQuotas():
             yield from _of_quotas(body, result, before)
