@@ -110,6 +110,10 @@ class Arena(Protocol):
 
     async def fill_disk(self, host: str) -> bool: ...
 
+    async def keep_full(self, hosts: list[str]) -> bool:
+        """Leave these disks only their reserve for a long time, and check the nodes before freeing them."""
+        ...
+
     async def skew(self, host: str, seconds: float) -> None: ...
 
     async def spoil(self, host: str, rng: Random, *, tear: bool, tails: bool, only_logs: bool = False) -> bool:

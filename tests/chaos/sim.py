@@ -10,6 +10,7 @@ from typing import Any
 
 from ottla.broker.errors import ApiError
 from ottla.raft.metadata.image import Partition
+from tests.simulation.full_disks import stay_full
 from tests.simulation.loop import PROCESS
 from tests.simulation.network import host_of
 from tests.simulation.world import CLIENT, Member, SimulatedCluster
@@ -262,6 +263,10 @@ class SimulatedArena:
         storage = self._cluster.members[host].storage
         storage.capacity = storage.used_bytes() + FULL_BYTES
         return self._count("diskfull", self.is_up(host))
+
+    async def keep_full(self, hosts: list[str]) -> bool:
+        await stay_full(self._cluster, hosts)
+        return self._count("full", True)
 
     async def skew(self, host: str, seconds: float) -> None:
         self._cluster.skew(host, seconds)

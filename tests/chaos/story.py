@@ -133,10 +133,10 @@ def _settings(config: Config) -> dict[str, object]:
 
 
 def _whole_again_s(cluster: SimulatedCluster) -> float:
-    """Return how long the ISRs may take to be complete. A node that was demoted for flapping stays out for longer."""
+    """Return how long the ISRs may take to be complete. A node that was demoted stays out for longer."""
     nodes = [each.node.components for each in cluster.running() if each.node and each.node.components]
     marks = [broker.degradation for node in nodes for broker in node.machine.image.brokers.values()]
-    demotions = [mark.count for mark in marks if mark is not None and mark.cause == "flapping"]
+    demotions = [mark.count for mark in marks if mark is not None and mark.cause in ("flapping", "disk_full")]
     return FLAPPING_S + RETURN_S * 2 ** (max(demotions) - 1) if demotions else READY_S_MAX
 
 

@@ -39,6 +39,13 @@ def test_nothing_is_lost_or_repeated_when_all_power_fails(workload: str) -> None
     assert lived.effects["power-all"]
 
 
+@pytest.mark.parametrize(("workload", "kind"), [("jobs", "full-all"), ("idem", "full-one")])
+def test_clients_make_progress_while_disks_are_full(workload: str, kind: str) -> None:
+    lived = run_seed(0, Config(workload=workload, seconds=6.0, rate=10.0, nemeses=(kind,)))
+    assert lived.verdict.valid is True, (lived.verdict.bad_error_types, lived.verdict.invalid_because)
+    assert lived.effects["full"]
+
+
 @pytest.mark.quick_cases(workload=2)
 @pytest.mark.parametrize("workload", ["txn", "deletion", "queue", "idem"])
 @pytest.mark.parametrize("seed", range(1))

@@ -10,6 +10,7 @@ from collections.abc import Awaitable, Callable, Collection
 from ottla.raft.metadata.image import Partition
 
 from . import age
+from .full_disks import stay_full
 from .network import Pair
 from .world import SimulatedCluster, seeded
 
@@ -54,6 +55,7 @@ class Nemesis:
         if self._rng.random() < 0.5:
             few = self._rng.sample(names, 3)
             self._weights = {name: int(name in few) for name in names}
+        self._faults |= {"full_one": self._full_one, "full_all": self._full_all}  # these are chosen only by name
         if only:
             self._weights = {name: int(name in only) for name in self._faults}
         if not any(self._weights.values()):
@@ -174,6 +176,14 @@ class Nemesis:
     async def _slow_disk(self) -> None:
         self._cluster.slow_disk(self._any(), self._rng.choice((0.1, 0.5, 2.0)))
         await self._wait(0.5, 6)
+
+    async def _full_one(self) -> None:
+        await self._cluster.until(self._cluster.in_sync, "whole before a disk fills", 120)
+        await stay_full(self._cluster, [self._any()])
+
+    async def _full_all(self) -> None:
+        await self._cluster.until(self._cluster.in_sync, "whole before the disks fill", 120)
+        await stay_full(self._cluster, self._cluster.hosts)
 
     async def _slow_then_end(self) -> None:
         """Slow a host's disk down, so that more depends on unsynced data, and then end the host.

@@ -16,6 +16,7 @@ from .compact import COMPACT_F, check_compact
 from .copied import COPY_F, check_copy
 from .deletion import DELETION_F, check_deletion
 from .findings import Findings, Found
+from .full_disks import check_full_disks
 from .group import GROUP_F, check_group, lack_of_group_progress
 from .idem import check_idempotence
 from .jobs import JOBS_F, check_jobs
@@ -107,6 +108,7 @@ def judge(
     findings.merge(check_txn_offsets(op for op in ops if op.f == "txn" or op.f in COMMITTED_F))
     group_ops = [op for op in ops if op.f in GROUP_F]
     findings.merge(check_group(ops, facts.healed_ns, facts.backend))
+    findings.merge(check_full_disks(ops, faults))
     findings.merge(check_replicas(replicas))
     recovery, recovery_findings = check_recovery(ops, faults, facts.healed_ns, facts.backend)
     if facts.loss_allowed or facts.workload == "acks01":

@@ -31,6 +31,16 @@ async def disk_full(nemesis: Nemesis) -> bool:
     return done
 
 
+async def one_stays_full(nemesis: Nemesis) -> bool:
+    """Leave one node of a healthy cluster only its reserve, for long enough to judge the progress meanwhile."""
+    return await nemesis.recover() and await nemesis.arena.keep_full([nemesis.aim(await nemesis.anybody())])
+
+
+async def all_stay_full(nemesis: Nemesis) -> bool:
+    """Do the same to all nodes."""
+    return await nemesis.recover() and await nemesis.arena.keep_full([*map(nemesis.aim, nemesis.arena.hosts)])
+
+
 async def clock(nemesis: Nemesis) -> bool:
     """Let one clock jump, or jump back and forth."""
     host = nemesis.aim(await nemesis.anybody())

@@ -85,7 +85,11 @@ KEY_KINDS: dict[str, Kind] = {"replaced-leader": leaders.replaced_leader}
 CLIENT_KINDS: dict[str, Kind] = {"client-cut": clients.client_cut}
 """The faults that nodes do not notice. A group's workload includes them, and others choose them by name."""
 
+FULL_KINDS: dict[str, Kind] = {"full-one": disks_and_clocks.one_stays_full, "full-all": disks_and_clocks.all_stay_full}
+"""Disks that stay full down to their reserve, while progress is judged. These are chosen by name."""
+
 ALL_KINDS = {
+    **FULL_KINDS,
     **KINDS,
     **ROT_KINDS,
     **GROUP_KINDS,
