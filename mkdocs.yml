@@ -81,6 +81,7 @@ nav:
       - reference/configuration.md
       - reference/cluster.md
       - reference/degraded-nodes.md
+      - reference/full-disks.md
       - reference/network.md
       - reference/security.md
       - reference/trash.md
