@@ -14,5 +14,12 @@ USER 1000:1000
 WORKDIR /data
 VOLUME /data
 EXPOSE 7080 9092
-# A single node without a secret, for clients that use the ports published on the host.
-CMD ["sh", "-c", "exec ottla start --insecure --advertise \"${OTTLA_ADVERTISE:-127.0.0.1}\""]
+# A single node, for clients that use the ports published on the host. A new one is secured, unless OTTLA_INSECURE is true.
+CMD ["sh", "-ec", "umask 077; mkdir -p secrets; \
+     test -s secrets/cluster.key || head -c 32 /dev/urandom | base64 > secrets/cluster.key; \
+     if test ! -e run.json && test \"$OTTLA_INSECURE\" != true; then \
+       test -s secrets/admin.password || head -c 18 /dev/urandom | base64 > secrets/admin.password; \
+       export OTTLA_ADMIN_PASSWORD_FILE=/data/secrets/admin.password; \
+     fi; \
+     test ! -s secrets/admin.password || echo 'The first password of the user admin is in /data/secrets/admin.password.' >&2; \
+     exec ottla start --secret-file secrets/cluster.key --advertise \"${OTTLA_ADVERTISE:-127.0.0.1}\""]

@@ -63,8 +63,9 @@ CONCURRENCY = 4
 class RestoreSelection(NamedTuple):
     """What to restore: the backup ``name`` or the newest one, and all topics or those that match ``pattern``.
 
-    Topic and group names get ``prefix``, and ``configs`` override the topics' backed-up configs. The last three
-    fields are for backups in a remote store (restored_parts.py).
+    Topic and group names get ``prefix``, and ``configs`` override the topics' backed-up configs. The next three
+    fields are for backups in a remote store (restored_parts.py). With ``is_insecure``, the backup of a secured cluster
+    may be restored into an open one.
     """
 
     name: str | None = None
@@ -74,6 +75,7 @@ class RestoreSelection(NamedTuple):
     is_latest: bool = False
     takes_over: bool = False
     skips_missing: bool = False
+    is_insecure: bool = False
 
     @property
     def is_whole(self) -> bool:
@@ -125,6 +127,7 @@ async def _restore(
     await _check_files(location, backup, chosen)
     nodes = Nodes(client)
     await check_permission(client.cluster, "cluster-action", "cluster", "*")  # before the first topic is created
+    await _check_security(client, image, wanted)
     plan = await _checked_plan(nodes, location, image, chosen, wanted)
     chosen = await _without_tiering(nodes, plan.topics)
     await nodes.refresh()
@@ -158,7 +161,7 @@ async def _restore(
     eprint(f"Restored {_summary(chosen, new_registry)} from {name} in {seconds:.1f} s.")
     if tiered:
         describe_parts(tiered, is_latest=wanted.is_latest, takes_over=wanted.takes_over)
-    await _warn_of_differences(client, image, topics)
+    _warn_of_differences(client, topics)
     warn_of_later_records(plan, chosen)
     if error := schema_error or owner_error:  # raised last, because the records are worth restoring in any case
         raise error
@@ -187,8 +190,8 @@ def _summary(topics: list[RestoreTarget], registry: list[RestoreTarget]) -> str:
     return f"{counted(len(topics), 'topic')}{' and all schemas' if registry else ''} with {show_bytes(size)}"
 
 
-async def _warn_of_differences(client: "Client", image: MetadataImage, topics: Sequence[RestoreTarget]) -> None:
-    """Warn if the replication factor, the pinning of partitions or the security mode could not be restored."""
+def _warn_of_differences(client: "Client", topics: Sequence[RestoreTarget]) -> None:
+    """Warn if the replication factor or the pinning of partitions could not be restored."""
     machines = count_machines(client)
     if fewer := [target.name for target in topics if target.topic.replication_factor > machines]:
         eprint(f"The replication factor of {some_of(fewer)} is now {machines}: one replica for each machine.")
@@ -196,10 +199,16 @@ async def _warn_of_differences(client: "Client", image: MetadataImage, topics: S
         f"{target.name}-{n}" for target in topics for n, old in enumerate(target.topic.partitions) if old.pinned
     ]:
         eprint(f"No longer pinned: {some_of(pinned)}. To pin a partition: ottla partition move TOPIC -p N --to NODES")
-    if image.security.shown_mode == "on" and (mode := await _security_mode(client)) != "on":
-        eprint(
-            f"Warning: this cluster is open (mode {mode}): every client may read and change everything. The backup is "
-            "of a cluster in mode on, and the mode is not restored. To set it: ottla secure trial, then ottla secure on"
+
+
+async def _check_security(client: "Client", image: MetadataImage, wanted: RestoreSelection) -> None:
+    """Raise OttlaError if records that needed a login would be readable without one, unless that is wanted."""
+    if image.security.is_on and not wanted.is_insecure and (mode := await _security_mode(client)) != "on":
+        raise OttlaError(
+            f"the backup is of a secured cluster, but this one is in mode {mode}, so every client could read its "
+            "records. Nothing was restored.",
+            code="OTTLA-INSECURE",
+            hint="Secure it first: ottla secure, then ottla secure on. If it is meant to be open, add --insecure.",
         )
 
 

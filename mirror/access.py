@@ -39,6 +39,29 @@ from .source import GROUP, ResourceConfigs, SourceCluster
 from .stored import OwnedState, Replaced
 
 _PERMISSIONS = {"acls": "Describe", "quotas": "DescribeConfigs", "users": "Describe"}
+EXPOSED = "The source checks permissions, but this cluster is open: every client may read the copy."
+EXPOSED_REMEDY = (
+    "Secure it: ottla secure, then ottla secure on. If it is meant to be open, run the mirror with --insecure."
+)
+
+
+async def is_exposed(
+    settings: MirrorSettings, source: SourceCluster, here: MetadataImage, there: MetadataImage | None
+) -> bool:
+    """Return whether records that need a login in the source are readable here without one, although nobody wants that.
+
+    ``there`` is None for Kafka, which counts as secured if it has ACLs, or if it does not show them to the mirror.
+    """
+    if settings.insecure or here.security.is_on:
+        return False
+    if there is not None:
+        return there.security.is_on
+    try:
+        return bool(await source.acls())
+    except OttlaError as error:
+        if error.retriable:
+            raise
+        return "AUTHORIZATION" in error.code
 
 
 class AccessFollower:
@@ -74,7 +97,7 @@ class AccessFollower:
         """
         self._found, self._promoted = [], {name for name in self._stored.state.promoted if name in here.topics}
         parts: dict[str, Callable[[], Awaitable[None]]] = {
-            "acls": lambda: self._follow_acls(here.security, there),
+            "acls": lambda: self._follow_acls(here.security),
             "quotas": lambda: self._follow_quotas(here),
             "users": lambda: self._name_users(here.security) if there is None else self._follow_users(here, there),
         }
@@ -88,6 +111,8 @@ class AccessFollower:
                     f'Allow {_PERMISSIONS[part]} on the cluster in the source. Or leave them out: skip = ["{part}"]'
                 )
                 self._found.append(Notice(f"The {part} are not copied: {error}", remedy, blocks=True))
+        if await is_exposed(self._settings, self._source, here, there):
+            self._found.append(Notice(EXPOSED, EXPOSED_REMEDY, is_error=True))
         await self._follow_group_configs(here, there, groups)
         if there is None:
             await self._name_implicit_permissions(here, groups)
@@ -111,7 +136,7 @@ class AccessFollower:
 
     # --- ACLs --------------------------------------------------------------------------------------------------------
 
-    async def _follow_acls(self, here: Security, there: MetadataImage | None) -> None:
+    async def _follow_acls(self, here: Security) -> None:
         if (theirs := await self._source.acls()) is None:
             return
         present = {AclEntry(*msgspec.structs.astuple(each)) for each in here.acls}
@@ -135,10 +160,6 @@ class AccessFollower:
         if own := sorted(map(shown_acl, present - wanted - gone)):
             problem = f"This cluster has {counted(len(own), 'ACL')} that the source lacks: {some_of(own)}."
             self._found.append(Notice(problem, "They stay. To remove one: ottla acl revoke"))
-        is_checked = bool(wanted) if there is None else there.security.shown_mode == "on"
-        if is_checked and here.shown_mode != "on":
-            problem = "The source checks permissions, but this cluster is open: every client may do everything."
-            self._found.append(Notice(problem, "Secure it: ottla secure trial, then ottla secure on"))
 
     def _withheld(self, entries: Iterable[AclEntry], permission: str, change: str, command: str) -> set[AclEntry]:
         """Return the entries whose change could lock out clients of promoted topics, and add a notice for them."""

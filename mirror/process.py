@@ -24,7 +24,7 @@ from ottla.protocol.mirrors import STATE_PREFIX, OriginChange, Truncation
 from ottla.raft.metadata.config_tables import NEWEST_TABLES
 
 from . import promotion
-from .access import AccessFollower
+from .access import EXPOSED, EXPOSED_REMEDY, AccessFollower, is_exposed
 from .copier import Copier, PartitionCopy
 from .cuts import CutTaker, SourceView, cut_of, deleted_progress
 from .destination import Destination, LogAppend, StateStore, id_of, writer_of
@@ -65,14 +65,25 @@ async def run(client: Client, settings: MirrorSettings) -> None:
         await check_permission(client.cluster, "cluster-action", "cluster", "*")
         await destination.refresh()
         ottla = await _connect(source, settings, destination)
+        if ottla is not None:
+            opened.push_async_callback(ottla.client.close)
+        if STATE_PREFIX + settings.name not in destination.topics:  # an existing mirror's refusal would be an outage
+            await _check_security(settings, source, ottla, destination)
         if ottla is None:
             await _run_one(settings, source, None, destination)
             return
-        opened.push_async_callback(ottla.client.close)
         pair = Pair(settings, client, ottla.client, partial(_run_reversed, client, ottla.client))
         await _race(
             _run_one(settings, source, ottla, destination), pair.watch(client), pair.watch(ottla.client), pair.reverse()
         )
+
+
+async def _check_security(
+    settings: MirrorSettings, source: SourceCluster, ottla: OttlaSource | None, destination: Destination
+) -> None:
+    there = None if ottla is None else (await ottla.nodes.read_metadata())[1]
+    if await is_exposed(settings, source, (await destination.nodes.read_metadata())[1], there):
+        raise OttlaError(f"the mirror does not start. {EXPOSED}", code="OTTLA-INSECURE", hint=EXPOSED_REMEDY)
 
 
 async def _race(*works: Coroutine[Any, Any, None]) -> None:

@@ -67,6 +67,7 @@ class MirrorSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     login: LoginSettings | None = None
     tls: TlsSettings | None = None
     rack: Annotated[str, msgspec.Meta(max_length=255)] = ""
+    insecure: bool = False
 
     @property
     def servers(self) -> tuple[Address, ...]:

@@ -27,6 +27,7 @@ class Notice(msgspec.Struct, frozen=True, order=True):
     remedy: str = ""
     blocks: bool = False
     topics: tuple[str, ...] = ()
+    is_error: bool = False  # for `ottla doctor`, although it refuses no promotion
 
 
 class PartitionStatus(msgspec.Struct, array_like=True, frozen=True):

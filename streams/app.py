@@ -253,6 +253,7 @@ class App(Queries):
         tls_key: str | None = None,
         tls_names: str | None = None,
         rack: str = "",
+        insecure: bool = False,
     ) -> None:
         """Run one worker in a program's own event loop, until it is cancelled.
 
@@ -268,7 +269,7 @@ class App(Queries):
                 "the file runs its application while it is loaded.", hint='Put this behind: if __name__ == "__main__":'
             )
         await ApplicationWorker(
-            self, servers, http, data, tls=tls_options(tls_cert, tls_key, tls_names), rack=rack
+            self, servers, http, data, tls=tls_options(tls_cert, tls_key, tls_names), rack=rack, insecure=insecure
         ).run()
 
     def test(

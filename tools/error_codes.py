@@ -204,7 +204,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Call it outside of the callback.",
     ),
     "INCOMPLETE": ("A command did only a part of its work, or rows may be missing.", "Read the message."),
-    "INSECURE": ("The network is served without a secret or logins.", "Secure it. A node also takes `--insecure`."),
+    "INSECURE": (
+        "The network is served without logins, or a secured cluster would be copied into an open one.",
+        "Secure it, or add `--insecure`.",
+    ),
     "INVALID-EVENT-ID": ("`Last-Event-ID` is not valid for this stream.", "Leave it out."),
     "JOIN-MISMATCH": ("`--join` or the data directory does not fit the cluster.", "Follow the message."),
     "JOIN-REFUSED REGISTRATION-REFUSED": ("The cluster refused the node.", "Read the message."),

@@ -169,6 +169,9 @@ def _restore(
     skip_missing: Annotated[
         bool, typer.Option("--skip-missing", help="From a remote store: begin each log after its last lost part.")
     ] = False,
+    insecure: Annotated[
+        bool, typer.Option("--insecure", help="Restore the backup of a secured cluster into an open one.")
+    ] = False,
     endpoint: Endpoint = "",
     region: Region = "",
     key_file: KeyFile = None,
@@ -184,7 +187,9 @@ def _restore(
     from ..sdk import with_client
 
     overrides = without_units(parse_pairs(configs or []))
-    wanted = RestoreSelection(name, checked_pattern(topic), prefix, overrides, latest, take_over, skip_missing)
+    wanted = RestoreSelection(
+        name, checked_pattern(topic), prefix, overrides, latest, take_over, skip_missing, insecure
+    )
     location = _location(where, endpoint, region, key_file)
 
     async def run(client: "Client") -> None:

@@ -232,6 +232,9 @@ def _run(
     metrics: Annotated[
         str | None, typer.Option("--metrics", metavar="HOST:PORT", help="Serve /metrics there, without a login")
     ] = None,
+    insecure: Annotated[
+        bool, typer.Option("--insecure", help="Allow an address of --metrics beyond loopback.")
+    ] = False,
     group: Annotated[  # without the variable of the other commands, which would change where positions are looked for
         str, typer.Option("--group", metavar="GROUP", help="The group of workers with which positions are shared.")
     ] = DEFAULT_GROUP,
@@ -240,7 +243,7 @@ def _run(
     from .run import run
 
     export_rack(rack)
-    run(file, servers, metrics, group)
+    run(file, servers, metrics, group, insecure=insecure)
 
 
 def _cutover(

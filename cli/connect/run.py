@@ -6,6 +6,8 @@ from shlex import quote
 from typing import Any
 
 from ottla.client import Client, ConfigError, NotAuthorized
+from ottla.client.cluster.worker_authentication import is_loopback
+from ottla.common.addresses import address_setting
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, eprint, visible
 from ottla.connect.configuration import find_connector, installed_connectors, read_file, table_header
@@ -34,8 +36,20 @@ from ..sdk import advised, announcing_stop, run_async, with_client
 from .hints import in_group
 
 
-def run(file: str, servers: str, metrics: str | None = None, group: str = DEFAULT_GROUP) -> None:
+def run(
+    file: str, servers: str, metrics: str | None = None, group: str = DEFAULT_GROUP, *, insecure: bool = False
+) -> None:
     """Run the connectors configured in ``file`` until a signal stops the process."""
+    if (
+        metrics is not None
+        and not insecure
+        and not is_loopback(address_setting("--metrics", metrics, "127.0.0.1:9404")[0])
+    ):
+        raise ConfigError(
+            f"every client that reaches {metrics} could read the metrics, which name the connectors.",
+            code="OTTLA-INSECURE",
+            hint="Listen on 127.0.0.1, or add --insecure.",
+        )
     connectors = read_file(Path(file))
     log_to_stderr()
     with advised(servers), errors_without_secrets():

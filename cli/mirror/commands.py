@@ -23,6 +23,7 @@ Settings in FILE:
   http = "old1:7080"
   rate = "50MB"
   rack = "zone-a"
+  insecure = false
   [login]   mechanism, user, password_file, token_file
   [tls]     ca, cert, key
 """
@@ -90,10 +91,13 @@ def _run(
     name: Annotated[
         str | None, typer.Option("--name", metavar="NAME", help="Name of the mirror. Default: main")
     ] = None,
+    insecure: Annotated[bool, typer.Option("--insecure", help="Copy a secured cluster into an open one.")] = False,
     secret_file: SecretFile = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     import logging
+
+    from msgspec.structs import replace
 
     from ottla.mirror.process import run
     from ottla.mirror.settings import read_settings
@@ -101,6 +105,7 @@ def _run(
     from ..sdk import with_client
 
     settings = read_settings(file, source, name)
+    settings = replace(settings, insecure=insecure or settings.insecure)
     logging.basicConfig(format="%(asctime)s %(message)s", level=logging.INFO)
     logging.getLogger("ottla.client").setLevel(logging.ERROR)  # the mirror reports what fails
     with_client(servers, lambda client: run(client, settings), secret_file=secret_file)

@@ -95,6 +95,9 @@ def _run(
     tls_cert: TlsCert = None,
     tls_key: TlsKey = None,
     tls_names: TlsNames = None,
+    insecure: Annotated[
+        bool, typer.Option("--insecure", help="Serve the stores to the network, although the cluster is open.")
+    ] = False,
     rack: Rack = "",
     servers: Servers = DEFAULT_SERVERS,
 ) -> int:
@@ -103,7 +106,7 @@ def _run(
     from .run import run
 
     export_rack(rack)
-    return run(program, workers, http, data, servers, tls_options(tls_cert, tls_key, tls_names))
+    return run(program, workers, http, data, servers, tls_options(tls_cert, tls_key, tls_names), insecure=insecure)
 
 
 def _ls(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> None:

@@ -89,7 +89,16 @@ PARENT = "_OTTLA_STREAMS_PARENT"
 """The environment variable in which a worker gets the id of the process that has started it."""
 
 
-def run(program: str, workers: int, http: str | None, data: str, servers: str, tls: TlsOptions | None = None) -> int:
+def run(
+    program: str,
+    workers: int,
+    http: str | None,
+    data: str,
+    servers: str,
+    tls: TlsOptions | None = None,
+    *,
+    insecure: bool = False,
+) -> int:
     """Run the application until a signal ends it, or a worker fails. Returns the exit code."""
     if parent := os.environ.pop(PARENT, ""):
         watch_parent(int(parent), signal.SIGTERM)
@@ -97,20 +106,21 @@ def run(program: str, workers: int, http: str | None, data: str, servers: str, t
     if http not in (None, OFF):
         parse_address(http)
     if workers > 1:
-        return run_async(announcing_stop(_run_processes(program, workers, http, data, servers, tls)))
+        return run_async(announcing_stop(_run_processes(program, workers, http, data, servers, tls, insecure=insecure)))
     logging.basicConfig(format="%(asctime)s %(message)s", level=logging.INFO)
     logging.getLogger("ottla.client").setLevel(logging.WARNING)
     with advised(servers):
-        worker = ApplicationWorker(app, servers, None if http == OFF else http or "", data, tls=tls)
+        worker = ApplicationWorker(app, servers, None if http == OFF else http or "", data, tls=tls, insecure=insecure)
         run_async(announcing_stop(worker.run()))
     return EXIT_DONE
 
 
 async def _run_processes(
-    program: str, workers: int, http: str | None, data: str, servers: str, tls: TlsOptions | None
+    program: str, workers: int, http: str | None, data: str, servers: str, tls: TlsOptions | None, *, insecure: bool
 ) -> int:
     """Run each worker in a process. If one ends by itself, stop the others and return its exit code."""
     command = [sys.executable, "-m", "ottla.cli.main", "streams", "run", program, "--servers", servers, "--data", data]
+    command += ["--insecure"] if insecure else []
     if tls is not None:
         given = {"--tls-cert": tls.cert, "--tls-key": tls.key, "--tls-names": ",".join(tls.names)}
         command += [f"{flag}={value}" for flag, value in given.items() if value]

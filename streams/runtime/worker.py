@@ -33,7 +33,7 @@ from ottla.client.spi.cluster import (
     resume_expired_offsets,
     send_heartbeat,
 )
-from ottla.client.spi.http import HttpAuthenticator, TlsOptions, WorkerTls
+from ottla.client.spi.http import HttpAuthenticator, TlsOptions, WorkerTls, is_loopback
 from ottla.client.spi.records import TopicPartitionKey
 
 from ..dsl.topic_codecs import open_codecs
@@ -147,13 +147,14 @@ class ApplicationWorker:
         identity: str | None = None,
         tls: TlsOptions | None = None,
         rack: str = "",
+        insecure: bool = False,
     ) -> None:
         if not app.graph.sources:
             raise ConfigError(NO_INPUT, hint='Begin with app.stream("topic").')
         self._app = app
         self._servers = servers
         self._http = http
-        self._tls = tls
+        self._tls, self._insecure = tls, insecure
         self._rack = check_rack(rack)
         self._data = Path(data)
         self._identity = identity
@@ -313,6 +314,14 @@ class ApplicationWorker:
                 await check(*caller, has_tls=has_tls)
 
             address = self._http or DEFAULT_HTTP
+            is_exposed = not self._insecure and not is_loopback(parse_address(address)[0])
+            # A worker that restarts its tasks keeps its port.
+            if is_exposed and self.address is None and await authenticator.mode() != "on":
+                raise ConfigError(
+                    f"the cluster demands no logins, so every client that reaches {address} could read the stores.",
+                    code="OTTLA-INSECURE",
+                    hint="Secure the cluster: ottla secure. If that is intended, add --insecure, or insecure=True.",
+                )
             port = http_port(
                 address,
                 metrics,

@@ -65,7 +65,7 @@ def build(directory: Path, form: str) -> None:
     ``form`` is ``compiled``, ``interpreted``, or ``linked``, which uses the Ottla of the tests in place of pip's.
     """
     image: dict[str, Any] = {}
-    for instruction, text in re.findall(r"(?m)^(\w+) (.*)", (CLONE / "Dockerfile").read_text()):
+    for instruction, text in re.findall(r"(?m)^(\w+) (.*)", (CLONE / "Dockerfile").read_text().replace("\\\n", "")):
         if instruction == "FROM":
             make_root(root := directory / (text.partition(" AS ")[2] or "root"))
             image = {"ENV": {"PATH": PATH}, "USER": "0:0", "WORKDIR": "/"}

@@ -32,6 +32,7 @@ def test_the_image_runs_unprivileged_with_a_read_only_root(form: str, host: Host
     build(host.state, form)
     start, stop = blocks("compose.md")["A single node"]
     host.type(start)
+    host.type("ottla cert ca > ca.pem; mkdir secrets; cp single.password secrets/admin.password")
     host.check_records()
     assert (host.state / "volumes/single/identity.json").stat().st_uid == 1000
     assert "Read-only file system" in host.type("docker exec single touch /tmp/file", code=1)
@@ -44,7 +45,9 @@ def test_the_image_runs_unprivileged_with_a_read_only_root(form: str, host: Host
 def test_the_node_advertises_other_published_ports(host: Host) -> None:
     build(host.state, "linked")
     options = " ".join(re.findall(r"`(-e \S+ -p \S+)`", (CLONE / "docs/guides/compose.md").read_text()))
-    host.type(f"docker build -t ottla .; docker run -d --name single -v single:/data {options} ottla")
+    host.type(
+        f"docker build -t ottla .; docker run -d --name single -v single:/data -e OTTLA_INSECURE=true {options} ottla"
+    )
     host.type("export OTTLA_SERVERS=127.0.0.1:8080\n")
     host.type("ottla health -w --exit-when-healthy --timeout 120; echo tea | ottla produce orders")
     assert "127.0.0.1:9192" in host.type("ottla node ls")

@@ -68,5 +68,6 @@ def _mirror_problems(report: "MirrorReport") -> Iterator[DoctorFinding]:
     promoted = set(report.promoted)
     for notice in report.notices:
         # Records that the source gets after a promotion never arrive. A healthy mirror may have the other notices.
-        severity = ERROR if notice.blocks else ADVICE if promoted.isdisjoint(notice.topics) else WARNING
+        is_error = notice.blocks or notice.is_error
+        severity = ERROR if is_error else ADVICE if promoted.isdisjoint(notice.topics) else WARNING
         yield DoctorFinding(severity, f"Mirror {report.name}: {notice.problem}", notice.remedy or f"See: {show}")
