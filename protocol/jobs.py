@@ -9,7 +9,7 @@ from typing import Annotated
 
 import msgspec
 
-from ottla.log.batch.delays import DELIVER_AT as DELIVER_AT
+from ottla.common.delays import DELIVER_AT as DELIVER_AT
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId
 
 from .error_codes import ErrorCode

@@ -3,7 +3,7 @@
 The retention comes from the cached metadata, so the check needs neither a request nor a further permission.
 """
 
-from ottla.log.batch.delays import delay_error
+from ottla.common.delays import delay_error
 
 from ..errors import ConfigError
 from .metadata import Cluster

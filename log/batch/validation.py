@@ -2,6 +2,8 @@
 
 from functools import lru_cache
 
+from ottla.common.delays import DELIVER_AT, delay_error
+
 from ..config import LogConfig
 from ..errors import BatchTooLarge, CorruptBatch, DecompressionLimitExceeded, InvalidBatch, UnexpectedOffset
 from ..model import Buffer, LeaderEpoch, Offset
@@ -20,7 +22,6 @@ from .batch_format import (
     allow_thread_switch,
 )
 from .compression import Compression, decompress_produced
-from .delays import DELIVER_AT, delay_error
 from .markers import read_marker
 from .records import RecordBatch, batch_at
 from .varints import decode_varint
