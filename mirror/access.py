@@ -192,7 +192,9 @@ class AccessFollower:
         for some in pieces(sorted(entries), AT_ONCE):
             filters = tuple(requests.AclFilter(*msgspec.structs.astuple(each)) for each in some)
             await send_change(
-                self._client, requests.DeleteAclsRequest(filters, self._new_id()), requests.DeleteAclsResponse
+                self._client,
+                requests.DeleteAclsRequest(filters, self._new_id(), by_mirror=True),
+                requests.DeleteAclsResponse,
             )
 
     # --- quotas ------------------------------------------------------------------------------------------------------
@@ -211,7 +213,7 @@ class AccessFollower:
             self._name_withheld("changed the quotas of", (_shown(each.entity) for each in changes), "ottla quota set")
             return
         for some in pieces(changes, AT_ONCE):
-            request = requests.AlterQuotasRequest(some, self._new_id())
+            request = requests.AlterQuotasRequest(some, self._new_id(), by_mirror=True)
             for failure in (await send_change(self._client, request, requests.QuotasAltered)).failed:
                 entity = _shown(some[failure.number].entity)
                 self._found.append(Notice(f"The quota of {entity} is not copied: {failure.message}."))
@@ -247,14 +249,16 @@ class AccessFollower:
         ]
         for some in pieces(changed, AT_ONCE):
             changes = tuple(_replacement(name, theirs[name], ours.get(name)) for name in some)
-            request = requests.AlterUsersRequest(changes, self._new_id())
+            request = requests.AlterUsersRequest(changes, self._new_id(), by_mirror=True)
             for failure in (await send_change(self._client, request, requests.UsersAltered)).failed:
                 raise error_for(failure.error, failure.message)
         gone = (owned - wanted) & ours.keys()
         kept = gone if self._promoted else set()
         self._name_withheld("removed the users", kept, "ottla user rm NAME")
         for name in sorted(gone - kept):
-            await send_change(self._client, requests.RemoveUserRequest(name, self._new_id()), ConfigsAltered)
+            await send_change(
+                self._client, requests.RemoveUserRequest(name, self._new_id(), by_mirror=True), ConfigsAltered
+            )
         if not owned <= wanted | kept:
             await self._stored.update(lambda state: replace(state, users=frozenset(wanted | kept)))
         await self._follow_tokens(here.security, there.security, wanted, kept)
@@ -280,7 +284,9 @@ class AccessFollower:
         owned = self._stored.state.tokens
         gone = (owned - there.tokens.keys()) & here.tokens.keys()
         for some in pieces(sorted(each for each in gone if here.tokens[each].user not in kept), AT_ONCE):
-            await send_change(self._client, requests.RemoveTokensRequest(some, self._new_id()), ConfigsAltered)
+            await send_change(
+                self._client, requests.RemoveTokensRequest(some, self._new_id(), by_mirror=True), ConfigsAltered
+            )
         if owned != (copied := frozenset(digest for digest, token in there.tokens.items() if token.user in users)):
             await self._stored.update(lambda state: replace(state, tokens=copied))
 

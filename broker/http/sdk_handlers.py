@@ -19,6 +19,7 @@ from ottla.common.errors import OttlaError
 from ottla.log.model import BrokerId, Offset
 from ottla.protocol.addresses import Address
 from ottla.protocol.connectors import ConnectRecordsRequest, ConnectResponse
+from ottla.protocol.mirror_state import MirrorState
 from ottla.protocol.requests import Request, Response
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.wire.stream import WebSocketStream
@@ -148,6 +149,13 @@ class SdkHandlers:
         from .connect_topics import handle
 
         return await handle(client, request)
+
+    async def read_mirror(self, name: str) -> MirrorState:
+        """Return the stored state of one of this cluster's mirrors. Raises OttlaError."""
+        client = await self.client()
+        from ottla.client.reports.mirrors import read_state
+
+        return (await read_state(client, name)).state
 
     async def client(self) -> "Client":
         return await (await self._opened(NODE)).records.client()

@@ -239,6 +239,7 @@ class ApiComponents:
             certificates=self._environment.certificates,
             without_tls=self._nodes_without_tls,
             password_length_min=self._settings.password_length_min,
+            read_mirror=lambda name: self._sdk().read_mirror(name),
         )
 
     async def _nodes_without_tls(self) -> list[str]:

@@ -68,6 +68,7 @@ class AlterUsersRequest(Message, tag="alter_users"):
 
     changes: Annotated[tuple[UserChange, ...], msgspec.Meta(max_length=AT_ONCE)]
     change_id: ChangeId = ""
+    by_mirror: bool = False  # a standby lets only its mirror change what that has copied
 
 
 class UserFailure(Message):
@@ -90,6 +91,7 @@ class RemoveUserRequest(Message, tag="remove_user"):
 
     name: UserName
     change_id: ChangeId = ""
+    by_mirror: bool = False
 
 
 class ListUsersRequest(Message, tag="list_users"):
@@ -189,6 +191,7 @@ class DeleteAclsRequest(Message, tag="delete_acls"):
 
     filters: Annotated[tuple[AclFilter, ...], msgspec.Meta(max_length=AT_ONCE)]
     change_id: ChangeId = ""
+    by_mirror: bool = False
 
 
 class DeleteAclsResponse(Message, tag="delete_acls"):
@@ -265,6 +268,7 @@ class RemoveTokensRequest(Message, tag="remove_tokens"):
 
     digests: Annotated[tuple[TokenDigest, ...], msgspec.Meta(max_length=AT_ONCE)]
     change_id: ChangeId = ""
+    by_mirror: bool = False
 
 
 class ListTokensRequest(Message, tag="list_tokens"):
@@ -312,6 +316,7 @@ class AlterQuotasRequest(Message, tag="alter_quotas"):
     changes: Annotated[tuple[QuotaChange, ...], msgspec.Meta(max_length=AT_ONCE)]
     change_id: ChangeId = ""
     validate_only: bool = False
+    by_mirror: bool = False
 
 
 class QuotaFailure(Message):

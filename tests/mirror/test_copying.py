@@ -105,8 +105,19 @@ def test_permissions_users_quotas_schemas_and_queues_follow() -> None:
             await _take_over(s.b.client, theirs, dry_run=False)
         assert await ask_registry(s.b.client.cluster, "GET", "mode") == {"mode": "IMPORT"}
         assert "1 ACL that the source lacks" in await s.b.problems()
+        [token] = await b.list_tokens()
+        for undone in (
+            lambda: b.change_user("ann", password="another password"),
+            lambda: b.remove_user("ann"),
+            lambda: b.revoke("ann"),
+            lambda: b.remove_token(token.token_id),
+            lambda: b.set_quota({"producer_byte_rate": None}, user="ann"),
+        ):
+            with pytest.raises(OttlaError, match="the mirror would undo the change"):
+                await undone()
+        await b.add_user("operator", "a long password")
+        await b.remove_user("operator")
         await a.remove_user("bob")
-        await a.revoke("bob")
         await a.set_quota({"producer_byte_rate": None}, user="ann")
         await s.b.promote()
         assert [each.name for each in await b.list_users()] == ["ann"]

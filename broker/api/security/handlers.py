@@ -92,6 +92,7 @@ from ...security.trial import LOG_IN, MissingPermission, Trial, TrialClient
 from ...tls.certificates import Certificates
 from ...tls.contexts import BadCertificate
 from ..controller_client import ControllerClient
+from .copied_access import Change, ReadMirror, refuse_if_copied
 
 log = structlog.get_logger(__name__)
 
@@ -443,7 +444,9 @@ class SecurityApi:
         certificates: Certificates | None = None,
         without_tls: Callable[[], Awaitable[list[str]]] = _no_problems,
         password_length_min: int = 1,
+        read_mirror: ReadMirror | None = None,
     ) -> None:
+        self._read_mirror = read_mirror
         self._password_length_min = password_length_min
         self._trial = trial
         self._manager = manager
@@ -453,6 +456,8 @@ class SecurityApi:
         self._indexed = NO_SECURITY
 
     async def handle(self, request: SecurityRequest) -> SecurityResponse | ConfigsAltered:
+        if isinstance(request, Change) and self._read_mirror is not None:
+            await refuse_if_copied(request, self._manager.image, self._read_mirror)
         level = level_to_use(self._manager.image)
         match request:
             case AlterUsersRequest():
