@@ -16,6 +16,7 @@ from django.utils.crypto import get_random_string
 
 from ottla.common.dead_letters import PER_TOPIC, configured_topic, queue_topic
 from ottla.common.tasks import cancel_and_wait
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER
 
 from ..admin import create_missing
@@ -33,6 +34,7 @@ from ..errors import (
     NotAuthorized,
     OttlaError,
     RecordTooLarge,
+    RequestFailed,
 )
 from ..produce.encoding import RecordEncoding
 from ..queue.job import Job, Reject
@@ -135,7 +137,9 @@ class TaskWorker:
             await create_missing(client.cluster, topic, config=config)
             if not (await client.cluster.current_topic(topic)).configs.get(RETENTION_GROUPS):
                 await admin.alter_topic_config(topic, config)
-        except NotAuthorized as error:
+        except (NotAuthorized, RequestFailed) as error:
+            if isinstance(error, RequestFailed) and error.error is not ErrorCode.POLICY_VIOLATION:  # it is protected
+                raise
             remedy = f"ottla topic set {topic} {RETENTION_GROUPS}={self._backend.group}"
             log.warning("Finished tasks are not deleted, unless you have run `%s`: %s", remedy, error)
 

@@ -79,8 +79,18 @@ def test_a_task_waits_for_run_after_and_retention_cannot_delete_it(project):
     [record] = project.records(later)
     assert int(record.headers[0][1]) >= before_ms + 90 * 86_400_000 - 1
     with sync.connect(project.servers) as client:
-        configs = {entry.name: entry.value for entry in client.admin.topic_config(later)}
-    assert configs["retention.groups"] == f"{project.prefix}workers"
+        for topic in later, f"{project.prefix}default":
+            assert client.admin.describe_topic(topic, current=True).configs == {
+                "retention.groups": f"{project.prefix}workers"
+            }
+
+
+def test_a_protected_topic_keeps_its_finished_tasks(project):
+    with sync.connect(project.servers) as client:
+        client.admin.create_topic(f"{project.prefix}default", config={"protected": True})
+        project.run("plain.enqueue('kept')")
+        assert project.work(1)[0] == [["plain", ["kept"], {}]]
+        assert client.admin.describe_topic(f"{project.prefix}default", current=True).configs == {"protected": "true"}
 
 
 def test_a_job_that_names_no_task_is_a_dead_letter(project):
