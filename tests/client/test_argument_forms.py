@@ -94,7 +94,7 @@ def test_headers_accept_text(client):
 
 @pytest.mark.slow
 def test_a_topic_may_exist(client):
-    for partitions in (2, 3):
+    for partitions in (2, 2, None):
         assert len(client.admin.create_topic("twice", partitions, exist_ok=True).partitions) == 2
     with pytest.raises(ottla.TopicExists):
         client.admin.create_topic("twice")

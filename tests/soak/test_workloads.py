@@ -59,6 +59,11 @@ def test_aged_faults(workload, seed):
     judge(seed, replace(setup, age=age_of(workload, seed), nemeses=kinds, seconds=setup.seconds * 2 / 3))
 
 
+@pytest.mark.parametrize("workload", WORKLOADS)
+def test_400_days_with_default_settings_lose_nothing(workload, seed):
+    judge(seed, config(workload, "kill", 10, age="400d-stopped"))
+
+
 SIMULATORS = {
     "cluster": lambda seed: cluster.run_seed(seed, 20),
     "schemas": schemas.run_seed,

@@ -123,12 +123,13 @@ async def test_an_empty_table_has_its_columns(client, name, url, database, form,
 
 def test_configs_follow_the_cluster_and_the_table():
     table = CapturedTable("t", "db", TableHeader("shop", "public", "t"), ("id",))
-    assert keeping_config(table, UNLIMITED) == UNLIMITED
+    unlimited = keeping_config(table, UNLIMITED)
+    assert (unlimited["cleanup.policy"], unlimited["min.compaction.lag.ms"]) == ("compact", str(7 * DAY_MS))
     config = keeping_config(table, {"retention.ms": "50", "max.compaction.lag.ms": "10"})
     assert config["min.compaction.lag.ms"] == config["max.compaction.lag.ms"] == "50"
     assert retention_problem([table], config) is retention_problem([table], UNLIMITED) is None
-    assert retention_problem([replace(table, key=())], {}) is None
-    assert "retention.ms=-1" in retention_problem([table], {"remote.storage.enable": "true"})[1]
+    assert retention_problem([replace(table, key=())], {"retention.ms": "50"}) is None
+    assert "retention.ms=-1" in retention_problem([table], {"retention.ms": "50", "remote.storage.enable": "true"})[1]
     assert "policy=delete retention.ms=-1" in retention_problem([replace(table, compaction_risk="why")], config)[1]
 
 

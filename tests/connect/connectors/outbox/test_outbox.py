@@ -571,6 +571,16 @@ async def test_rows_that_the_broker_refuses_are_dead_letters(client, shop, name,
     assert "a retry does not help" not in caplog.text
 
 
+@on_sqlite
+@limited
+async def test_a_job_whose_delay_outlasts_the_retention_is_a_dead_letter(client, shop, name):
+    await client.admin.create_topic(name, config={"retention.ms": 3_600_000})
+    shop.send(b"soon", delay_s=60)
+    shop.send(b"too late", delay_s=7200)
+    await drain(client, shop.relay())
+    assert (await values(client, name), await values(client, f"dlq.connect-{name}")) == ([b"soon"], [b"too late"])
+
+
 @both
 @limited
 async def test_a_topic_that_cannot_be_written_holds_only_its_rows(client, shop, name, monkeypatch):
