@@ -74,6 +74,9 @@ def test_400_days_delete_nothing_by_default():
             await producer.send("jobs", "dead", partition=0)
             async with client.queue("jobs", group="workers", value=str) as queue:
                 await (await anext(aiter(queue))).reject("no")
+            await producer.send("table", "row", b"deleted")
+            await client.admin.set_offsets("copy", {("table", 0): 1})
+            await producer.send("table", None, b"deleted")
             await producer.send("jobs", "waiting", partition=0)
             await producer.send("jobs", "delayed", partition=0, delay_s=399 * DAY_S)
 
@@ -81,15 +84,21 @@ def test_400_days_delete_nothing_by_default():
         async with asyncio.timeout(60), client.queue("jobs", group="workers", value=str) as queue:
             jobs = aiter(queue)
             assert {(await anext(jobs)).value for _ in range(2)} == {"waiting", "delayed"}
+        async with client.consumer("table", group="copy", start="latest") as consumer:
+            record = await anext(aiter(consumer))
+            assert (record.offset, record.key, record.value) == (1, b"deleted", None)
 
     async def story(cluster):
         await create(cluster, "ledger", {})
+        await create(cluster, "table", {"cleanup.policy": "compact"})
         await as_client(cluster, before)
         for value in "abcd":
             await send(cluster, "ledger", value)
+            await send(cluster, "table", value * 9, key=b"changed")
             await pass_days(cluster, 100)
         assert await values_of(cluster, "ledger") == "abcd"
         assert {each.segment_count for each in logs_of(cluster, "ledger")} == {1}
+        assert all(each.first_dirty_offset > 30 for each in logs_of(cluster, "table"))  # it was compacted often
         assert await values_of(cluster, "dlq.jobs") == "dead"
         await as_client(cluster, after)
 

@@ -72,7 +72,7 @@ def describe_node() -> dict[str, Surface]:
         address = servers.servers[0]
         path = f"/v3/clusters/-/topics/{TOPIC}/records"
         responses = {f"POST {path}": _handle(f"http://{address}{path}", json.dumps(RECORD).encode())}
-        # The group leaves this second old record unread, so its retention risk has a sample, which shows the labels.
+        # The group leaves this second record unread, so its retention risk has a sample, which shows the labels.
         _handle(f"http://{address}{path}", json.dumps(RECORD).encode())
         with _member(address):
             responses |= {f"GET {path}": _handle(f"http://{address}{path}") for path in REQUESTS}
@@ -109,6 +109,7 @@ def _member(address: str) -> Iterator[None]:
     with ottla.connect(address) as client:
         with contextlib.suppress(TopicExists):
             client.admin.create_topic(TOPIC)
+        client.admin.alter_topic_config(TOPIC, {"retention.ms": 1})  # its first check is minutes away
         client.admin.set_offsets(GROUP, "earliest", topics=TOPIC)
         with client.consumer(TOPIC, group=GROUP) as consumer:
             next(consumer)

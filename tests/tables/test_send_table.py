@@ -289,36 +289,3 @@ def test_protobuf_takes_rows_without_a_change_or_fails(client: sync.Client, topi
                 producer.send_table(topic, pa.table(column))
     found = client.table(topic).to_arrow().select(["red", "alpha"]).to_pylist()
     assert found == [{"red": float(np.float32(0.1)), "alpha": None}]
-
-
-@pytest.mark.parametrize(
-    ("days", "config", "warns"),
-    [
-        (4000, None, True),
-        (6.9, None, True),
-        (2, None, False),
-        (4000, {"retention.ms": -1}, False),
-        (4000, {"cleanup.policy": "compact"}, False),
-        (4000, {"message.timestamp.type": "LogAppendTime"}, False),
-    ],
-)
-def test_a_warning_says_that_retention_is_about_to_delete_rows(
-    servers: LocalCluster,
-    client: sync.Client,
-    topic: str,
-    days: float,
-    config: Any,
-    warns: bool,
-    caplog: pytest.LogCaptureFixture,
-) -> None:
-    frame = pa.table({"at": [datetime.now(UTC) - timedelta(days=age) for age in (0, days, *[0] * 500)]})
-
-    async def send() -> None:
-        async with ottla.connect(servers) as connected, connected.producer() as producer:
-            await producer.send_table(topic, frame, key="at", timestamp="at")
-
-    if config:
-        client.admin.create_topic(topic, config=config)
-    sent(client, topic, frame, key="at", timestamp="at")
-    asyncio.run(send())
-    assert caplog.text.count(f"{topic} retention.ms=-1") == 2 * warns

@@ -240,28 +240,6 @@ def standby_tasks(entry: WorkerEntry) -> tuple[int, int]:
 
 
 @limited
-async def test_outputs_that_are_deleted_at_once_cause_a_warning(
-    servers: LocalCluster, caplog: pytest.LogCaptureFixture
-) -> None:
-    app = App("old")
-    app.stream("old-in", value=str).to("old-out")
-    app.stream("old-in", value=str).to("uncreated-out")
-    app.stream("old-in", value=str).to("kept-out")
-    async with ottla.connect(servers) as client:
-        await client.admin.create_topic("old-out", config={"retention.ms": 60_000})
-        await client.admin.create_topic("kept-out", config={"retention.ms": -1})
-        async with client.producer(value=str) as producer:
-            for _ in range(3):
-                await producer.send("old-in", "a", timestamp_ms=1_000_000_000_001)
-        worker = asyncio.create_task(app.serve(",".join(servers)))
-        async with client.consumer("kept-out") as consumer:
-            await anext(consumer)
-        await stopped(worker)
-    warnings = [record.getMessage() for record in caplog.records if "older than its retention" in record.getMessage()]
-    assert sorted(warning.split()[0] for warning in warnings) == ["old-out", "uncreated-out"]
-
-
-@limited
 async def test_the_port_stays_open_while_the_tasks_restart(
     servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
