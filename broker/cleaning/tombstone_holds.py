@@ -68,7 +68,8 @@ class TombstoneHolds:
             if state.leader is None:
                 return _UNKNOWN
             led.setdefault(state.leader, []).append(index)
-        requests = {broker: ReadersRequest(tuple(some), name, topic.topic_id, number) for broker, some in led.items()}
+        about = name, topic.topic_id, number, bool(topic.mirror_writer)
+        requests = {broker: ReadersRequest(tuple(some), *about) for broker, some in led.items()}
         readers: list[CommittedReader] = []
         for found in await asyncio.gather(*(self._ask(*each) for each in requests.items())):
             if found is None:
@@ -119,6 +120,9 @@ def _reader(table: GroupTable, group_id: str, request: ReadersRequest) -> Commit
     if value is None or value.offset < 0 or value.state == EXPIRED or value.topic_id not in (None, request.topic_id):
         return None
     group = table.groups.get(group_id)
-    if value.state != DORMANT or (group is not None and group.members):  # it may be back, and not have committed yet
-        return CommittedReader(value.offset, group_id, None)
-    return None if looks_generated(group_id) else CommittedReader(value.offset, group_id, value.timestamp_ms)
+    is_stopped = group is None or not group.members  # a group that is back may not have committed yet
+    is_dormant = is_stopped and value.state == DORMANT
+    # A mirror keeps committing the source's dormant offsets, so its groups never become dormant.
+    if (is_dormant or (is_stopped and request.is_mirrored)) and looks_generated(group_id):
+        return None
+    return CommittedReader(value.offset, group_id, value.timestamp_ms if is_dormant else None)

@@ -399,6 +399,7 @@ class ReadersRequest(msgspec.Struct, frozen=True, tag="find_readers"):
     topic: str
     topic_id: TopicId
     partition: int
+    is_mirrored: bool
 
 
 class CommittedReader(NamedTuple):

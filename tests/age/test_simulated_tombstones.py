@@ -6,9 +6,9 @@ from functools import partial
 
 import pytest
 
-from ottla.broker.cleaning.tombstone_holds import STOP_MS, STOPS_MAX, lasting
+from ottla.broker.cleaning.tombstone_holds import STOP_MS, STOPS_MAX, find_readers, lasting
 from ottla.broker.coordinator.eviction import looks_generated
-from ottla.broker.peers.coordinator_messages import CommittedReader
+from ottla.broker.peers.coordinator_messages import CommittedReader, ReadersRequest
 from ottla.client import ConfigError, TombstonesMissed
 from ottla.common.tasks import wait_at_most
 from ottla.connect import Sink, run as connectors
@@ -110,6 +110,19 @@ def test_a_topic_without_a_lasting_group_loses_its_tombstones(group):
         assert tombstones(cluster) == {3 if group else 0}
         await compact(cluster, client, days=2)
         assert tombstones(cluster) == {0}
+
+    run(work, COMPACTED)
+
+
+@pytest.mark.parametrize(("is_mirrored", "holder"), [(False, "cache-48213"), (True, "copy")])
+def test_a_generated_name_holds_nothing_in_a_mirrored_topic(is_mirrored, holder):
+    async def work(cluster, client):
+        for offset, group in enumerate(("cache-48213", "copy")):
+            await client.admin.set_offsets(group, {("t", 0): offset})
+        node = cluster.members["b1"].node.components
+        shards = tuple(range(len(node.groups.topic.partitions)))
+        request = ReadersRequest(shards, "t", node.manager.image.topics["t"].topic_id, 0, is_mirrored)
+        assert [each.group for each in (await find_readers(node.groups, request)).readers] == [holder]
 
     run(work, COMPACTED)
 
