@@ -76,6 +76,8 @@ SWEEP_RECORDS = 1_000
 """Records that one step of a sweep examines. Its tombstones are one batch."""
 TIMEOUTS_AT_ONCE = 100
 """Timeouts that are handled in one turn of the event loop. After a load, all sessions have the same deadline."""
+DELAY_S_MIN = 1e-6
+"""A shorter delay is a rounding error of ``observed_s``, and would not advance the event loop's time."""
 RETRY_S = 1.0
 """Pause after a timeout whose records could not be appended."""
 
@@ -480,7 +482,8 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
         if self._timer is not None:
             self._timer.cancel()
         self._timer_s = next_s
-        delay_s = max(0.0, next_s - observed_s(self._clock))
+        left_s = next_s - observed_s(self._clock)
+        delay_s = max(DELAY_S_MIN, left_s) if left_s > 0 else 0.0
         self._timer = asyncio.get_running_loop().call_later(delay_s, self._tick)
 
     def _tick(self) -> None:
