@@ -14,6 +14,7 @@ from ottla.client.errors import OttlaError, TopicExists, TopicNotFound
 from ottla.common.cluster_clock import ClusterClock
 from ottla.log.directory import trash
 from ottla.log.remote.part import PartName
+from tests.log.builders import batch
 
 from .signals import as_client, check, image_of
 from .tiered import run_tiered
@@ -163,15 +164,23 @@ def segment_files(cluster):
 @pytest.mark.parametrize("name", ["t", "old"])
 def test_a_whole_topic_gets_its_files_back_and_its_producers_begin_again(name):
     async def story(cluster, client):
+        async def write(topic, value):
+            """Write as a client that keeps its producer id, and begins its sequence again in a new topic."""
+            await asyncio.sleep(1)
+            [replica] = [
+                it for each in cluster.running() for it in each.node.components.manager.led if it.name.topic == topic
+            ]
+            replica.append(batch(value=value, producer=(7, 0, 0), timestamps=(1,)), need_all=True)
+            await asyncio.sleep(1)
+
         await client.admin.create_topic("t", 1)
-        async with client.producer() as producer:
-            await producer.send("t", b"before")
-            files = segment_files(cluster)
-            await client.admin.delete_topic("t")
-            await client.admin.undelete_topic("t", name)
-            assert (segment_files(cluster), await client.admin.list_trash()) == (files, [])
-            await restart_all(cluster)
-            await producer.send(name, b"after")  # with the same sequence number
+        await write("t", b"before")
+        files = segment_files(cluster)
+        await client.admin.delete_topic("t")
+        await client.admin.undelete_topic("t", name)
+        assert (segment_files(cluster), await client.admin.list_trash()) == (files, [])
+        await restart_all(cluster)
+        await write(name, b"after")
         assert [value for _, value, _ in (await read(client, name)).values()] == [b"before", b"after"]
 
     run(story)

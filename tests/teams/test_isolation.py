@@ -214,6 +214,20 @@ def test_an_undelete_under_another_name_leaves_the_groups_of_others(teams: Share
     assert "positions of 1 group" in teams.command("a", "topic undelete a.public --as a.copy")[1]
 
 
+def test_a_reader_undeletes_a_copy_and_leaves_the_topic_in_the_trash(teams: Shared) -> None:
+    for user, words in (
+        ("admin", "topic create lent"),
+        ("admin", "acl grant a read topic:lent"),
+        ("admin", "topic rm lent -y"),
+        ("a", "topic undelete lent --as a.borrowed"),
+        ("admin", "acl revoke a read topic:lent"),
+        ("admin", "topic undelete lent"),
+        ("admin", "topic rm lent --for-good -y"),
+    ):
+        code, output = teams.command(user, words)
+        assert code == 0, output
+
+
 def test_the_audit_log_can_be_protected(teams: Shared) -> None:
     assert teams.command("admin", "topic set __audit protected=true")[0] == 0
     assert "is protected" in teams.command("admin", "topic set __audit retention.ms=1d")[1]

@@ -19,10 +19,12 @@ def _forgets_producers(log: Any, *arguments: Any, init: Any = PartitionLog.__ini
     log._producers.clear()
 
 
-def _follower_learns_nothing(log: Any, *arguments: Any, append: Any = PartitionLog.append_as_follower) -> Any:
+def _follower_learns_nothing(
+    log: Any, *arguments: Any, append: Any = PartitionLog.append_as_follower, **named: Any
+) -> Any:
     producers, log._producers = log._producers, ProducerStateManager()
     try:
-        return append(log, *arguments)
+        return append(log, *arguments, **named)
     finally:
         log._producers = producers
 
