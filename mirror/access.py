@@ -239,14 +239,7 @@ class AccessFollower:
         wanted = {name for name, user in theirs.items() if name in owned or _is_same(ours.get(name, user), user)}
         if not wanted <= owned:
             await self._stored.update(lambda state: replace(state, users=state.users | wanted))
-        has_ids = level_to_use(here) >= REVOCATION_LEVEL
-        changed = [
-            name
-            for name in sorted(wanted, key=lambda name: (not theirs[name].is_super, name))  # one super user must stay
-            if name not in ours
-            or not _is_same(ours[name], theirs[name])
-            or (has_ids and ours[name].user_id != theirs[name].user_id)
-        ]
+        changed = _outdated(wanted, here, theirs)
         for some in pieces(changed, AT_ONCE):
             changes = tuple(_replacement(name, theirs[name], ours.get(name)) for name in some)
             request = requests.AlterUsersRequest(changes, self._new_id(), by_mirror=True)
@@ -343,6 +336,18 @@ def _shown(entity: Iterable[tuple[str, str | None]]) -> str:
 
 def _is_same(one: User, other: User) -> bool:
     return (one.is_super, one.credentials) == (other.is_super, other.credentials)
+
+
+def _outdated(names: Iterable[str], here: MetadataImage, theirs: Mapping[str, User]) -> list[str]:
+    """Return the users that must be copied. Super users come first, because one of them must always stay."""
+    ours, has_ids = here.security.users, level_to_use(here) >= REVOCATION_LEVEL
+    return [
+        name
+        for name in sorted(names, key=lambda name: (not theirs[name].is_super, name))
+        if name not in ours
+        or not _is_same(ours[name], theirs[name])
+        or (has_ids and ours[name].user_id != theirs[name].user_id)
+    ]
 
 
 def _replacement(name: str, user: User, present: User | None) -> requests.UserChange:

@@ -153,6 +153,10 @@ def _problems(cluster: "ClusterDescription") -> Iterator[str]:
     stores = {node.details.node_id: node.details.remote for node in cluster.nodes if node.details}
     yield from (f"{each.text} {each.remedy}" for each in remote_problems(stores))
     yield from (describe_stranger(node) for node in cluster.nodes if node.other_cluster is not None)
+    yield from _reported_problems(cluster)
+
+
+def _reported_problems(cluster: "ClusterDescription") -> Iterator[str]:
     for number, details in responses_of(cluster):
         if details.clock is not None:
             yield f"{details.clock.describe(f'n{number}')} {details.clock.remedy}"

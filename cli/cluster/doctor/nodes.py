@@ -23,7 +23,7 @@ from .findings import ADVICE, ERROR, WARNING, DoctorFinding, few, few_have
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
     from ottla.protocol.metadata import TopicMetadata
-    from ottla.protocol.nodes import DescribeNodeResponse
+    from ottla.protocol.nodes import DescribeNodeResponse, DiskForecast
 
 
 FREE_BYTES_LOW = 1 << 30
@@ -181,8 +181,7 @@ def _node(
         )
     if details is not None:
         yield from _disk(name, details.free_bytes if details.room_bytes is None else details.room_bytes)
-        if (forecast := details.disk_forecast) is not None and forecast.is_short:
-            yield DoctorFinding(WARNING, forecast.describe(name), forecast.remedy)
+        yield from _forecast(name, details.disk_forecast)
         if details.founds_alone and len({other.endpoint.internal_address[0] for other in cluster.nodes}) > 1:
             what = f"{name} has no other nodes in --join. Without its disk, it could found a second cluster."
             yield DoctorFinding(ADVICE, what, "Name the other nodes in its setting join, for its next start.")
@@ -213,6 +212,11 @@ def _replica_problems(name: str, details: "DescribeNodeResponse") -> Iterator[Do
     if count := details.offline_replicas:
         what = f"{name} has {counted(count, 'offline replica')}: {details.offline_reason.rstrip('.')}."
         yield DoctorFinding(ERROR, what, "Its log names each of them with partition.offline.")
+
+
+def _forecast(name: str, forecast: "DiskForecast | None") -> Iterator[DoctorFinding]:
+    if forecast is not None and forecast.is_short:
+        yield DoctorFinding(WARNING, forecast.describe(name), forecast.remedy)
 
 
 def _disk(name: str, free_bytes: int) -> Iterator[DoctorFinding]:

@@ -178,6 +178,8 @@ def alter_users(context: DecisionContext, body: AlterUsers, now_ms: int) -> Deci
                 user = _identified(user, before, change, now_ms * 1000 + context.index % 1000)
                 if before is not None and user is not None and _ends_tokens(before, user, change):
                     reset.add(change.name)
+            elif user is not None and before is not None:  # from a node that has not applied the new level yet
+                user = replace(user, user_id=before.user_id)
         except _Illegal as illegal:
             failed.append(UserRefusal(change.name, illegal.code, str(illegal)))
             continue
@@ -215,13 +217,12 @@ def _altered(user: User | None, change: UserChange, index: int, count: int) -> U
     is_super = change.is_super if change.is_super is not None else user is not None and user.is_super
     old = None if user is None or change.credentials or change.without else user.old
     kept = tuple(credentials[mechanism] for mechanism in sorted(credentials))
-    return User(index, is_super, kept, old, 0 if user is None else user.user_id)
+    return User(index, is_super, kept, old)
 
 
 def _identified(user: User | None, before: User | None, change: UserChange2, unused_id: int) -> User | None:
-    if user is None or (change.user_id is None and before is not None):
-        return user
-    return replace(user, user_id=unused_id if change.user_id is None else change.user_id)
+    own_id = unused_id if before is None else before.user_id
+    return user and replace(user, user_id=own_id if change.user_id is None else change.user_id)
 
 
 def _ends_tokens(before: User, user: User, change: UserChange2) -> bool:
