@@ -65,8 +65,15 @@ def no_view_is_wrong(scene, incident, names=tuple(VIEWS)):
         assert wrong_claims(scene, name, may_be_unknown=True, ignored=("status",)) == {}, f"{name} after: {incident}"
 
 
+def backdate(cleaner, log):
+    """Let the ledger's records count as if they had arrived at their timestamps."""
+    for segment in log.segments:
+        segment.arrived_ms = segment.largest_timestamp_ms or 0
+
+
 @pytest.fixture
 def scene(browser, monkeypatch):  # noqa: F811
+    monkeypatch.setattr("ottla.broker.cleaning.log_cleaner.LogCleaner._note_ages", backdate)
     monkeypatch.setattr(tracker, "STUCK_S", 1.0)
     monkeypatch.setattr(events, "LOSS_ENDED_MS", 1000)  # the first event may have counted only some of the partitions
     monkeypatch.setattr("ottla.client.administration.group_requests.TIMEOUT_S", 3.0)  # of the nodes' own clients
