@@ -662,8 +662,8 @@ def test_turning_off_keeps_the_records_on_the_disks_also_on_a_node_that_was_down
 
 def test_after_turning_off_no_election_moves_the_start_and_the_records_that_have_left_can_be_undeleted() -> None:
     async def story(t: Tiered) -> None:
-        late = next(host for host in t.cluster.hosts if host != t.leader())
         await t.write(40)
+        late = next(host for host in t.cluster.hosts if host != t.leader())
         await t.cluster.until(lambda: t.pointer.end_offset > 30, "uploaded")
         t.replicas()[late].log.detach_first(2)  # as on a disk that is nearly full
         assert t.replicas()[late].log.local_start_offset > t.replicas()[t.leader()].log.local_start_offset
