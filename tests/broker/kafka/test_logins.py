@@ -115,7 +115,7 @@ def test_a_change_of_a_user_ends_its_connections_and_no_other(servers: LocalClus
         log_in(changed, "c")
         log_in(other)
         topics(anonymous)
-        client.admin.change_user("c", is_super=True)
+        client.admin.change_user("c", password="secret")
         assert changed.receive() is None
         topics(other)
         topics(anonymous)
