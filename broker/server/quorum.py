@@ -322,7 +322,8 @@ class QuorumComponents(ABC):
     def _on_heartbeat_response(self, response: HeartbeatResult) -> None:
         self.quorum.wanted(response.takes_part)
         self.health.note_diagnosis(response.outliers)
-        self.health.note_full(response.full)
+        if response.full is not None:
+            self.health.note_full(response.full)
         if response.balance is not None:
             self.storage.disk_monitor.poll(with_sizes=response.wants_sizes)
             self.storage.directory_balancer.poll(response.balance)

@@ -84,7 +84,7 @@ class Demotions:
     def clear(self, image: MetadataImage, now: float) -> None:
         """Forget the evidence, because this node becomes or stops being the controller."""
         self.outliers = tuple(marked_outliers(image).values())
-        self.full: tuple[BrokerId, ...] = ()  # the nodes whose disks are all full
+        self.full: tuple[BrokerId, ...] | None = None  # the nodes whose disks are all full, once all could report
         self._began_s, self._judged_s = now, -math.inf
         self._reports: dict[BrokerId, _Report] = {}
         self._named: set[BrokerId] = set()  # by the last judgement
@@ -153,7 +153,8 @@ class Demotions:
             if number in brokers and brokers[number].active and now - report.received_s < FRESH_S
         }
         reports = {number: report.evidence for number, report in self._reports.items()}
-        self.full = tuple(number for number, report in sorted(reports.items()) if report.full_share == 1)
+        if now - self._began_s >= FRESH_S / 2:
+            self.full = tuple(number for number, report in sorted(reports.items()) if report.full_share == 1)
         known = {*degraded, *self._found}
         if now - self._began_s >= SETTLE_S or known:
             named |= {each.node: each for each in find_outliers(brokers, reports, known, controller)}

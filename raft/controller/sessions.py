@@ -110,7 +110,7 @@ class HeartbeatResult:
     balance: BalanceStatus | None = None  # None: the controller has just begun
     clock: ClockVerdict | None = None
     outliers: tuple[Outlier, ...] = ()
-    full: tuple[BrokerId, ...] = ()  # the brokers whose disks are all full
+    full: tuple[BrokerId, ...] | None = None  # the brokers whose disks are all full; None: not known yet
 
 
 @dataclass(slots=True)

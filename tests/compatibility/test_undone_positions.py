@@ -80,19 +80,19 @@ def test_a_reset_in_two_requests_outlasts_the_commits_of_assign(admin, config, n
 @pytest.mark.parametrize("is_running", [False, True])
 @pytest.mark.parametrize("protocol", ["classic", "consumer"])
 def test_a_consumer_and_a_producer_wait_for_the_undelete(admin, config, name, protocol, is_running, monkeypatch):
-    copy, steps, seen = Undelete._copy, set(), []
+    complete, steps, seen = Undelete._complete, set(), []
 
     async def held(self, number):
         steps.add("created")
         while "released" not in steps:
             await asyncio.sleep(0.05)
-        await copy(self, number)
+        await complete(self, number)
 
     def poll():
         seen.extend(int(it.value()) for it in consumer.consume(20, 0.05) if not it.error())
         return seen
 
-    monkeypatch.setattr(Undelete, "_copy", held)
+    monkeypatch.setattr(Undelete, "_complete", held)
     admin.set_offsets(name, {(name, 0): 7})
     with consumer_of(config, name, protocol) as consumer, ThreadPoolExecutor() as pool:
         if is_running:
