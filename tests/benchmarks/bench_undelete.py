@@ -15,7 +15,7 @@ from tests.processes.harness import Cluster
 
 from .bench_backup import PROBES, TOPIC, fill
 
-ROUNDS = 3
+ROUNDS = 5
 
 
 async def undelete_s(client):
