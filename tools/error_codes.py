@@ -358,9 +358,9 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "In `GET /v1/cluster`: automatic moves are paused or blocked.",
         "`hint` names the remedy.",
     ),
-    "BEHIND FILE-LIMIT NODE-SILENT NO-LEADER NO-QUORUM-LEADER REMOTE-STORE REPLICAS-OFFLINE": (
-        "In `GET /v1/cluster`: replicas lag or are offline; a node is unreachable, at its limit of open files, or "
-        "without its remote store; or a leader is missing.",
+    "BEHIND DISK-FILLING FILE-LIMIT NODE-SILENT NO-LEADER NO-QUORUM-LEADER REMOTE-STORE REPLICAS-OFFLINE": (
+        "In `GET /v1/cluster`: replicas lag or are offline; a disk will soon be full; a node is unreachable, at its "
+        "limit of open files, or without its remote store; or a leader is missing.",
         "`hint` names the remedy.",
     ),
     "NO-SUCH-KEY": ("The key has no record, or its newest one is a tombstone.", "To wait for a value, add `wait_s`."),

@@ -23,7 +23,7 @@ def test_the_flag_reaches_each_client_of_the_process(command: str, monkeypatch: 
     (group, name, *arguments), racks = command.split(), []
     monkeypatch.setenv("OTTLA_CLIENT_RACK", "overridden")
     module = import_module(f"ottla.cli.{group}.{name}")
-    monkeypatch.setattr(module, name, lambda *_: racks.append(connect("127.0.0.1:1").cluster.rack))
+    monkeypatch.setattr(module, name, lambda *_, **__: racks.append(connect("127.0.0.1:1").cluster.rack))
     CliRunner().invoke(streams_app() if group == "streams" else connect_app(), [name, *arguments, "--rack", "near"])
     assert racks == ["near"]
 

@@ -199,7 +199,7 @@ class SimulatedCluster:
         settings = Settings(
             data=f"/{member.host}",
             http=member.address,
-            insecure=not self._secured,
+            insecure=True,  # a secured simulation begins open, too
             secret_file=str(SECRET_FILE) if self._secured else None,
             kafka=f"{member.address.partition(':')[0]}:{KAFKA_PORT}" if self._kafka else "off",
             **{**defaults, **self._settings, **member.settings},

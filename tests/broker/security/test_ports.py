@@ -134,7 +134,7 @@ def test_the_secret_lets_its_owner_in(secured: Secured, capsys: pytest.CaptureFi
     assert run(["user", "passwd", "admin", "--generate", "--servers", servers]) == 1
     assert "--token-file" in capsys.readouterr().err
     owner = ["--secret-file", str(secured.secret_file), "--servers", servers]
-    assert run(["user", "passwd", "admin", "--generate", *owner]) == 0
+    assert run(["user", "passwd", "admin", "--generate", "--keep-tokens", *owner]) == 0
     password = capsys.readouterr().out.strip()
     with sync.connect(secured.servers, user="admin", password=password) as client:
         assert client.admin.security_mode() == "on"
