@@ -15,7 +15,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field, replace
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 from weakref import WeakKeyDictionary, WeakSet
 
 import structlog
@@ -49,7 +49,6 @@ from ottla.log.segment.segment import Segment
 from ottla.protocol.message import INTERNAL_TOPICS
 
 from ..replication.absent_replicas import AbsentReplicas
-from .tombstone_holds import NO_HOLD, Hold
 
 log = structlog.get_logger(__name__)
 
@@ -64,6 +63,16 @@ ROOM_GROWTH = 1.25
 ROLL_BYTES_MIN = 64 << 10
 """A smaller active segment is not rolled to free its space."""
 _END = object()
+
+
+class Hold(NamedTuple):
+    """Tombstones stay from ``offset`` on. None means that only their delete horizons count."""
+
+    offset: Offset | None
+    reason: str = ""
+
+
+NO_HOLD = Hold(None)
 
 
 @dataclass(frozen=True, slots=True)

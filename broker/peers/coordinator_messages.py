@@ -389,7 +389,7 @@ class BacklogsResponse(msgspec.Struct, frozen=True, tag="backlogs_found"):
 
 
 # --- readers of compacted topics --------------------------------------------------------------------------------------
-# See broker/cleaning/tombstone_holds.py.
+# See broker/coordinator/group/tombstone_holds.py.
 
 
 class ReadersRequest(msgspec.Struct, frozen=True, tag="find_readers"):

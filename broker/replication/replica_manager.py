@@ -726,16 +726,7 @@ class ReplicaManager:
             opened = await self._opener.open(self._opening_call(name, topic, config))
         except (LogError, OSError) as error:
             self._opening.pop(key, None)
-            before, self.offline[key] = (
-                self.offline.get(key),
-                _as_ours(error, is_registered=self._broker_epoch is not None),
-            )
-            if not isinstance(before, StorageFull) or not isinstance(self.offline[key], StorageFull):
-                log.error("partition.offline", partition=str(name), problem=str(error))
-            if isinstance(self.offline[key], StorageFull):
-                asyncio.get_running_loop().call_later(RETRY_S, self._open_again, key, topic)
-            elif isinstance(error, CorruptLog):
-                self.on_offline()
+            self._note_unopened(key, name, topic, error)
             return
         self._opening.pop(key, None)
         self.offline.pop(key, None)
@@ -765,6 +756,20 @@ class ReplicaManager:
         if self.active:
             self._apply_state(replica, current, state, self._config_of(current))
             self._log_leaderships()
+
+    def _note_unopened(
+        self, key: TopicIdPartition, name: TopicPartition, topic: Topic, error: LogError | OSError
+    ) -> None:
+        before, self.offline[key] = (
+            self.offline.get(key),
+            _as_ours(error, is_registered=self._broker_epoch is not None),
+        )
+        if not isinstance(before, StorageFull) or not isinstance(self.offline[key], StorageFull):
+            log.error("partition.offline", partition=str(name), problem=str(error))
+        if isinstance(self.offline[key], StorageFull):
+            asyncio.get_running_loop().call_later(RETRY_S, self._open_again, key, topic)
+        elif isinstance(error, CorruptLog):
+            self.on_offline()
 
     def _opening_call(self, name: TopicPartition, topic: Topic, config: LogConfig) -> Callable[[], PartitionLog]:
         """Return the blocking call that opens a log. An eligible replica of an undeleted topic has it in the trash."""

@@ -26,8 +26,8 @@ from ottla.wire.stream import WebSocketStream
 
 from ..api.backups import StoreHandler
 from ..api.security.audited_changes import automatic_change
-from ..cleaning.tombstone_holds import find_readers
 from ..coordinator.group.member_changes import MemberChange
+from ..coordinator.group.tombstone_holds import find_readers
 from ..health.disk_work import DiskWork
 from ..health.monitor import HealthMonitor
 from ..health.stale_metadata import handle_probe

@@ -9,7 +9,7 @@ from ottla.raft.metadata.results import CommandResult
 
 from ..cleaning.log_cleaner import LogCleaner, LogCleanerSettings
 from ..cleaning.removed_replicas import RemovedReplicas
-from ..cleaning.tombstone_holds import TombstoneHolds
+from ..coordinator.group.tombstone_holds import TombstoneHolds
 from ..coordinator.runtime import BackupHold
 from ..disks.directory_balance import DirectoryBalancer
 from ..disks.directory_moves import DirectoryMoves

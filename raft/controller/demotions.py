@@ -164,6 +164,9 @@ class Demotions:
             number: self._faulty_s.get(number, now) if number not in named and self._can_judge(image, number) else now
             for number in degraded
         }
+        self._remember(image, degraded, now)
+
+    def _remember(self, image: MetadataImage, degraded: Collection[BrokerId], now: float) -> None:
         self._past = {number: past for number, past in self._past.items() if now - past.degraded_s < BACKOFF_RESET_S}
         self._past |= {number: _Past(_mark(image, number).count, now) for number in degraded}
 

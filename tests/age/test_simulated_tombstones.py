@@ -6,8 +6,8 @@ from functools import partial
 
 import pytest
 
-from ottla.broker.cleaning.tombstone_holds import STOP_MS, STOPS_MAX, find_readers, lasting
 from ottla.broker.coordinator.eviction import looks_generated
+from ottla.broker.coordinator.group.tombstone_holds import STOP_MS, STOPS_MAX, find_readers, lasting
 from ottla.broker.peers.coordinator_messages import CommittedReader, ReadersRequest
 from ottla.client import ConfigError, TombstonesMissed
 from ottla.common.tasks import wait_at_most

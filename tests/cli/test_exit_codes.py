@@ -203,6 +203,7 @@ FILTERED = (
 ELSEWHERE = {
     "export": "prints what the user may see, which tests/teams checks",
     "cert ca": "needs no login",
+    "cert client": "logs in with the cluster's secret",
     "quorum recover": "proves the cluster's secret",
     "queue put": "is produce with a header",
     "connect cutover": "needs a Kafka cluster",

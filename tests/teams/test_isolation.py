@@ -91,8 +91,8 @@ token rm abcdefgh | upgrade check | upgrade finalize -y | upgrade status | user 
 user passwd b --generate | user rm b -y | user show b | streams ls
 """)
 """These are for operators, or show nothing to a team."""
-ELSEWHERE = ("connect", "streams", "schema copy", "quorum recover")
-"""The last two need another registry, and the cluster's secret."""
+ELSEWHERE = ("connect", "streams", "schema copy", "quorum recover", "cert client")
+"""The last three need another registry, or the cluster's secret."""
 MANIFEST = """
 topics."@declared".retention.ms = "30d"
 queues."@declared".dead_letters = "dlq.@declared"

@@ -14,7 +14,6 @@ together, and so keep their holds.
 
 import asyncio
 from collections.abc import Iterable, Iterator, Sequence
-from typing import NamedTuple
 
 from ottla.common.scheduling import in_turns
 from ottla.log.model import BrokerId, Offset
@@ -22,30 +21,21 @@ from ottla.log.partition.partition_log import PartitionLog
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata.feature_levels import TOMBSTONE_HOLDS_LEVEL, level_to_use
 
-from ..coordinator.eviction import EvictionQueue, looks_generated
-from ..coordinator.group.coordinator import GroupCoordinator
-from ..coordinator.group.decision import INTERNAL_TOPIC
-from ..coordinator.group.group_table import GroupTable
-from ..coordinator.group.records import DORMANT, EXPIRED
-from ..errors import ApiError
-from ..peers.controller_channel import LinkLost
-from ..peers.coordinator_messages import CommittedReader, ReadersRequest, ReadersResponse
-from ..peers.node_streams import SendToBroker
-from ..replication.replica_manager import ReplicaManager
+from ...cleaning.log_cleaner import NO_HOLD, Hold
+from ...errors import ApiError
+from ...peers.controller_channel import LinkLost
+from ...peers.coordinator_messages import CommittedReader, ReadersRequest, ReadersResponse
+from ...peers.node_streams import SendToBroker
+from ...replication.replica_manager import ReplicaManager
+from ..eviction import EvictionQueue, looks_generated
+from .coordinator import GroupCoordinator
+from .decision import INTERNAL_TOPIC
+from .group_table import GroupTable
+from .records import DORMANT, EXPIRED
 
 TIMEOUT_S = 5.0
 STOPS_MAX, STOP_MS = 10, 3_600_000
 """A family consists of throw-away groups if its dormant ones have stopped in more than this many different hours."""
-
-
-class Hold(NamedTuple):
-    """Tombstones stay from ``offset`` on. None means that only their delete horizons count."""
-
-    offset: Offset | None
-    reason: str = ""
-
-
-NO_HOLD = Hold(None)
 _UNKNOWN = Hold(Offset(0), "a group coordinator has not answered")
 
 
