@@ -99,7 +99,8 @@ def of_words(group: str, text: str, *, has_warnings: bool = True) -> Claims:
 def of_progress(group: str, progress: dict[str, Any] | None) -> Claims:
     if progress is None or progress["unknown"]:
         return {(group, "lag"): UNKNOWN}
-    claims = {(group, "lag"): progress["lag"], (group, "behind"): About(progress["behind_s"], 1)}
+    behind = UNKNOWN if progress["behind_s"] is None else About(progress["behind_s"], 1)
+    claims = {(group, "lag"): progress["lag"], (group, "behind"): behind}
     since = " since" * (progress["since_ms"] is not None)
     return of_words(group, " ".join((progress["summary"] + since, *progress["warnings"]))) | claims
 
