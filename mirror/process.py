@@ -67,8 +67,11 @@ async def run(client: Client, settings: MirrorSettings) -> None:
         ottla = await _connect(source, settings, destination)
         if ottla is not None:
             opened.push_async_callback(ottla.client.close)
-        if STATE_PREFIX + settings.name not in destination.topics:  # an existing mirror's refusal would be an outage
-            await _check_security(settings, source, ottla, destination)
+        if is_new := STATE_PREFIX + settings.name not in destination.topics:
+            await _check_security(
+                settings, source, ottla, destination
+            )  # an existing mirror's refusal would be an outage
+        await _check_exclusions(settings, source, is_new=is_new)
         if ottla is None:
             await _run_one(settings, source, None, destination)
             return
@@ -84,6 +87,16 @@ async def _check_security(
     there = None if ottla is None else (await ottla.nodes.read_metadata())[1]
     if await is_exposed(settings, source, (await destination.nodes.read_metadata())[1], there):
         raise OttlaError(f"the mirror does not start. {EXPOSED}", code="OTTLA-INSECURE", hint=EXPOSED_REMEDY)
+
+
+async def _check_exclusions(settings: MirrorSettings, source: SourceCluster, *, is_new: bool) -> None:
+    groups: list[str] = []
+    try:
+        groups = [each.group_id for each in await source.groups()] if settings.exclude_groups else []
+    except OttlaError:
+        if is_new:  # an existing mirror must start while a coordinator is down
+            raise
+    settings.check_exclusions(source.topics, groups, is_new=is_new)
 
 
 async def _race(*works: Coroutine[Any, Any, None]) -> None:

@@ -3,7 +3,8 @@
 import re
 import ssl
 import tomllib
-from collections.abc import Iterable
+from collections.abc import Collection, Iterable
+from functools import partial
 from pathlib import Path
 from typing import Annotated, Any, Literal
 
@@ -13,6 +14,7 @@ from msgspec.structs import replace
 from ottla.client.cluster.connect_options import parse_servers
 from ottla.client.cluster.tls import tls_context
 from ottla.client.errors import ConfigError
+from ottla.common.exclusions import exclusion_problem
 from ottla.common.text_files import NotText, read_text
 from ottla.common.units import SIZE, amount
 from ottla.protocol.addresses import Address
@@ -21,6 +23,8 @@ from ottla.protocol.topic_patterns import BadPattern, check_pattern, matching, m
 
 DEFAULT_NAME = "main"
 _NAME = re.compile(r"[a-zA-Z0-9_-]{1,100}")
+_PLAIN_NAME = re.compile(r"(?:[^\\*+?|()\[\]{}]|\\\W)*")
+"""A pattern without a wildcard. A dot counts as part of the name."""
 Part = Literal["acls", "quotas", "users", "schemas"]
 
 
@@ -105,6 +109,21 @@ class MirrorSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
     def excluded_groups(self, names: Iterable[str]) -> set[str]:
         candidates = list(names)
         return {name for pattern in _several(self.exclude_groups) for name in matching(pattern, candidates)}
+
+    def check_exclusions(self, topics: Collection[str], groups: Collection[str], *, is_new: bool) -> None:
+        """Raise ConfigError for an exclusion that matches nothing. After the first start, its name may be deleted."""
+        for setting, patterns, names in (
+            ("exclude", self.exclude, topics),
+            ("exclude_groups", self.exclude_groups, groups),
+        ):
+            for pattern in _several(patterns):
+                must_match = is_new and _PLAIN_NAME.fullmatch(pattern) is not None
+                if problem := exclusion_problem(pattern, names, partial(_matches, pattern), must_match=must_match):
+                    raise ConfigError(f"{pattern!r} in {setting} {problem[0]}", hint=problem[1])
+
+
+def _matches(pattern: str, name: str, *, ignores_case: bool) -> bool:
+    return bool(matching(f"(?i){pattern}" if ignores_case else pattern, [name]))
 
 
 def _several(patterns: str | Iterable[str]) -> list[str]:

@@ -7,6 +7,7 @@ from collections import defaultdict
 from collections.abc import AsyncGenerator, AsyncIterator, Mapping
 from contextlib import aclosing
 from fnmatch import fnmatchcase
+from functools import partial
 from typing import Any
 
 from confluent_kafka import Consumer, KafkaError, KafkaException, TopicPartition
@@ -15,6 +16,7 @@ from confluent_kafka.admin import AdminClient
 from ottla.client import Client, ConfigError, OttlaError
 from ottla.client.spi.origins import origin_of
 from ottla.common.connect_topics import OWN_OFFSETS_PREFIX
+from ottla.common.exclusions import exclusion_problem
 
 from ... import clock
 from ...capture.retention import is_compacted
@@ -162,6 +164,7 @@ class KafkaSource(Source):
         """Yield the records of all selected topics. Ends if a deletion of topics or records requires a new consumer."""
         consumer = self.reader()
         try:
+            await asyncio.to_thread(self._check_exclusions, is_new=not position)
             async with aclosing(_Reading(self, self._admin, self._client, consumer, position or {}).items()) as items:
                 async for item in items:
                     yield item
@@ -185,6 +188,15 @@ class KafkaSource(Source):
     def excludes(self, topic: str) -> bool:
         return any(fnmatchcase(topic, pattern[1:]) for pattern in self.patterns if pattern.startswith("!"))
 
+    def _check_exclusions(self, *, is_new: bool) -> None:
+        """Raise ConfigError for an exclusion that matches nothing. After the first start, its topic may be deleted."""
+        entries = [pattern[1:] for pattern in self.patterns if pattern.startswith("!")]
+        names = self._admin.list_topics(timeout=RESPONSE_TIMEOUT_S).topics if entries else ()
+        for entry in entries:
+            must_match = is_new and set(entry).isdisjoint("*?[")
+            if problem := exclusion_problem(entry, names, partial(_matches, entry), must_match=must_match):
+                raise ConfigError(f"!{entry} in patterns {problem[0]}", hint=problem[1])
+
     def _is_selected(self, topic: str) -> bool:
         is_named = any(fnmatchcase(topic, pattern) for pattern in self.patterns)
         return is_named and not topic.startswith("__") and not self.excludes(topic)
@@ -201,6 +213,10 @@ class KafkaSource(Source):
             log.warning(message, name, self.target_topic(name))
         self._left_out = left_out
         return {name: len(about.partitions) for name, about in topics.items() if self.matches(name)}
+
+
+def _matches(pattern: str, topic: str, *, ignores_case: bool) -> bool:
+    return fnmatchcase(topic.lower(), pattern.lower()) if ignores_case else fnmatchcase(topic, pattern)
 
 
 class _Reading:

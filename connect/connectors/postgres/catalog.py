@@ -107,6 +107,9 @@ class NamePattern(NamedTuple):
             return self.names[: len(names)] == names
         return all(re.fullmatch(part, name, re.DOTALL) for part, name in zip(self.parts, names, strict=False))
 
+    def matches_in_any_case(self, *names: str) -> bool:
+        return all(re.fullmatch(f"(?is){part}", name) for part, name in zip(self.parts, names, strict=False))
+
 
 _TABLES = """
 WITH RECURSIVE named AS (

@@ -2,8 +2,11 @@
 
 import zlib
 from collections import defaultdict
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
+
+from ottla.client import ConfigError
+from ottla.common.exclusions import exclusion_problem
 
 from .catalog import Attribute, CatalogTable, NamePattern
 
@@ -124,10 +127,32 @@ class TableSelection:
         named = {(each.schema, each.name) for each in catalog.values()}
         return [each for each in self.patterns if each.names is not None and each.names not in named]
 
+    def check_matches(self, entries: Collection[CatalogTable]) -> None:
+        """Raise ConfigError for an exclusion that matches nothing among the catalog's entries for ``tables``."""
+        named = {pattern.names for pattern in self.patterns}
+        # Excluding a partition has no effect, since its rows are read as those of its root.
+        tables = [each for each in entries if not each.is_partition or (each.schema, each.name) in named]
+        for pattern in self.excluded_tables:
+            _check_match("exclude_tables", pattern, [(each.schema, each.name) for each in tables])
+        for pattern in self.excluded_columns:
+            _check_match(
+                "exclude_columns", pattern, [(it.schema, it.name, each.name) for it in tables for each in it.columns]
+            )
+
     def unused_exclusions(self, tables: Mapping[str, SourceTable]) -> list[NamePattern]:
         """Return the items of ``exclude_columns`` that match no column."""
         names = [(it.entry.schema, it.entry.name, each.name) for it in tables.values() for each in it.entry.columns]
         return [pattern for pattern in self.excluded_columns if not any(pattern.matches(*name) for name in names)]
+
+
+def _check_match(setting: str, pattern: NamePattern, names: Sequence[tuple[str, ...]]) -> None:
+    parts = {".".join(name): name for name in names}
+
+    def matches(name: str, *, ignores_case: bool) -> bool:
+        return (pattern.matches_in_any_case if ignores_case else pattern.matches)(*parts[name])
+
+    if problem := exclusion_problem(pattern.text, parts, matches, must_match=pattern.names is not None):
+        raise ConfigError(f"{pattern.text} in {setting} {problem[0]}", hint=problem[1])
 
 
 def _children(catalog: Mapping[int, CatalogTable]) -> Mapping[int, list[CatalogTable]]:

@@ -432,7 +432,6 @@ class PostgresSource(Source):
         """Create and claim the tables' topics before the slot is created, so that a refused source retains no WAL."""
         states = {} if start is None else start.tables
         self._system, self._resumed = system, set(states)
-        check_exclusions(states, catalog_snapshot)
         await context.prepare_topics(catalog_snapshot)
 
     async def _declare(self, database: str, writers: list[TableWriter], *, omits: bool) -> None:
@@ -461,19 +460,20 @@ class PostgresSource(Source):
     # --- checks ------------------------------------------------------------------------------------------------------
 
     def _check(self, context: SourceContext, catalog_snapshot: CatalogSnapshot, start: Checkpoint | None) -> None:
-        """Raise ConfigError if a table that is new to the source has a problem.
+        """Raise ConfigError if an exclusion matches nothing, or a table that is new to the source has a problem.
 
-        After the first start, that applies only to tables that the settings name without a wildcard. The problems of
-        other tables do not stop the source; the stream reports them.
+        After the first start, the latter applies only to tables that the settings name without a wildcard. The
+        problems of other tables do not stop the source; the stream reports them.
         """
         name, selection = self.connector_name, context.selection
+        check_exclusions({} if start is None else start.tables, catalog_snapshot)
+        if start is not None or not catalog_snapshot.missing:  # a missing table is the better explanation
+            selection.check_matches(catalog_snapshot.entries)
         named = {pattern.text for pattern in selection.patterns} | catalog_snapshot.missing
         for subject, problem in catalog_snapshot.problems.items():
             if start is None or (subject in named and subject not in start.tables):
                 raise ConfigError(problem.reason, hint=problem.hint)
         for pattern in selection.unused_exclusions(catalog_snapshot.tables):
-            if start is None and pattern.names is not None:
-                raise ConfigError(f"exclude_columns has {pattern.text}, which is no column of the tables.")
             log.warning("%s: %s in exclude_columns matches no column.", name, pattern.text)
         self._log_omissions(context, catalog_snapshot)
 

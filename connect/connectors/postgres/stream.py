@@ -27,7 +27,7 @@ from ottla.common.tasks import cancel_and_wait
 
 from ...model import CaughtUp, Item, Items, Waiting, up_to
 from ...tasks.source.resolution import PositionStop
-from .catalog import TypeCache, ancestors_of, any_of, read_tables
+from .catalog import CatalogTable, TypeCache, ancestors_of, any_of, read_tables
 from .changes import ChangeDecoder, Incomplete, OutputSettings, TableWriter
 from .connection import Blocked, SourceConnection
 from .messages import Relation
@@ -74,6 +74,7 @@ class CatalogSnapshot(NamedTuple):
     missing: frozenset[str]
     topic_ids: Mapping[str, str]  # empty for a topic that does not exist
     recopies: Mapping[str, int]
+    entries: Collection[CatalogTable] = ()  # all that ``tables`` matches, also the excluded ones
 
     @property
     def usable(self) -> dict[str, SourceTable]:
@@ -119,7 +120,13 @@ class SourceContext(NamedTuple):
                     f"{name} would have the topic of {other}.", "Read it with another source."
                 )
         return CatalogSnapshot(
-            publication, tables, problems, missing, await self.topic_ids(topics.keys()), dict(self.recopies)
+            publication,
+            tables,
+            problems,
+            missing,
+            await self.topic_ids(topics.keys()),
+            dict(self.recopies),
+            catalog.values(),
         )
 
     def reader(self) -> SnapshotReader:

@@ -310,6 +310,21 @@ async def test_an_excluded_topic_holds_up_no_other(move):
     assert "old does not copy orders" in await move.cutover()
 
 
+async def test_an_exclusion_must_match_at_the_first_start(move):
+    await move.create("orders", "a")
+    await move.create("salaries", "b")
+    for entry in ("salary", "Sal*"):
+        move.configure(patterns=f'["*", "!{entry}"]')
+        with pytest.raises(ConfigError, match=r"matches nothing.* salaries"):
+            await move.copy()
+    move.configure(patterns='["*", "!salaries"]')
+    await move.copy()
+    await move.old.admin.delete_topic("salaries")
+    await send(move.old, "orders", "c")
+    await move.copy()
+    assert await keys_of(move.new, "orders") == "ac"
+
+
 async def test_a_position_that_an_earlier_release_has_advanced_continues(move):
     await move.create("orders", "a")
     await move.copy()

@@ -463,7 +463,9 @@ async def test_patterns_follow_tables_that_come_and_go(url, database, caplog):
 @limited
 async def test_an_excluded_column_reaches_no_topic_even_after_it_is_renamed(url, database):
     await database.execute(f"{THINGS}; ALTER TABLE things REPLICA IDENTITY FULL")
-    assert "which is no column" in await Reading(url, exclude_columns="things.not").refusal()
+    assert "exclude_columns matches nothing" in await Reading(url, exclude_columns="things.not").refusal()
+    assert "letter case" in await Reading(url, exclude_columns="*.*.Note").refusal()
+    assert "exclude_tables matches nothing" in await Reading(url, exclude_tables="thing").refusal()
     assert "in the primary key" in await Reading(url, exclude_columns="*.*.id").refusal()
     async with Reading(url, exclude_columns="things.note", format="debezium") as source:
         await source.until(lambda: source.offset_store.records)
