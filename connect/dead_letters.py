@@ -6,7 +6,8 @@ source's dead letter was never written and has no offset, so timestamps decide. 
 superseded, or if that cannot be ruled out.
 
 A sink may identify a row by fields of the value. Its dead letter then names them, and they are compared like keys. If
-a source's record failed before or in its transforms or its serialization, a retry first applies these steps.
+a source's record failed before or in its transforms or its serialization, a retry first applies the remaining
+steps. A sink's dead letter that only refers to its record is first completed from the topic.
 """
 
 import logging
@@ -27,10 +28,21 @@ from ottla.common.dead_letters import retry_group
 from .configuration import Configured
 from .legacy import is_truncated, ranks_by_time
 from .model import Bad, Headers, Record
-from .tasks.dead_letters import IDENTITY, ORDER, OWN_TIME, PENDING, PREFIX, TIME, TYPES, dead_letter_topic
-from .tasks.encoding import NoSchema, SchemaForm, encoded, field_values
+from .tasks.dead_letters import (
+    IDENTITY,
+    ORDER,
+    OWN_TIME,
+    PASSED,
+    PENDING,
+    PREFIX,
+    TIME,
+    TYPES,
+    WITHHELD,
+    dead_letter_topic,
+)
+from .tasks.encoding import NoSchema, SchemaForm, encoded, exact_number, field_values
 from .tasks.sink.grown_topics import HASHES
-from .tasks.transforms import chain
+from .tasks.transforms import Transform, chain, name_of_step
 
 StoredDeadLetter = ConsumerRecord[bytes, bytes]
 ATTEMPTS = 5
@@ -55,6 +67,7 @@ NO_DEAD_LETTER_ORDER = "dead letters of the same key are in several partitions, 
 NO_IDENTITY = "the topic has a later record, and it is not known whether the sink takes it for the same row"
 MOVED = "the topic has got more partitions, and the key may belong to another one now"
 NO_ORIGINAL = "the topic has a schema, the dead letter has the value as JSON, and the original cannot be read"
+NOT_KEPT = "the dead letter only refers to its record, which was deleted from the topic"
 DROPPED = "the transforms drop the record"
 REFUSED_AGAIN = "the transforms or the schema still refuse the record, which stays a dead letter"
 
@@ -456,7 +469,7 @@ async def _finish(
             )
         ours = tuple(each for each in stored.headers if each[0].startswith(PREFIX))
         try:
-            records = list(chain(source.transforms if step == b"transforms" else ())(_as_yielded(dead_letter)))
+            records = list(_remaining(source, stored)(_as_yielded(dead_letter)))
             parts = []
             for record in records:
                 serialized = await form.written(record) if source.use_schema else record
@@ -474,13 +487,45 @@ async def _finish(
     return finished, left
 
 
+def _remaining(source: Configured, stored: StoredDeadLetter) -> Transform:
+    """Return the transforms that a dead letter has not passed. Raises ValueError if the others are no longer first."""
+    if header(stored.headers, PENDING) != b"transforms":
+        return chain(())
+    passed = msgspec.json.decode(header(stored.headers, PASSED) or b"[]", type=list[str])
+    if list(map(name_of_step, source.transforms[: len(passed)])) != passed:
+        raise ValueError(f"the transforms no longer begin with {passed}")
+    return chain(source.transforms[len(passed) :])
+
+
+async def _completed(client: Client, dead_letters: Sequence[DeadLetter]) -> list[DeadLetter]:
+    """Put the original record into each dead letter that only refers to it, if its topic still has it."""
+    completed = list(dead_letters)
+    wanted: defaultdict[str, dict[tuple[int | None, int | None, int], list[int]]] = defaultdict(dict)
+    for index, each in enumerate(dead_letters):
+        if header(each.record.headers, WITHHELD):
+            at = each.number("partition"), each.number("offset"), each.record.timestamp_ms
+            wanted[each.topic].setdefault(at, []).append(index)
+    for topic, indexes in wanted.items():
+        with suppress(TopicNotFound):
+            async with client.consumer(topic) as consumer:
+                async for found in consumer.read_to_end():
+                    for index in indexes.get((found.partition, found.offset, found.timestamp_ms), ()):
+                        stored = dead_letters[index].record
+                        headers = *found.headers, *(each for each in stored.headers if each[0] != WITHHELD)
+                        whole = stored._replace(key=found.key, value=found.value, headers=headers)
+                        completed[index] = dead_letters[index]._replace(record=whole)
+    return completed
+
+
 def _as_yielded(dead_letter: DeadLetter) -> Record:
-    """Return the record of a source's dead letter as the source yielded it, with its key and value decoded again."""
+    """Return the record of a source's dead letter as its next step gets it, with its key and value decoded again."""
+    # Built-in transforms hand on exact decimals.
+    decoder = msgspec.json.Decoder(float_hook=exact_number if header(dead_letter.record.headers, PASSED) else None)
 
     def typed(data: bytes | None, kind: bytes) -> Any:
         if data is None or kind not in (b"text", b"json"):
             return data
-        return data.decode() if kind == b"text" else msgspec.json.decode(data)
+        return data.decode() if kind == b"text" else decoder.decode(data)
 
     stored = dead_letter.record
     key_type, _, value_type = (header(stored.headers, TYPES) or b"").partition(b",")
@@ -492,7 +537,7 @@ def _as_yielded(dead_letter: DeadLetter) -> Record:
 
 
 async def _retry_once(client: Client, name: str, given: list[DeadLetter], source: Configured | None) -> RetryResult:
-    dead_letters, left = await _finish(client, name, given, source)
+    dead_letters, left = await _finish(client, name, await _completed(client, given), source)
     histories = await _read_histories(client, dead_letters)
     chosen, skipped = _choose(dead_letters, histories)
     done = await _handled_offsets(client, name, given)
@@ -565,6 +610,15 @@ def _may_follow(dead_letter: DeadLetter, last: DeadLetter) -> bool:
     return one.partition != other.partition and (has_own_time or one.timestamp_ms >= other.timestamp_ms)
 
 
+def _unless_incomplete(dead_letter: DeadLetter, histories: Mapping[str, _History], reason: str | None) -> str | None:
+    """Return the reason to skip a dead letter that lacks parts of its record, and otherwise ``reason``."""
+    if reason not in SUPERSEDED and header(dead_letter.record.headers, WITHHELD):
+        return NOT_KEPT
+    if reason is None and is_truncated(dead_letter.record):
+        return CUT if histories[dead_letter.topic].original(dead_letter) is None else None
+    return reason
+
+
 def _choose(
     dead_letters: Sequence[DeadLetter], histories: Mapping[str, _History]
 ) -> tuple[list[DeadLetter], list[tuple[DeadLetter, str]]]:
@@ -587,8 +641,7 @@ def _choose(
                 reason = NO_DEAD_LETTER_ORDER
             elif is_other and is_same_partition:
                 reason = NEWER_DEAD_LETTER
-        if reason is None and is_truncated(record) and histories[dead_letter.topic].original(dead_letter) is None:
-            reason = CUT
+        reason = _unless_incomplete(dead_letter, histories, reason)
         if reason is None and (offset := dead_letter.number("offset")) is not None:
             stored = histories[dead_letter.topic].original(dead_letter) or dead_letter.record
             origin = dead_letter.topic, dead_letter.number("partition"), offset, stored.timestamp_ms, stored.value

@@ -224,7 +224,9 @@ class Bad(Exception):
         self.unit: Any = None  # the unit from which a source has read it, after ``position``
         self.position: Any = None
         self.pending = ""  # the first step of a source that the record has not passed: "transforms" or "schema"
+        self.passed: list[str] | None = None  # the source's transforms that it has passed; None if it is as yielded
         self.identity: Sequence[str] | None = ()  # see Sink.identity_fields
+        self.withheld: Sequence[str] = ()  # the attributes of a sink's record that its dead letter must not have
 
 
 @contextmanager

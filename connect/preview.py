@@ -15,9 +15,10 @@ from .model import Bad, Batch, CaughtUp, Item, Position, Record, Records, Waitin
 from .secrets import hide
 from .tasks.calls import call, iterate
 from .tasks.encoding import Form, SchemaForm, encoded
+from .tasks.masking import Unmaskable, masked_dead_letters
 from .tasks.sink.group_inputs import as_json
 from .tasks.sink.transformed import SinkTransforms
-from .tasks.transforms import Transform, chain
+from .tasks.transforms import Chain, Transform, chain
 from .topic_selection import TopicSelection
 from .typed_sink import TypedSink
 
@@ -109,7 +110,9 @@ async def _until_quiet(items: AsyncGenerator[Any, None]) -> AsyncGenerator[Any, 
 
 async def _shown(record: Record | Bad, transform: Transform, form: Form | None) -> list[str]:
     if isinstance(record, Bad):
-        return [f"dead letter: {record}"]
+        transforms = Chain.of(transform)
+        (shown,) = [record] if transforms is None else masked_dead_letters(transforms, record.record, record)
+        return [f"{'stop' if isinstance(shown, Unmaskable) else 'dead letter'}: {shown}"]
     found = []
     try:
         for transformed in transform(record):

@@ -8,6 +8,7 @@ from ottla.common.messages import counted, eprint, visible
 from ottla.connect.configuration import read_file
 from ottla.connect.dead_letters import (
     DROPPED,
+    NOT_KEPT,
     REFUSED_AGAIN,
     SUPERSEDED,
     DeadLetter,
@@ -76,6 +77,8 @@ def retry_dead(name: str, servers: str, *, yes: bool, file: str | None = None) -
         eprint(visible(f"Skipped {counted(len(keys), 'record')}, because {reason}. Keys: {shown}"))
     if lost := sum(reason not in (*SUPERSEDED, DROPPED) for _, reason in skipped):
         hint = f"Send them again from their origin. The topic {dead_letters[0].record.topic} still has them."
+        if any(reason == NOT_KEPT for _, reason in skipped):
+            hint = "Send them again from their origin."
         if lost == sum(reason == REFUSED_AGAIN for _, reason in skipped):
             hint = "Correct the transforms or the schema, and retry again."
         raise incomplete(f"{lost} of them are left out, and may still be missing.", hint)

@@ -37,6 +37,8 @@ RECORD_TRANSFORMS: dict[str, Callable[[TransformOptions], Step]] = {
     "TimestampRouter": transforms.timestamp_router,
     "ValueToKey": transforms.value_to_key,
 }
+MOVING = ("ExtractField", "Flatten", "HeaderFrom", "HoistField", "ValueToKey")
+"""The transforms after which a field has another name or place, as it has after a rename."""
 
 
 def _topic_name_matches(options: TransformOptions) -> Predicate:
@@ -78,7 +80,14 @@ def _transform(name: str, settings: Mapping[str, str]) -> BatchTransform:
         step = _only(step, _predicate(predicate, settings), negates)
     always_renames = kind == "ReplaceField$Value" and not predicate
     makes_floats = base == "Cast" and "float" in options.text("spec")
-    return BatchTransform(step, transforms.renamed_fields(options) if always_renames else {}, makes_floats)
+    renames = transforms.renamed_fields(options) if base == "ReplaceField" else {}
+    drops = base == "ReplaceField" and any(
+        options.text(it, "") for it in ("exclude", "blacklist", "include", "whitelist")
+    )
+    hides = drops or base in ("MaskField", "ExtractField", "DropHeaders")
+    # The transforms before a mask may change what its predicate finds.
+    is_in_place = not (base in MOVING or renames or (hides and predicate))
+    return BatchTransform(step, renames if always_renames else {}, makes_floats, name, hides, is_in_place)
 
 
 def _predicate(name: str, settings: Mapping[str, str]) -> Predicate:

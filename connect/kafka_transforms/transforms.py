@@ -238,7 +238,7 @@ def mask_field(part: KeyOrValue, options: TransformOptions) -> Step:
 
     replacements: dict[type, Any] = {}
     for kind in (str, int, float, Decimal) if replacement else ():
-        # An error would put the record, unmasked, among the dead letters.
+        # A mask that fails would stop a source.
         with suppress(ValueError, ArithmeticError):
             replacements[kind] = kind(replacement)
 

@@ -1,6 +1,8 @@
 """Dead letters of connectors: records that could not be written, with the reason in their headers."""
 
+from collections.abc import Sequence
 from contextlib import suppress
+from dataclasses import replace
 from typing import Any
 
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, Producer, RecordTooLarge
@@ -28,6 +30,11 @@ PENDING = f"{PREFIX}source.pending"
 """
 TYPES = f"{PREFIX}source.types"
 """The header with the types that the key and the value had before that step: ``bytes``, ``text`` or ``json``."""
+PASSED = f"{PREFIX}source.passed"
+"""The header with a JSON list of the transforms that the record has passed. Without it, the record is as yielded."""
+WITHHELD = f"{PREFIX}sink.withheld"
+"""The header of a sink's dead letter that lacks these parts of its record, because transforms may hide fields in them.
+"""
 IDENTITY = f"{PREFIX}sink.identity"
 """The header of a sink's dead letter with the fields that identify its row: a JSON list, or null if they are not known.
 """
@@ -47,7 +54,8 @@ def dead_letter_record(name: str, bad: Bad, partitions: int | None = None) -> Re
 
     ``name`` is the connector's name, and ``partitions`` the partition count of the original record's topic.
     """
-    record, value = bad.record, _bytes(bad.record.value)
+    record = _without(bad.record, bad.withheld)
+    value = _bytes(record.value)
     about: dict[str, Any] = {
         "connector.name": name,
         "exception.class.name": type(bad.__cause__ or bad).__qualname__,
@@ -59,6 +67,8 @@ def dead_letter_record(name: str, bad: Bad, partitions: int | None = None) -> Re
         "source.position": _text(bad.position),
         "timestamp": None if timestamp_error(record.timestamp_ms) else record.timestamp_ms,
         "partitions": partitions,
+        PASSED.removeprefix(PREFIX): _text(bad.passed),
+        WITHHELD.removeprefix(PREFIX): ",".join(bad.withheld) or None,
     }
     extra: Headers = tuple((PREFIX + key, str(value).encode()) for key, value in about.items() if value is not None)
     if record.offset is None and record.timestamp_ms is not None:
@@ -75,6 +85,11 @@ def dead_letter_record(name: str, bad: Bad, partitions: int | None = None) -> Re
         extra = (*header_list(record.headers), *extra)
     partition = 0 if record.offset is None else None  # the dead letters of a sink are ordered by their records' offsets
     return Record(dead_letter_topic(name), value, _bytes(record.key), extra, partition=partition)
+
+
+def _without(record: Record, parts: Sequence[str]) -> Record:
+    empty: dict[str, Any] = {part: () if part == "headers" else None for part in parts}
+    return replace(record, **empty)
 
 
 def _type(given: Any) -> str:

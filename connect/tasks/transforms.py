@@ -7,15 +7,18 @@ repeated with halves of the batch until the bad records are found. A user's func
 Values stay decoded between built-in transforms. At the end they are encoded, and the headers that describe a table's
 row are corrected (see ``row_headers``).
 
+An error's message may quote a field. So it is left out if a later transform may mask or drop fields.
+
 Invariant: the result for a record does not depend on how the records are divided into batches.
 """
 
 import inspect
+from bisect import bisect_left, bisect_right
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from copy import copy
 from dataclasses import dataclass, field
 from decimal import Decimal
-from itertools import groupby
+from itertools import groupby, islice
 from operator import eq
 from typing import Any, NamedTuple
 
@@ -29,6 +32,7 @@ Step = Callable[[RecordLists], RecordLists]
 Errors = dict[int, Exception]
 _SERIALIZED = frozenset((bytes, str, type(None)))
 _IMMUTABLE = _SERIALIZED | {int, float, bool, Decimal}
+LEFT_OUT = "The message is left out, since it may quote a masked field"
 
 
 class AwaitableTransform(DestinationError):
@@ -44,6 +48,17 @@ class Untransformable(Exception):
     """A built-in transform cannot be applied to some record of its batch."""
 
 
+class Failure(Exception):
+    """An input has failed at the transform with the index ``step``, which has got ``inputs`` for it.
+
+    Without ``is_of_step``, the cause is not that transform, but the headers or the encoding before it.
+    """
+
+    def __init__(self, error: Exception, step: int, inputs: Sequence[Record], *, is_of_step: bool = True) -> None:
+        super().__init__(error)
+        self.error, self.step, self.inputs, self.is_of_step = error, step, inputs, is_of_step
+
+
 @dataclass(frozen=True, slots=True)
 class BatchTransform:
     """A built-in transform. ``apply`` returns at most one record for each that it gets."""
@@ -51,9 +66,27 @@ class BatchTransform:
     apply: Step
     renames: Mapping[str, str] = field(default_factory=dict)
     makes_floats: bool = False  # JSON is decoded with exact decimals, so most make none
+    name: str = ""
+    hides: bool = False  # whether it masks or drops fields or headers
+    is_in_place: bool = False  # whether it moves and copies no field, so that a later mask may be applied before it
 
     def __call__(self, record: Record) -> Record | None:
         return next(iter(Chain([self])(record)), None)
+
+
+def is_mask(step: Callable[[Any], Any]) -> bool:
+    """Whether a transform is known to mask or drop fields. A function declares this in its attribute ``hides``."""
+    return bool(getattr(step, "hides", False))
+
+
+def may_hide(step: Callable[[Any], Any]) -> bool:
+    """Whether a transform may mask or drop fields. Any function of a user may."""
+    return is_mask(step) or not isinstance(step, BatchTransform)
+
+
+def name_of_step(step: Callable[[Any], Any]) -> str:
+    """Return the alias of a built-in transform, or the name of a function."""
+    return step.name if isinstance(step, BatchTransform) else getattr(step, "__name__", type(step).__name__)
 
 
 class Transformed(NamedTuple):
@@ -63,7 +96,7 @@ class Transformed(NamedTuple):
     keys: Sequence[bytes | None]  # of ``records``, encoded
     values: Sequence[bytes | None]
     errors: Errors
-    """By the index of an input, why it has failed. Records that are derived from it must be ignored."""
+    """By the index of an input, its Failure. Records that are derived from it must be ignored."""
     unencodable: Errors
     """By the index in ``records``, why a key or value cannot be encoded."""
 
@@ -78,10 +111,14 @@ class Chain:
         renames: dict[str, str] = {}
         for step in (dict(getattr(function, "renames", {})) for function in functions):
             renames = step | {old: step.get(new, new) for old, new in renames.items()}
+        self.steps: Sequence[Any] = functions
+        self.renames, self.may_hide = renames, any(map(may_hide, functions))
         self._corrector = HeaderCorrector(renames)
-        self._stages: list[tuple[bool, list[Any]]] = [
+        self._stages = [
             (is_built_in, list(stage))
-            for is_built_in, stage in groupby(functions, lambda function: isinstance(function, BatchTransform))
+            for is_built_in, stage in groupby(
+                range(len(functions)), lambda at: isinstance(functions[at], BatchTransform)
+            )
         ]
         self.is_built_in = all(is_built_in for is_built_in, _ in self._stages)
         self._makes_floats = any(getattr(function, "makes_floats", True) for function in functions)
@@ -96,9 +133,30 @@ class Chain:
     def __call__(self, record: Record) -> list[Record]:
         """Transform one record. Raises what a transform raises."""
         result = self.apply(RecordLists.of([record]))
-        for error in result.errors.values():
+        for error in map(_cause, result.errors.values()):
             raise as_bad(record, error) if isinstance(error, Untransformable) else error
         return result.records.records()
+
+    def hides_despite(self, failure: Failure) -> bool:
+        """Whether a failed input may have fields to mask or drop. Of the failed transform, only ``is_mask`` counts."""
+        return any(
+            may_hide(step) and (at != failure.step or not failure.is_of_step or is_mask(step))
+            for at, step in enumerate(self.steps)
+        )
+
+    def _discreet(self, error: Exception, step: int, kind: type[Exception] = Untransformable) -> Exception:
+        """Return a transform's error, or one of this kind without its message if that may quote a masked field."""
+        may_quote_own = is_mask(self.steps[step]) and not isinstance(error, Untransformable)
+        if isinstance(error, AwaitableTransform) or not (may_quote_own or any(map(may_hide, self.steps[step + 1 :]))):
+            return error
+        cause = "" if isinstance(error, Untransformable) else f" with {type(error).__name__}"
+        return kind(f"the transform {name_of_step(self.steps[step])} has failed{cause}. {LEFT_OUT}")
+
+    def _note(self, errors: Errors, known: int, step: int, records: RecordLists, *, is_of_step: bool) -> None:
+        """Turn the errors after the first ``known`` into Failures. ``records`` are the inputs of ``step``."""
+        for index, error in list(islice(errors.items(), known, None)):
+            shown = self._discreet(error, step) if is_of_step else error
+            errors[index] = Failure(shown, step, _parts(records, index), is_of_step=is_of_step)
 
     def apply(self, given: RecordLists, fatal: tuple[type[Exception], ...] = (AwaitableTransform,)) -> Transformed:
         """Transform a batch. If a user's function raises a ``fatal`` error, no record is at fault, and it is raised."""
@@ -108,15 +166,54 @@ class Chain:
         if before is not None:
             errors |= {index: error for index, error in before.unencodable.items() if described[index]}
         records = given._replace(inputs=range(given.size), decoded=[UNREAD] * given.size)
+        self._note(errors, 0, 0, records, is_of_step=False)
         for is_built_in, stage in self._stages:
-            if is_built_in:
-                for transform in stage:
-                    records = _bisecting(transform.apply, records, errors)
-            else:
-                records = _one_by_one(stage, records, errors, fatal)
+            if not is_built_in:
+                records = self._one_by_one(stage, records, errors, fatal)
+                continue
+            for step in stage:
+                known, inputs = len(errors), records
+                records = _bisecting(self.steps[step].apply, inputs, errors)
+                self._note(errors, known, step, inputs, is_of_step=True)
         is_decoded = self.is_built_in and _SERIALIZED.issuperset(map(type, given.values))
         result = _encoded(records, before, is_finite=is_decoded and not self._makes_floats)._replace(errors=errors)
-        return result if before is None else self._corrected(before, described, result, is_decoded)
+        if before is not None:
+            known, result = len(errors), self._corrected(before, described, result, is_decoded)
+            self._note(errors, known, len(self.steps), records, is_of_step=False)
+        return result
+
+    def _one_by_one(
+        self, stage: Sequence[int], records: RecordLists, errors: Errors, fatal: tuple[type[Exception], ...]
+    ) -> RecordLists:
+        """Pass each record through the user's functions with these indexes."""
+        first, *others = stage
+        steps, rows, inputs = self.steps, list[tuple[Any, ...]](), list[int]()
+        for index, record in zip(records.inputs, records.records(), strict=True):
+            if index in errors:
+                continue
+            step, given = first, None
+            try:
+                result = steps[first](record)
+                results = (result,) if result is record else _listed(result)
+                for step in others:
+                    given = list(map(record_fields, results))  # a function may assign to its record, and then fail
+                    results = [derived for each in results for derived in _listed(steps[step](each))]
+                for each in results:
+                    rows.append(_detached_row(record_fields(each)))
+                    inputs.append(index)
+            except fatal as error:
+                shown = self._discreet(error, step, OSError if isinstance(error, OSError) else DestinationError)
+                if shown is error:
+                    raise
+                raise shown from None
+            except Exception as error:  # a transform may raise anything
+                parts = _parts(records, index)
+                if given is not None and len(parts) == 1:
+                    parts, resumed = [Record(*_detached_row(row)) for row in given], step
+                else:  # the other parts of a split input have not come as far
+                    resumed = first
+                errors[index] = Failure(self._discreet(error, step), resumed, parts, is_of_step=resumed == step)
+        return RecordLists(*zip(*rows, strict=True))._replace(inputs=inputs, decoded=[UNREAD] * len(rows))
 
     def _corrected(
         self, before: Transformed, described: Sequence[Any], result: Transformed, is_decoded: bool
@@ -149,12 +246,22 @@ def chain(functions: Sequence[Callable[[Any], Any]]) -> Transform:
 
 def as_bad(record: Record, error: Exception) -> Bad:
     """Wrap an error as a Bad for ``record``, the input of the transform, serialization or send that failed."""
+    error = _cause(error)
     if isinstance(error, Bad):
         error.record = record
         return error
     bad = Bad(record, str(error) if isinstance(error, Untransformable) else f"{type(error).__name__}: {error}")
     bad.__cause__ = error
     return bad
+
+
+def _parts(records: RecordLists, index: int) -> list[Record]:
+    """Return the records that are derived from the input ``index``."""
+    return records.part(bisect_left(records.inputs, index), bisect_right(records.inputs, index)).records()
+
+
+def _cause(error: Exception) -> Exception:
+    return error.error if isinstance(error, Failure) else error
 
 
 def _row_headers(records: RecordLists, errors: Errors) -> Sequence[Any]:
@@ -190,31 +297,10 @@ def _bisecting(step: Step, records: RecordLists, errors: Errors) -> RecordLists:
     return RecordLists.joined([_bisecting(step, half, errors) for half in halves])
 
 
-def _one_by_one(
-    functions: Sequence[Callable[[Any], Any]], records: RecordLists, errors: Errors, fatal: tuple[type[Exception], ...]
-) -> RecordLists:
-    """Pass each record through a user's functions."""
-    first, *others = functions
-    rows, inputs = list[tuple[Any, ...]](), list[int]()
-    for index, record in zip(records.inputs, records.records(), strict=True):
-        if index in errors:
-            continue
-        try:
-            result = first(record)
-            results = (result,) if result is record else _listed(result)
-            for function in others:
-                results = [derived for each in results for derived in _listed(function(each))]
-            for each in results:
-                row = record_fields(each)
-                if type(row[1]) not in _IMMUTABLE or type(row[2]) not in _IMMUTABLE:
-                    row = row[0], _detached(row[1]), _detached(row[2]), *row[3:]
-                rows.append(row)
-                inputs.append(index)
-        except fatal:
-            raise
-        except Exception as error:  # a transform may raise anything
-            errors[index] = error
-    return RecordLists(*zip(*rows, strict=True))._replace(inputs=inputs, decoded=[UNREAD] * len(rows))
+def _detached_row(row: tuple[Any, ...]) -> tuple[Any, ...]:
+    if type(row[1]) in _IMMUTABLE and type(row[2]) in _IMMUTABLE:
+        return row
+    return row[0], _detached(row[1]), _detached(row[2]), *row[3:]
 
 
 def _detached(value: Any) -> Any:

@@ -22,7 +22,7 @@ Invariants:
 * Only one write is in progress. If the task is cancelled, that write is completed, and committed if it succeeds.
 * A sink that stores its offsets cannot go back. So before a write moves its offsets past a failed record, that record
   is stored as a dead letter, or recorded as a suspect in the group's commit.
-* A dead letter has the record as it was read, before the transforms.
+* A dead letter has the record as it was read, or only refers to it if the transforms may mask or drop fields.
 """
 
 import asyncio
@@ -338,6 +338,7 @@ class SinkTask(BaseTask):
     async def _store_dead_letters(self, bad: list[Bad]) -> None:
         for letter in bad:
             letter.identity = self._transforms.identity(letter.record)
+            letter.withheld = self._transforms.withheld(letter.record)
         await self._write_dead_letters(bad)
         for letter in bad:
             self.progress.dead_letter(letter)

@@ -14,7 +14,7 @@ from ...model import Bad, Batch, Columns, DestinationError, Origin, Record
 from ...typed_sink import TypedSink
 from ..encoding import field_values, json_fields
 from ..record_lists import CHUNK_RECORDS, RecordLists, equal_rows, taken
-from ..transforms import Chain, Errors, Transform, as_bad
+from ..transforms import Chain, Errors, Failure, Transform, as_bad
 
 log = logging.getLogger("ottla.connect")
 
@@ -176,10 +176,7 @@ class SinkTransforms:
             return part
         chunks, begin = list[Chunk](), 0
         for given in _chunks(part):
-            if isinstance(self._sink, TypedSink):
-                derived, errors = self._keeping_schemas(self._sink, self._chain, given)
-            else:
-                derived, errors = _derived(self._chain, given)
+            derived, errors = self._applied(self._chain, given)
             for index in sorted(errors):
                 bad = as_bad(part[begin + index], errors[index])
                 if refused is None:
@@ -188,6 +185,11 @@ class SinkTransforms:
             chunks.append((given, derived))
             begin += given.size
         return TransformedBatch(part, chunks)
+
+    def _applied(self, chain: Chain, given: RecordLists) -> tuple[RecordLists, Errors]:
+        if isinstance(self._sink, TypedSink):
+            return self._keeping_schemas(self._sink, chain, given)
+        return _derived(chain, given)
 
     def _keeping_schemas(self, sink: TypedSink, chain: Chain, given: RecordLists) -> tuple[RecordLists, Errors]:
         """Transform schema-encoded keys and values as JSON. Unchanged ones get their bytes back, and so their types."""
@@ -204,6 +206,19 @@ class SinkTransforms:
             keys=_restored(derived.keys, keys, given.keys, derived.inputs),
             values=_restored(derived.values, values, given.values, derived.inputs),
         ), errors
+
+    def withheld(self, origin: Record) -> Sequence[str]:
+        """Return the parts of an untransformed record in which the transforms may mask or drop something."""
+        if self._chain is None or not self._chain.may_hide:
+            return ()
+        derived, errors = self._applied(self._chain, RecordLists.of([origin]))
+        if isinstance(failure := errors.get(0), Failure) and not self._chain.hides_despite(failure):
+            return ()
+        if not derived.size or any(key != origin.key for key in derived.keys):
+            return "key", "value", "headers"
+        # The value and the headers go together, since a transform may move a field to a header that is then dropped.
+        is_same = derived.size == 1 and (derived.values[0], derived.headers[0]) == (origin.value, origin.headers)
+        return () if is_same else ("value", "headers")
 
     def identity(self, origin: Record) -> Sequence[str] | None:
         """Return an untransformed record's ``Sink.identity_fields``, or None if the transforms make them unknown."""

@@ -22,7 +22,8 @@ Invariants:
 * The items of a unit are written in the order in which they were yielded.
 * The error of a reader is raised only after the items that it has yielded before are committed.
 * With ``errors.tolerance = none``, a bad record rolls the transaction back to the last position before it. The task
-  commits up to there and fails, so that its next start reads the bad record again.
+  commits up to there and fails, so that its next start reads the bad record again. So does a bad record whose dead
+  letter could reveal masked fields (see ``masking``).
 
 The task does not restart itself: see ``supervisor``.
 """
@@ -44,6 +45,7 @@ from ...model import Bad, CaughtUp, Item, Position, Record, Records, SplitPositi
 from ...secrets import hide
 from ..calls import call, iterate
 from ..encoding import Form, NoSchema, size_of, unit_key
+from ..masking import Unmaskable, masked_dead_letters
 from ..progress import SLOW_S, BaseTask, TaskProgress, not_tolerated
 from ..transforms import UNCHANGED, Chain, Transform, as_bad
 from .annotations import STOP
@@ -128,6 +130,7 @@ class SourceTask(BaseTask):
         self._sent = 0  # records of the open transaction
         self._refused: Bad | None = None  # the bad record at which the task stops
         self._tolerates = source.errors_tolerance != "none"
+        self._may_stop = not self._tolerates or (self._chain is not None and self._chain.may_hide)
         self.rereads = 0  # calls of ``read`` that have yielded records, but no new position
         name = self.progress.name
         self._outputs = OutputTopics(
@@ -435,7 +438,7 @@ class SourceTask(BaseTask):
                 self._stored[key] = position
                 await call(self._source.confirm, unit, position)
         if self._refused is not None:
-            raise not_tolerated(self._refused)
+            raise self._refused.stop() if isinstance(self._refused, Unmaskable) else not_tolerated(self._refused)
         self.progress.complete(as_of_s)
         self._is_open = False
 
@@ -456,7 +459,8 @@ class SourceTask(BaseTask):
 
         If a bad record stops the task, the records since the last position are rolled back.
         """
-        roll_back, sent = outputs.savepoint(), self._sent
+        dead = self._uncommitted_dead_letters
+        roll_back, sent, dead_count = outputs.savepoint(), self._sent, len(dead)
         self._waiting_bytes = 0
         entries = self._entries()
         for unit, entry, derived in entries if self._chain is None else transformed(self._chain, entries):
@@ -467,12 +471,13 @@ class SourceTask(BaseTask):
             if self._refused is not None:
                 roll_back()
                 self._sent = sent
+                del dead[dead_count:]
                 return
             position = _position_after(entry, None)
             if position is not None or isinstance(entry, Position):
                 reached[unit_key("", unit)] = unit, position
-                if not self._tolerates:
-                    roll_back, sent = outputs.savepoint(), self._sent
+                if self._may_stop:
+                    roll_back, sent, dead_count = outputs.savepoint(), self._sent, len(dead)
 
     def _entries(self) -> Iterator[tuple[Any, Any, Any]]:
         """Take the buffered items, and yield each entry with its unit, and None for the result of the transforms."""
@@ -529,9 +534,8 @@ class SourceTask(BaseTask):
         if isinstance(record, Bad):
             derived, record = record, record.record
         if isinstance(derived, Exception):
-            bad = as_bad(record, derived)
-            bad.pending = last_step if self._chain is None else "transforms"
-            self._refuse(outputs, unit, bad, reached)
+            for bad in self._dead_letters_of(record, derived, last_step):
+                self._refuse(outputs, unit, bad, reached)
             return
         for part in (record,) if derived is None else derived:
             serialized = None
@@ -551,6 +555,14 @@ class SourceTask(BaseTask):
                 if self._refused is not None:
                     return
 
+    def _dead_letters_of(self, record: Record, error: Exception, last_step: str) -> list[Bad]:
+        """Return the dead letters of a record that the source or the transforms have refused."""
+        if self._chain is not None:
+            return masked_dead_letters(self._chain, record, error)
+        bad = as_bad(record, error)
+        bad.pending = last_step
+        return [bad]
+
     def _check_key(self, record: Record) -> None:
         """Raise Bad if a record for a compacted topic has no key. The broker would fail the whole transaction."""
         if record.key is None and (topics := self._source.capture_topics) and topics.is_compacted(record.topic):
@@ -560,7 +572,7 @@ class SourceTask(BaseTask):
         """Handle a bad record: write its dead letter if errors are tolerated, or else make the task stop at it."""
         key = unit_key("", unit)
         bad.unit, bad.position = unit, reached[key][1] if key in reached else self._stored.get(key)
-        if not self._tolerates:
+        if not self._tolerates or isinstance(bad, Unmaskable):
             self._refused = bad
             return
         self._write_dead_letter(outputs, bad)

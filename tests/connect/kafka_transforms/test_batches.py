@@ -2,6 +2,7 @@
 
 import asyncio
 import json
+from dataclasses import replace
 from datetime import UTC, datetime
 from itertools import groupby
 from random import Random
@@ -12,7 +13,9 @@ from ottla.connect import Bad, Batch, Record, Sink, Source
 from ottla.connect.connectors.files.formats import Lines
 from ottla.connect.kafka_transforms.time_format import TimeFormat
 from ottla.connect.model import Position, Records
-from ottla.connect.tasks import row_headers
+from ottla.connect.tasks import row_headers, transforms
+from ottla.connect.tasks.masking import Unmaskable, masked_dead_letters
+from ottla.connect.tasks.record_lists import RecordLists
 from ottla.connect.tasks.sink import transformed as in_sinks
 from ottla.connect.tasks.source import transformed as in_sources
 from ottla.connect.tasks.source.task import SourceTask
@@ -31,6 +34,12 @@ def small_chunks(monkeypatch):
         monkeypatch.setattr(module, "CHUNK_RECORDS", 17)
 
 
+@pytest.fixture
+def nothing_masked(monkeypatch):
+    """Keep the messages and records of all failures, which are left out if a transform may mask fields."""
+    monkeypatch.setattr(transforms, "may_hide", lambda step: False)
+
+
 def in_a_sink(functions, records, *, as_columns=True):
     read, refused = Batch.of(Batch(records).columns) if as_columns else Batch(records), []
     batch = in_sinks.SinkTransforms(Sink(), chain(functions)).apply(read, refused)
@@ -47,7 +56,7 @@ def in_a_sink(functions, records, *, as_columns=True):
 
 
 @pytest.mark.parametrize("seeds", [range(40), pytest.param(range(40, 600), marks=pytest.mark.slow)])
-def test_the_results_are_those_of_the_release(seeds):
+def test_the_results_are_those_of_the_release(seeds, nothing_masked):
     recorded = json.loads((HERE / "c749584b/transforms.json").read_text())
     assert [seed for seed in seeds if digest(in_a_sink(*case(seed))) != recorded[seed]] == []
 
@@ -61,7 +70,7 @@ def test_a_sink_gets_the_results_of_single_records(seed, monkeypatch):
 
 
 @pytest.mark.parametrize("seed", range(12))
-async def test_a_source_writes_the_results_of_single_records(seed):
+async def test_a_source_writes_the_results_of_single_records(seed, nothing_masked):
     functions, records = case(seed)
     items, dead = [], []
     for (topic, headers, is_text), run in groupby(
@@ -90,6 +99,18 @@ async def test_a_source_writes_the_results_of_single_records(seed):
     assert list(map(shown, store.records)) == [part for each in results if isinstance(each, list) for part in each]
     assert dead == [(record, each) for record, each in zip(records, results, strict=True) if isinstance(each, str)]
     assert task.records == len(store.records)
+
+
+def test_a_mask_at_the_front_covers_the_dead_letters_of_any_transforms():
+    count = 0
+    for functions, records in map(case, range(40)):
+        steps = chain([*kafka("MaskField$Value", fields="card"), *functions])
+        marked = [replace(it, value=it.value and it.value.replace(b"{", b'{"card":"4111",', 1)) for it in records]
+        for index, failure in steps.apply(RecordLists.of(marked)).errors.items():
+            letters = masked_dead_letters(steps, marked[index], failure)
+            assert "4111" not in repr([(bad.record, str(bad)) for bad in letters])
+            count += not isinstance(letters[0], Unmaskable)
+    assert count > 20
 
 
 @pytest.mark.parametrize("functions", [[], [lambda record: Record("t", record.value + b" ")]])

@@ -394,7 +394,7 @@ async def test_a_retry_applies_the_transforms_that_a_dead_letter_has_not_passed(
     def mask(record):
         return record if record.value == "end" else Record(name, record.value | {"ssn": ""})
 
-    failing = yielding(name, [Record(name, {"id": 2, "ssn": "222"})], check, mask)
+    failing = yielding(name, [Record(name, {"id": 2, "ssn": "222"})], check)
     await drain(client, failing)
 
     async def retry(source):
