@@ -45,7 +45,10 @@ class UserChange2(UserChange, frozen=True, forbid_unknown_fields=True):
 
 
 class AlterUsers2(AlterUsers, frozen=True, forbid_unknown_fields=True, tag="AlterUsers/2"):
-    """Add or change users. In version 2, a replaced password ends its user's tokens, and a removal is RemoveUser2."""
+    """Add or change users. In version 2, a removal is as RemoveUser2.
+
+    A replaced password ends its user's tokens, and the credentials of the mechanisms that the change does not name.
+    """
 
     changes: Annotated[tuple[UserChange2, ...], msgspec.Meta(max_length=AT_ONCE)]
 

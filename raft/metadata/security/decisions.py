@@ -176,8 +176,13 @@ def alter_users(context: DecisionContext, body: AlterUsers, now_ms: int) -> Deci
                 _keep_super_user(users, change.name, user)
                 # The index alone could be that of a user who was copied from another cluster.
                 user = _identified(user, before, change, now_ms * 1000 + context.index % 1000)
-                if before is not None and user is not None and _ends_tokens(before, user, change):
-                    reset.add(change.name)
+                if before is not None and user is not None:
+                    if is_reset := _is_reset(before, change):  # or the old password would work by the other mechanism
+                        user = replace(
+                            user, credentials=tuple(it for it in user.credentials if it in change.credentials)
+                        )
+                    if user.user_id != before.user_id or (is_reset and not change.keeps_tokens):
+                        reset.add(change.name)
             elif user is not None and before is not None:  # from a node that has not applied the new level yet
                 user = replace(user, user_id=before.user_id)
         except _Illegal as illegal:
@@ -225,10 +230,9 @@ def _identified(user: User | None, before: User | None, change: UserChange2, unu
     return user and replace(user, user_id=own_id if change.user_id is None else change.user_id)
 
 
-def _ends_tokens(before: User, user: User, change: UserChange2) -> bool:
-    """Return whether the change replaces the user, or resets a password. Adding a second mechanism does neither."""
-    replaced = {each.mechanism for each in change.credentials} & {each.mechanism for each in before.credentials}
-    return user.user_id != before.user_id or (bool(replaced) and not change.keeps_tokens)
+def _is_reset(before: User, change: UserChange) -> bool:
+    """Return whether the change replaces a password. Adding a second mechanism does not."""
+    return any(new.mechanism == old.mechanism for new in change.credentials for old in before.credentials)
 
 
 def _keep_super_user(users: Mapping[str, User], name: str, after: User | None) -> None:

@@ -6,11 +6,13 @@ from pathlib import Path
 
 import pytest
 
-from ottla.client import RequestFailed, sync
+from ottla.client import RequestFailed, connect, sync
 from ottla.client.errors import ConfigError
 from ottla.client.testing import LocalCluster, cluster
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.security.requests import UserChange
+from ottla.protocol.security.scram import credential_for
 
 pytestmark = pytest.mark.slow
 
@@ -85,3 +87,12 @@ def test_other_users_of_the_machine_cannot_read_the_keys(servers: LocalCluster) 
     directory = Path(configs["data"]) / "raft"
     assert (directory / "wal").is_dir()
     assert stat.S_IMODE(directory.stat().st_mode) == 0o700
+
+
+async def test_a_new_password_for_one_mechanism_ends_the_old_one_for_both(ottla_cluster: LocalCluster) -> None:
+    async with connect(ottla_cluster) as client:
+        await client.admin.add_user("ann", "old")
+        for mechanism, expected in (("SCRAM-SHA-256", 1), ("SCRAM-SHA-512", 2)):  # as Kafka's tools set them
+            credentials = (credential_for(mechanism, "new", bytes(16)),)
+            await client.admin._alter_user(UserChange("ann", credentials=credentials))
+            assert len((await client.admin.list_users())[0].mechanisms) == expected
