@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.common.command_errors import NotFound
-from ottla.common.messages import counted, eprint
+from ottla.common.messages import counted, eprint, some_of, visible
 from ottla.log.model import BrokerId
 from ottla.raft.metadata.feature_levels import UNLIMITED_RETENTION_LEVEL
 
@@ -63,7 +63,19 @@ async def _fetch_state(
     cluster = await describe_cluster(client)
     await require_permission(client, "describe", "topic")
     settings = {number: await client.admin.broker_config(BrokerId(number)) for number, _ in responses_of(cluster)}
+    await _name_missing_users(client)
     return cluster, await client.admin.list_topics(), settings
+
+
+async def _name_missing_users(client: "Client") -> None:
+    from ottla.client.administration.security_admin import names_without_user
+
+    if names := await names_without_user(client.admin):
+        eprint(
+            visible(f"These names have permissions, but are no users: {some_of(names)}. ")
+            + "If one logs in with a certificate of the cluster's CA, add it before the upgrade: ottla user add NAME "
+            "--generate. If it was removed, a later user of that name would get its permissions: ottla acl revoke NAME"
+        )
 
 
 def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[UpgradeCheck]:
@@ -166,6 +178,7 @@ def finalize(servers: str, without: Sequence[int], yes: bool) -> None:
             "From this level on, topics without a retention.ms keep their records for ever, and no longer for a week. "
             "To keep the week, run this first: ottla config set log.retention.ms=7d"
         )
+    with_client(servers, _name_missing_users)
     confirm(f"Raise the cluster to level {target}? No node can go back to the old release then.{gone}", yes)
     with_client(servers, lambda client: _carry_out(client, target, without))
 

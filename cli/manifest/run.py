@@ -41,7 +41,7 @@ def apply(
             "topics": partial(topics.plan, plan, of_topics, present),
             "quotas": partial(quotas.plan, plan, of_quotas),
             "acls" if "acls" in root.values else "teams": partial(acls.plan, plan, entries),
-            "users": partial(users.plan, plan, of_users),
+            "users": partial(users.plan, plan, of_users, entries),
         }
         for section, planner in planners.items():
             if section in root.values:

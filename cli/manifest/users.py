@@ -1,7 +1,7 @@
 """The section ``[users]`` of a manifest. A password is read only to add its user: nodes cannot compare it."""
 
 import os
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from contextlib import suppress
 from functools import partial
 from typing import NamedTuple
@@ -13,7 +13,7 @@ from ottla.client.client import Client
 from ottla.client.consume.options import check_name
 from ottla.client.errors import ConfigError, NotAuthorized
 from ottla.common.command_errors import UsageProblem
-from ottla.protocol.security.requests import CLUSTER, USER_NAME_MAX
+from ottla.protocol.security.requests import CLUSTER, USER_NAME_MAX, AclEntry
 from ottla.raft.metadata.security.decisions import user_name_error
 
 from ..security.users import read_password
@@ -68,12 +68,22 @@ async def _length_min(client: Client) -> int:
     return 1
 
 
-async def plan(plan: Plan, declared: Mapping[str, User]) -> None:
+def _check_grants(grants: Mapping[AclEntry, Table], removed: Collection[str]) -> None:
+    """Refuse permissions for the users that are removed. The next run would grant them again, to any later user."""
+    principals = {f"User:{name}" for name in removed}
+    found = {entry.principal: table for entry, table in grants.items() if entry.permission == "allow"}
+    for principal in sorted(found.keys() & principals):
+        problem = f"the user {principal.removeprefix('User:')} is removed, but the file still grants it permissions"
+        found[principal].refuse(ConfigError(problem, hint="Remove them from the file, too."))
+
+
+async def plan(plan: Plan, declared: Mapping[str, User], grants: Mapping[AclEntry, Table]) -> None:
     """Add the changes of users. Super users are demoted or removed last, since one of them may be the caller."""
     admin = plan.client.admin
     before = {each.name: each.is_super for each in await admin.list_users()}
     after = {name: is_super for name, is_super in before.items() if not name.startswith(plan.prefixes)}
     after |= {name: user.is_super for name, user in declared.items()}
+    _check_grants(grants, before.keys() - after.keys())
     if before == after:
         return
     length_min = await _length_min(plan.client)

@@ -28,14 +28,23 @@ def add(
     servers: str, name: str, password_file: Path | None, *, generate: bool, is_super: bool, exist_ok: bool = False
 ) -> None:
     """Add a user. Raises UsageProblem, OttlaError."""
+    from ottla.client.administration.security_admin import names_without_user
+
     password = new_password(name, password_file, generate)
     what = "super user" if is_super else "user"
+
+    async def add_user(admin: "Admin") -> bool:
+        has_grants = name in await names_without_user(admin)
+        await admin.add_user(name, password, is_super=is_super, check_length=True)
+        return has_grants
+
+    def report(has_grants: bool) -> None:
+        report_change(f"Added {what} {name}.", password if generate else None)
+        if has_grants:
+            eprint(f"It gets the permissions that this name already had. To see them: ottla user show {quote(name)}")
+
     try:
-        with_admin(
-            servers,
-            lambda admin: admin.add_user(name, password, is_super=is_super, check_length=True),
-            lambda _: report_change(f"Added {what} {name}.", password if generate else None),
-        )
+        with_admin(servers, add_user, report)
     except RequestFailed as error:
         if not exist_ok or error.error is not ErrorCode.DUPLICATE_RESOURCE:
             raise

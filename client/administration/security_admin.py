@@ -168,6 +168,16 @@ async def unknown_user_warning(admin: "SecurityAdmin", principal: str) -> str | 
     )
 
 
+async def names_without_user(admin: "SecurityAdmin") -> list[str]:
+    """Return the names that ACL entries allow something, although no user has them. Empty without a permission."""
+    try:
+        entries, users = await admin.list_acls(), await admin.list_users()
+    except NotAuthorized:
+        return []
+    named = {each.principal[5:] for each in entries if each.permission == "allow" and each.principal[:5] == "User:"}
+    return sorted(named - {user.name for user in users} - {"*", "ANONYMOUS"})
+
+
 class SecurityAdmin:
     """The part of ``Admin`` for users and permissions."""
 

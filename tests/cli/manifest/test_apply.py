@@ -263,6 +263,9 @@ def test_pruning_stays_within_its_prefix_and_the_sections_of_the_file():
         assert [each.name for each in await client.admin.list_trash()] == ["pay.orders"]
         await client.admin.add_user("root", "a-long-password", is_super=True)
         assert "no super user" in await ottla.refusal(EMPTY, "--prune root")
+        await client.admin.add_user("gone", "a-long-password")
+        forgotten = '[users]\n[[acls]]\nwho = "gone"\nallow = "read"\nresources = ["topic:ledger"]'
+        assert "still grants it permissions" in await ottla.refusal(forgotten, "--prune gone")
 
     on_cluster(story)
 
