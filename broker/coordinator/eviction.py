@@ -14,12 +14,15 @@ REMEMBERED_MAX = 1_000
 _WORD = re.compile(r"[^\W_]+")
 _HEXADECIMAL = re.compile(r"[a-fA-F]{4,}")  # a part of a UUID may have no digit
 
-_GENERATED = re.compile(r"(?!20\d{6}$)(\d{5,}|[a-fA-F\d]{8,}|(?=.{8}).*\d\D+\d+\D.*|(?=.{8}).*\D\d+\D+\d.*)")
+_GENERATED = re.compile(r"(?!\d{1,9}$)([a-fA-F\d]{8,}|(?=.{8}).*\d\D+\d+\D.*|(?=.{8}).*\D\d+\D+\d.*)")
 
 
 def looks_generated(name: str) -> bool:
-    """Whether a name has a long number other than a date, or a long word of hexadecimal or mixed digits and letters."""
-    return any(_GENERATED.fullmatch(word[:64]) for word in _WORD.findall(name))
+    """Whether a name is of Kafka's console tools, or has a timestamp or a long word of mixed digits and letters.
+
+    Shorter numbers are often those of tenants or accounts.
+    """
+    return name.startswith("console-consumer-") or any(_GENERATED.fullmatch(word[:64]) for word in _WORD.findall(name))
 
 
 def _family_of(name: str) -> tuple[str, ...]:

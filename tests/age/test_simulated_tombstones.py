@@ -114,10 +114,10 @@ def test_a_topic_without_a_lasting_group_loses_its_tombstones(group):
     run(work, COMPACTED)
 
 
-@pytest.mark.parametrize(("is_mirrored", "holder"), [(False, "cache-48213"), (True, "copy")])
+@pytest.mark.parametrize(("is_mirrored", "holder"), [(False, "cache-9f3c01ab"), (True, "copy")])
 def test_a_generated_name_holds_nothing_in_a_mirrored_topic(is_mirrored, holder):
     async def work(cluster, client):
-        for offset, group in enumerate(("cache-48213", "copy")):
+        for offset, group in enumerate(("cache-9f3c01ab", "copy")):
             await client.admin.set_offsets(group, {("t", 0): offset})
         node = cluster.members["b1"].node.components
         shards = tuple(range(len(node.groups.topic.partitions)))
@@ -251,6 +251,7 @@ def test_a_sink_that_has_missed_tombstones_stops_until_it_is_moved():
     ("name", "is_generated"),
     [
         *((name, False) for name in ("billing", "orders-v2", "eu-west-1", "k8s-e2e", "orders-20270105", "s3sink2")),
+        *((name, False) for name in ("sync-tenant-10042", "account-123456789")),
         *((name, True) for name in ("console-consumer-48213", "cache-9f3c01ab", "x7Kq2mZp4", "app_1767225600")),
     ],
 )
