@@ -159,8 +159,8 @@ LEADERSHIPS_LOGGED = 100
 ROLES_AT_ONCE = 500
 """Most partitions whose changes are applied in one turn of the event loop."""
 GROUP_COMMIT_LEVEL = 7
-QUEUE_SEGMENTS_PER_DISK, QUEUE_SEGMENT_BYTES_MIN = 256, 1 << 20
-"""Finished jobs free their space a segment at a time, so a queue's segments are a small part of the disk."""
+SEGMENTS_PER_DISK, CAPPED_SEGMENT_BYTES_MIN = 256, 1 << 20
+"""Deletions free their space a segment at a time, so a segment is only a small part of the disk."""
 RETRY_S = 1.0
 """Pause between attempts to open a log while the disk is full, or the limit of open files is reached."""
 
@@ -553,9 +553,9 @@ class ReplicaManager:
         config = self._configs.get(settings)
         if config is None:
             config = replace(log_config(self.image, topic, self.local), urgency=urgency)
-            if topic.configs.get(RETENTION_GROUPS):
+            if topic.configs.get(RETENTION_GROUPS) or not (config.compacts or "segment.bytes" in topic.configs):
                 with suppress(OSError):  # the next write reports a failed disk
-                    limit = max(QUEUE_SEGMENT_BYTES_MIN, self.logs.smallest_disk_bytes() // QUEUE_SEGMENTS_PER_DISK)
+                    limit = max(CAPPED_SEGMENT_BYTES_MIN, self.logs.smallest_disk_bytes() // SEGMENTS_PER_DISK)
                     config = replace(config, segment_bytes=min(config.segment_bytes, limit))
             self._configs[settings] = config
         return config

@@ -6,6 +6,7 @@ from contextlib import suppress
 
 import pytest
 
+from ottla.client.django.results import ResultTopics
 from ottla.client.errors import OttlaError
 
 from .full_disks import fill
@@ -174,3 +175,30 @@ def test_the_trash_gives_up_its_inodes_and_new_topics_leave_some_to_groups():
         assert storage.used_inodes() < storage.inodes
 
     run(story, 1, disk_reserve_bytes=128 << 20)
+
+
+def test_a_retention_frees_the_old_part_of_a_topic_that_had_none():
+    async def story(cluster, client):
+        cluster.members["b1"].storage.capacity = 64 << 20
+        await client.admin.create_topic("clicks", 1)
+        await send_one(client, "clicks")
+        fill(cluster, "b1", 6 << 20)
+        await send_until_refused(client, "clicks")
+        await client.admin.alter_topic_config("clicks", {"retention.bytes": 1 << 20})
+        await send_one(client, "clicks")
+
+    run(story, 1, disk_reserve_bytes=2 * RESERVE)
+
+
+def test_the_results_of_tasks_are_stored_on_a_full_disk():
+    async def story(cluster, client):
+        for name, config in ResultTopics("shop.results", "shop.results.later", 1000).configs().items():
+            await client.admin.create_topic(name, 1, config=config)
+        await client.admin.create_topic("test-results", 1)
+        await send_one(client, "test-results")
+        fill(cluster, "b1", 200_000)
+        await send_until_refused(client, "test-results")
+        for name in ("shop.results", "shop.results.later"):
+            await send_one(client, name, timeout_s=20)
+
+    run(story, 1, disk_reserve_bytes=4 * RESERVE)

@@ -222,7 +222,8 @@ def _forecast(name: str, forecast: "DiskForecast | None") -> Iterator[DoctorFind
 def _disk(name: str, free_bytes: int) -> Iterator[DoctorFinding]:
     then = (
         "Add a disk or a node, or move replicas: ottla rebalance. Otherwise shorten retention.ms or retention.bytes, "
-        "which deletes the oldest records for good, since a full disk keeps no trash. Delete nothing in log.dirs. "
+        "which deletes the oldest records for good, since a full disk keeps no trash. For a queue, that deletes "
+        "unfinished jobs, so run its workers instead; `ottla queue show` says what waits. Delete nothing in log.dirs. "
         "Move *-quarantined directories to another disk: they may have the last copy of records."
     )
     if free_bytes < FREE_BYTES_FULL:
