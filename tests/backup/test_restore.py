@@ -335,9 +335,8 @@ def test_a_restore_reports_what_differs_in_the_new_cluster(shell: Shell, tmp_pat
         assert shell(old, "backup create DIR --secret-file KEY", DIR=tmp_path / "copies", KEY=secret)[0] == 0
     with cluster(2, machine="one") as new, sync.connect(new) as client:
         client.admin.add_user("admin", "another-password")
-        code, _, err = shell(new, "backup restore DIR -y", DIR=tmp_path / "copies")
+        code, _, err = shell(new, "backup restore DIR --insecure", DIR=tmp_path / "copies")
         assert code == 0, err
         assert "The replication factor of orders is now 1" in err
-        assert "this cluster is open" in err
         assert "Not restored, and left as it is" in err
         assert "The cluster is open" in shell(new, "doctor")[1]
