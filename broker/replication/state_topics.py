@@ -7,7 +7,6 @@ covers the topics of earlier releases, and of programs whose users may not alter
 from ottla.common.connect_topics import OFFSETS_TOPIC, OWN_OFFSETS_PREFIX, TABLES_TOPIC
 from ottla.common.streams_topics import CHANGELOG_SUFFIX, REGISTRY_MESSAGE_BYTES, REGISTRY_SUFFIX
 from ottla.log.config import Urgency
-from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
 from ottla.raft.metadata.image import MetadataImage, Topic
@@ -16,8 +15,6 @@ COORDINATOR_BYTES = 64 << 10
 """A coordinator replays this much in a small part of the time that a failover takes."""
 PROGRAM_BYTES = 1 << 20
 """Programs have many more partitions, and each compaction costs about ten syncs."""
-RESULTS_SUFFIXES = ("results", "results.later")
-"""The ends of the names of the topics in which Django's workers store the results of tasks."""
 
 
 def early_roll_bytes(image: MetadataImage, topic: Topic) -> int | None:
@@ -28,12 +25,11 @@ def early_roll_bytes(image: MetadataImage, topic: Topic) -> int | None:
 
 
 def urgency_of(image: MetadataImage, topic: Topic) -> Urgency:
-    """Return ``LogConfig.urgency``. Workers and sinks need their state, results and dead letters to pass a record."""
+    """Return ``LogConfig.urgency``. Workers and sinks cannot pass a record without dead letters and their state."""
     if topic.name in INTERNAL_TOPICS:
         return "internal"
     is_state = "compact" in topic.configs.get("cleanup.policy", "") and _is_of_connect(image, topic.name)
-    is_results = topic.name.endswith(RESULTS_SUFFIXES) and is_indexed(topic.configs)
-    return "progress" if is_state or is_results or topic.name.startswith(DEAD_LETTERS_PREFIX) else "records"
+    return "progress" if is_state or topic.name.startswith(DEAD_LETTERS_PREFIX) else "records"
 
 
 def _is_of_streams(topic: Topic) -> bool:

@@ -47,7 +47,7 @@ class UserChange2(UserChange, frozen=True, forbid_unknown_fields=True):
 class AlterUsers2(AlterUsers, frozen=True, forbid_unknown_fields=True, tag="AlterUsers/2"):
     """Add or change users. In version 2, a removal is as RemoveUser2.
 
-    A replaced password ends its user's tokens, and the credentials of the mechanisms that the change does not name.
+    A replaced password ends its user's tokens. It is refused unless it replaces that of each mechanism.
     """
 
     changes: Annotated[tuple[UserChange2, ...], msgspec.Meta(max_length=AT_ONCE)]

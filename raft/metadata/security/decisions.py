@@ -152,6 +152,7 @@ USERS_MAX = 10_000
 RESERVED_NAMES = frozenset({"*", "ANONYMOUS"})
 """In ACLs these names stand for everybody, and for clients that have not logged in."""
 _CONTROL = re.compile(r"[\x00-\x1f\x7f]")
+_HALF_RESET = "the old password of {} would stay valid for {}; set both mechanisms at once, or delete that one first"
 _KEY_BYTES = {"SCRAM-SHA-256": 32, "SCRAM-SHA-512": 64}
 
 
@@ -177,10 +178,8 @@ def alter_users(context: DecisionContext, body: AlterUsers, now_ms: int) -> Deci
                 # The index alone could be that of a user who was copied from another cluster.
                 user = _identified(user, before, change, now_ms * 1000 + context.index % 1000)
                 if before is not None and user is not None:
-                    if is_reset := _is_reset(before, change):  # or the old password would work by the other mechanism
-                        user = replace(
-                            user, credentials=tuple(it for it in user.credentials if it in change.credentials)
-                        )
+                    if (is_reset := _is_reset(before, change)) and (old := {*user.credentials} - {*change.credentials}):
+                        raise _Illegal("UNACCEPTABLE_CREDENTIAL", _HALF_RESET.format(change.name, old.pop().mechanism))
                     if user.user_id != before.user_id or (is_reset and not change.keeps_tokens):
                         reset.add(change.name)
             elif user is not None and before is not None:  # from a node that has not applied the new level yet

@@ -89,10 +89,13 @@ def test_other_users_of_the_machine_cannot_read_the_keys(servers: LocalCluster) 
     assert stat.S_IMODE(directory.stat().st_mode) == 0o700
 
 
-async def test_a_new_password_for_one_mechanism_ends_the_old_one_for_both(ottla_cluster: LocalCluster) -> None:
+async def test_a_new_password_for_one_of_two_mechanisms_is_refused(ottla_cluster: LocalCluster) -> None:
     async with connect(ottla_cluster) as client:
         await client.admin.add_user("ann", "old")
-        for mechanism, expected in (("SCRAM-SHA-256", 1), ("SCRAM-SHA-512", 2)):  # as Kafka's tools set them
-            credentials = (credential_for(mechanism, "new", bytes(16)),)
-            await client.admin._alter_user(UserChange("ann", credentials=credentials))
-            assert len((await client.admin.list_users())[0].mechanisms) == expected
+        half = UserChange(
+            "ann", credentials=(credential_for("SCRAM-SHA-256", "new", bytes(16)),)
+        )  # as Kafka's tools do
+        with pytest.raises(RequestFailed, match="would stay valid for SCRAM-SHA-512"):
+            await client.admin._alter_user(half)
+        await client.admin._alter_user(UserChange("ann", without=("SCRAM-SHA-512",)))
+        await client.admin._alter_user(half)
