@@ -9,10 +9,12 @@ from urllib.parse import quote
 
 from ottla.client.administration.permissions import check_permission
 from ottla.client.administration.requests import on_live_brokers
+from ottla.client.administration.security_admin import describe_unknown_user
 from ottla.client.client import Client
 from ottla.client.consume.options import check_name
 from ottla.client.errors import ConfigError, NotAuthorized
 from ottla.common.command_errors import UsageProblem
+from ottla.common.messages import eprint, visible
 from ottla.protocol.security.requests import CLUSTER, USER_NAME_MAX, AclEntry
 from ottla.raft.metadata.security.decisions import user_name_error
 
@@ -68,13 +70,16 @@ async def _length_min(client: Client) -> int:
     return 1
 
 
-def _check_grants(grants: Mapping[AclEntry, Table], removed: Collection[str]) -> None:
+def _check_grants(grants: Mapping[AclEntry, Table], removed: Collection[str], staying: Collection[str]) -> None:
     """Refuse permissions for the users that are removed. The next run would grant them again, to any later user."""
     principals = {f"User:{name}" for name in removed}
     found = {entry.principal: table for entry, table in grants.items() if entry.permission == "allow"}
     for principal in sorted(found.keys() & principals):
         problem = f"the user {principal.removeprefix('User:')} is removed, but the file still grants it permissions"
         found[principal].refuse(ConfigError(problem, hint="Remove them from the file, too."))
+    named = {each.removeprefix("User:") for each in found if each.startswith("User:")}
+    for name in sorted(named - {*removed, *staying, "*", "ANONYMOUS"}):
+        eprint(visible(f"Warning: {describe_unknown_user(name)}"))
 
 
 async def plan(plan: Plan, declared: Mapping[str, User], grants: Mapping[AclEntry, Table]) -> None:
@@ -83,7 +88,7 @@ async def plan(plan: Plan, declared: Mapping[str, User], grants: Mapping[AclEntr
     before = {each.name: each.is_super for each in await admin.list_users()}
     after = {name: is_super for name, is_super in before.items() if not name.startswith(plan.prefixes)}
     after |= {name: user.is_super for name, user in declared.items()}
-    _check_grants(grants, before.keys() - after.keys())
+    _check_grants(grants, before.keys() - after.keys(), after.keys())
     if before == after:
         return
     length_min = await _length_min(plan.client)

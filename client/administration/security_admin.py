@@ -162,6 +162,11 @@ async def unknown_user_warning(admin: "SecurityAdmin", principal: str) -> str | 
             return None
     except NotAuthorized:
         return None
+    return describe_unknown_user(name)
+
+
+def describe_unknown_user(name: str) -> str:
+    """Return the warning about ACL entries for a user who does not exist."""
     return (
         f"there is no user {name}. The entries apply to a later user of that name, and to such logins by your own CA "
         "or an identity provider."
