@@ -80,7 +80,7 @@ async def test_everything_is_there_again(servers: LocalCluster, key: Path, tmp_p
         assert all(len({part.epoch for part in log.parts}) and log.end for log in topic_of(made, "orders").logs)
 
         with cluster(3, secret_file=str(key)) as new:
-            await type_(new, key, "backup", "restore", str(tmp_path))
+            await type_(new, key, "backup", "restore", str(tmp_path), "--insecure")
             async with ottla.connect(new) as client:
                 after = {topic: await read_all(client, topic) for topic in TOPICS}
                 for topic in ("orders", "jobs"):
