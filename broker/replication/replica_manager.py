@@ -74,7 +74,7 @@ from ..metrics.topic_traffic import TopicStats
 from ..resources.background_tasks import BackgroundTasks, OnBug
 from .absent_replicas import AbsentReplicas
 from .group_sync import GroupSync
-from .log_configs import log_config, role_configs
+from .log_configs import default_setting, log_config, role_configs
 from .log_tasks import DeletionWriter, LogOpener, LogRemover
 from .mirror_truncations import MirrorTruncations
 from .replica import Replica
@@ -553,9 +553,12 @@ class ReplicaManager:
         config = self._configs.get(settings)
         if config is None:
             config = replace(log_config(self.image, topic, self.local), urgency=urgency)
-            if topic.configs.get(RETENTION_GROUPS) or not (config.compacts or "segment.bytes" in topic.configs):
+            default = default_setting(self.image, self.local, "segment.bytes")
+            is_chosen = "segment.bytes" in topic.configs or default.source != "default"
+            if topic.configs.get(RETENTION_GROUPS) or not (config.compacts or is_chosen):
                 with suppress(OSError):  # the next write reports a failed disk
-                    limit = max(CAPPED_SEGMENT_BYTES_MIN, self.logs.smallest_disk_bytes() // SEGMENTS_PER_DISK)
+                    share = self.logs.smallest_disk_bytes() // SEGMENTS_PER_DISK
+                    limit = max(CAPPED_SEGMENT_BYTES_MIN, config.max_message_bytes, share)
                     config = replace(config, segment_bytes=min(config.segment_bytes, limit))
             self._configs[settings] = config
         return config

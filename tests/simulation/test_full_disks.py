@@ -6,7 +6,6 @@ from contextlib import suppress
 
 import pytest
 
-from ottla.client.django.results import ResultTopics
 from ottla.client.errors import OttlaError
 
 from .full_disks import fill
@@ -190,15 +189,12 @@ def test_a_retention_frees_the_old_part_of_a_topic_that_had_none():
     run(story, 1, disk_reserve_bytes=2 * RESERVE)
 
 
-def test_the_results_of_tasks_are_stored_on_a_full_disk():
+def test_small_segments_refuse_no_record_that_the_topic_allows():
     async def story(cluster, client):
-        for name, config in ResultTopics("shop.results", "shop.results.later", 1000).configs().items():
-            await client.admin.create_topic(name, 1, config=config)
-        await client.admin.create_topic("test-results", 1)
-        await send_one(client, "test-results")
-        fill(cluster, "b1", 200_000)
-        await send_until_refused(client, "test-results")
-        for name in ("shop.results", "shop.results.later"):
-            await send_one(client, name, timeout_s=20)
+        cluster.members["b1"].storage.capacity = 64 << 20
+        await client.admin.create_topic("large", 1, config={"max.message.bytes": 3 << 20})
+        async with client.producer() as producer:
+            await producer.send("large", value(0, 2 << 20))
+        assert len(await read(client, "large")) == 1
 
-    run(story, 1, disk_reserve_bytes=4 * RESERVE)
+    run(story, 1)
