@@ -45,6 +45,7 @@ Disks = dict[str, CrashingStorage]  # by host
 
 SCENES = ("delete_topic", "turn_off", "restore_twice", "roll_back_node", "roll_back_cluster", "clone")
 SETTINGS = balancing.SETTINGS | tiered.SETTINGS | {"remote_delete_grace_ms": None, "remote_backup_interval_ms": 0}
+SETTINGS["clock_jump_grace_ms"] = 1000  # the days are no wrong clock
 DAY_S, GRACE_DAYS = 86_400, 3
 WITHIN_GRACE_DAYS = (0, 1, 2.9)
 REVIEW_S = 1.5
