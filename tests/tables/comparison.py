@@ -257,6 +257,7 @@ def compared(file):
         cluster(log_retention_check_interval_ms=500, clock_jump_grace_ms=1) as servers,
         ottla.connect(servers) as client,
     ):
+        client.admin.alter_broker_config(None, {"log.retention.ms": 7 * 86_400_000})  # captured tables must outlast it
         comparison = Comparison(file, Path(directory), servers, client, url)
         logging.getLogger("ottla").addHandler(comparison)
         try:

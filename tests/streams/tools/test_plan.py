@@ -204,7 +204,7 @@ async def test_internal_topics_with_wrong_settings_or_partitions_are_foreseen(
     app, passage, changelog = counting("made", moved=True), "made-counts-repartition", "made-counts-changelog"
     async with operator(servers, tmp_path) as op:
         for topic in ("made-in", changelog):
-            await op.admin.create_topic(topic)
+            await op.admin.create_topic(topic, config={"retention.ms": 7 * 86_400_000})
         assert "cleanup.policy=compact" in await op.refused(app, "topic", changelog)
         await op.admin.alter_topic_config(changelog, {"cleanup.policy": "compact,delete"})
         assert "may delete the values" in {row.name: row for row in await plan(op.client, app)}[changelog].advice
