@@ -174,10 +174,11 @@ def test_a_team_that_is_locked_out_of_the_source_keeps_its_permissions_here() ->
             await a.revoke(team)
         await a.grant("shop", "write", "topic:shop.t", deny=True)
         await a.set_quota({"producer_byte_rate": 1}, user="shop")
-        await a.remove_user("shop")
+        await s.b.until_named("quotas of user shop")
+        await a.remove_user("shop")  # with its quota
         await s.b.until_named("removed the users shop")
         assert (list(await b.list_acls()), await b.list_quotas(), len(await b.list_users())) == (of_shop, (), 2)
-        for text in ("removed the ACLs allow User:shop", "added the ACLs deny User:shop", "quotas of user shop"):
+        for text in ("removed the ACLs allow User:shop", "added the ACLs deny User:shop"):
             assert text in await s.b.problems()
         await s.b.resync(promoted=True)
         await s.b.until(lambda: has_users(s.b, 1), "without the user")

@@ -65,7 +65,7 @@ async def test_a_new_cluster_is_restored_from_the_periodic_backup(
         assert (await ottla("backup", "verify", *where))[0] == 0
         async with Cluster(tmp_path / "new", 1, *remote, *SMALL, kafka=True) as new:
             at = ("--servers", new.servers[0])
-            code, _, err = await ottla("backup", "restore", *where, *at)
+            code, _, err = await ottla("backup", "restore", "--insecure", *where, *at)
             assert (code, "are read from the remote store" in err) == (0, True), err
             assert await read_all(new) == VALUES
             await asyncio.to_thread(check_with_librdkafka, new.kafka_servers)

@@ -73,6 +73,8 @@ def cluster(tmp_path):
         try:
             with ottla.connect(made.servers) as client:
                 client.admin.create_topic("orders")
+                # The test reads the finished tasks, which the workers' own setting would delete.
+                client.admin.create_topic("tasks.default", config={"retention.groups": "tasks.workers,nobody"})
             yield made
         finally:
             runner.run(made.__aexit__())
