@@ -153,6 +153,11 @@ class Project:
     def work(self, count, *arguments):
         return self.manage("ottla_worker", "-c", "1", "-n", str(count), *arguments)
 
+    def keep_finished_tasks(self):
+        """Create the default queue's topic, so that its workers do not have their finished tasks deleted."""
+        with sync.connect(self.servers) as client:
+            client.admin.create_topic(f"{self.prefix}default", config={"retention.groups": "nobody"})
+
     def records(self, topic, count=None):
         with sync.connect(self.servers) as client, client.consumer(topic, value=str) as consumer:
             return list(consumer.read_to_end()) if count is None else [next(consumer) for _ in range(count)]

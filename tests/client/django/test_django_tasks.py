@@ -56,6 +56,7 @@ def test_a_task_whose_call_has_not_done_the_work_is_awaited_or_fails(project):
 @pytest.mark.parametrize("outbox", [False, True])
 def test_a_task_is_sent_only_if_its_transaction_commits(project, outbox):
     project.options["outbox"] = outbox
+    project.keep_finished_tasks()
     project.manage("migrate")
     servers, project.servers = project.servers, "127.0.0.1:1" if outbox else project.servers  # it needs no cluster
     project.run(IN_TRANSACTIONS)

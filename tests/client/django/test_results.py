@@ -228,6 +228,7 @@ def test_an_application_lasts_through_kills_deploys_and_a_failover(tmp_path):
         tick = {"task": "jobs.evaluates", "args": ["open('ticks', 'a').write('.')"], "every": 0.4}
         project.options |= {"outbox": True, "results": True, "ordered": True, "schedules": {"tick": tick}}
         project.manage("migrate")
+        project.keep_finished_tasks()
         set_queue(project, lock_s=10)
         (tmp_path / "relay.toml").write_text('[outbox]\nuse = "outbox-source"\nurl = "db.sqlite3"\n')
         (ticks := tmp_path / "ticks").touch()
