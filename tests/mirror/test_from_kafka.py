@@ -229,7 +229,7 @@ async def test_a_move_keeps_all_offsets_and_the_way_back_repeats_no_record(
         def mirror(*words: str) -> subprocess.CompletedProcess[str]:
             return ottla("mirror", *words, *option)
 
-        command = [sys.executable, "-m", "ottla.cli.main", "mirror", "run", str(file), *option]
+        command = [sys.executable, "-m", "ottla.cli.main", "mirror", "run", str(file), "--insecure", *option]
         running = await asyncio.create_subprocess_exec(*command)
         try:
             await asyncio.to_thread(write, old, range(30, 45))
@@ -317,7 +317,9 @@ async def test_one_team_leaves_a_kafka_without_acls_and_returns(kafka, tmp_path:
                     each.poll(0)
                 return str(await describe_mirrors(client))
 
-            running = asyncio.create_task(process.run(client, MirrorSettings(secured, login=login, registry=urls[0])))
+            running = asyncio.create_task(
+                process.run(client, MirrorSettings(secured, login=login, registry=urls[0], insecure=True))
+            )
             try:
                 await until(shown, accept=lambda text: f"{ALLOW_EVERYONE}=true" in text, interval_s=0.5)
                 assert [each.topic for each in (await describe_mirrors(client))[0].topics] == ["orders", "state"]
