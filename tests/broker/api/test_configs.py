@@ -124,7 +124,8 @@ def test_the_state_of_queues_inherits_no_retention() -> None:
     alter(quorum, "", log_retention_bytes="1000")
     topic = quorum.image.topics["t"]
     state = msgspec.structs.replace(topic, name="__share_group_state")
-    manager = SimpleNamespace(image=quorum.image, local=A, _configs_under=None)  # its cache must tell them apart
+    logs = SimpleNamespace(smallest_disk_bytes=lambda: 1 << 40)
+    manager = SimpleNamespace(image=quorum.image, local=A, logs=logs, _configs_under=None)  # its cache tells them apart
     assert [ReplicaManager._config_of(manager, each).retention_bytes for each in (topic, state)] == [1000, None]
 
 
