@@ -110,7 +110,8 @@ class DiskForecast(msgspec.Struct, frozen=True):
         topic = self.topics[0][0]
         return (
             "Add a disk or a node. Or keep old records in an object store, by starting each node with --remote URL. "
-            f"Or delete old records from now on: ottla topic set {topic} retention.ms=30d"
+            "If the topic is a queue, run its workers, since a retention would delete unfinished jobs. "
+            f"Otherwise you can delete old records from now on: ottla topic set {topic} retention.ms=30d"
         )
 
 

@@ -108,6 +108,7 @@ groups:
           summary: >-
             A disk is full in {{ $value | printf "%.0f" }} days. The fastest growing topics are {{ $labels.topics }}.
             Add disks, start the nodes with --remote URL, or delete old records: ottla topic set TOPIC retention.ms=30d
+            (for a queue, that would delete unfinished jobs).
       - alert: OttlaDiskLow
         expr: ottla_disk_free_ratio < 0.15
         for: 10m

@@ -87,7 +87,8 @@ CASES: list[tuple[str, int, dict[str, str], dict[str, str] | None]] = [
 ANNOTATIONS = {
     "OttlaDiskFilling": {
         "summary": "A disk is full in 20 days. The fastest growing topics are a,b. Add disks, start the nodes with "
-        "--remote URL, or delete old records: ottla topic set TOPIC retention.ms=30d"
+        "--remote URL, or delete old records: ottla topic set TOPIC retention.ms=30d "
+        "(for a queue, that would delete unfinished jobs)."
     }
 }
 
