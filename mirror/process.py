@@ -68,9 +68,8 @@ async def run(client: Client, settings: MirrorSettings) -> None:
         if ottla is not None:
             opened.push_async_callback(ottla.client.close)
         if is_new := STATE_PREFIX + settings.name not in destination.topics:
-            await _check_security(
-                settings, source, ottla, destination
-            )  # an existing mirror's refusal would be an outage
+            # An existing mirror's refusal would be an outage.
+            await _check_security(settings, source, ottla, destination)
         await _check_exclusions(settings, source, is_new=is_new)
         if ottla is None:
             await _run_one(settings, source, None, destination)

@@ -214,11 +214,12 @@ class LogCleaner:
         if self._high_watermark(partition_log) is None or self._logs.failed is not None:
             return
         partition_log.store_arrivals()
-        try:
+
+        def roll_if_overdue() -> None:
             if partition_log.is_roll_overdue(self._clock.now_ms()):
                 partition_log.roll()
-        except (LogError, OSError) as error:
-            log.warning("log.roll_failed", partition=str(partition_log.topic_partition), problem=str(error))
+
+        self._roll(partition_log, roll_if_overdue)
 
     async def free_short_disks(self) -> None:
         """Delete now what may be deleted from disks that are nearly full."""
@@ -488,7 +489,7 @@ class LogCleaner:
             return
         try:
             roll()
-        except LogError as error:
+        except (LogError, OSError) as error:
             log.warning("log.roll_failed", partition=str(partition_log.topic_partition), problem=str(error))
 
     def _plan(self, partition_log: PartitionLog) -> CleaningPlan | None:

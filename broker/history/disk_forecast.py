@@ -93,7 +93,7 @@ class DiskForecaster:
                 name, config = replica.name.topic, replica.log.config
                 sizes[name] += replica.log.size_bytes
                 held[name] += 1
-                if config.retention_ms or config.retention_bytes or config.compacts or config.is_tiered:
+                if config.needs_closed_segments:
                     deleting.add(name)
         of_nodes, _ = await self._queries.series(_request("", end_s, DAY_S, HOUR_S), end_s)
         largest = heapq.nlargest(CANDIDATES, sizes, key=lambda name: (name not in deleting, sizes[name]))

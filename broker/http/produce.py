@@ -114,6 +114,8 @@ def with_warning(document: dict[str, Any], *warnings: str | None) -> dict[str, A
 
 def _with_schema_warning(shown: list[dict[str, Any]], results: Sequence[SendResult], text: str) -> list[dict[str, Any]]:
     """Return the results ``shown``, with the warning ``text`` on the first record that was stored."""
+    if not text:
+        return shown
     first = next((index for index, result in enumerate(results) if not isinstance(result, OttlaError)), None)
     return [with_warning(each, text) if index == first else each for index, each in enumerate(shown)]
 

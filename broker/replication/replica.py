@@ -67,7 +67,8 @@ class ProducePurgatory:
         self._discarded: dict[int, AckWaiter] = {}
 
     def __len__(self) -> int:
-        self._remove_discarded()
+        if self._discarded:
+            self._remove_discarded()
         return len(self._waiters)
 
     def add(self, required: Offset, waiter: AckWaiter) -> None:

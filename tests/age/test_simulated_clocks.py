@@ -180,7 +180,7 @@ def test_a_jump_of_all_clocks_postpones_deletions(brokers, restarts, machine):
 
 
 @pytest.mark.parametrize("brokers", [1, 3])
-def test_what_a_lasting_jump_deletes_is_in_the_trash_for_the_usual_time(brokers):
+def test_records_that_expire_by_a_forward_clock_step_stay_in_the_trash_for_its_retention(brokers):
     async def undelete(client):
         assert [(each.name, each.records) for each in await client.admin.list_trash()] == [("orders", 3)]
         await client.admin.undelete_topic("orders", "back")

@@ -55,15 +55,16 @@ def test_kafkas_spellings_pass_the_commands_http_and_a_backup(ottla_cluster: Loc
 
 
 def test_create_says_when_records_are_deleted(ottla_cluster: LocalCluster, capsys: pytest.CaptureFixture[str]) -> None:
-    def said(name: str, *configs: str) -> str:
+    def message(name: str, *configs: str) -> str:
         pairs = (f"--config={each}" for each in configs)
         assert run(["topic", "create", name, *pairs, "--servers", ",".join(ottla_cluster)]) == 0
         return capsys.readouterr().err.partition(" each. ")[2].strip()
 
-    assert said("a") == "Records are kept for ever."
+    assert message("a") == "Records are kept for ever."
     assert run(["config", "set", "log.retention.ms=7d", "-y", "--servers", ",".join(ottla_cluster)]) == 0
     assert (
-        said("b", "retention.bytes=1GiB") == "A record is deleted after 7 days, or when its partition exceeds 1.0 GiB."
+        message("b", "retention.bytes=1GiB")
+        == "A record is deleted after 7 days, or when its partition exceeds 1.0 GiB."
     )
-    assert said("c", "cleanup.policy=compact") == "A record is deleted when a newer one has the same key."
-    assert said("d", "retention.groups=workers") == "A record is deleted when workers has finished it."
+    assert message("c", "cleanup.policy=compact") == "A record is deleted when a newer one has the same key."
+    assert message("d", "retention.groups=workers") == "A record is deleted when workers has finished it."
