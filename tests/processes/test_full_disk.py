@@ -100,6 +100,7 @@ async def test_deleting_a_topic_frees_a_disk_without_a_free_byte(small_disk, res
 
         async def restart() -> None:
             await node.kill()
+            assert list(small_disk.glob("*/logs/fat*"))
             fill_up(small_disk)
             await node.start()
             await node.until_ready()
@@ -109,8 +110,9 @@ async def test_deleting_a_topic_frees_a_disk_without_a_free_byte(small_disk, res
             await client.admin.create_topic("fat", partitions=1)
             for topic in ("t", *["fat"] * 20):
                 await producer.send(topic, VALUE)
-        fill_up(small_disk)
-        if restarts == "before":
+        if restarts == "never":  # with "after", a full disk could evict the deleted topic before the restart
+            fill_up(small_disk)
+        elif restarts == "before":
             await restart()
         async with connect(cluster.servers) as client:
             if restarts == "never":
@@ -124,7 +126,7 @@ async def test_deleting_a_topic_frees_a_disk_without_a_free_byte(small_disk, res
                 ballast.unlink()
             await restart()
         async with asyncio.timeout(60):
-            while list(small_disk.glob("*/logs/fat-*")) or not list(small_disk.glob("*/ballast")):
+            while list(small_disk.glob("*/logs/fat*")) or not list(small_disk.glob("*/ballast")):
                 await asyncio.sleep(0.05)
         async with connect(cluster.servers) as client, client.producer() as producer:
             await producer.send("t", b"after")

@@ -62,7 +62,7 @@ def test_patterns_of_both_protocols_follow_topics_and_permissions(servers: Local
             consumer.poll(timeout_s=0.05)
             return assigned(admin, "a.sdk") == set(topics)
 
-        wait_until(lambda: consumer.poll(timeout_s=0.05) or admin.admin.list_groups())
+        wait_until(lambda: consumer.poll(timeout_s=0.05) or admin.admin.list_groups().groups)
         wait_until(lambda: reads("a.own"))
         admin.admin.create_topic("a.new", partitions=1)
         wait_until(lambda: reads("a.own", "a.new"))
