@@ -277,7 +277,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
     async def grow_topic(self, name: str, partitions: int) -> TopicMetadata:
         """Add partitions to a topic, up to the given total. Keys then map to other partitions than before.
 
-        Raises TopicNotFound, RequestFailed.
+        A compacted topic or an ordered queue must be empty. Raises TopicNotFound, RequestFailed.
         """
         check_topic_name(name)
         check_integer("partitions", partitions)

@@ -26,6 +26,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ottla.backup.restored_topics import CONCURRENCY, count_machines
+from ottla.client.administration.requests import grow_copy
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.common.messages import counted, each_of, some_of
 from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX, application_of
@@ -465,7 +466,7 @@ class TopicFollower:
                 if is_indexed(present):  # the source has grown without its index, which it may have again by now
                     await admin.alter_topic_config(name, {KEY_INDEX: None})
                     present = {key: value for key, value in present.items() if key != KEY_INDEX}
-                await admin.grow_topic(name, count)
+                await grow_copy(self._destination.client.cluster, name, count)
             elif len(local.partitions) > count:
                 remedy = f"Add partitions in the source, or delete it here: ottla topic rm TOPIC. {EXCLUDE}"
                 self._name(name, "has more partitions here than in the source, so keys would move", remedy)

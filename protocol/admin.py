@@ -50,6 +50,9 @@ class CreatePartitionsRequest(Message, tag="create_partitions"):
     """Increase a topic's partitions to ``count``. Keys map to other partitions from then on.
 
     ``assignments`` gives the replicas of each new partition. ``validate_only`` only checks the request.
+
+    A compacted topic or an ordered queue must be empty, unless ``is_copy`` is true: the topic has the partitions of
+    another one that has grown, so its keys have moved already.
     """
 
     name: Name
@@ -57,6 +60,7 @@ class CreatePartitionsRequest(Message, tag="create_partitions"):
     change_id: ChangeId = ""
     assignments: Annotated[tuple[ReplicaIds, ...], OfTopic] | None = None
     validate_only: bool = False
+    is_copy: bool = False
 
 
 class TopicChanged(Message, tag="topic_changed"):

@@ -5,19 +5,22 @@ from collections.abc import AsyncIterator
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 
 from ottla.common.randomness import RandomSource, new_id
-from ottla.log.model import BrokerId, TopicId
+from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import AUDIT_TOPIC, SCHEMA_TOPIC
 from ottla.protocol.trash import DELETION_DISABLED
 from ottla.raft.metadata.commands import (
     Body,
     CreatePartitions,
+    CreatePartitions5,
     CreateTopic,
     DeleteTopic,
 )
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.events import PartitionsAdded, TopicCreated
+from ottla.raft.metadata.feature_levels import GROWTH_OFFSETS_LEVEL
 from ottla.raft.metadata.image import Partition
 from ottla.raft.metadata.results import TopicCreation
 from ottla.raft.metadata.state_machine import MetadataStateMachine
@@ -27,6 +30,7 @@ from ..coordinator.group.decision import is_internal
 from ..errors import ApiError
 from ..resources.file_budget import HINT, FileBudget
 from .controller_client import ControllerClient
+from .growth import GrowthCheck
 
 _CONTENTS = {
     "__consumer_offsets": "the offsets of all consumer groups",
@@ -49,8 +53,10 @@ class TopicsApi:
         default_partitions: int,
         default_replication_factor: int | None,
         limit: "ReplicaLimit | None" = None,
+        growth: GrowthCheck | None = None,
         may_delete: bool = True,
     ) -> None:
+        self._growth = growth
         self._may_delete = may_delete
         self._limit = limit
         self._controller = controller
@@ -121,13 +127,18 @@ class TopicsApi:
         return TopicChanged(topic.name, topic.topic_id, index)
 
     async def grow(self, request: CreatePartitionsRequest) -> TopicChanged:
-        """Add partitions to a topic. Raises ApiError, such as UNKNOWN_TOPIC_OR_PARTITION or INVALID_PARTITIONS."""
+        """Add partitions to a topic. Raises ApiError, such as INVALID_PARTITIONS or POLICY_VIOLATION."""
         if is_internal(request.name):
             reason = f"it stores {_CONTENTS[request.name]}, and the nodes rely on its number of partitions"
             raise ApiError(ErrorCode.INVALID_PARTITIONS, f"{request.name} cannot be expanded: {reason}")
         topic = await self._controller.topic(request.name)
-        seed = self._rng.randbelow(1 << 31)
-        body = CreatePartitions(topic.topic_id, request.count, seed, request.assignments)
+        ends: tuple[Offset, ...] = ()
+        # The quorum refuses the other cases, or recognizes the retry of a change that it has made.
+        if self._growth is not None and request.count > len(topic.partitions) and not is_indexed(topic.configs):
+            ends = await self._growth.ends(topic, request.count, is_copy=request.is_copy)
+        fields = topic.topic_id, request.count, self._rng.randbelow(1 << 31), request.assignments
+        has_ends = self._controller.level >= GROWTH_OFFSETS_LEVEL
+        body = CreatePartitions5(*fields, ends=ends) if has_ends else CreatePartitions(*fields)
         async with self._admit(body, request.count - len(topic.partitions)):
             _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
         return TopicChanged(topic.name, topic.topic_id, index, request.count, topic.replication_factor)

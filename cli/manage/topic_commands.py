@@ -51,7 +51,7 @@ def topic_app() -> typer.Typer:
     )(_set)
     app.command(
         "grow",
-        help="Add partitions to a topic. From then on, keys map to other partitions.",
+        help="Add partitions to a topic. Keys then move, so a compacted topic or an ordered queue must be empty.",
         epilog=examples("ottla topic grow orders -p 24"),
     )(_grow)
     app.command(

@@ -5,8 +5,9 @@ from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
 from typing import TypeVar
 
+from ottla.common.randomness import new_id
 from ottla.log.model import BrokerId, TopicId
-from ottla.protocol.admin import AlterConfigsRequest
+from ottla.protocol.admin import AlterConfigsRequest, CreatePartitionsRequest, TopicChanged
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.requests import ErrorResponse, Request, Response
@@ -56,6 +57,12 @@ async def change(
     if (is_copied or isinstance(request, _COPIED)) and not getattr(request, "validate_only", False):
         warn_at_standby(cluster)
     return response
+
+
+async def grow_copy(cluster: Cluster, name: str, partitions: int) -> None:
+    """Add partitions to a copy of a topic that has grown, even if the copy is compacted. Raises OttlaError."""
+    await change(cluster, CreatePartitionsRequest(name, partitions, new_id(cluster.rng), is_copy=True), TopicChanged)
+    await cluster.current_topic(name)
 
 
 def warn_at_standby(cluster: Cluster) -> None:

@@ -257,6 +257,12 @@ class CreatePartitions(NewPartitions, frozen=True, forbid_unknown_fields=True, t
     placed: _Placement = ()
 
 
+class CreatePartitions5(CreatePartitions, frozen=True, forbid_unknown_fields=True, tag="CreatePartitions/5"):
+    """Version 5 has the end offset of each existing partition, or none of them if a leader did not respond."""
+
+    ends: Annotated[tuple[_Count, ...], msgspec.Meta(max_length=10_000)] = ()
+
+
 class AlterPartition(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AlterPartition/1"):
     """A leader changes the ISR. Its leader and partition epochs (KIP-497) and all broker epochs must be current."""
 
@@ -529,6 +535,7 @@ Body = (
     | AlterGroupConfigs
     | DeleteTopic
     | CreatePartitions
+    | CreatePartitions5
     | AlterPartition
     | AlterPartitions
     | AllocateProducerIds

@@ -10,7 +10,16 @@ from collections.abc import Mapping
 from typing import TypeVar
 
 from ..peers.feature_levels import KNOWN
-from .commands import AlterConfigs, AlterGroupConfigs, Body, CreateTopic, RegisterBroker5, StampTrash, UndeleteTopic
+from .commands import (
+    AlterConfigs,
+    AlterGroupConfigs,
+    Body,
+    CreatePartitions5,
+    CreateTopic,
+    RegisterBroker5,
+    StampTrash,
+    UndeleteTopic,
+)
 from .image import MetadataImage
 from .legacy import COMMAND_LEVELS, EarlyGrowth
 from .security.commands import AlterUsers2, RemoveUser2
@@ -35,6 +44,8 @@ STAMP_TRASH_LEVEL = 7
 """A time in the trash that came from a wrong or unconfirmed clock is replaced with the cluster time."""
 TOMBSTONE_HOLDS_LEVEL = 7
 """Before a compaction, a replica asks the group coordinators which tombstones are unread."""
+GROWTH_OFFSETS_LEVEL = 7
+"""The command that adds partitions has the end offsets of the existing ones."""
 
 _COMMANDS: Mapping[type, int] = {
     **COMMAND_LEVELS,
@@ -43,6 +54,7 @@ _COMMANDS: Mapping[type, int] = {
     RemoveUser2: REVOCATION_LEVEL,
     StampTrash: STAMP_TRASH_LEVEL,
     UndeleteTopic: RENAMING_UNDELETE_LEVEL,
+    CreatePartitions5: GROWTH_OFFSETS_LEVEL,
     # add new commands here, with the level that is not released yet
 }
 

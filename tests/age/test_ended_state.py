@@ -3,6 +3,7 @@
 import pytest
 
 import ottla.client as ottla
+from ottla.client.administration.requests import grow_copy
 from ottla.client.testing import cluster
 from ottla.connect.tasks.source.offset_store import OFFSETS, ClusterOffsetStore
 from ottla.connect.workers import configs, statuses
@@ -42,7 +43,7 @@ async def test_a_position_is_deleted_in_its_partition_after_the_offsets_topic_ha
             for unit in "abcdef":
                 outputs.store(unit, unit)
             await outputs.drain()
-        await client.admin.grow_topic(OFFSETS, 3)
+        await grow_copy(client.cluster, OFFSETS, 3)
         for deleted, left in (("abc", "def"), ("de", "f")):
             async with store.begin() as outputs:
                 for unit in deleted:

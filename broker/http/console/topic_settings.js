@@ -54,7 +54,7 @@ function Grow({ topic, partitions, close, done }) {
   return html`<${Dialog} title=${`Add partitions to ${topic}`} close=${close}><form onSubmit=${submit}>
     <${Problem} error=${error} />
     <label>Partitions in total (now ${partitions})<input type="number" min=${partitions + 1} value=${total} onInput=${(event) => setTotal(event.target.value)} required /></label>
-    <p class="note">Keys move to other partitions, while their stored records stay. A key's new records may then be read before its old ones, and compaction does not remove the old ones. Partitions cannot be removed again.</p>
+    <p class="note">Keys move to other partitions, while their stored records stay. A key's new records may then be read before its old ones. A compacted topic or an ordered queue must be empty. Partitions cannot be removed again.</p>
     <${Command}>ottla topic grow ${topic} -p ${total}<//>
     <menu><button type="button" onClick=${close}>Cancel</button><button class="main">Add</button></menu></form><//>`;
 }

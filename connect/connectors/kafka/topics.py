@@ -9,6 +9,7 @@ from typing import Any, NamedTuple
 from confluent_kafka import IsolationLevel, KafkaError, KafkaException, TopicCollection, TopicPartition, admin
 
 from ottla.client import Client, OttlaError, TopicExists, TopicNotFound
+from ottla.client.administration.requests import grow_copy
 
 from ...tasks.source.offset_store import config_if_allowed
 
@@ -146,7 +147,7 @@ async def create_topic(client: Client, name: str, partitions: int, original: dic
             await client.admin.create_topic(name, partitions=partitions, config=config)
         except TopicExists:
             if len((await client.admin.describe_topic(name)).partitions) < partitions:
-                await client.admin.grow_topic(name, partitions)
+                await grow_copy(client.cluster, name, partitions)
             await log_differences(client, name, original)
             return
         except OttlaError as error:

@@ -8,7 +8,7 @@ from ottla.broker.errors import ApiError
 from ottla.log.model import BrokerId
 from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest
 from ottla.protocol.error_codes import ErrorCode
-from ottla.raft.metadata.commands import CreatePartitions, CreateTopic, DeleteTopic
+from ottla.raft.metadata.commands import CreatePartitions5, CreateTopic, DeleteTopic
 from ottla.raft.metadata.image import empty_image
 from ottla.raft.metadata.results import Done, PartitionCreation
 
@@ -62,7 +62,7 @@ async def test_a_topic_this_node_has_not_heard_of_is_found(lagging):
     quorum.create("t", TOPIC, A)
     await api.delete(DeleteTopicRequest("t"))
     await api.grow(CreatePartitionsRequest("t", 4))
-    assert [type(body) for body in channel.asked] == [DeleteTopic, CreatePartitions]
+    assert [type(body) for body in channel.asked] == [DeleteTopic, CreatePartitions5]
 
 
 async def test_a_topic_made_again_is_the_new_one(lagging):

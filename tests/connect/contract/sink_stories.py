@@ -11,6 +11,7 @@ from contextlib import ExitStack, contextmanager, suppress
 
 from ottla.client import RequestFailed
 from ottla.client.administration.group_requests import send_to_coordinator
+from ottla.client.administration.requests import grow_copy
 from ottla.protocol.classic_groups import LeaveGroupRequest, LeaveGroupResponse, LeavingMember
 from tests.helpers.polling import freeze, until
 
@@ -182,7 +183,7 @@ class SinkStory(Story):
         await self.delete(self.topics[:1])
 
     async def grow(self):
-        await self.admin.grow_topic(self.topics[0], len(await self.site.partitions(self.topics[0])) + 1)
+        await grow_copy(self.admin._cluster, self.topics[0], len(await self.site.partitions(self.topics[0])) + 1)
 
     async def add_topic(self):
         await self.stop()

@@ -11,6 +11,7 @@ from collections import Counter
 from contextlib import suppress
 from itertools import takewhile
 
+from ottla.client.administration.requests import grow_copy
 from tests.helpers.polling import until
 
 from .destinations import rows_in
@@ -212,7 +213,7 @@ class SourceStory(Story):
 
     async def grow(self):
         for topic in set(self.topics).intersection(await self.site.topics()):
-            await self.admin.grow_topic(topic, len(await self.site.partitions(topic)) + 1)
+            await grow_copy(self.admin._cluster, topic, len(await self.site.partitions(topic)) + 1)
 
     async def delete_topic(self):
         await self.delete(self.topics)

@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 import ottla.client as ottla
+from ottla.client.administration.requests import grow_copy
 from ottla.client.administration.schemas import ask_registry
 from ottla.client.testing import cluster
 from ottla.connect import Bad, Record, Sink, Source, Strategy, dead_letters
@@ -158,6 +159,6 @@ async def register(client: ottla.Client, topic: str, *fields: Any) -> None:
 
 
 async def grow(client, topic, count):
-    await client.admin.grow_topic(topic, count)
+    await grow_copy(client.cluster, topic, count)  # which a compacted topic may, too
     while len((await client.cluster.topic(topic)).partitions) < count:
         await client.cluster.refresh([topic])

@@ -7,6 +7,7 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client import ConfigError, NotAuthorized
+from ottla.client.administration.requests import grow_copy
 from ottla.client.errors import ErrorCode
 from ottla.connect import Bad, Record, Source, dead_letters
 from ottla.connect.run import _Run, make_task
@@ -92,7 +93,7 @@ async def test_no_stale_position_wins_in_a_topic_that_has_grown(client, name):
                 key, value = unit_key(name, unit), position_value(position)
                 await producer.send(name, value, key, partition=partition, timestamp_ms=time_ms)
     assert await positions(client, name) == [2, 2]
-    await client.admin.grow_topic(name, 7)
+    await grow_copy(client.cluster, name, 7)
     offset_store = ClusterOffsetStore(client, name, offsets=name)
     await offset_store.positions()
     async with offset_store.begin() as outputs:
