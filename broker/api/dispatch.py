@@ -40,6 +40,7 @@ from .metadata import MetadataApi
 from .mirrors import MirrorApi
 from .partitions import PartitionsApi
 from .produce import DelayedProduce, ProduceContext
+from .producer_ids import ProducerIds
 from .request_table import REQUESTS
 from .saved_offsets import SavedOffsetsApi
 from .schema_validator import SchemaValidator
@@ -48,7 +49,7 @@ from .security.handlers import SecurityApi
 from .share import ShareApi
 from .topics import TopicsApi
 from .transaction_verifier import TransactionVerifier
-from .transactions import ProducerIdManager, TransactionsApi
+from .transactions import TransactionsApi
 from .trash import TrashApi
 
 log = structlog.get_logger(__name__)
@@ -74,7 +75,7 @@ class Api(Handlers):
         partitions: PartitionsApi,
         directories: LogDirectoriesApi,
         levels: FeatureLevelsApi,
-        producer_ids: ProducerIdManager,
+        producer_ids: ProducerIds,
         groups: GroupsApi,
         transactions: TransactionsApi,
         jobs: ShareApi,

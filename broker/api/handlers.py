@@ -47,11 +47,12 @@ from .mirror_append import trims_of
 from .mirrors import MirrorApi
 from .new_partitions import NewPartitionWaiter
 from .partitions import PartitionsApi, delete_records, replicas_response
+from .producer_ids import ProducerIds
 from .saved_offsets import SavedOffsetsApi
 from .security.handlers import SecurityApi
 from .share import ShareApi
 from .topics import TopicsApi
-from .transactions import ProducerIdManager, TransactionsApi
+from .transactions import TransactionsApi
 from .trash import TrashApi
 
 if TYPE_CHECKING:
@@ -74,7 +75,7 @@ class Handlers:
     partitions: PartitionsApi
     directories: LogDirectoriesApi
     levels: FeatureLevelsApi
-    producer_ids: ProducerIdManager
+    producer_ids: ProducerIds
     groups: GroupsApi
     transactions: TransactionsApi
     jobs: ShareApi

@@ -124,7 +124,7 @@ _ROWS: Mapping[type, Row] = {
     ),
     DeleteRecordsRequest: Row(handlers.trim, (PerName("delete", "topic", names.topics_by_id()),), rules.trim),
     InitProducerIdRequest: Row(
-        lambda it: it.api.producer_ids.init_producer_id(it.request),
+        lambda it: respond(it.api.producer_ids.init_producer_id()),
         (CheckedByHandler("idempotent-write", "cluster"), CheckedByHandler("write", "topic")),
         ROUTINE,
     ),

@@ -1,17 +1,14 @@
-"""Handles the transaction requests of clients and other brokers, and hands out producer ids."""
+"""Handles the transaction requests of clients and other brokers."""
 
-import asyncio
 from collections.abc import Sequence
-from contextlib import suppress
 
 from msgspec.structs import replace
 
 from ottla.common.cluster_clock import expiry_ms
 from ottla.common.scheduling import in_turns, map_in_turns
-from ottla.log.model import BrokerId, Offset, ProducerEpoch, ProducerId
+from ottla.log.model import BrokerId, Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import Coordinator
-from ottla.protocol.produce import InitProducerIdRequest, InitProducerIdResponse
 from ottla.protocol.transactions import (
     AbortHangingResponse,
     AddToTransactionRequest,
@@ -25,8 +22,6 @@ from ottla.protocol.transactions import (
     TransactionRequest,
     TransactionResponse,
 )
-from ottla.raft.metadata.commands import AllocateProducerIds
-from ottla.raft.metadata.results import ProducerIdBlock
 
 from ..coordinator.group.coordinator import GroupCoordinator
 from ..coordinator.group.decision import INTERNAL_TOPIC, leaderless
@@ -36,7 +31,6 @@ from ..coordinator.transaction.kept_partitions import KeptPartitions
 from ..coordinator.transaction.markers import write_markers
 from ..coordinator.transaction.records import STATE_NAMES, TransactionMetadata, TransactionState
 from ..errors import ApiError
-from ..peers.controller_channel import ControllerChannel, ControllerUnavailable
 from ..peers.coordinator_messages import (
     AddPartitionsRequest,
     AddPartitionsResponse,
@@ -207,49 +201,3 @@ def _listed(name: str, transaction: TransactionMetadata) -> ListedTransaction:
         updated_ms=transaction.updated_ms,
         partitions=tuple((each.topic, each.partition) for each in partitions),
     )
-
-
-# --- producer ids -----------------------------------------------------------------------------------------------------
-# The request InitProducerId. Producer ids come from blocks that the quorum allocates to each broker (KIP-730).
-
-BLOCK_SIZE = 1_000
-
-
-class ProducerIdManager:
-    """Hands out unique producer ids from blocks that the quorum allocates. A restart loses the rest of a block."""
-
-    def __init__(self, channel: ControllerChannel, timeout_s: float) -> None:
-        self._channel = channel
-        self._timeout_s = timeout_s
-        self._next = 0
-        self._end = 0
-        self._refill = asyncio.Lock()
-
-    async def init_producer_id(self, request: InitProducerIdRequest) -> InitProducerIdResponse:
-        """Return a new producer id with epoch 0. Raises ApiError if the quorum allocates no block in time."""
-        try:
-            async with asyncio.timeout(self._timeout_s), self._refill:  # the timeout includes the wait for the lock
-                if self._next == self._end:
-                    await self._allocate()
-                self._next += 1
-                return InitProducerIdResponse(ProducerId(self._next - 1), ProducerEpoch(0))
-        except TimeoutError:
-            raise ApiError(
-                ErrorCode.REQUEST_TIMED_OUT, "the metadata quorum allocated no producer ids in time; try again"
-            ) from None
-
-    async def allocate_ahead(self) -> None:
-        """Get a block of ids if none is left, so that the next request does not wait for the quorum."""
-        if self._next == self._end and not self._refill.locked():
-            with suppress(ApiError):  # that request tries again
-                async with self._refill:
-                    await self._allocate()
-
-    async def _allocate(self) -> None:
-        try:
-            result, _ = await self._channel.submit(AllocateProducerIds(BLOCK_SIZE), self._timeout_s)
-        except ControllerUnavailable as error:
-            raise ApiError(ErrorCode.REQUEST_TIMED_OUT, str(error)) from error
-        if not isinstance(result, ProducerIdBlock):
-            raise ApiError(ErrorCode.BROKER_NOT_AVAILABLE, f"the metadata quorum allocated no producer ids: {result}")
-        self._next, self._end = result.start, result.start + result.count

@@ -11,7 +11,6 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.nodes import PlainClient
 from ottla.wire.accept import accept_stream
 from ottla.wire.stream import WebSocketStream
-from ottla.wire.traffic import DISTANT_S, round_trip_s
 
 from ..api.dispatch import Api
 from ..api.security.authorization import RequestAuthorizer
@@ -73,13 +72,7 @@ class SdkAcceptor:
             request, message_bytes_max=self._settings.frame_bytes_max, ping_interval_s=PING_INTERVAL_S
         )
         self._metrics.connections.labels(kind="data").inc()
-        is_distant = (round_trip_s(stream.transport) or 0.0) >= DISTANT_S
-        allocating = asyncio.create_task(parts.api.producer_ids.allocate_ahead()) if is_distant else None
-        try:
-            await self._run(stream, parts, caller)
-        finally:
-            if allocating is not None:
-                allocating.cancel()
+        await self._run(stream, parts, caller)
         return response
 
     async def serve_node(self, request: web.Request, parts: SdkComponents) -> web.StreamResponse:

@@ -29,12 +29,12 @@ from ..api.log_directories import LogDirectoriesApi
 from ..api.metadata import MetadataApi
 from ..api.mirrors import MirrorApi
 from ..api.partitions import PartitionsApi
+from ..api.producer_ids import ProducerIds
 from ..api.queue_defaults import QueueDefaults
 from ..api.saved_offsets import SavedOffsetsApi
 from ..api.security.audited_changes import changes_of
 from ..api.security.handlers import SecurityApi
 from ..api.topics import ReplicaLimit, TopicsApi
-from ..api.transactions import ProducerIdManager
 from ..api.trash import TrashApi
 from ..errors import ApiError
 from ..http.audit_writer import AuditWriter
@@ -127,7 +127,7 @@ class ApiComponents:
             auto_create=settings.auto_create_topics_enable,
             time_bounds=self._environment.clock.bounds,
         )
-        producer_ids = ProducerIdManager(self._node.channel, settings.request_timeout_ms / 1000)
+        producer_ids = ProducerIds(self._environment.rng)
         self._make_coordinators(controller, topics, producer_ids, metrics)
         self.queue_defaults = QueueDefaults(self._manager, self.groups, controller)
         self.groups_api = self._make_groups_api(topics)
@@ -176,7 +176,7 @@ class ApiComponents:
         )
 
     def _make_coordinators(
-        self, controller: ControllerClient, topics: TopicsApi, producer_ids: ProducerIdManager, metrics: Metrics
+        self, controller: ControllerClient, topics: TopicsApi, producer_ids: ProducerIds, metrics: Metrics
     ) -> None:
         settings = self._settings
         self.coordinator_client = CoordinatorClient(

@@ -7,20 +7,20 @@ from typing import TYPE_CHECKING, Any
 from ottla.common.randomness import RandomSource
 from ottla.common.scheduling import RunBlocking
 from ottla.log.errors import LogError
-from ottla.log.model import BrokerId, Offset, ProducerId
+from ottla.log.model import BrokerId, Offset
 from ottla.protocol.admin import CreateTopicRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import SCHEMA_TOPIC
-from ottla.protocol.produce import InitProducerIdRequest
 from ottla.protocol.requests import Request, Response
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.raft.metadata.placement import count_machines
 
 from ..api.controller_client import ControllerClient
 from ..api.list_offsets import first_at_time
+from ..api.producer_ids import ProducerIds
 from ..api.share import ShareApi
 from ..api.topics import TopicsApi
-from ..api.transactions import ProducerIdManager, TransactionsApi
+from ..api.transactions import TransactionsApi
 from ..coordinator.group.coordinator import GroupCoordinator
 from ..coordinator.group.decision import INTERNAL_TOPIC, OFFSETS_TOPIC_CONFIGS, GroupLimits
 from ..coordinator.runtime import BackupHold, partition_of
@@ -136,7 +136,7 @@ class TransactionComponents:
         groups: GroupCoordinator,
         topics: TopicsApi,
         controller: ControllerClient,
-        producer_ids: ProducerIdManager,
+        producer_ids: ProducerIds,
         settings: Settings,
         voters: int,
         peers: CoordinatorClient,
@@ -145,7 +145,6 @@ class TransactionComponents:
         self._manager = manager
         self._topics = topics
         self._controller = controller
-        self._producer_ids = producer_ids
         self._voters = voters
         self._settings = settings
         timeout_s = settings.offsets_commit_timeout_ms / 1000
@@ -155,7 +154,7 @@ class TransactionComponents:
             limits=TransactionLimits(settings.transaction_max_timeout_ms, settings.transactional_id_expiration_ms),
             create_topic=self._create_topic,
             end=self._sender.end,
-            new_id=self._new_id,
+            new_id=producer_ids.new,
             confirm=self.confirm,
             commit_timeout_s=timeout_s,
             sweep_s=TRANSACTION_SWEEP_S,
@@ -178,9 +177,6 @@ class TransactionComponents:
         await self._topics.create_internal(
             CreateTopicRequest(TRANSACTION_TOPIC, partitions, factor, TRANSACTION_TOPIC_CONFIGS)
         )
-
-    async def _new_id(self) -> ProducerId:
-        return (await self._producer_ids.init_producer_id(InitProducerIdRequest())).producer_id
 
     async def _count(self, topic: str) -> int | None:
         """Ask the controller for a topic's partition count. Returns 0 for an unknown topic, None on other errors."""

@@ -280,7 +280,7 @@ class AlterPartitions(msgspec.Struct, frozen=True, forbid_unknown_fields=True, t
 
 
 class AllocateProducerIds(msgspec.Struct, frozen=True, forbid_unknown_fields=True, tag="AllocateProducerIds/1"):
-    """Reserve ``count`` producer ids that were never assigned before."""
+    """Reserve ``count`` producer ids that were never assigned before. Only nodes of 0.5.0 send it."""
 
     count: int
 

@@ -35,8 +35,6 @@ def test_a_new_client_sends_and_reads_in_a_group() -> None:
         await client.admin.add_user("ann", PASSWORD, is_super=True)
         async with client.consumer("t", group="first") as consumer:  # creates the topic of offsets
             await consumer.poll(timeout_s=2)
-        for member in cluster.members.values():  # a real node does so once its kernel shows a distant client
-            await cluster.loop.spawn(member.process, member.node.components.api.producer_ids.allocate_ahead())
         add_tls_handshakes(cluster)
         for number in range(3):
             began_s = cluster.loop.now

@@ -239,7 +239,7 @@ _FATAL = frozenset({ErrorCode.INVALID_PRODUCER_ID_MAPPING, ErrorCode.INVALID_TXN
 class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
     """Coordinates the transactions of this broker's transactional ids.
 
-    ``end`` writes the markers of a decided transaction. ``new_id`` returns an unused producer id, or raises ApiError.
+    ``end`` writes the markers of a decided transaction. ``new_id`` returns an unused producer id.
     ``confirm`` returns once this node has applied all earlier changes of the metadata, or raises ApiError. Commits
     wait while ``hold`` is active.
     """
@@ -253,7 +253,7 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
         limits: TransactionLimits,
         create_topic: Callable[[], Coroutine[Any, Any, None]],
         end: CompleteTransaction,
-        new_id: Callable[[], Awaitable[ProducerId]],
+        new_id: Callable[[], ProducerId],
         confirm: Callable[[], Awaitable[None]],
         commit_timeout_s: float,
         sweep_s: float,
@@ -266,11 +266,10 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
         self._new_id = new_id
         self._confirm = confirm
         self._commit_timeout_s = commit_timeout_s
-        self._refilling: asyncio.Task[None] | None = None
         self._ended: Counter[TransactionState] = Counter()  # transactions that ended here, since this node started
 
     def _create_context(self, replica: Replica) -> TransactionCoordinatorContext:
-        state = TransactionShard(self._limits)
+        state = TransactionShard(self._limits, self._new_id)
         state.is_deleted = self._is_deleted
         return TransactionCoordinatorContext(replica, state, self.clock, self._commit_timeout_s, self._end_and_count)
 
@@ -296,8 +295,6 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
                 elif isinstance(request, EndTransactionRequest) and any(map(self._is_deleted, request.topic_ids)):
                     await self._confirm()  # the topic may be new instead
                 shard = self.context(name)
-                # A decision may need a new producer id, but does no I/O and cannot wait for one.
-                await self._give_spare(shard)
             except ApiError as refused:
                 return TransactionResponse(refused.error, message=str(refused))
             if isinstance(request, EndTransactionRequest) and request.commits:
@@ -343,26 +340,6 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
         if (response := await shard.handle(request, decide)).error:
             raise ApiError(response.error, response.message)
 
-    async def _give_spare(self, shard: TransactionCoordinatorContext) -> None:
-        if shard.state.spare_id is None:
-            spare = await self._new_id()
-            if shard.state.spare_id is None:  # another request may have set one during the wait
-                shard.state.spare_id = spare
-
-    def sync_shards(self) -> None:
-        """Load and unload shards. Each shard gets a spare producer id, because timeouts may need one too."""
-        super().sync_shards()
-        lacking = [shard for shard in self._shards.values() if shard.loaded and shard.state.spare_id is None]
-        if lacking and (self._refilling is None or self._refilling.done()):
-            self._refilling = asyncio.create_task(self._refill(lacking), name="spare-producer-ids")
-
-    async def _refill(self, shards: list[TransactionCoordinatorContext]) -> None:
-        try:
-            for shard in shards:
-                await self._give_spare(shard)
-        except ApiError as refused:
-            log.info("transactions.no_producer_ids", problem=str(refused))
-
     def gauges(self) -> Iterable[tuple[str, str, float]]:
         shards = [shard.state for shard in self._shards.values() if shard.loaded]
         started = [
@@ -379,11 +356,6 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
         committed, aborted = self._ended[TransactionState.PREPARE_COMMIT], self._ended[TransactionState.PREPARE_ABORT]
         yield "ottla_transactions_committed", "Transactions committed by this node since it started", committed
         yield "ottla_transactions_aborted", "Transactions aborted by this node since it started", aborted
-
-    async def stop(self) -> None:
-        if self._refilling is not None:
-            self._refilling.cancel()
-        await super().stop()
 
 
 # --- lookup of open transactions, for the leaders of partitions -------------------------------------------------------

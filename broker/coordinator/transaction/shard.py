@@ -54,8 +54,8 @@ from ..state_machine import ResponseHandle, Timers
 from .records import EPOCH_MAX, NO_EPOCH, NO_PRODUCER, Kept, TransactionMetadata, TransactionRecord, TransactionState
 
 # --- transitions of one transactional id ------------------------------------------------------------------------------
-# ``new_id`` is an unused producer id, or None while there is none. The decisions follow Kafka's, except where a comment
-# notes a difference. ``ApiError`` has the error for the client:
+# ``new_id`` is an unused producer id. The decisions follow Kafka's, except where a comment notes a difference.
+# ``ApiError`` has the error for the client:
 #
 #     INVALID_PRODUCER_ID_MAPPING   the producer id does not belong to the transactional id
 #     PRODUCER_FENCED               another producer has taken over the transactional id
@@ -92,7 +92,7 @@ def init(
     current: TransactionMetadata | None,
     requester: ProducerIdentity | None,
     timeout_ms: int,
-    new_id: ProducerId | None,
+    new_id: ProducerId,
     now_ms: int,
 ) -> Transition:
     """Return the transition for InitProducerId: a new producer id or the next epoch. An open transaction is aborted.
@@ -100,7 +100,7 @@ def init(
     ``requester`` is the producer id and epoch that the producer already had, or None. Raises ApiError.
     """
     if current is None:
-        created = TransactionMetadata(_needed(new_id), 0, timeout_ms, updated_ms=now_ms)
+        created = TransactionMetadata(new_id, 0, timeout_ms, updated_ms=now_ms)
         return Transition(created, identity_of(created))
     if current.state.is_decided:
         _wait()
@@ -171,7 +171,7 @@ def end(
     *,
     commits: bool,
     version: int,
-    new_id: ProducerId | None,
+    new_id: ProducerId,
     now_ms: int,
     keeps: bool = False,
 ) -> Transition:
@@ -196,7 +196,7 @@ def _end_and_raise(
     requester: ProducerIdentity,
     *,
     commits: bool,
-    new_id: ProducerId | None,
+    new_id: ProducerId,
     now_ms: int,
     keeps: bool,
 ) -> Transition:
@@ -231,7 +231,7 @@ def _identity_after(current: TransactionMetadata, commits: bool) -> ProducerIden
     raise ApiError(ErrorCode.INVALID_TXN_STATE, "the transaction is committed")
 
 
-def aborted(current: TransactionMetadata, new_id: ProducerId | None, now_ms: int) -> TransactionMetadata:
+def aborted(current: TransactionMetadata, new_id: ProducerId, now_ms: int) -> TransactionMetadata:
     """Return the state PREPARE_ABORT with the next epoch, which fences the current producer."""
     return _ending(current, TransactionState.PREPARE_ABORT, new_id, now_ms)
 
@@ -291,11 +291,11 @@ def next_identity(current: TransactionMetadata) -> ProducerIdentity:
 
 
 def _ending(
-    current: TransactionMetadata, state: TransactionState, new_id: ProducerId | None, now_ms: int
+    current: TransactionMetadata, state: TransactionState, new_id: ProducerId, now_ms: int
 ) -> TransactionMetadata:
     # The markers must have the producer id of the records. So a new id is only reserved here, and ``completed``
     # switches to it.
-    next_id = _needed(new_id) if current.epoch >= EPOCH_MAX else NO_PRODUCER
+    next_id = new_id if current.epoch >= EPOCH_MAX else NO_PRODUCER
     partitions = current.partitions if _may_be_open(current) else frozenset()
     return current._replace(
         epoch=current.epoch + 1,
@@ -310,16 +310,10 @@ def _ending(
     )
 
 
-def _with_next_epoch(current: TransactionMetadata, new_id: ProducerId | None) -> TransactionMetadata:
+def _with_next_epoch(current: TransactionMetadata, new_id: ProducerId) -> TransactionMetadata:
     if current.epoch < EPOCH_MAX:
         return current._replace(epoch=current.epoch + 1, previous_producer_id=NO_PRODUCER)
-    return current._replace(producer_id=_needed(new_id), epoch=0, previous_producer_id=current.producer_id)
-
-
-def _needed(new_id: ProducerId | None) -> ProducerId:
-    if new_id is None:
-        raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, "no producer id is available yet; try again")
-    return new_id
+    return current._replace(producer_id=new_id, epoch=0, previous_producer_id=current.producer_id)
 
 
 def _checked(current: TransactionMetadata | None, requester: ProducerIdentity) -> TransactionMetadata:
@@ -386,16 +380,17 @@ class TransactionLimits(NamedTuple):
 class TransactionShard:
     """Decides on the requests to all transactional ids of one partition.
 
-    ``spare_id`` is an unused producer id. It becomes None once a record uses it, and the coordinator then sets another.
+    ``spare_id`` is an unused producer id. Once a record uses it, it is replaced with one from ``new_id``.
     """
 
-    def __init__(self, limits: TransactionLimits) -> None:
+    def __init__(self, limits: TransactionLimits, new_id: Callable[[], ProducerId]) -> None:
         self._limits = limits
+        self._new_id = new_id
         self.transactions: dict[str, TransactionMetadata] = {}
         self.decided: dict[str, TransactionMetadata] = {}  # decided, but not all markers are committed yet
         self.ongoing: dict[str, TransactionMetadata] = {}  # open, and not decided yet
         self.timers: Timers[str] = Timers()  # of open transactions
-        self.spare_id: ProducerId | None = None
+        self.spare_id = new_id()
         self.is_deleted: Callable[[TopicId], bool] = lambda topic_id: False
 
     def replay(self, record: TransactionRecord, written_ms: int) -> None:
@@ -411,7 +406,7 @@ class TransactionShard:
             elif transaction.state is TransactionState.ONGOING:
                 self.ongoing[name] = transaction
             if transaction.producer_id == self.spare_id or transaction.next_producer_id == self.spare_id:
-                self.spare_id = None
+                self.spare_id = self._new_id()
 
     def loaded(self, now_s: float, now_ms: int) -> None:
         """Begin the timeouts of all open transactions. They count from the transactions' start."""
@@ -419,7 +414,7 @@ class TransactionShard:
             self._watch(name, transaction, now_s, now_ms)
 
     def expire(self, key: str, now_s: float, now_ms: int) -> TransactionResult:
-        """Abort a transaction that has timed out. Raises ApiError if that needs ``spare_id``, and there is none."""
+        """Abort a transaction that has timed out."""
         transaction = self.transactions.get(key)
         if transaction is None or transaction.state is not TransactionState.ONGOING:
             return TransactionResult()

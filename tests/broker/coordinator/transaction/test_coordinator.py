@@ -60,7 +60,7 @@ class Coordinating:
         await self.reaches_leaders.wait()
         return True
 
-    async def _new_id(self) -> ProducerId:
+    def _new_id(self) -> ProducerId:
         return ProducerId(next(self._ids))
 
     async def _confirm(self) -> None:

@@ -1,5 +1,7 @@
 """A shard of transactional ids: its answers, its records, and its timeouts."""
 
+import itertools
+
 import pytest
 
 from ottla.broker.coordinator.transaction.records import TransactionState
@@ -22,8 +24,8 @@ class Driven:
     """A shard whose records are committed at once, and whose producer ids count from 100."""
 
     def __init__(self) -> None:
-        self.shard = TransactionShard(TransactionLimits())
-        self.now_s, self.next_id = 1_000.0, 100
+        self.shard = TransactionShard(TransactionLimits(), itertools.count(100).__next__)
+        self.now_s = 1_000.0
         self.log = []
 
     @property
@@ -31,8 +33,6 @@ class Driven:
         return int(self.now_s * 1000)
 
     def ask(self, request: TransactionRequest) -> TransactionResponse:
-        if self.shard.spare_id is None:
-            self.shard.spare_id, self.next_id = ProducerId(self.next_id), self.next_id + 1
         outcome = self.shard.handle(request, "waiter", self.now_s, self.now_ms)
         self.carry_out(outcome)
         [(_, response)] = outcome.replies
@@ -143,7 +143,7 @@ def test_a_transaction_that_takes_too_long_is_aborted() -> None:
     driven.pass_s(29)
     driven.ask(AddToTransactionRequest("tx", ProducerId(100), 0, (("t", 1),)))
     assert not driven.shard.decided
-    again = TransactionShard(TransactionLimits())
+    again = TransactionShard(TransactionLimits(), itertools.count(100).__next__)
     for record in driven.log:
         again.replay(record, 0)
     again.loaded(5.0, driven.now_ms)

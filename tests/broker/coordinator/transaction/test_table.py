@@ -179,8 +179,6 @@ def test_a_producer_whose_epochs_are_used_up_continues_with_a_new_id(commits: bo
         assert again == Transition(None, ProducerIdentity(N, 0))
     assert shard.identity_of(done) == (N, 0)
     assert shard.init(at(EMPTY, EPOCH_MAX), last, 60_000, N, NOW).identity == (N, 0)
-    with pytest.raises(ApiError, match="no producer id"):
-        shard.end(at(ONGOING, EPOCH_MAX), last, commits=commits, version=2, new_id=None, now_ms=NOW)
 
 
 def test_a_producer_that_timed_out_gets_an_error_and_continues() -> None:
