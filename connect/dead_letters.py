@@ -22,7 +22,7 @@ import msgspec
 from ottla.client import Client, ConfigError, ConsumerRecord, NotAuthorized, OttlaError, TopicNotFound
 from ottla.client.capture.table_headers import TABLE, TableHeader, header, parse_table
 from ottla.client.spi.cluster import Need, require_all
-from ottla.client.spi.dead_letters import error_headers, retried_offsets, waiting_records
+from ottla.client.spi.dead_letters import error_headers, records_at, retried_offsets, waiting_records
 from ottla.common.dead_letters import retry_group
 
 from .configuration import Configured
@@ -499,21 +499,16 @@ def _remaining(source: Configured, stored: StoredDeadLetter) -> Transform:
 
 async def _completed(client: Client, dead_letters: Sequence[DeadLetter]) -> list[DeadLetter]:
     """Put the original record into each dead letter that only refers to it, if its topic still has it."""
-    completed = list(dead_letters)
-    wanted: defaultdict[str, dict[tuple[int | None, int | None, int], list[int]]] = defaultdict(dict)
+    completed, wanted = list(dead_letters), defaultdict[tuple[str, int, int, int], list[int]](list)
     for index, each in enumerate(dead_letters):
-        if header(each.record.headers, WITHHELD):
-            at = each.number("partition"), each.number("offset"), each.record.timestamp_ms
-            wanted[each.topic].setdefault(at, []).append(index)
-    for topic, indexes in wanted.items():
-        with suppress(TopicNotFound):
-            async with client.consumer(topic) as consumer:
-                async for found in consumer.read_to_end():
-                    for index in indexes.get((found.partition, found.offset, found.timestamp_ms), ()):
-                        stored = dead_letters[index].record
-                        headers = *found.headers, *(each for each in stored.headers if each[0] != WITHHELD)
-                        whole = stored._replace(key=found.key, value=found.value, headers=headers)
-                        completed[index] = dead_letters[index]._replace(record=whole)
+        if header(each.record.headers, WITHHELD) and (offset := each.number("offset")) is not None:
+            wanted[each.topic, each.number("partition") or 0, offset, each.record.timestamp_ms].append(index)
+    async for found in records_at(client, (at[:3] for at in wanted)):
+        for index in wanted.get(found[:4], ()):
+            stored = dead_letters[index].record
+            headers = *found.headers, *(each for each in stored.headers if each[0] != WITHHELD)
+            whole = stored._replace(key=found.key, value=found.value, headers=headers)
+            completed[index] = dead_letters[index]._replace(record=whole)
     return completed
 
 

@@ -173,6 +173,10 @@ class Rows(NamedTuple):
             kept[place] = False
         return self.only(kept)
 
+    def row(self, position: int) -> tuple[Any, ...]:
+        """Return the key, value, time and headers of a row."""
+        return tuple(column[position] for column in self[:4])
+
     def origin(self, position: int) -> InputRecordOrigin:
         """Return the input record from which a row derives."""
         return self.batch.record(self.indices[position])

@@ -87,10 +87,10 @@ def _with_table(
     )
     name = given.name or f"join {table.name}"
     if table.node is None:
-        return stream._with(name, make, stream._types._replace(value=UNKNOWN))
+        return stream._with(name, make, stream._types._replace(value=UNKNOWN), may_mask=True)
     partitioned = _partitioned(stream, given.name, f"join with the table {table.name}")
     stream._graph.join(str(partitioned._types.topic), str(table.types.topic))
-    return partitioned._with(name, make, partitioned._types._replace(value=UNKNOWN), table.specs)
+    return partitioned._with(name, make, partitioned._types._replace(value=UNKNOWN), table.specs, may_mask=True)
 
 
 def _with_stream(
@@ -126,7 +126,7 @@ def _with_stream(
     graph.join(str(partitioned[0]._types.topic), str(partitioned[1]._types.topic))
     graph.follows_time = True
     spec = JoinSpec(function, (stores[0], stores[1]), keeps, reach, grace_ms, given.on_error)
-    node = TopologyNode(graph.name(f"join {name}"), partial(StreamJoinStep, spec=spec))
+    node = TopologyNode(graph.name(f"join {name}"), partial(StreamJoinStep, spec=spec), may_mask=True)
     for number, stream in enumerate(partitioned):
         entry = TopologyNode(
             graph.name(f"{('left', 'right')[number]} of {name}"), partial(StreamSide, side=number), [node]

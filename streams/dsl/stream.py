@@ -155,7 +155,7 @@ class Stream(Generic[K, V]):
         name = step_name(PROCESS, function, options)
         if on_time is None:
             make = partial(ProcessStep, function=function, specs=specs, on_error=on_error)
-            return self._partitioned(specs)._with(name, make, StreamTypes(), specs)
+            return self._partitioned(specs)._with(name, make, StreamTypes(), specs, may_mask=True)
         on_error_with_store("on_time", on_time, options)
         contents = self._codecs(f"{specs[0].name}{TIMERS}")
         shown = TimerView(self._types.key)
@@ -171,7 +171,7 @@ class Stream(Generic[K, V]):
         self._graph.follows_time = True
         partitioned = self._partitioned((*specs, timers))
         timed = partial(TimedProcess, function=function, on_time=on_time, specs=specs, timers=timers, on_error=on_error)
-        return partitioned._with(name, timed, StreamTypes(), specs)
+        return partitioned._with(name, timed, StreamTypes(), specs, may_mask=True)
 
     @overload
     def join(
@@ -428,15 +428,22 @@ class Stream(Generic[K, V]):
     def _then(
         self, operation: StepOperation, function: Any, options: StepOptions, types: StreamTypes
     ) -> "Stream[Any, Any]":
-        stream = self._with(step_name(operation, function, options), step_maker(operation, function, options), types)
+        name, make = step_name(operation, function, options), step_maker(operation, function, options)
+        stream = self._with(name, make, types, may_mask=operation is not FILTER)  # for_each may change a value in place
         if self._own is not None and operation in (FILTER, FOR_EACH, KEY_BY):
             stream._own = self._own._replace(may_differ=True)
         return stream
 
     def _with(
-        self, name: str, make: Callable[[str, TaskContext], Step], types: StreamTypes, uses: Sequence[StoreSpec] = ()
+        self,
+        name: str,
+        make: Callable[[str, TaskContext], Step],
+        types: StreamTypes,
+        uses: Sequence[StoreSpec] = (),
+        *,
+        may_mask: bool = False,
     ) -> "Stream[Any, Any]":
-        node = TopologyNode(self._graph.name(name), make)
+        node = TopologyNode(self._graph.name(name), make, may_mask=may_mask)
         self._graph.expire_behind(node, uses)
         self._node.outputs.append(node)
         return Stream(self._graph, node, types)

@@ -142,7 +142,9 @@ class Table(Generic[K, V]):
         name, node = str(options.get("name", f"{self.name}-{operation.name}")), None
         if self.node is not None:
             make = partial(TableMapStep, view=view, on_error=on_error)
-            node = TopologyNode(self.graph.name(step_name(operation, function, options)), make)
+            node = TopologyNode(
+                self.graph.name(step_name(operation, function, options)), make, may_mask=operation is MAP
+            )
             self.node.outputs.append(node)
         return Table(self.graph, self._stream_at, name, types, view, node, self.specs, self.global_topic)
 
@@ -231,14 +233,16 @@ class Table(Generic[K, V]):
                 partners=partners,
                 on_error=on_error,
             )
-            node = TopologyNode(self.graph.name(f"join {name}"), make)
+            node = TopologyNode(self.graph.name(f"join {name}"), make, may_mask=True)
             self.node.outputs.append(node)
             self.graph.follows_time = True  # the step polls for changes
             return Table(self.graph, self._stream_at, name, types, view, node, self.specs)
         self.graph.join(str(self.types.topic), str(other.types.topic))
         shared = bool({spec.name for spec in self.specs} & {spec.name for spec in other.specs})
         node = TopologyNode(
-            self.graph.name(f"join {name}"), partial(TableJoinStep, view=view, share_a_store=shared, on_error=on_error)
+            self.graph.name(f"join {name}"),
+            partial(TableJoinStep, view=view, share_a_store=shared, on_error=on_error),
+            may_mask=True,
         )
         for table, is_first in ((self, True), (other, False)):
             side = TopologyNode(self.graph.name(f"{table.name} of {name}"), partial(Side, is_first=is_first), [node])

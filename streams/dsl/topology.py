@@ -30,12 +30,16 @@ PENDING = "-pending"
 
 @dataclass(eq=False, slots=True)
 class TopologyNode:
-    """A node of the topology. ``make`` creates its step for one task. ``target`` is the topic that it writes to."""
+    """A node of the topology. ``make`` creates its step for one task. ``target`` is the topic that it writes to.
+
+    ``may_mask`` is set if a function of the program can mask or drop parts of the records here.
+    """
 
     name: str
     make: Callable[[str, TaskContext], Step]
     outputs: "list[TopologyNode]" = field(default_factory=list)
     target: str = ""
+    may_mask: bool = False
 
 
 @dataclass(eq=False, slots=True)
@@ -299,6 +303,8 @@ class Topology:
                 assert isinstance(step, SourceStep)
                 step.ways = 1  # the topic itself
                 entries.setdefault(source.topic, []).append(step)
+        masked = (output for node in steps_by_node if node.may_mask for output in node.outputs)
+        context.failures.behind_masks.update(node.name for output in masked for node in _behind(output))
         return entries, list(steps_by_node.values())
 
     def __str__(self) -> str:

@@ -35,7 +35,7 @@ from ..state.changelog import ClusterChangelogs
 from ..state.store import Store
 from ..state.task_file import TaskFile
 from ..state.timers import TimedProcess
-from ..steps.failures import Counts, FailureHandler, log_totals
+from ..steps.failures import Counts, FailureHandler, Row, log_totals
 from ..steps.step import TaskContext
 from ..steps.topic_limits import TopicLimits
 from .deployment import Deployment
@@ -102,11 +102,17 @@ class _Failures(FailureHandler):
     calling: Collection[str] | None = None
 
     def handle(
-        self, step: str, record: InputRecordOrigin, error: Exception, on_error: OnError, attempts: int = 1
+        self,
+        step: str,
+        record: InputRecordOrigin,
+        error: Exception,
+        on_error: OnError,
+        attempts: int = 1,
+        row: Row = (),
     ) -> None:
         stops = self.calling is not None and on_error != "stop" and (step in self.calling or isinstance(error, OSError))
         try:
-            super().handle(step, record, error, "stop" if stops else on_error, attempts)
+            super().handle(step, record, error, "stop" if stops else on_error, attempts, row)
         finally:
             if stops and self.stopped is not None:
                 self.stopped.hint = SKIP_FAILED

@@ -185,7 +185,8 @@ class CallStep(PlainStep):
                 done.append(call)
             else:
                 self._counts.errors += 1
-                failures.handle(self.name, call.batch.record(call.row[-1]), call.error, self._on_error, call.attempts)
+                origin = call.batch.record(call.row[-1])
+                failures.handle(self.name, origin, call.error, self._on_error, call.attempts, call.row)
                 if failures.stopped is not None:
                     break  # type: ignore[unreachable]  # the failure has just stopped the program
             self._counts.records += 1

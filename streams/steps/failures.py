@@ -5,11 +5,12 @@ import logging
 import time
 import traceback
 from collections import Counter
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from enum import Enum, auto
 from math import inf
+from typing import Any
 
 from ottla.client import RecordTooLarge
 from ottla.client.spi.records import codec_for
@@ -112,7 +113,9 @@ TRACE_CHARS_MAX = 10_000
 SHORT_CHARS_MAX = 200
 """The most characters of an error's message in a dead letter that is too large otherwise."""
 INCOMPLETE = "ottla.streams.incomplete"
-"""The header of a dead letter that lacks parts of its record, which its topic does not accept."""
+"""The header of a dead letter that does not have its input record, so that a retry reads that from its topic."""
+Row = Sequence[Any]
+"""The key, value, time and headers with which a record has reached a step."""
 
 
 class RecordFailed(Exception):
@@ -130,7 +133,11 @@ class Undoing(Enum):
 
 
 class FailureHandler:
-    """Applies ``on_error`` to one task's failed records. After ``stopped`` is set, the task handles nothing more."""
+    """Applies ``on_error`` to one task's failed records. After ``stopped`` is set, the task handles nothing more.
+
+    ``behind_masks`` names the steps before which the program may mask or drop fields. The input record would reveal
+    these, so a dead letter of such a step has the row that the step has got.
+    """
 
     def __init__(
         self,
@@ -143,11 +150,18 @@ class FailureHandler:
         self._outputs = outputs
         self._dead_letters = dead_letters
         self._counts = {} if counts is None else counts
+        self.behind_masks: set[str] = set()
         self.stopped: StepFailed | None = None
         self.undoing: Undoing | None = None
 
     def handle(
-        self, step: str, record: InputRecordOrigin, error: Exception, on_error: OnError, attempts: int = 1
+        self,
+        step: str,
+        record: InputRecordOrigin,
+        error: Exception,
+        on_error: OnError,
+        attempts: int = 1,
+        row: Row = (),
     ) -> None:
         """Apply ``on_error`` to a record that failed in a step. Raises RecordFailed if a savepoint must be undone."""
         if self.undoing is Undoing.AT_ONCE:
@@ -167,22 +181,23 @@ class FailureHandler:
         elif action == "skip":
             self._counts.setdefault(step, Counts()).drop(step, "skipped", 1, record, f"{type(error).__name__}: {error}")
         elif action == "dead_letter":
-            trace = "".join(traceback.format_exception(error))[-TRACE_CHARS_MAX:]
-            self.write_dead_letter(step, record, type(error).__qualname__, str(error), attempts, trace)
+            if is_replaced := bool(row) and step in self.behind_masks:
+                record = record._replace(key=row[0], value=row[1], headers=row[3])
+            self._write_dead_letter(step, record, error, attempts, is_input=not is_replaced)
         elif action == "stop" and self.stopped is None:
             self.stopped = StepFailed(step, record, error)
             self.stopped.__cause__ = error
         if self.undoing is not None and not isinstance(error, MissingKey):
             raise RecordFailed
 
-    def write_dead_letter(
-        self, step: str, record: InputRecordOrigin, kind: str, message: str, attempts: int, trace: str = ""
+    def _write_dead_letter(
+        self, step: str, record: InputRecordOrigin, error: Exception, attempts: int, *, is_input: bool
     ) -> None:
-        """Send the input record to the dead-letter topic, adding Kafka Streams' error headers and some of Ottla's."""
+        """Send a record to the dead-letter topic, adding Kafka Streams' error headers and some of Ottla's."""
         about: dict[str, object] = {
-            "__streams.errors.exception": kind,
-            "__streams.errors.message": message,
-            "__streams.errors.stacktrace": trace,
+            "__streams.errors.exception": type(error).__qualname__,
+            "__streams.errors.message": str(error),
+            "__streams.errors.stacktrace": "".join(traceback.format_exception(error))[-TRACE_CHARS_MAX:],
             "__streams.errors.topic": record.topic,
             "__streams.errors.partition": record.partition,
             "__streams.errors.offset": record.offset,
@@ -190,14 +205,17 @@ class FailureHandler:
             "ottla.streams.attempts": attempts,
             TIMESTAMP: record.timestamp_ms,
         }
+        if not is_input and record.offset >= 0:  # the result of a window or timer has no input record
+            about[INCOMPLETE] = "true"
         parts: dict[str, object] = {"key": record.key, "value": record.value}
         for what, given in parts.items():
-            if not isinstance(given, bytes | None):  # of a window or timer, so no input topic shows its format
+            if not isinstance(given, bytes | None):  # no input topic shows its format
                 about[f"ottla.streams.{what}.type"] = type(given).__name__
         limits, now_ms = self._limits.of(self._dead_letters), self._limits.now_ms()
-        key, value, headers = _fitted(record, about, limits)
+        fitted = _fitted(record, about, limits)
+        key, value, headers = fitted or _reference(record, about)
         counts, time_ms = self._counts.setdefault(step, Counts()), record.timestamp_ms
-        if headers[-1][0] == INCOMPLETE and counts.may_log(INCOMPLETE):
+        if fitted is None and counts.may_log(INCOMPLETE):
             log.warning(
                 "%s: %s does not accept the whole record %s-%d at offset %d, so its dead letter only refers to it.",
                 step,
@@ -215,22 +233,27 @@ class FailureHandler:
 
 def _fitted(
     record: InputRecordOrigin, about: dict[str, object], limits: RecordLimits
-) -> tuple[bytes | None, bytes | None, Headers]:
-    """Return the key, value and headers of a dead letter, cut down to fit its topic's limits.
-
-    The stack trace is left out first. If that is not enough, the dead letter has only the location of its record.
-    """
+) -> tuple[bytes | None, bytes | None, Headers] | None:
+    """Return the key, value and headers of a dead letter. None if its topic refuses it even without a stack trace."""
     key, value = _as_bytes(record.key), _as_bytes(record.value)
-    message = str(about["__streams.errors.message"])[:SHORT_CHARS_MAX]
-    short = about | {"__streams.errors.message": message, "__streams.errors.stacktrace": ""}
     if key is not None or not limits.is_compacted:
-        for details in (about, short):
+        for details in (about, _shortened(about)):
             with suppress(RecordTooLarge, TypeError, ValueError):  # a function may have set headers of other types
                 headers = (*record.headers, *_as_headers(details))
                 limits.check_size(key, value, headers)
                 return key, value, headers
+    return None
+
+
+def _reference(record: InputRecordOrigin, about: dict[str, object]) -> tuple[bytes, None, Headers]:
+    """Return a dead letter that has only the location of its record."""
     location = f"{record.topic}:{record.partition}:{record.offset}"
-    return location.encode(), None, _as_headers(short | {INCOMPLETE: "true"})
+    return location.encode(), None, _as_headers(_shortened(about) | {INCOMPLETE: "true"})
+
+
+def _shortened(about: dict[str, object]) -> dict[str, object]:
+    message = str(about["__streams.errors.message"])[:SHORT_CHARS_MAX]
+    return about | {"__streams.errors.message": message, "__streams.errors.stacktrace": ""}
 
 
 def _as_headers(about: dict[str, object]) -> Headers:
@@ -238,7 +261,7 @@ def _as_headers(about: dict[str, object]) -> Headers:
 
 
 def _as_bytes(given: object) -> bytes | None:
-    """Encode a dead letter's key or value, which may be any Python object if it comes from a window or a timer."""
+    """Encode a dead letter's key or value, which may be any Python object if it comes from a step."""
     if given is None or isinstance(given, bytes):
         return given
     try:

@@ -165,7 +165,7 @@ class PlainStep(Step):
             except Exception as error:
                 index = len(results) + len(failed)
                 self._counts.errors += 1
-                self._context.failures.handle(self.name, rows.origin(index), error, self._on_error)
+                self._context.failures.handle(self.name, rows.origin(index), error, self._on_error, row=rows.row(index))
                 if self._context.failures.stopped is not None:
                     rows = rows.first(index)
                     break

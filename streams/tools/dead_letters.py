@@ -7,9 +7,9 @@ from collections.abc import Collection, Iterator, Sequence
 from contextlib import AsyncExitStack, aclosing
 from typing import Any, NamedTuple
 
-from ottla.client import Client, ConfigError, ConsumerRecord, OttlaError, TopicNotFound, Transaction
+from ottla.client import Client, ConfigError, ConsumerRecord, Transaction
 from ottla.client.spi.cluster import Need, require_all
-from ottla.client.spi.dead_letters import describe_dead_letter, error_headers, waiting_records
+from ottla.client.spi.dead_letters import describe_dead_letter, error_headers, records_at, waiting_records
 from ottla.common.dead_letters import STREAMS_HEADERS, retry_group
 
 from ..app import App
@@ -34,8 +34,8 @@ log = logging.getLogger("ottla.streams")
 class StepDeadLetter(NamedTuple):
     """An input ``record`` that a step could not handle. ``partition`` and ``offset`` locate the dead letter itself.
 
-    If ``is_whole`` is False, only the record's location was stored, and not its content. ``stored`` is the dead
-    letter as its topic has it.
+    If ``is_whole`` is False, ``record`` has the input record's location and time, but not its content. ``stored`` is
+    the dead letter as its topic has it.
     """
 
     partition: int
@@ -87,23 +87,16 @@ def _dead_letter(record: InputRecordOrigin) -> StepDeadLetter:
     )
 
 
-async def _completed(client: Client, dead_letter: StepDeadLetter) -> StepDeadLetter:
-    """If a dead letter has only its record's offset, try to add the record from the input topic. Raises OttlaError."""
-    topic, partition, offset = dead_letter.record[:3]
-    if dead_letter.is_whole or offset < 0:
-        return dead_letter
-    try:
-        async with client.consumer(topic, partitions=[partition], start=offset) as consumer:
-            records = [record async for record in consumer.read_to_end({partition: offset + 1})]
-    except OttlaError as error:
-        if error.code not in (TopicNotFound.code, "OTTLA-OFFSET-OUT-OF-RANGE"):
-            raise
-        return dead_letter
-    if not records or records[0].offset != offset:
-        return dead_letter
-    record = with_event_times(batches_of(records)[0]).record(0)
-    headers = tuple(header for header in record.headers if header[0] != ORDER)
-    return dead_letter._replace(record=record._replace(headers=headers), is_whole=True)
+async def _completed(client: Client, dead_letters: Sequence[StepDeadLetter]) -> list[StepDeadLetter]:
+    """Put the input record into each dead letter that lacks it, if its topic still has it. Raises OttlaError."""
+    inputs = {}  # by location and time, since a topic may have been created again
+    async for stored in records_at(client, (each.record[:3] for each in dead_letters if not each.is_whole)):
+        record = with_event_times(batches_of([stored])[0]).record(0)
+        inputs[record[:4]] = record._replace(headers=tuple(each for each in record.headers if each[0] != ORDER))
+    return [
+        each._replace(record=inputs[each.record[:4]], is_whole=True) if each.record[:4] in inputs else each
+        for each in dead_letters
+    ]
 
 
 async def retry(client: Client, app: App, step: str | None = None, locations: Collection[str] = ()) -> StepRetryResult:
@@ -118,7 +111,7 @@ async def retry(client: Client, app: App, step: str | None = None, locations: Co
     """
     await require_all(client.cluster, f"a retry for {app.name}", _retry_needs(app))
     waiting = await waiting_dead_letters(client, app)
-    matching = [await _completed(client, each) for each in waiting if each.matches(step, locations)]
+    matching = await _completed(client, [each for each in waiting if each.matches(step, locations)])
     chosen = [dead_letter for dead_letter in matching if dead_letter.is_whole]
     gone = len(matching) - len(chosen)
     if gone:

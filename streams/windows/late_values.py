@@ -79,7 +79,9 @@ class LateValuesOutput(LateOutput):
                     values[index] = self._late.decode(data)
             except ValueError as error:  # a release has changed its class
                 self._counts.errors += 1
-                self._context.failures.handle(self.name, rows.origin(index), error, self._context.on_error)
+                self._context.failures.handle(
+                    self.name, rows.origin(index), error, self._context.on_error, row=rows.row(index)
+                )
                 failed.append(index)
         headers = [tuple(header for header in some if header[0] != VALUE) for some in rows.headers]
         super().feed(rows._replace(values=values, headers=headers).without(failed))

@@ -88,9 +88,9 @@ CASES = {
         {
             "sizes-out": [("d", "yyy", BASE_MS, None)],
             "dlq.streams-sizes": [
-                ("a", "x" * 1000, NOW, BASE_MS),
+                ("sizes-in:0:0", None, NOW, BASE_MS),
                 ("sizes-in:0:1", None, NOW, BASE_MS),
-                (None, "z", NOW, BASE_MS),
+                (None, "zzz", NOW, BASE_MS),
             ],
         },
         {

@@ -245,3 +245,27 @@ async def test_a_retried_result_of_another_application_keeps_its_window(servers,
         assert await retry(client, program(True)) == (1, 0)
         async with client.consumer("chained-out") as consumer:
             assert [tuple((await anext(consumer)).headers) for _ in range(2)] == [headers, headers]
+
+
+@limited
+async def test_a_retry_behind_a_mask_reads_the_record_from_the_input(servers, tmp_path):
+    def program(is_fixed: bool) -> App:
+        app = App("masked", on_error="dead_letter")
+        orders = app.stream("masked-in", key=str, value=Order, time=lambda _: BASE_MS - 1)
+        orders.count("counts")
+        orders.map(lambda order: Order(order.cents % 10)).map(checker(is_fixed), name="check").to("masked-out")
+        return app
+
+    async with ottla.connect(servers) as client:
+        await send_orders(client, "masked-in", 41115, 7, 41125)
+        app = program(False)
+        await run_until(app, servers, client, tmp_path, {"masked-out": 1, app.dead_letters: 2})
+        assert await read(client, app.dead_letters, 2) == [(b"a", b'{"cents":5}')] * 2
+        await client.admin.delete_records("masked-in", {0: 1})
+        assert await retry(client, program(True)) == (1, 1)
+        await client.admin.delete_topic("masked-in")
+        await client.admin.create_topic("masked-in")
+    async with ottla.connect(servers) as client:
+        async with client.producer(value=Order) as producer:
+            await producer.send("masked-in", Order(3))
+        assert await retry(client, program(True)) == (0, 1), "another record has its offset"
