@@ -164,8 +164,8 @@ def check_connector(name: str, given: Mapping[str, Any]) -> Configured:
     topics = _topics(kind, given, regex)
     TopicSelection(name, topics, regex)  # checks the patterns
     tolerance = next((value for key, value in given.items() if normal_name(key) == "errors_tolerance"), None)
-    if tolerance not in (None, "all", "none"):
-        raise ConfigError(f"errors.tolerance is {tolerance!r:.100}.", hint="Give all or none.")
+    if tolerance not in (None, "all", "none", "discard"):
+        raise ConfigError(f"errors.tolerance is {tolerance!r:.100}.", hint="Give all, none or discard.")
 
     use_schema = _use_schema(kind, given)
 

@@ -27,7 +27,10 @@ class Connector:
     connector_name = ""
     """The name that the user has given this connector. It is set before any method is called."""
     errors_tolerance = "all"
-    """The setting ``errors.tolerance``. With ``none`` a bad record stops the connector, and is no dead letter."""
+    """The setting ``errors.tolerance``. With ``none`` a bad record stops the connector, and is no dead letter.
+
+    ``discard`` is as ``all``, but a source also gives up the content of a bad record that it cannot mask.
+    """
     skipped_records = 0
     """The number of records that the connector has skipped by design. It logs the reason. This is a task metric."""
     unfit_records = 0
@@ -90,6 +93,8 @@ class Source(Connector):
     """Whether the source declares tables to ``capture_topics``."""
     has_transforms = False
     """Whether transforms may change its records and their topics. It is set before ``open``."""
+    masked_fields = cast("Mapping[str, str]", {})
+    """The fields that transforms mask or drop, each with its transform. A source that knows its fields checks them."""
 
     async def units(self) -> Iterable[Any]:
         """Return the source partitions, such as files or tables, which are read concurrently. Called periodically.
@@ -108,6 +113,10 @@ class Source(Connector):
     def sample(self, unit: Any) -> AsyncIterator[Items]:
         """Yield the first records of a unit for `ottla connect try`. This must not change the other system."""
         return self.read(unit, None)
+
+    async def locate(self, bad: Bad) -> str:
+        """Return where a bad record of ``bad.unit`` is, without its content, for the error that stops the source."""
+        return str(bad.place)
 
     async def confirm(self, unit: Any, position: Any) -> None:
         """Called once everything up to a position is committed, so that the other system may discard it."""

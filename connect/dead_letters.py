@@ -67,7 +67,7 @@ NO_DEAD_LETTER_ORDER = "dead letters of the same key are in several partitions, 
 NO_IDENTITY = "the topic has a later record, and it is not known whether the sink takes it for the same row"
 MOVED = "the topic has got more partitions, and the key may belong to another one now"
 NO_ORIGINAL = "the topic has a schema, the dead letter has the value as JSON, and the original cannot be read"
-NOT_KEPT = "the dead letter only refers to its record, which was deleted from the topic"
+NOT_KEPT = "the dead letter only refers to its record, which the topic does not have"
 DROPPED = "the transforms drop the record"
 REFUSED_AGAIN = "the transforms or the schema still refuse the record, which stays a dead letter"
 

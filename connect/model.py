@@ -223,6 +223,7 @@ class Bad(Exception):
         self.record = record
         self.unit: Any = None  # the unit from which a source has read it, after ``position``
         self.position: Any = None
+        self.place: object = ""  # where the source has read it. Its text must not quote the record
         self.pending = ""  # the first step of a source that the record has not passed: "transforms" or "schema"
         self.passed: list[str] | None = None  # the source's transforms that it has passed; None if it is as yielded
         self.identity: Sequence[str] | None = ()  # see Sink.identity_fields

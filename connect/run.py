@@ -27,7 +27,7 @@ from .tasks.source.output_topics import routing_checksum
 from .tasks.source.task import SourceTask
 from .tasks.source.unit_origins import settings_checksum
 from .tasks.supervisor import ConnectorStatus, Supervisor, code_of, has_recovered
-from .tasks.transforms import chain
+from .tasks.transforms import chain, masked_input_fields
 from .topic_selection import TopicSelection
 from .workers.groups import WorkerGroup, completed_hint, completing_hints, group_of
 
@@ -169,6 +169,7 @@ def make_task(
         )
         connector.transactional_id = offset_store.transactional_id
         connector.has_transforms = bool(each.transforms)
+        connector.masked_fields = masked_input_fields(each.transforms)
         if isinstance(connector, RelaySource):
             connector.worker_group = offset_store.group, offset_store.group_offsets
         origin = settings_checksum(each.unresolved) if isinstance(each.unresolved, Source) else 0

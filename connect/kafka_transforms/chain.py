@@ -39,6 +39,8 @@ RECORD_TRANSFORMS: dict[str, Callable[[TransformOptions], Step]] = {
 }
 MOVING = ("ExtractField", "Flatten", "HeaderFrom", "HoistField", "ValueToKey")
 """The transforms after which a field has another name or place, as it has after a rename."""
+MASKED = {"MaskField$Value": ("fields",), "ReplaceField$Value": ("exclude", "blacklist")}
+"""The settings that name the fields of the value which a transform masks or drops."""
 
 
 def _topic_name_matches(options: TransformOptions) -> Predicate:
@@ -87,7 +89,18 @@ def _transform(name: str, settings: Mapping[str, str]) -> BatchTransform:
     hides = drops or base in ("MaskField", "ExtractField", "DropHeaders")
     # The transforms before a mask may change what its predicate finds.
     is_in_place = not (base in MOVING or renames or (hides and predicate))
-    return BatchTransform(step, renames if always_renames else {}, makes_floats, name, hides, is_in_place)
+    masks = options.names(*MASKED.get(kind, ())).required if not predicate else []
+    return BatchTransform(
+        step,
+        renames if always_renames else {},
+        makes_floats,
+        name,
+        hides,
+        is_in_place,
+        hides_in_key=hides and part == "Key",
+        masked_fields=masks,
+        adds_fields=base == "InsertField" or base in MOVING or bool(renames),
+    )
 
 
 def _predicate(name: str, settings: Mapping[str, str]) -> Predicate:

@@ -19,6 +19,7 @@ from ..model import Headers
 from ..tasks.encoding import all_encoded
 from ..tasks.record_lists import UNREAD, RecordLists, map_runs
 from ..tasks.transforms import Step, Untransformable
+from .field_names import FieldNames
 from .time_format import DAY_MS, TimeFormat
 
 # --- the settings of one transform ------------------------------------------------------------------------------------
@@ -45,6 +46,10 @@ class TransformOptions:
 
     def texts(self, name: str, default: str | None = None) -> list[str]:
         return [part.strip() for part in self.text(name, default).split(",") if part.strip()]
+
+    def names(self, *settings: str) -> FieldNames:
+        """Return the names in a setting, or in its former names, which choose what is masked, dropped or kept."""
+        return FieldNames(self.name, [each for setting in settings for each in self.texts(setting, "")])
 
     def flag(self, name: str) -> bool:
         found = self.text(name, "false").lower()
@@ -202,13 +207,14 @@ def renamed_fields(options: TransformOptions) -> dict[str, str]:
 
 def replace_field(part: KeyOrValue, options: TransformOptions) -> Step:
     """Return Kafka's ReplaceField, which drops and renames fields."""
-    out = set(options.texts("exclude", "") + options.texts("blacklist", ""))
-    kept = set(options.texts("include", "") + options.texts("whitelist", ""))
+    out, kept = options.names("exclude", "blacklist"), options.names("include", "whitelist")
     renames = renamed_fields(options)
     options.text("replace.null.with.default", "true")
 
     def change(rows: Rows, _: RecordLists) -> Rows:
-        names = {name: renames.get(name, name) for name in (kept or set[str]().union(*rows)) - out}
+        out.check(rows)
+        kept.check(rows)
+        names = {name: renames.get(name, name) for name in (kept.all or set[str]().union(*rows)) - out.all}
         changed: Rows = [{} for _ in rows]
         for row, new in zip(rows, changed, strict=True):
             for name in row:
@@ -233,7 +239,8 @@ def _with_converted(rows: Rows, conversions: Mapping[str, Callable[[Any], Any]])
 
 def mask_field(part: KeyOrValue, options: TransformOptions) -> Step:
     """Return Kafka's MaskField, which overwrites fields with ``replacement``, or with their type's empty value."""
-    names, replacement = options.texts("fields"), options.text("replacement", "")
+    options.text("fields")  # it is required
+    names, replacement = options.names("fields"), options.text("replacement", "")
     options.text("replace.null.with.default", "true")
 
     replacements: dict[type, Any] = {}
@@ -246,7 +253,11 @@ def mask_field(part: KeyOrValue, options: TransformOptions) -> Step:
         kind = type(value)
         return replacements[kind] if kind in replacements else kind()
 
-    return part.changed(lambda rows, _: _with_converted(rows, dict.fromkeys(names, masked)))
+    def change(rows: Rows, _: RecordLists) -> Rows:
+        names.check(rows)
+        return _with_converted(rows, dict.fromkeys(names.all, masked))
+
+    return part.changed(change)
 
 
 def hoist_field(part: KeyOrValue, options: TransformOptions) -> Step:
@@ -467,8 +478,14 @@ def insert_header(options: TransformOptions) -> Step:
 
 def drop_headers(options: TransformOptions) -> Step:
     """Return Kafka's DropHeaders, which removes the headers that the setting ``headers`` names."""
-    names = set(options.texts("headers"))
-    return _with_headers(lambda headers: tuple([header for header in headers if header[0] not in names]))
+    options.text("headers")  # it is required
+    names = options.names("headers")
+
+    def change(headers: Headers) -> Headers:
+        names.check([dict(headers)])
+        return tuple([header for header in headers if header[0] not in names.all])
+
+    return _with_headers(change)
 
 
 def _with_headers(change: Callable[[Headers], Headers]) -> Step:

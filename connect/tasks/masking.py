@@ -2,7 +2,8 @@
 
 A source's dead letter is the only copy of its record, so it cannot just refer to the original, as a sink's does. It has
 the record as the failed transform got it, with the later masks applied in advance, and a retry resumes at that
-transform. If a later mask cannot be applied, there is no safe dead letter, and the source must stop.
+transform. If a later mask cannot be applied, there is no safe dead letter, and the source must stop,
+unless ``errors.tolerance = discard`` lets it give the content up.
 """
 
 from collections.abc import Sequence
@@ -24,10 +25,23 @@ class Unmaskable(Bad):
 
     def stop(self) -> ConfigError:
         """Return the error that stops the source."""
+        key = "" if self.record.key is None else f" with the key {_shown(self.record.key)!r:.200}"
         return ConfigError(
-            hide(f"{origin_of(self)} cannot be written, and its dead letter could reveal masked fields: {self}."),
-            hint="Correct the record or the transform, or move the masks to the front. Then start it again.",
+            hide(f"{origin_of(self)}{key} cannot be written, and its dead letter could reveal masked fields: {self}."),
+            hint='To continue without the content of such records, set errors.tolerance = "discard", and repeat '
+            "ottla connect run or ottla connect apply. To keep this one, correct it or the transforms instead.",
         )
+
+    def discarded(self) -> Bad:
+        """Return a dead letter that only says where the record was, and why it has failed."""
+        place = f"{self.place}: " if self.place else ""
+        bad = Bad(Record(self.record.topic), f"{place}{self}. The record's content is discarded")
+        bad.unit, bad.position, bad.withheld = self.unit, self.position, ("key", "value", "headers")
+        return bad
+
+
+def _shown(key: object) -> object:
+    return key.decode(errors="replace") if isinstance(key, bytes) else key
 
 
 def masked_dead_letters(chain: Chain, record: Record, error: Exception) -> list[Bad]:
@@ -46,7 +60,10 @@ def masked_dead_letters(chain: Chain, record: Record, error: Exception) -> list[
     if failure is not error and (not masked or _content(masked[0]) != _content(record)):
         reason = f"the source has refused it. {LEFT_OUT}"
     if len(masked) < len(parts):
-        return [Unmaskable(Record(record.topic), reason.removesuffix("."))]
+        is_key_public = all(isinstance(step, BatchTransform) and not step.hides_in_key for step in chain.steps)
+        stop = Unmaskable(Record(record.topic, key=record.key if is_key_public else None), reason.removesuffix("."))
+        stop.place = bad.place
+        return [stop]
     letters = [Bad(each, reason) for each in masked]
     for letter in letters:
         letter.__cause__, letter.pending = bad.__cause__, bad.pending

@@ -200,7 +200,9 @@ def name_of(record: Record) -> str:
 
 
 def origin_of(bad: Bad) -> str:
-    """Identify a bad record for messages. For a source, this adds its unit and the position before the record."""
+    """Identify a bad record for messages. For a source, this adds its place, or its unit and the position before it."""
+    if bad.place:
+        return f"{name_of(bad.record)} from {bad.place}"
     unit = "" if bad.unit in (None, "") else f" from {bad.unit!s:.200}"
     position = "" if bad.position is None else f" after position {bad.position!s:.200}"
     return name_of(bad.record) + unit + position

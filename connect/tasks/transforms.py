@@ -22,6 +22,8 @@ from itertools import groupby, islice
 from operator import eq
 from typing import Any, NamedTuple
 
+from ottla.client import ConfigError
+
 from ..model import Bad, DestinationError, Record
 from .encoding import all_encoded
 from .record_lists import UNREAD, RecordLists, map_runs, record_fields, taken
@@ -48,6 +50,10 @@ class Untransformable(Exception):
     """A built-in transform cannot be applied to some record of its batch."""
 
 
+class MisspelledField(ConfigError):
+    """A transform names a field wrongly. The connector stops, since each further record could reveal that field."""
+
+
 class Failure(Exception):
     """An input has failed at the transform with the index ``step``, which has got ``inputs`` for it.
 
@@ -69,6 +75,9 @@ class BatchTransform:
     name: str = ""
     hides: bool = False  # whether it masks or drops fields or headers
     is_in_place: bool = False  # whether it moves and copies no field, so that a later mask may be applied before it
+    hides_in_key: bool = False
+    masked_fields: Sequence[str] = ()  # those of the value that it masks or drops, and which must exist
+    adds_fields: bool = False  # whether its results may have fields that its inputs lack
 
     def __call__(self, record: Record) -> Record | None:
         return next(iter(Chain([self])(record)), None)
@@ -82,6 +91,18 @@ def is_mask(step: Callable[[Any], Any]) -> bool:
 def may_hide(step: Callable[[Any], Any]) -> bool:
     """Whether a transform may mask or drop fields. Any function of a user may."""
     return is_mask(step) or not isinstance(step, BatchTransform)
+
+
+def masked_input_fields(steps: Sequence[Callable[[Any], Any]]) -> dict[str, str]:
+    """Return the masked fields that can only come from the input of a chain, each with the alias of its transform."""
+    found: dict[str, str] = {}
+    for step in steps:
+        if not isinstance(step, BatchTransform):
+            break
+        found |= dict.fromkeys(step.masked_fields, step.name)
+        if step.adds_fields:
+            break
+    return found
 
 
 def name_of_step(step: Callable[[Any], Any]) -> str:
@@ -288,6 +309,8 @@ def _bisecting(step: Step, records: RecordLists, errors: Errors) -> RecordLists:
     """Apply a step. The records at which it fails are left out, and noted in ``errors``."""
     try:
         return step(records) if records.size else records
+    except MisspelledField:
+        raise
     except Exception as error:
         if records.size == 1:
             errors.setdefault(records.inputs[0], error)

@@ -20,6 +20,7 @@ NAMES = ["pay.salaries", "shops"]
         (r"pay\.salary", [True]),
         ("pay.Salaries", [True, False]),
         ("PAY.*", [True, False]),
+        (".*salries.*", [True, False]),
     ],
 )
 def test_an_exclusion_that_matches_nothing_is_refused_with_the_closest_name(setting, pattern, refused_if_new):

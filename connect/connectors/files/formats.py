@@ -4,12 +4,12 @@ import csv
 import os
 import re
 from collections import deque
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice, takewhile
-from typing import Any, BinaryIO
+from typing import Any, BinaryIO, NamedTuple
 
 import msgspec
 
@@ -44,6 +44,22 @@ class NoColumn(Unreadable):
     """A table lacks a column that the setting ``key`` or ``decimal_comma`` names."""
 
 
+class FilePlace(NamedTuple):
+    """Where a bad record ends: ``lines_after`` lines after the one that has the offset ``byte``."""
+
+    name: str
+    byte: int
+    lines_after: int = 0
+
+    def __str__(self) -> str:
+        return f"{self.name} near byte {self.byte}"
+
+    def line_number(self, file: BinaryIO, encoding: FileEncoding) -> int:
+        """Count the lines up to this place, which reads all of them. Raises Unreadable and OSError."""
+        text = TextLines(file, encoding, 0, lambda: True)
+        return 1 + sum(1 for _ in takewhile(lambda _: text.end <= self.byte, text)) + self.lines_after
+
+
 class Lines(Records):
     """Records without keys, whose values are any bytes."""
 
@@ -70,8 +86,17 @@ class FileParser:
     def _record(self, value: Any, key: Any = None) -> Record:
         return Record(self.topic, value, key, self.headers)
 
-    def _bad(self, value: Any, reason: str) -> Bad:
-        return Bad(self._record(value), f"{self.name}: {reason}")
+    def _bad(self, value: Any, reason: str, end: int) -> Bad:
+        bad = Bad(self._record(value), f"{self.name}: {reason}")
+        bad.place = FilePlace(self.name, end - 1)
+        return bad
+
+    def _placed(self, records: Sequence[Record | Bad | None], start: int) -> list[Record | Bad]:
+        """Give the bad ones among the lines from the byte ``start`` on their places. None is an empty line."""
+        for index, record in enumerate(records) if Bad in map(type, records) else ():
+            if isinstance(record, Bad):
+                record.place = FilePlace(self.name, start, index)
+        return [record for record in records if record is not None]
 
     def _text(self, begin: int) -> TextLines:
         return TextLines(self.file, self.encoding, begin, self.is_complete)
@@ -80,7 +105,7 @@ class FileParser:
         if self.encoding.name == "utf-8":
             return self._record(self.encoding.encode(text))
         if UNDECODED.search(text):
-            return self._bad(self.encoding.encode(text), f"the line {self.encoding.refusal(end)}")
+            return self._bad(self.encoding.encode(text), f"the line {self.encoding.refusal(end)}", end)
         return self._record(text.encode())
 
     def rest_of_line(self, begin: int) -> ParsedRecords | None:
@@ -91,7 +116,7 @@ class FileParser:
             return None
         reason = f"the line that was read up to byte {begin} was incomplete, and this is its rest. Raise last_line_s"
         rest = line.rstrip("\r\n")
-        return [self._bad(self.encoding.encode(rest), reason)] if rest else [], text.end
+        return [self._bad(self.encoding.encode(rest), reason, text.end)] if rest else [], text.end
 
     def lines(self, begin: int, *, is_json: bool) -> Iterator[ParsedRecords]:
         for start, chunk in chunks(self.file, self.encoding, begin, self.is_complete):
@@ -102,16 +127,20 @@ class FileParser:
                 values = lines(text.encode())
             else:
                 records = [self._line(each.removesuffix("\r"), end) for each in text.removesuffix("\n").split("\n")]
-                if is_json:
-                    filled = (each for each in records if isinstance(each, Bad) or each.value.strip())
-                    records = [each if isinstance(each, Bad) else self._json(each.value, end) for each in filled]
-                yield records, end
+                parsed = [
+                    self._json_line(each.value, end) if is_json and isinstance(each, Record) else each
+                    for each in records
+                ]
+                yield self._placed(parsed, start), end
                 continue
             if is_json:
-                yield [self._json(value, end) for value in values if value.strip()], end
+                yield self._placed([self._json(value, end) if value.strip() else None for value in values], start), end
             else:
                 keys: list[Any] = [None] * len(values)
                 yield Lines(self.topic, keys, values, headers=self.headers), end
+
+    def _json_line(self, line: bytes, end: int) -> Record | Bad | None:
+        return self._json(line, end) if line.strip() else None
 
     def _json(self, line: bytes, end: int) -> Record | Bad:
         try:
@@ -119,7 +148,7 @@ class FileParser:
         except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
             is_undecoded = UNDECODED.search(line.decode(errors="surrogateescape"))
             fault = self.encoding.refusal(end) if is_undecoded else f"is not JSON: {error}"
-            return self._bad(line, f"the line {fault}")
+            return self._bad(line, f"the line {fault}", end)
         return self._record(line, value.get(self.key) if self.key and isinstance(value, dict) else None)
 
     def groups(self, begin: int, start: re.Pattern[str], is_quiet: Callable[[], bool]) -> Iterator[ParsedRecords]:
@@ -256,7 +285,7 @@ class FileParser:
             deque(islice(text, count), 0)
             begin, end = max(end, self.encoding.start), text.end
             row = self.encoding.decode(os.pread(self.file.fileno(), end - begin, begin))
-            yield self._bad(self.encoding.encode(row.rstrip()), f"the row cannot be read: {reason}"), end
+            yield self._bad(self.encoding.encode(row.rstrip()), f"the row cannot be read: {reason}", end), end
 
     def _continuation(
         self,
@@ -278,14 +307,14 @@ class FileParser:
     def _row(self, layout: CsvLayout, cells: list[str], decimal_comma: list[str], end: int) -> dict[str, str] | Bad:
         joined = layout.separator.join(cells)
         if not joined.isascii() and UNDECODED.search(joined):
-            return self._bad(self.encoding.encode(joined), f"the row {self.encoding.refusal(end)}")
+            return self._bad(self.encoding.encode(joined), f"the row {self.encoding.refusal(end)}", end)
         try:
             row = layout.row(cells)
             for name in decimal_comma:
                 if row[name].strip() not in self.cell_types.null_values:
                     row[name] = with_decimal_point(row[name])
         except ValueError as error:
-            return self._bad(cells, str(error))
+            return self._bad(cells, str(error), end)
         return row
 
     def _row_record(self, row: dict[str, str] | Bad) -> Record | Bad:

@@ -8,6 +8,7 @@ import re
 import time
 from collections import deque
 from collections.abc import Iterable, Iterator
+from contextlib import suppress
 from functools import cache
 from typing import Any, BinaryIO, Literal
 
@@ -16,7 +17,7 @@ from ottla.common.clock import Clock, SystemClock
 from ottla.common.system import memory_trimmer
 
 from ...connector import TransientSource
-from ...model import Position, Records, Waiting, up_to
+from ...model import Bad, Position, Records, Waiting, up_to
 from . import text
 from .cell_types import CellTypes
 from .finder import (
@@ -35,7 +36,7 @@ from .finder import (
     unrotated,
     version_of,
 )
-from .formats import FileParser, NoColumn, ParsedRecords
+from .formats import FileParser, FilePlace, NoColumn, ParsedRecords
 from .layout import Dialect
 from .positions import StoredPosition
 from .text import Unreadable, checked_encoding, has_writer
@@ -221,6 +222,17 @@ class FileSource(TransientSource):
         yield from self._read_file(unit, position)
         if unit in self._unread and time.monotonic() - self._unread[unit][0] >= REFUSED_S:
             yield Waiting(f"a readable file: {self._unread[unit][1]}")
+
+    def locate(self, bad: Bad) -> str:  # type: ignore[override]
+        path = self._finder.path(bad.unit)
+        if path is not None and isinstance(bad.place, FilePlace):
+            with (
+                suppress(Unreadable, UnicodeError, OSError),
+                path.open("rb", buffering=0) as raw,
+                content_of(raw) as file,
+            ):
+                return f"line {bad.place.line_number(file, checked_encoding(file, self.encoding))} of {path}"
+        return str(bad.place or (f"{path} after byte {(bad.position or {}).get('byte', 0)}" if path else ""))
 
     def _read_file(self, unit: str, position: Any) -> Iterator[Any]:
         path = self._finder.path(unit)

@@ -3,12 +3,15 @@
 import zlib
 from collections import defaultdict
 from collections.abc import Collection, Iterator, Mapping, Sequence
+from difflib import get_close_matches
 from typing import NamedTuple
 
 from ottla.client import ConfigError
 from ottla.common.exclusions import exclusion_problem
 
 from .catalog import Attribute, CatalogTable, NamePattern
+
+ENVELOPE_FIELDS = frozenset(("before", "after", "source", "transaction", "op", "ts_ms", "ts_us", "ts_ns"))
 
 
 class Publication(NamedTuple):
@@ -145,11 +148,27 @@ class TableSelection:
         return [pattern for pattern in self.excluded_columns if not any(pattern.matches(*name) for name in names)]
 
 
+def check_masks(masked: Mapping[str, str], tables: Collection[SourceTable], *, has_envelope: bool) -> None:
+    """Raise ConfigError if a transform masks or drops a field that no record has. See ``Source.masked_fields``."""
+    columns = {column.name for table in tables for column in table.entry.columns}
+    for name, transform in masked.items() if tables else ():
+        if has_envelope and name not in ENVELOPE_FIELDS:
+            problem = f"transforms.{transform} names {name}, but Debezium's format has the columns in before and after."
+            raise ConfigError(problem, hint="Use exclude_columns instead.")
+        if not has_envelope and name not in columns:
+            closest = "".join(f"The closest name is {each}. " for each in get_close_matches(name, columns, 1, 0))
+            raise ConfigError(
+                f"transforms.{transform} names {name}, but no captured table has that column.",
+                hint=f"{closest}For a column that is yet to come, write {name}? instead.",
+            )
+
+
 def _check_match(setting: str, pattern: NamePattern, names: Sequence[tuple[str, ...]]) -> None:
     parts = {".".join(name): name for name in names}
 
     def matches(name: str, *, ignores_case: bool) -> bool:
-        return (pattern.matches_in_any_case if ignores_case else pattern.matches)(*parts[name])
+        split = parts.get(name) or name.split(".", len(names[0]) - 1)  # it may be a respelled one
+        return (pattern.matches_in_any_case if ignores_case else pattern.matches)(*split)
 
     if problem := exclusion_problem(pattern.text, parts, matches, must_match=pattern.names is not None):
         raise ConfigError(f"{pattern.text} in {setting} {problem[0]}", hint=problem[1])

@@ -47,7 +47,7 @@ from .position import (
 from .replication import Replication
 from .retained_wal import RetainedWal, retained_bytes_max
 from .row_changes import RowChange
-from .selection import SourceTable, TableSelection
+from .selection import SourceTable, TableSelection, check_masks
 from .snapshot import read_status
 from .stream import REPORT_S, RETRY_S, CatalogSnapshot, ChangeStream, SourceContext, check_exclusions
 
@@ -473,6 +473,7 @@ class PostgresSource(Source):
         for subject, problem in catalog_snapshot.problems.items():
             if start is None or (subject in named and subject not in start.tables):
                 raise ConfigError(problem.reason, hint=problem.hint)
+        check_masks(self.masked_fields, catalog_snapshot.tables.values(), has_envelope=self.format != "rows")
         for pattern in selection.unused_exclusions(catalog_snapshot.tables):
             log.warning("%s: %s in exclude_columns matches no column.", name, pattern.text)
         self._log_omissions(context, catalog_snapshot)

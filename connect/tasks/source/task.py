@@ -438,6 +438,7 @@ class SourceTask(BaseTask):
                 self._stored[key] = position
                 await call(self._source.confirm, unit, position)
         if self._refused is not None:
+            self._refused.place = await call(self._source.locate, self._refused)
             raise self._refused.stop() if isinstance(self._refused, Unmaskable) else not_tolerated(self._refused)
         self.progress.complete(as_of_s)
         self._is_open = False
@@ -572,6 +573,8 @@ class SourceTask(BaseTask):
         """Handle a bad record: write its dead letter if errors are tolerated, or else make the task stop at it."""
         key = unit_key("", unit)
         bad.unit, bad.position = unit, reached[key][1] if key in reached else self._stored.get(key)
+        if isinstance(bad, Unmaskable) and self._source.errors_tolerance == "discard":
+            bad = bad.discarded()
         if not self._tolerates or isinstance(bad, Unmaskable):
             self._refused = bad
             return

@@ -9,14 +9,15 @@ import pytest
 
 from ottla.client import ConfigError
 from ottla.connect import Bad, Record, Sink, Source, dead_letters
+from ottla.connect.configuration import check_connector
 from ottla.connect.kafka_transforms.chain import chosen_transforms
 from ottla.connect.model import up_to
 from ottla.connect.tasks.dead_letters import dead_letter_topic, write_dead_letters
 from ottla.connect.tasks.sink.transformed import SinkTransforms
-from ottla.connect.tasks.transforms import chain
+from ottla.connect.tasks.transforms import MisspelledField, chain, masked_input_fields
 
 from . import harness
-from .harness import dead, drain, of, retried, send, stored
+from .harness import dead, drain, of, retried, running, send, stored
 
 client, name, servers = harness.client, harness.name, harness.servers
 
@@ -180,3 +181,78 @@ async def test_a_retry_writes_nothing_for_a_reference_to_a_deleted_record(client
     bad.withheld = SinkTransforms(Sink(), chain([masking])).withheld(bad.record)
     await write_dead_letters(client, name, [bad])
     assert await retried(client, name) == (0, {None: dead_letters.NOT_KEPT})
+
+
+FILES = {
+    "a.jsonl": (f'{{"card":"1"}}\n\n{{"card":"2"}}\n{{"card":"{MARKER}\n{{"card":"3"}}\n', 4),
+    "a.csv": (f"n,card\n1,1\n2,2\n3,3\n4,{MARKER},x\n", 5),
+}
+
+
+@pytest.mark.parametrize("file", FILES)
+async def test_a_source_names_the_line_that_it_cannot_mask_and_how_to_continue(file, client, name, tmp_path, caplog):
+    text, line = FILES[file]
+    (tmp_path / file).write_text(text)
+    settings = {"use": "files-source", "files": [str(tmp_path / file)], "topic": name, "transforms": ["m"]}
+    settings |= {"transforms.m.type": "MaskField$Value", "transforms.m.fields": "card"}
+    with pytest.raises(ConfigError, match=f"line {line} of {tmp_path / file} cannot") as stop:
+        async with running(client, check_connector(name, settings)) as (_, until):
+            await until(lambda: False)
+    assert 'errors.tolerance = "discard"' in stop.value.hint
+    async with running(client, check_connector(name, settings | {"errors.tolerance": "discard"})) as (task, until):
+        await until(lambda: task.dead_letters and task.is_idle)
+    (letter,) = await dead_letters.waiting_dead_letters(client, name)
+    assert letter.error.startswith(file)
+    assert MARKER not in f"{letter} {stop.value} {caplog.text}"
+    assert await retried(client, name) == (0, {None: dead_letters.NOT_KEPT})
+    assert len(await stored(client, name)) == 3
+
+
+@pytest.mark.parametrize("mask", MASKS)
+async def test_a_message_that_cannot_be_masked_is_named_by_its_key_unless_that_may_be_masked(mask, client, name):
+    source = yielding(name, [Bad(Record(name, MARKER.encode(), "sensors/7"), "no text")], MASKS[mask])
+    with pytest.raises(ConfigError, match="could reveal") as stop:
+        await drain(client, source)
+    assert ("sensors/7" in str(stop.value)) == (mask != "function")
+
+
+# --- the names of fields ----------------------------------------------------------------------------------------------
+
+PERSON = {"card": 1, "cardNumber": 2, "address": {"zip": 3}, "county": 4, "tokens": 5, "line21": 6, "_id": 7, "sn": 8}
+
+
+@pytest.mark.parametrize(("kind", "setting"), [("MaskField", "fields"), ("ReplaceField", "exclude")])
+def test_only_a_name_that_must_be_wrong_is_refused(kind, setting):
+    def applied(names):
+        return chain([built_in(kind, **{setting: names})])(Record("t", PERSON))[0].value
+
+    for wrong in ("Card", "crad", "card_number", "cardNumbr", "adress", "address.zip"):
+        with pytest.raises(MisspelledField, match=f"names {wrong}, but"):
+            applied(wrong)
+        assert applied(f"{wrong}?") == PERSON
+    assert applied("country,token,line12,id,ssn,cart,address.city") == PERSON
+    assert not applied("Card,card?").get("card")
+
+
+def test_the_name_of_a_header_is_checked():
+    settings = {"transforms.d.type": "DropHeaders", "transforms.d.headers": "Authorization"}
+    with pytest.raises(MisspelledField, match="has authorization instead"):
+        chain(chosen_transforms(["d"], settings))(Record("t", headers=(("authorization", b"x"),)))
+
+
+async def test_a_misspelled_mask_stops_a_connector_before_it_writes(client, name):
+    await fill(client, name)
+    mask, sink, out = built_in("MaskField", fields="Card"), harness.Appending(), f"{name}-out"
+    await client.admin.create_topic(out, partitions=1)
+    for connector in (of(name, sink)._replace(transforms=[mask]), yielding(out, [Record(out, ODD)], mask)):
+        with pytest.raises(ConfigError, match="names Card, but a record has card instead"):
+            await drain(client, connector)
+        assert await dead(client, connector.name) == []
+    assert sink.values == await stored(client, out) == []
+
+
+def test_a_source_checks_only_the_masked_fields_that_must_come_from_it():
+    first, later = built_in("MaskField", fields="a,b?"), built_in("ReplaceField", exclude="c")
+    assert masked_input_fields([first, CAST, later]) == {"a": "MaskField", "c": "ReplaceField"}
+    for between in (masking, built_in("Flatten"), built_in("ReplaceField", renames="x:c")):
+        assert masked_input_fields([first, between, later]) == {"a": "MaskField"}

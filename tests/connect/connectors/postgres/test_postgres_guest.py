@@ -13,6 +13,7 @@ from ottla.client.capture.table_headers import KEY, NULLS, OBSOLETE, TABLE, TRUN
 from ottla.connect.configuration import check_connector
 from ottla.connect.tasks.encoding import position_value, unit_key
 from ottla.connect.tasks.source.task import SourceTask
+from ottla.connect.tasks.transforms import masked_input_fields
 from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import limited
 from tests.connect.connectors.postgres.sessions import THINGS, session
@@ -37,7 +38,9 @@ class Reading:
         self.settings = {"use": "postgres-source", "url": url, "tables": "things", "topic": "{table}", **settings}
 
     def make(self):
-        return check_connector(self.name, self.settings).make()
+        source = (configured := check_connector(self.name, self.settings)).make()
+        source.masked_fields = masked_input_fields(configured.transforms)
+        return source
 
     async def __aenter__(self):
         self.task = SourceTask(
@@ -465,6 +468,12 @@ async def test_an_excluded_column_reaches_no_topic_even_after_it_is_renamed(url,
     await database.execute(f"{THINGS}; ALTER TABLE things REPLICA IDENTITY FULL")
     assert "exclude_columns matches nothing" in await Reading(url, exclude_columns="things.not").refusal()
     assert "letter case" in await Reading(url, exclude_columns="*.*.Note").refusal()
+    assert "misspelled" in await Reading(url, exclude_tables="thnigs*").refusal()
+    for fields, form, problem in (("remark", "rows", "closest name is note"), ("note", "debezium", "exclude_columns")):
+        mask = {"transforms": ["m"], "transforms.m.type": "MaskField$Value", "transforms.m.fields": f"later?,{fields}"}
+        refusal = await Reading(url, format=form, **mask).refusal()
+        assert f"names {fields}" in refusal
+        assert problem in refusal
     assert "exclude_tables matches nothing" in await Reading(url, exclude_tables="thing").refusal()
     assert "in the primary key" in await Reading(url, exclude_columns="*.*.id").refusal()
     async with Reading(url, exclude_columns="things.note", format="debezium") as source:
