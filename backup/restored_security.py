@@ -6,6 +6,7 @@ import msgspec
 from msgspec.structs import replace
 
 from ottla.broker.security.authorizer import ANY, EVERYBODY, ROLE
+from ottla.client.administration.security_admin import has_other_logins, without_user
 from ottla.client.client import Client
 from ottla.client.errors import error_for
 from ottla.common.messages import counted, eprint, some_of
@@ -25,6 +26,7 @@ from ottla.protocol.security.requests import (
     UserChange,
     UsersAltered,
 )
+from ottla.raft.metadata.feature_levels import REVOCATION_LEVEL, level_to_use
 from ottla.raft.metadata.image import (
     ANY as DEFAULT,
     AclEntry,
@@ -55,6 +57,8 @@ async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, r
     present = replace(present, security=replace(present.security, users=finished))
     security, rng, now_ms = image.security, client.cluster.rng, client.cluster.clock.now_ms()
     _name_existing_users(image, present, now_ms)
+    if level_to_use(image) < REVOCATION_LEVEL and not has_other_logins(await client.admin.broker_config(nodes.all[0])):
+        security = _without_left_permissions(security)
     others = [name for name in present.topics if name not in restored and name not in INTERNAL_TOPICS]
     for entries in pieces(_acls_to_add(security, present.security, others), AT_ONCE):
         created = tuple(requests.AclEntry(*msgspec.structs.astuple(entry)) for entry in entries)
@@ -70,6 +74,15 @@ async def restore_security(client: Client, nodes: Nodes, image: MetadataImage, r
     principals = {entry.principal for entry in present.security.acls - security.acls}
     if named_in_acls := sorted(name for name in new if f"User:{name}" in principals):
         eprint(f"Warning: this cluster has ACLs of its own for these restored users: {some_of(named_in_acls)}.")
+
+
+def _without_left_permissions(stored: Security) -> Security:
+    """Leave out, and print, the permissions of names without a user. Earlier releases kept those of removed users."""
+    principals = {f"User:{name}" for name in without_user(stored.acls, stored.users)}
+    if left := {each for each in stored.acls if each.principal in principals and each.permission == "allow"}:
+        reason = "These ACLs are not restored, because their users may have been removed before the backup:"
+        eprint("\n  ".join((reason, *map(shown_acl, sorted(left)))))
+    return replace(stored, acls=stored.acls - left)
 
 
 async def _add_users(client: Client, stored: Security, names: Collection[str]) -> None:

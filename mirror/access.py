@@ -96,6 +96,8 @@ class AccessFollower:
         ``here`` is this cluster's metadata, and ``there`` the source's, or None if the source is Kafka.
         """
         self._found, self._promoted = [], {name for name in self._stored.state.promoted if name in here.topics}
+        if there is not None and "users" not in self._settings.skip and await self._remove_replaced(here, there):
+            _, here = await self._nodes.read_metadata()
         parts: dict[str, Callable[[], Awaitable[None]]] = {
             "acls": lambda: self._follow_acls(here.security),
             "quotas": lambda: self._follow_quotas(here),
@@ -234,6 +236,27 @@ class AccessFollower:
             problem = f"Kafka does not reveal passwords, so these users are missing here: {', '.join(missing)}."
             self._found.append(Notice(problem, "Add those that log in with a password: ottla user add NAME"))
 
+    async def _remove_replaced(self, here: MetadataImage, there: MetadataImage) -> bool:
+        """Remove the copies of users whose names now belong to others. Returns whether there were any.
+
+        Otherwise the later user would get the permissions that the mirror does not revoke, such as this cluster's own.
+        """
+        ours, theirs = here.security.users, there.security.users
+        replaced = [
+            name
+            for name in sorted(self._stored.state.users & ours.keys() & theirs.keys())
+            if ours[name].user_id != theirs[name].user_id and not _is_same(ours[name], theirs[name])
+            if not ours[name].is_super and level_to_use(here) >= REVOCATION_LEVEL
+        ]
+        for name in replaced:
+            await self._remove_user(name)
+        return bool(replaced)
+
+    async def _remove_user(self, name: str) -> None:
+        await send_change(
+            self._client, requests.RemoveUserRequest(name, self._new_id(), by_mirror=True), ConfigsAltered
+        )
+
     async def _follow_users(self, here: MetadataImage, there: MetadataImage) -> None:
         theirs, ours, owned = there.security.users, here.security.users, self._stored.state.users
         wanted = {name for name, user in theirs.items() if name in owned or _is_same(ours.get(name, user), user)}
@@ -249,9 +272,7 @@ class AccessFollower:
         kept = gone if self._promoted else set()
         self._name_withheld("removed the users", kept, "ottla user rm NAME")
         for name in sorted(gone - kept):
-            await send_change(
-                self._client, requests.RemoveUserRequest(name, self._new_id(), by_mirror=True), ConfigsAltered
-            )
+            await self._remove_user(name)
         if not owned <= wanted | kept:
             await self._stored.update(lambda state: replace(state, users=frozenset(wanted | kept)))
         await self._follow_tokens(here.security, there.security, wanted, kept)

@@ -22,6 +22,7 @@ from ottla.common.tasks import cancel_and_wait
 from ottla.protocol.mirror_state import Check, Cut, MirrorState, Notice
 from ottla.protocol.mirrors import STATE_PREFIX, OriginChange, Truncation
 from ottla.raft.metadata.config_tables import NEWEST_TABLES
+from ottla.raft.metadata.image import Security
 
 from . import promotion
 from .access import EXPOSED, EXPOSED_REMEDY, AccessFollower, is_exposed
@@ -191,6 +192,8 @@ class MirrorProcess:
         self._notices: dict[str, list[Notice]] = {}  # those that this class finds, by their cause
         self._logged: set[Notice] = set()
         self._problem = ""
+        self._security: Security | None = None  # of the source, as it was last copied
+        self._security_index = -1  # a metadata index of the source at which it was the same
         self._last_s = dict.fromkeys(("settings", "forks", "rewrite"), -math.inf)
 
     async def run(self) -> None:
@@ -351,6 +354,7 @@ class MirrorProcess:
                 await self._access.inherit(await self._ottla.mirrors_of(self._destination.cluster_id))
             await self._stored.refresh()  # raises if a promotion has ended while the source did not respond
             await self._access.follow(here, there, self._followed_groups(listed))
+            self._security = None if there is None else there.security
             self._notices["source"] = await self._limits_of_source()
             if self._roles is not None:
                 cut = self._stored.state.cut
@@ -359,6 +363,15 @@ class MirrorProcess:
             if self._ottla is not None and there is not None and not there.site.switch:  # a slow node would delay it
                 await self._readiness.follow(self._ottla.client, here, there)
         self._last_s["settings"] = began_s
+
+    async def _has_access_changed(self) -> bool:
+        """Return whether an Ottla source's users, tokens or ACLs differ from those that were last copied."""
+        if self._ottla is None or (index := self._ottla.client.cluster.metadata_index) == self._security_index:
+            return False
+        if (await self._ottla.nodes.read_metadata())[1].security != self._security:
+            return True
+        self._security_index = index
+        return False
 
     def _followed_groups(self, groups: set[str]) -> set[str]:
         """Return the groups whose configs are copied. Once a topic is promoted, they must also be in the last cut."""
@@ -394,6 +407,8 @@ class MirrorProcess:
             if not await self._topics.follow(with_configs=False):  # otherwise the view lacks partitions
                 break
         await self._schemas.follow(is_due=False)  # after the ends, so that each record of the cut can be decoded
+        if await self._has_access_changed():  # also after the ends, so that a failover revives no earlier removal
+            await self._follow_settings()
         reached = await self._cuts.complete(view, self._wait_for_copy)
         self._notices["cut"] = view.notices
         cut = cut_of(view, reached, self._stored.state.cut, self._unwritten)

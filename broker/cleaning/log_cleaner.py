@@ -31,6 +31,7 @@ from ottla.log.cleaning.key_map import SALT_BYTES, KeyMap
 from ottla.log.cleaning.state_logs import (
     COMMIT_RETENTION_MS,
     EXPIRED_SHARE_MIN,
+    IDLE_SAMPLE_INTERVAL_MS,
     SAMPLE_INTERVAL_S,
     expired_share,
     is_roll_due,
@@ -152,7 +153,8 @@ class LogCleaner:
         self._cleaning: set[PartitionLog] = set()
         # The interval in which each state log was last sampled, and its retention of commit markers then.
         self._sampled: WeakKeyDictionary[PartitionLog, tuple[float, int | None]] = WeakKeyDictionary()
-        self._expired: WeakSet[PartitionLog] = WeakSet()  # state logs whose clean segments count as dirty
+        self._checked_ms: WeakKeyDictionary[PartitionLog, int] = WeakKeyDictionary()  # the last compaction or sample
+        self._expired: WeakSet[PartitionLog] = WeakSet()  # logs whose clean segments count as dirty
         # The logs whose compaction has lacked space, with the room and the end of the cleanable segments at that time.
         self._cramped: WeakKeyDictionary[PartitionLog, tuple[int, Offset]] = WeakKeyDictionary()
         self._uncleanable: list[PartitionLog] = []  # damaged logs; the log that replaces one is compacted again
@@ -404,7 +406,8 @@ class LogCleaner:
     async def _clean_due(self, logs: list[PartitionLog]) -> None:
         for partition_log in logs:
             await self._load_timestamps(partition_log)
-            if _is_large_state_log(partition_log) and self._may_compact() and self._is_cleanable(partition_log):
+            is_ready = self._may_compact() and self._is_cleanable(partition_log)
+            if is_ready and (_is_large_state_log(partition_log) or self._is_idle_for_a_day(partition_log)):
                 await self._prepare_state_log(partition_log)
             if partition_log.data_directory.is_full and self._may_compact() and self._is_cleanable(partition_log):
                 await self._prepare_full_log(partition_log)
@@ -421,6 +424,14 @@ class LogCleaner:
                 self._cleaning.remove(partition_log)
                 self._expired.discard(partition_log)
             await self.checkpoint()
+
+    def _is_idle_for_a_day(self, partition_log: PartitionLog) -> bool:
+        """Return true once for each day in which a log was not compacted."""
+        now_ms = self._clock.now_ms()
+        if is_due := now_ms - self._checked_ms.setdefault(partition_log, now_ms) >= IDLE_SAMPLE_INTERVAL_MS:
+            self._checked_ms[partition_log] = now_ms
+            self._sampled.pop(partition_log, None)
+        return is_due
 
     def _may_compact(self) -> bool:
         """A compaction stamps delete horizons, which an unconfirmed clock could put into the past."""
@@ -442,7 +453,7 @@ class LogCleaner:
         return config.compacts and not is_skipped and partition_log.remote is None and not self._is_held(partition_log)
 
     async def _prepare_state_log(self, partition_log: PartitionLog) -> None:
-        """Make a compaction due if much of a state log is history. See state_logs.py."""
+        """Make a compaction due if much of a state log, or of an idle one, is history. See state_logs.py."""
         try:
             await self._sample(partition_log)
             plan = self._plan(partition_log)
@@ -683,6 +694,7 @@ class LogCleaner:
     def _note_cleaned(self, partition_log: PartitionLog, stats: CleaningStats, hold: Hold) -> None:
         total = self.tally.cleaned
         self.tally.cleanings += 1
+        self._checked_ms.pop(partition_log, None)
         total.read_bytes += stats.read_bytes
         total.written_bytes += stats.written_bytes
         total.read_records += stats.read_records

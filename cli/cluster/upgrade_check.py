@@ -14,7 +14,7 @@ from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, eprint, some_of, visible
 from ottla.log.model import BrokerId
-from ottla.raft.metadata.feature_levels import UNLIMITED_RETENTION_LEVEL
+from ottla.raft.metadata.feature_levels import REVOCATION_LEVEL, UNLIMITED_RETENTION_LEVEL
 
 from ..options import confirm
 from ..output import Output, show_document, show_table
@@ -67,7 +67,7 @@ async def _fetch_state(
     return cluster, await client.admin.list_topics(), settings
 
 
-async def _name_missing_users(client: "Client") -> None:
+async def _name_missing_users(client: "Client") -> list[str]:
     from ottla.client.administration.security_admin import names_without_user
 
     if names := await names_without_user(client.admin):
@@ -76,6 +76,23 @@ async def _name_missing_users(client: "Client") -> None:
             + "If one logs in with a certificate of the cluster's CA, add it before the upgrade: ottla user add NAME "
             "--generate. If it was removed, a later user of that name would get its permissions: ottla acl revoke NAME"
         )
+    return names
+
+
+async def _refuse_left_permissions(client: "Client") -> None:
+    """Raise OttlaError for permissions that no login can use. Earlier releases kept those of removed users."""
+    from ottla.client.administration.security_admin import has_other_logins
+
+    if not (names := await _name_missing_users(client)):
+        return
+    for number, _ in responses_of(await describe_cluster(client)):
+        if has_other_logins(await client.admin.broker_config(BrokerId(number))):
+            return
+    raise OttlaError(
+        visible(f"a later user would inherit the permissions of {some_of(names)}."),
+        code="OTTLA-INVALID-REQUEST",
+        hint="For each name, run ottla acl revoke NAME, or add its user. Then finalize again.",
+    )
 
 
 def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") -> Iterator[UpgradeCheck]:
@@ -178,7 +195,8 @@ def finalize(servers: str, without: Sequence[int], yes: bool) -> None:
             "From this level on, topics without a retention.ms keep their records for ever, and no longer for a week. "
             "To keep the week, run this first: ottla config set log.retention.ms=7d"
         )
-    with_client(servers, _name_missing_users)
+    if target == REVOCATION_LEVEL:
+        with_client(servers, _refuse_left_permissions)
     confirm(f"Raise the cluster to level {target}? No node can go back to the old release then.{gone}", yes)
     with_client(servers, lambda client: _carry_out(client, target, without))
 

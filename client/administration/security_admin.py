@@ -4,13 +4,13 @@ import hashlib
 import math
 from base64 import urlsafe_b64decode, urlsafe_b64encode
 from collections.abc import Iterable, Mapping
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import msgspec
 
 from ottla.common.durations import Duration, seconds_of
 from ottla.common.randomness import new_id
-from ottla.protocol.admin import ConfigsAltered
+from ottla.protocol.admin import ConfigEntry, ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import pieces
 from ottla.protocol.security.hosts import host_error
@@ -179,8 +179,18 @@ async def names_without_user(admin: "SecurityAdmin") -> list[str]:
         entries, users = await admin.list_acls(), await admin.list_users()
     except NotAuthorized:
         return []
+    return without_user(entries, {user.name for user in users})
+
+
+def without_user(entries: Iterable[Any], users: Iterable[str]) -> list[str]:
+    """Return the names, other than ``users``, that these ACL entries allow something."""
     named = {each.principal[5:] for each in entries if each.permission == "allow" and each.principal[:5] == "User:"}
-    return sorted(named - {user.name for user in users} - {"*", "ANONYMOUS"})
+    return sorted(named - {*users, "*", "ANONYMOUS"})
+
+
+def has_other_logins(settings: Iterable[ConfigEntry]) -> bool:
+    """Return whether a node lets in names that are no users: those of an identity provider, or of the operator's CA."""
+    return any(each.name in ("oauth.issuer", "tls.ca") and each.source != "default" for each in settings)
 
 
 class SecurityAdmin:

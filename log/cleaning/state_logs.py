@@ -19,6 +19,8 @@ from .compaction import CompactionRules
 
 SAMPLES, SAMPLE_BYTES = 16, 4096
 SAMPLE_INTERVAL_S = 300.0
+IDLE_SAMPLE_INTERVAL_MS = 86_400_000
+"""Other compacted logs are sampled too, since they would keep their tombstones for as long as they are idle."""
 EXPIRED_SHARE_MIN = 0.3
 COMMIT_RETENTION_MS = 600_000
 """How long commit markers stay for a replica that is out of sync. After a longer absence, it copies the log again."""

@@ -100,6 +100,25 @@ def test_every_replica_keeps_tombstones_until_a_dormant_group_has_read_them():
     run(work, COMPACTED, brokers=3)
 
 
+def test_an_idle_topic_loses_its_tombstones_once_they_are_read():
+    async def idle(cluster):
+        for _ in range(2):
+            cluster.loop.passed_s += 2 * DAY_S
+            await asyncio.sleep(8)
+
+    async def work(cluster, client):
+        await read(client, "copy")
+        await write(client, [b"%0400d" % number for number in range(20)], None)
+        await compact(cluster, client, times=1)
+        await idle(cluster)
+        assert tombstones(cluster) == {20}
+        await read(client, "copy")
+        await idle(cluster)
+        assert tombstones(cluster) == {0}
+
+    run(work, COMPACTED)
+
+
 @pytest.mark.parametrize("group", [None, f"cache-{uuid.UUID(int=7**45)}"])
 def test_a_topic_without_a_lasting_group_loses_its_tombstones(group):
     async def work(cluster, client):

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.backup.restored_security import _acls_to_add, _quotas_to_add
+from ottla.backup.restored_security import _acls_to_add, _quotas_to_add, _without_left_permissions
 from ottla.raft.metadata.image import AclEntry, Security, User
 
 ALL_READ = AclEntry("topic", "*", "literal", "User:*", "*", "read", "allow")
@@ -36,3 +36,10 @@ def test_the_default_quota_does_not_apply_to_existing_users(capsys) -> None:
     assert _quotas_to_add(stored, {}, {}) == _quotas_to_add(stored, {}, {"admin": User(1, True, ())}) == list(stored)
     assert _quotas_to_add(stored, {}, ANN) == [(("user", "bob"),)]
     assert "existing users: user *." in capsys.readouterr().err
+
+
+def test_an_old_backup_gives_a_name_without_a_user_no_permissions(capsys) -> None:
+    assert _without_left_permissions(STORED).acls == {ALL_READ, ANN_DENIED, ROLE_DENIED}
+    assert "allow User:bob all topic:pay" in capsys.readouterr().err
+    with_bob = Security(users={"bob": User(1, False, ())}, acls=STORED.acls)
+    assert _without_left_permissions(with_bob) == with_bob

@@ -29,6 +29,8 @@ def test_valid_credentials_keep_their_permissions_and_ended_ones_stay_refused(co
             return (workspace.directory / f"{name}.token").read_text().strip()
 
         if level == "newest":
+            for name in ("bob", "service"):  # finalizing is refused while they have permissions
+                node.client.admin.revoke(name)
             workspace.finalize(node)
         allowed, refused = {"orders": [b"tea"]}, "OTTLA-AUTHENTICATION-FAILED"
         assert visible(user="ann", password=PASSWORD) == allowed

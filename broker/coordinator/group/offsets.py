@@ -81,6 +81,8 @@ class PendingOffsets:
 
 # --- committed offsets ------------------------------------------------------------------------------------------------
 
+_NONE: dict[TopicPartitionKey, CommittedOffset] = {}
+
 
 class OffsetMetadataManager:
     """Committed offsets by group, topic name and partition. ``pending`` has those of open transactions."""
@@ -89,6 +91,7 @@ class OffsetMetadataManager:
         self._groups: dict[str, dict[TopicPartitionKey, CommittedOffset]] = {}
         self.pending = PendingOffsets()
         self.inactive: dict[str, dict[TopicPartitionKey, CommittedOffset]] = {}
+        self._readers: dict[str, dict[str, int]] = {}  # by topic and group, the number of active and inactive offsets
 
     def __contains__(self, group_id: str) -> bool:
         return group_id in self._groups or group_id in self.pending.groups
@@ -98,6 +101,10 @@ class OffsetMetadataManager:
 
     def groups(self) -> list[str]:
         return [*self._groups, *(group_id for group_id in self.pending.groups if group_id not in self._groups)]
+
+    def readers(self, topic: str) -> list[str]:
+        """Return the groups that have an active or inactive offset for a topic's name."""
+        return list(self._readers.get(topic, ()))
 
     def of(self, group_id: str) -> dict[TopicPartitionKey, CommittedOffset]:
         return self._groups.get(group_id, {})
@@ -134,18 +141,30 @@ class OffsetMetadataManager:
         if self.pending.groups:
             self.pending.forget(key.group_id, where)
         if not isinstance(value, CommittedOffset):
+            if self.stored(key.group_id, where) is not None:
+                self._count(key.topic, key.group_id, -1)
             _discard(self._groups, key.group_id, where)
             _discard(self.inactive, key.group_id, where)
-        elif value.state == ACTIVE and key.group_id not in self.inactive:  # the usual case, without a call
-            self._groups.setdefault(key.group_id, {})[where] = value
+        elif value.state == ACTIVE and where in (held := self._groups.get(key.group_id, _NONE)):
+            held[where] = value  # the usual case, without a call
         else:
             self._store(key.group_id, where, value)
 
     def _store(self, group_id: str, where: TopicPartitionKey, value: CommittedOffset) -> None:
+        if self.stored(group_id, where) is None:
+            self._count(where[0], group_id, 1)
         table, other = (self._groups, self.inactive) if value.state == ACTIVE else (self.inactive, self._groups)
         table.setdefault(group_id, {})[where] = value
         if group_id in other:
             _discard(other, group_id, where)
+
+    def _count(self, topic: str, group_id: str, change: int) -> None:
+        counts = self._readers.setdefault(topic, {})
+        counts[group_id] = counts.get(group_id, 0) + change
+        if not counts[group_id]:
+            del counts[group_id]
+        if not counts:
+            del self._readers[topic]
 
     def end_transaction(self, marker: Marker) -> None:
         """Apply the marker that ends a transaction: its offsets take effect, or are discarded."""

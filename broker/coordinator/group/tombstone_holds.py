@@ -99,7 +99,7 @@ async def find_readers(coordinator: GroupCoordinator, request: ReadersRequest) -
         return ReadersResponse(None)
     readers: list[CommittedReader] = []
     for table in tables:
-        async for groups in in_turns(list(dict.fromkeys([*table.offsets.groups(), *table.offsets.inactive]))):
+        async for groups in in_turns(table.offsets.readers(request.topic)):
             readers += filter(None, (_reader(table, group, request) for group in groups))
     lowest = min((each for each in readers if each.dormant_ms is None), default=None)
     return ReadersResponse(tuple(each for each in readers if each.dormant_ms is not None or each is lowest))

@@ -76,7 +76,10 @@ def left_behind(gone: "list[NodeDescription]") -> Iterator[DoctorFinding]:
 
 def outlier_problems(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:
     """Report half-working nodes."""
+    full = {number for number, details in responses_of(cluster) if _room_bytes(details) < FREE_BYTES_FULL}
     for each in cluster.outliers.values():
+        if each.cause == "disk_full" and each.node in full:  # see _disk
+            continue
         yield DoctorFinding(WARNING if each.is_degraded else ERROR, visible(each.describe()), each.remedy)
 
 
@@ -180,8 +183,7 @@ def _node(
             f"To end this: ottla node undrain {name[1:]}",
         )
     if details is not None:
-        yield from _disk(name, details.free_bytes if details.room_bytes is None else details.room_bytes)
-        yield from _forecast(name, details.disk_forecast)
+        yield from _disk(name, _room_bytes(details), details.disk_forecast)
         if details.founds_alone and len({other.endpoint.internal_address[0] for other in cluster.nodes}) > 1:
             what = f"{name} has no other nodes in --join. Without its disk, it could found a second cluster."
             yield DoctorFinding(ADVICE, what, "Name the other nodes in its setting join, for its next start.")
@@ -214,12 +216,11 @@ def _replica_problems(name: str, details: "DescribeNodeResponse") -> Iterator[Do
         yield DoctorFinding(ERROR, what, "Its log names each of them with partition.offline.")
 
 
-def _forecast(name: str, forecast: "DiskForecast | None") -> Iterator[DoctorFinding]:
-    if forecast is not None and forecast.is_short:
-        yield DoctorFinding(WARNING, forecast.describe(name), forecast.remedy)
+def _room_bytes(details: "DescribeNodeResponse") -> int:
+    return details.free_bytes if details.room_bytes is None else details.room_bytes
 
 
-def _disk(name: str, free_bytes: int) -> Iterator[DoctorFinding]:
+def _disk(name: str, free_bytes: int, forecast: "DiskForecast | None") -> Iterator[DoctorFinding]:
     then = (
         "Add a disk or a node, or move replicas: ottla rebalance. Otherwise shorten retention.ms or retention.bytes, "
         "which deletes the oldest records for good, since a full disk keeps no trash. For a queue, that deletes "
@@ -228,8 +229,11 @@ def _disk(name: str, free_bytes: int) -> Iterator[DoctorFinding]:
     )
     if free_bytes < FREE_BYTES_FULL:
         yield DoctorFinding(ERROR, f"{name} refuses records, because its disk is full up to the reserve.", then)
-    elif free_bytes < FREE_BYTES_LOW:
+        return
+    if free_bytes < FREE_BYTES_LOW:
         yield DoctorFinding(WARNING, f"{name} has {free_bytes >> 20} MiB of disk left above its reserve.", then)
+    if forecast is not None and forecast.is_short:
+        yield DoctorFinding(WARNING, forecast.describe(name), forecast.remedy)
 
 
 def quorum_problems(cluster: "ClusterDescription") -> Iterator[DoctorFinding]:

@@ -14,8 +14,9 @@ from ottla.client import connect
 from ottla.client.admin import NodeDescription
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.balance import BalanceDescription
+from ottla.protocol.health import Outlier
 from ottla.protocol.metadata import BrokerEndpoint, TopicMetadata
-from ottla.protocol.nodes import TlsDescription
+from ottla.protocol.nodes import DiskForecast, TlsDescription
 from ottla.protocol.transactions import ListedTransaction
 
 from .descriptions import VOTERS, node, three, topic
@@ -37,6 +38,20 @@ def test_nodes_that_are_down_fenced_drained_or_full_are_named() -> None:
     assert "n3 answers, but is fenced" in said(found, ERROR)
     assert "n3 has 5 MiB" in said(found, WARNING)
     assert "n1 is drained" in said(found, ADVICE)
+
+
+def test_a_full_disk_is_reported_once() -> None:
+    def findings(free: int) -> list[DoctorFinding]:
+        first, outliers = node(1, free=free), (Outlier(1, "disk_full", "its disk is full", is_degraded=True),)
+        details = msgspec.structs.replace(first.details, outliers=outliers, disk_forecast=DiskForecast("/d", 0, 1))
+        return [
+            each
+            for each in examine(three(NodeDescription(first.endpoint, details, None)), (), {})
+            if "full" in each.what
+        ]
+
+    assert [each.severity for each in findings(0)] == [ERROR]
+    assert "n1 is degraded" in said(findings(1 << 40), WARNING), "only one of its disks is full"
 
 
 def test_a_decommissioned_node_that_is_stopped_is_to_be_removed() -> None:

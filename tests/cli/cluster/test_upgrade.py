@@ -4,12 +4,15 @@ import json
 from typing import Any
 
 import pytest
+from msgspec.structs import replace
 
 from ottla.cli.cluster import upgrade_check
 from ottla.cli.cluster.doctor import WARNING, examine
 from ottla.cli.cluster.upgrade import describe_upgrade
 from ottla.cli.cluster.upgrade_check import check
 from ottla.cli.main import run
+from ottla.client import sync
+from ottla.client.administration.security_admin import has_other_logins
 from ottla.client.errors import OttlaError
 from ottla.client.testing import LocalCluster, cluster as running_cluster
 from ottla.protocol.admin import ConfigEntry
@@ -101,6 +104,10 @@ def test_an_upgrade_is_finished(capfd: pytest.CaptureFixture[str], monkeypatch: 
         servers = ("--servers", ",".join(nodes))
         assert run(["upgrade", "status", *servers]) == 0
         assert f"All nodes know level {KNOWN.newest}." in capfd.readouterr().out
+        assert run(["acl", "grant", "gone", "consume", "orders", *servers]) == 0
+        assert run(["upgrade", "finalize", "--yes", *servers]) != 0
+        assert "would inherit the permissions of gone" in " ".join(capfd.readouterr().err.split())
+        assert run(["acl", "revoke", "gone", *servers]) == 0
         assert run(["upgrade", "finalize", "--yes", *servers]) == 0
         messages = " ".join(capfd.readouterr().err.split())
         assert f"The cluster is at level {KNOWN.newest}." in messages
@@ -121,3 +128,12 @@ def test_both_commands_ask_a_cluster(ottla_cluster: LocalCluster, capfd: pytest.
     shown = capfd.readouterr().out
     assert "1 of 1 voters answer, and none may be down." in shown
     assert "order    n1:" in shown
+
+
+def test_an_identity_provider_makes_names_without_a_user_valid(ottla_cluster: LocalCluster) -> None:
+    with sync.connect(ottla_cluster) as client:
+        settings = client.admin.broker_config(1)
+    assert not has_other_logins(settings)
+    for name in ("oauth.issuer", "tls.ca"):
+        (entry,) = (each for each in settings if each.name == name)
+        assert has_other_logins([replace(entry, value="x", source="node")])

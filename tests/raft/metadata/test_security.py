@@ -47,11 +47,13 @@ from ottla.raft.metadata.security.commands import (
     AddToken,
     AlterQuotas,
     AlterUsers,
+    AlterUsers2,
     CreateAcls,
     DeleteAcls,
     RemoveTokens,
     RemoveUser,
     UserChange,
+    UserChange2,
 )
 from ottla.raft.metadata.security.decisions import ACLS_MAX, TOKENS_MAX, USERS_MAX
 from ottla.raft.metadata.state_machine import MetadataStateMachine
@@ -166,6 +168,14 @@ def test_users_have_versions_that_never_repeat() -> None:
         assert machine.security.users["x"].is_super
         assert machine(RemoveUser("x")) == Done()
     assert versions == sorted(set(versions))
+
+
+@pytest.mark.xfail(strict=True, raises=AssertionError, reason="they look like permissions that were granted in advance")
+def test_a_later_user_does_not_get_the_permissions_that_an_earlier_release_has_left() -> None:
+    machine, left = Machine(), AclEntry("topic", "pay", "literal", "User:x", "*", "read", "allow")
+    machine.machine = MetadataStateMachine(replace(empty_image("c", 7), security=Security(acls=frozenset({left}))))
+    machine(AlterUsers2((UserChange2("x", known=False, credentials=(CREDENTIAL,)),)))
+    assert (list(machine.security.users), machine.security.acls) == (["x"], frozenset())
 
 
 def test_a_repeated_change_is_made_once() -> None:
