@@ -107,7 +107,7 @@ def test_an_upgrade_is_finished(capfd: pytest.CaptureFixture[str], monkeypatch: 
         assert run(["acl", "grant", "gone", "consume", "orders", *servers]) == 0
         assert run(["upgrade", "finalize", "--yes", *servers]) != 0
         assert "would inherit the permissions of gone" in " ".join(capfd.readouterr().err.split())
-        assert run(["acl", "revoke", "gone", *servers]) == 0
+        assert run(["acl", "revoke", "gone", "-y", *servers]) == 0
         assert run(["upgrade", "finalize", "--yes", *servers]) == 0
         messages = " ".join(capfd.readouterr().err.split())
         assert f"The cluster is at level {KNOWN.newest}." in messages
