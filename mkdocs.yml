@@ -85,6 +85,7 @@ nav:
       - reference/network.md
       - reference/security.md
       - reference/trash.md
+      - reference/owners.md
       - reference/backups.md
       - reference/mirrors.md
       - reference/standby.md

@@ -13,6 +13,7 @@ from ottla.client.client import Client
 from ottla.client.cluster.connection import ConnectionLost
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.common.messages import eprint
+from ottla.common.owners import OWNER, STREAMS, recorded_owner
 from ottla.common.progress import Bar
 from ottla.common.tasks import bounded_gather
 from ottla.log.batch.rebuilding import restored
@@ -69,6 +70,10 @@ async def begin_topics(
         kept = {name: value for name, value in each.topic.configs.items() if name not in NOT_RESTORED}
         if prefix and RETENTION_GROUPS in kept:
             kept[RETENTION_GROUPS] = ",".join(prefix + group for group in groups_of(kept[RETENTION_GROUPS]))
+        if each.name != each.topic.name and (owner := recorded_owner(kept)):
+            del kept[OWNER]
+            if prefix and owner.kind == STREAMS:  # an application of that name finds its topics and its group
+                kept |= owner._replace(name=prefix + owner.name).config
         factor = factor_of_copy(each.topic.replication_factor, machines, gains_replicas=each.topic.gains_replicas)
         await client.admin.create_topic(
             each.name,

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from ottla.common.owners import OWNER, recorded_owner
 from ottla.common.randomness import new_id
 from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.admin import (
@@ -39,6 +40,7 @@ from .administration.configs import alter_configs, checked_configs, describe_con
 from .administration.delete_records import delete_records
 from .administration.existing_topics import matching_topic
 from .administration.group_admin import GroupAdmin
+from .administration.owners import is_refused_config
 from .administration.permissions import check_permission
 from .administration.queues import (
     DeadLetterDescription,
@@ -197,7 +199,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         """
         creation = self._creation(name, partitions, replication, config)
         try:
-            await self._change(creation, done_already=ErrorCode.TOPIC_ALREADY_EXISTS)
+            await self._create(creation, ErrorCode.TOPIC_ALREADY_EXISTS)
         except (TopicExists, NotAuthorized):
             with suppress(TopicNotFound, NotAuthorized):
                 if exist_ok:
@@ -213,7 +215,18 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         config: Mapping[str, object] | None = None,
     ) -> None:
         """Raise the error that ``create_topic`` would raise, without creating the topic."""
-        await self._change(replace(self._creation(name, partitions, replication, config), validate_only=True))
+        await self._create(replace(self._creation(name, partitions, replication, config), validate_only=True), None)
+
+    async def _create(self, creation: CreateTopicRequest, done_already: ErrorCode | None) -> None:
+        try:
+            await self._change(creation, done_already=done_already)
+        except OttlaError as error:
+            if not (is_refused_config(error) and recorded_owner(creation.configs)):
+                raise
+            # During a rolling upgrade, the cluster records no owners yet. The owner claims its topic later.
+            configs = {key: value for key, value in creation.configs.items() if key != OWNER}
+            creation = replace(creation, configs=configs, change_id=self._change_id())
+            await self._change(creation, done_already=done_already)
 
     def _creation(
         self, name: str, partitions: int | None, replication: int | None, config: Mapping[str, object] | None

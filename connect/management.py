@@ -7,7 +7,6 @@ from collections.abc import Awaitable, Callable
 from typing import Any
 
 from ottla.client import Client
-from ottla.common.connect_topics import worker_groups as worker_groups
 
 from .secrets import shown_settings
 from .tasks.dead_letters import dead_letter_topic as dead_letter_topic

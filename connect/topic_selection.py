@@ -2,15 +2,14 @@
 
 import logging
 import re
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 
 from ottla.client import Client, ConfigError, TopicNotFound
 from ottla.client.capture.captured_tables import TABLES_TOPIC
 from ottla.client.spi.cluster import matching
 from ottla.client.spi.origins import is_being_undeleted
-from ottla.common.connect_topics import OWN_OFFSETS_PREFIX
-from ottla.common.streams_topics import REGISTRY_SUFFIX, application_of
+from ottla.common.owners import CONNECT, STREAMS, Described, has_role
 
 from .tasks.dead_letters import dead_letter_topic
 from .tasks.source.offset_store import OFFSETS
@@ -18,8 +17,8 @@ from .tasks.source.offset_store import OFFSETS
 log = logging.getLogger("ottla.connect")
 
 REGEX = "topics.regex"
-RESERVED = re.compile(r"^dlq(?=\.)|^__|^_schemas$|-changelog$|-repartition$")
-"""The parts of names that mark internal and dead letter topics.
+RESERVED = re.compile(r"^dlq(?=\.)|^__|^_schemas$")
+"""The names that Kafka reserves for dead letters and for the topics of brokers and registries.
 
 A pattern selects such a topic only if it contains that part literally: ``dlq.*`` matches ``dlq.orders``, but ``*`` does
 not.
@@ -62,26 +61,19 @@ class TopicSelection:
                 await client.cluster.topic(name, timeout_s=0)
                 present.append(name)
         if self._patterns:
-            matches = self.matches({topic.name for topic in await client.admin.list_topics()})
+            matches = self.matches({topic.name: topic for topic in await client.admin.list_topics()})
             if new := sorted(matches.difference(known, present)):
                 await client.cluster.refresh(new)
                 present += new
         cached = client.cluster.known_topic
         return [name for name in present if not ((topic := cached(name)) and is_being_undeleted(topic.configs))]
 
-    def matches(self, topics: Collection[str]) -> set[str]:
+    def matches(self, topics: Mapping[str, Described]) -> set[str]:
         """Return the topics that the patterns select. Pass all topics, or internal ones may go unrecognized."""
-        groups = (topic.removesuffix("-configs") for topic in topics if topic.endswith("-configs"))
-        internal = self._internal | {
-            f"{group}-{kind}"
-            for group in groups
-            if f"{group}-offsets" in topics
-            for kind in ("configs", "offsets", "status", "work")
-        }
         selected, excluded = set[str](), set[str]()
         for text, pattern in self._patterns.items():
             for topic in matching(pattern, topics):
-                is_internal = topic in internal or topic.startswith(OWN_OFFSETS_PREFIX)
+                is_internal = topic in self._internal or has_role(topic, topics, CONNECT)
                 is_meant = not is_internal and all(part in text for part in _reserved_parts(topic, topics))
                 (selected if is_meant else excluded).add(topic)
         if new := excluded.difference(selected, self._names, self._logged):
@@ -90,13 +82,9 @@ class TopicSelection:
         return selected
 
 
-def _reserved_parts(topic: str, topics: Collection[str]) -> list[str]:
-    """Return the parts of a name that mark a topic as internal. A pattern selects it only if it spells them out.
-
-    The suffix of a Streams worker registry counts only if the topic is one, since a user's topic may end with it too.
-    """
-    is_registry = topic.endswith(REGISTRY_SUFFIX) and application_of(topic, topics) is not None
-    return RESERVED.findall(topic) + ([REGISTRY_SUFFIX] if is_registry else [])
+def _reserved_parts(topic: str, topics: Mapping[str, Described]) -> list[str]:
+    """Return the parts of its name that a pattern must spell out to select a topic, such as ``-changelog``."""
+    return RESERVED.findall(topic) + [f"-{topic.rpartition('-')[2]}"] * has_role(topic, topics, STREAMS)
 
 
 def _as_regex(pattern: str) -> str:

@@ -11,6 +11,7 @@ from ottla.backup.restored_settings import send_change
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError, TopicExists, error_for
 from ottla.client.reports.mirrors import read_state
+from ottla.common.owners import MIRROR, Owner
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
 from ottla.log.model import BrokerId, Buffer, Offset, TopicId, TopicIdPartition
@@ -139,7 +140,8 @@ class Destination:
         """Create the topic for the state of a mirror, unless it exists."""
         if (topic := STATE_PREFIX + name) not in self.topics:
             with suppress(TopicExists):
-                await self.client.admin.create_topic(topic, 1, config={**STATE_CONFIGS, MIRROR_WRITER: name})
+                configs = {**STATE_CONFIGS, MIRROR_WRITER: name, **Owner(MIRROR, name, "state").config}
+                await self.client.admin.create_topic(topic, 1, config=configs)
             await self.refresh()
         if writer_of(self.topics[topic]) != name:
             raise OttlaError(

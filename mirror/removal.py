@@ -16,6 +16,7 @@ from operator import itemgetter
 
 from ottla.backup.log_copier import READ_BYTES, checked_batches
 from ottla.client.errors import OttlaError, TopicExists, TopicNotFound, error_for
+from ottla.common.owners import MIRROR, Owner
 from ottla.common.tasks import bounded_gather
 from ottla.log.batch.records import RecordBatch
 from ottla.log.errors import CorruptBatch
@@ -250,7 +251,8 @@ class Removal:
             # This fails in an attempt that another one has overtaken, which must leave no topic behind.
             await destination.logs(self._writer, [TopicIdPartition(id_of(topic), number)])
             with suppress(TopicExists):
-                configs = {**SAVED_CONFIGS, MIRROR_WRITER: self._saver}
+                owner = Owner(MIRROR, self._writer.partition("/")[0], "saved")
+                configs = {**SAVED_CONFIGS, MIRROR_WRITER: self._saver, **owner.config}
                 await destination.client.admin.create_topic(name, len(topic.partitions), config=configs)
             await destination.refresh()
         if name not in destination.topics:

@@ -16,9 +16,8 @@ from ottla.client.cluster.origins import origin_of
 from ottla.client.errors import OttlaError
 from ottla.client.records import ConsumerRecord
 from ottla.common.command_errors import NotFound, UsageProblem
-from ottla.common.connect_topics import OFFSETS_TOPIC, TABLES_TOPIC
 from ottla.common.messages import some_of
-from ottla.common.streams_topics import application_of
+from ottla.common.owners import CONNECT, STREAMS, has_role
 from ottla.protocol.keys import is_indexed
 
 from .destination import id_of, writer_of
@@ -116,7 +115,7 @@ class Resend:
             raise NotFound(f"the primary has no topic {self.saved.split('.', 2)[2]}.", hint="Create it there.")
         if writer_of(saved) or writer_of(topics[name]):
             raise OttlaError(f"a mirror still writes {self.saved} or {name}.", hint="See: ottla mirror show")
-        if application_of(name, topics) or name == TABLES_TOPIC or name.startswith(OFFSETS_TOPIC):
+        if has_role(name, topics, STREAMS) or has_role(name, topics, CONNECT):
             problem = f"{name} has the state of Streams or Connect, which old records would corrupt."
             raise UsageProblem(problem, hint="Send the records of the input topics instead.")
         configs = {each.name: each.value or "" for each in await self._primary.admin.topic_config(name)}

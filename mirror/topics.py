@@ -26,10 +26,12 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from ottla.backup.restored_topics import CONCURRENCY, count_machines
+from ottla.client.administration.owners import is_refused_config
 from ottla.client.administration.requests import grow_copy
 from ottla.client.errors import OttlaError, TopicExists
+from ottla.common import kafka_streams
 from ottla.common.messages import counted, each_of, some_of
-from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX, application_of
+from ottla.common.owners import OWNER, STREAMS, has_role
 from ottla.common.tasks import bounded_gather
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.keys import KEY_INDEX, is_indexed
@@ -47,7 +49,7 @@ from .copier import Copier, PartitionCopy
 from .destination import Destination, id_of, mirror_of, origins_of, partitions_of, writer_of
 from .groups import GroupWriter, live_readers
 from .ottla_source import OttlaSource
-from .removal import Removal, is_saved, stamp_of
+from .removal import REMOVED, Removal, is_saved, saved_name, stamp_of
 from .settings import MirrorSettings
 from .source import TOPIC, ResourceConfigs, SourceCluster, SourceTopic
 from .stored import OwnedState, Replaced
@@ -193,21 +195,38 @@ class TopicFollower:
         """Move the copies of internal topics of Streams that an Ottla source has deleted to the trash.
 
         A reset deletes them, and rewinds the group. With the old state and the new offsets, records would count twice.
+        Java's Kafka Streams records no owner, so the copies of its topics are only renamed.
         """
-        here, own = self._destination.topics, (self._settings.name, *[""] * self.is_fenced)
+        here, own = dict(self._destination.topics), (self._settings.name, *[""] * self.is_fenced)
         gone = [
             topic
             for name, topic in here.items()
             if name not in self._source.topics and writer_of(topic) in own and not is_saved(name)
-            if name.endswith((CHANGELOG_SUFFIX, REPARTITION_SUFFIX)) or application_of(name, here)
+            if has_role(name, here, STREAMS) or kafka_streams.may_be_internal(name, topic.configs)
         ]
         if not gone or self._ottla is None:
             return
         await self._ottla.nodes.refresh()  # a broker's Kafka metadata may be outdated
         listed = {each.name for each in self._ottla.nodes.topics.values()}
         for topic in (each for each in gone if each.name not in listed):
-            await self._move_to_trash(topic, "has the state of a Streams application that was reset in the source")
+            if has_role(topic.name, here, STREAMS):
+                await self._move_to_trash(topic, "has the state of a Streams application that was reset in the source")
+            else:
+                await self._set_aside(topic)
         await self._destination.refresh()
+
+    async def _set_aside(self, topic: TopicMetadata) -> None:
+        """Rename the copy of a deleted topic if a group may be the Kafka Streams application that has created it."""
+        admin = self._destination.client.admin
+        groups = (each.group_id for each in (await admin.list_groups()).groups)
+        cause = "seems to have the state of a Kafka Streams application that was reset in the source"
+        if kafka_streams.has_application(topic.name, groups) and await self._move_to_trash(topic, cause):
+            name = saved_name(REMOVED, stamp_of(self._destination.clock.now_ms()), topic.name)
+            try:
+                await self._destination.retrying(partial(admin.undelete_topic, id_of(topic), name, skip_missing=True))
+                log.warning("The records of %s stay in the topic %s.", topic.name, name)
+            except OttlaError as error:  # copying must continue
+                log.warning("To keep its records: ottla topic undelete %s --as %s (%s)", topic.name, name, error)
 
     async def _move_to_trash(self, topic: TopicMetadata, cause: str) -> bool:
         """Delete an outdated copy. If that is refused, add a notice, and return False."""
@@ -471,11 +490,21 @@ class TopicFollower:
                 remedy = f"Add partitions in the source, or delete it here: ottla topic rm TOPIC. {EXCLUDE}"
                 self._name(name, "has more partitions here than in the source, so keys would move", remedy)
             if changes := topic_rules.changes(present, followed.configs):
-                await admin.alter_topic_config(name, changes)
+                await self._configure(name, changes)
         except OttlaError as error:
             if error.retriable:
                 raise
             self._name(name, f"cannot follow the source: {str(error).rstrip('.')}", EXCLUDE)
+
+    async def _configure(self, name: str, changes: dict[str, str | None]) -> None:
+        admin = self._destination.client.admin
+        try:
+            await admin.alter_topic_config(name, changes)
+        except OttlaError as error:  # a standby at feature level 6 gets the owner once its upgrade is finalized
+            if not (is_refused_config(error) and changes.pop(OWNER, None)):
+                raise
+            if changes:
+                await admin.alter_topic_config(name, changes)
 
     async def _create(self, name: str, count: int, factor: int, configs: Mapping[str, str]) -> None:
         """Create a topic unless it exists, with this cluster's default replication factor.

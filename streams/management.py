@@ -3,15 +3,8 @@
 The workers of an application describe themselves in a topic. ``WorkerRegistry.take`` applies its records.
 """
 
-from collections.abc import Iterable
-
 from .registry.entries import LOADING, SUFFIX, WorkerEntry as WorkerEntry
 from .registry.reader import WorkerRegistry as WorkerRegistry
-
-
-def application_names(topics: Iterable[str]) -> list[str]:
-    """Return the names of the applications whose worker registry topics are among ``topics``."""
-    return [topic.removesuffix(SUFFIX) for topic in topics if topic.endswith(SUFFIX)]
 
 
 def registry_topic(application: str) -> str:

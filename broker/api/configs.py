@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping
 
 import msgspec
 
+from ottla.common.owners import OWNER
 from ottla.common.scheduling import in_turns
 from ottla.protocol.admin import (
     AlterConfigsRequest,
@@ -162,9 +163,9 @@ class ConfigsApi:
         settings = topic_settings(self._manager.image, topic, self._manager.local)
         rules = tables_at(level_to_use(self._manager.image)).topic
         return tuple(
-            ConfigEntry(key, setting.value, setting.source, rules[key].kind, rules[key].description)
+            ConfigEntry(key, setting.value, setting.source, rules[key].kind, rules[key].description, key == OWNER)
             for key, setting in settings.items()
-            if key != INTERNAL_SEGMENT_BYTES or setting.source == "topic"
+            if key not in (INTERNAL_SEGMENT_BYTES, OWNER) or setting.source == "topic"
         )
 
     def _of_broker(self, broker: str) -> list[ConfigEntry]:

@@ -4,8 +4,8 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
 
+from ottla.common.kafka_streams import is_trimmed_by_reader
 from ottla.common.scheduling import AT_ONCE, in_turns
-from ottla.common.streams_topics import REPARTITION_SUFFIX
 from ottla.log.model import Offset, ProducerId, TopicId
 from ottla.log.segment.producer_snapshot import SnapshotEntry
 from ottla.protocol.admin import (
@@ -261,7 +261,7 @@ class _Trim:
         self._changed = asyncio.Event()
         try:
             self.replica = manager.require(target.topic_id, target.partition)
-            if is_backing_up and self.replica.name.topic.endswith(REPARTITION_SUFFIX):
+            if is_backing_up and is_trimmed_by_reader(self.replica.name.topic, manager.image.topics):
                 # A restored application continues at the offsets of the backup's cut. Streams trims again later.
                 raise ApiError(ErrorCode.POLICY_VIOLATION, f"{self.replica.name} is not trimmed while a backup runs")
             topic = manager.image.topic_by_id(target.topic_id)

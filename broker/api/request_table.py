@@ -150,7 +150,8 @@ _ROWS: Mapping[type, Row] = {
     AlterConfigsRequest: Row(
         lambda it: it.api.configs.alter(it.request),
         (
-            PerName("alter-configs", "topic", names.in_field("topic")),
+            PerName("alter-configs", "topic", names.configured_topic),
+            PerName("create", "topic", names.claimed_topic),
             PerName("alter-configs", "group", names.in_field("group")),
             PerName("alter-configs", "cluster", names.without_owner),
             PerName("write", "topic", names.dead_letter_topic),

@@ -7,9 +7,9 @@ from typing import Literal, NamedTuple
 
 import structlog
 
+from ottla.common.kafka_streams import is_trimmed_by_reader
 from ottla.common.messages import some_of
 from ottla.common.scheduling import in_turns
-from ottla.common.streams_topics import REPARTITION_SUFFIX
 from ottla.common.tasks import cancel_and_wait
 from ottla.log.directory.trash import Kind
 from ottla.log.model import Offset
@@ -64,7 +64,7 @@ class TrashApi:
         image, ranges = self._manager.image, []
         for replica, end in trims:
             topic, start = image.topic_by_id(replica.topic_id), replica.log.log_start_offset
-            if topic is None or topic.name.endswith(REPARTITION_SUFFIX) or topic.name in INTERNAL_TOPICS:
+            if topic is None or is_trimmed_by_reader(topic.name, image.topics) or topic.name in INTERNAL_TOPICS:
                 continue
             if start < end and trash_retention_ms(image, topic.configs) and not replica.log.config.is_restoring:
                 ranges.append((replica.topic_id, replica.partition, int(start), int(end)))

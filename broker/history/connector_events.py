@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 
-from ottla.common.connect_topics import worker_groups
+from ottla.common.owners import worker_groups
 from ottla.log.model import BrokerId
 from ottla.protocol.history import EVENTS_MAX, ReadEventsRequest
 from ottla.raft.metadata.image import MetadataImage

@@ -16,6 +16,7 @@ from ottla.client.producer import Producer
 from ottla.client.spi.dead_letters import raise_dead_letter_limit
 from ottla.common.backoff import Backoff
 from ottla.common.dead_letters import queue_topic
+from ottla.common.owners import QUEUE, Owner
 from ottla.log.batch.batch_format import Record
 from ottla.log.model import Offset
 from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER, INCOMPLETE_HEADER, PATH_HEADER, REASON_LOST
@@ -73,7 +74,9 @@ class DeadLetterWriter:
             self._producer = client.producer(linger_ms=0, delivery_timeout_s=30)
         if topic not in self._known:
             with suppress(TopicExists):
-                await client.admin.create_topic(topic)
+                await client.admin.create_topic(
+                    topic, config=Owner(QUEUE, share_partition.key.group, "dead-letters").config
+                )
             self._known.add(topic)
         source, group = share_partition.replica.name.topic, share_partition.key.group
         record, copies = None, share_partition.limits().copy_dead_records

@@ -1,16 +1,16 @@
 """Counts what clients write to a topic on this broker, and read from it."""
 
-from collections.abc import Collection
+from collections.abc import Mapping
 
-from ottla.common.streams_topics import application_of
+from ottla.common.owners import STREAMS, Described, has_role
 from ottla.protocol.message import INTERNAL_TOPICS
 
 Growth = tuple[int, int, int]
 
 
-def is_user_topic(topic: str, topics: Collection[str]) -> bool:
+def is_user_topic(topic: str, topics: Mapping[str, Described]) -> bool:
     """Return False for the cluster's and Streams' internal topics, which have traffic even if no user writes."""
-    return topic not in INTERNAL_TOPICS and application_of(topic, topics) is None
+    return topic not in INTERNAL_TOPICS and not has_role(topic, topics, STREAMS)
 
 
 class TopicStats:

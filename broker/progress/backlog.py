@@ -10,8 +10,9 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
+from ottla.common.owners import STREAMS, has_role
 from ottla.common.scheduling import RunBlocking, in_turns
-from ottla.common.streams_topics import REPARTITION_SUFFIX, WATERMARK_HEADER
+from ottla.common.streams_topics import WATERMARK_HEADER
 from ottla.log.batch.batch_format import LOG_APPEND_TIME_BIT
 from ottla.log.batch.rebuilding import each_span
 from ottla.log.batch.records import RecordBatch, whole_batches_in
@@ -80,7 +81,8 @@ class Backlogs:
         oldest_ms = query.oldest_ms if first == query.offset else None
         if first < end and oldest_ms is None:
             with suppress(TimeoutError, LogError, OSError):
-                find = partial(first_record, replica, first, end, self._manager.run_blocking)
+                has_watermarks = has_role(replica.name.topic, self._manager.image.topics, STREAMS, "repartition")
+                find = partial(first_record, replica, first, end, self._manager.run_blocking, has_watermarks)
                 first, oldest_ms = await _before(until_s, find)
         if first >= end:
             return Backlog(start, end, end, jobs=counts)
@@ -134,13 +136,14 @@ def _bytes_from(replica: Replica, offset: Offset) -> float:
 # --- the first data record --------------------------------------------------------------------------------------------
 
 
-async def first_record(replica: Replica, offset: Offset, end: Offset, run_blocking: RunBlocking) -> Found:
+async def first_record(
+    replica: Replica, offset: Offset, end: Offset, run_blocking: RunBlocking, has_watermarks: bool
+) -> Found:
     """Return the first data record from ``offset`` on, or ``end`` if there is none. Raises LogError and OSError.
 
     After a long run of other records, it returns the place that it has reached.
     """
-    log, has_watermarks = replica.log, replica.name.topic.endswith(REPARTITION_SUFFIX)
-    time_ms = None
+    log, time_ms = replica.log, None
 
     def read() -> tuple[bytes, set[Offset]]:
         data = log.read(max(offset, log.log_start_offset), READ_BYTES, end)

@@ -6,7 +6,6 @@ from types import MappingProxyType
 from typing import NamedTuple
 
 from ottla.common.dead_letters import records_retries
-from ottla.common.streams_topics import REGISTRY_SUFFIX
 from ottla.log.model import Offset, TopicId, TopicPartitionKey
 from ottla.protocol.progress import Kind
 from ottla.protocol.share_groups import DescribeShareOffsetsRequest
@@ -143,7 +142,7 @@ def _with_expiry(table: GroupTable, reader: Reader, committed: Mapping[TopicPart
     expire_ms = {
         topic: table.expires_ms(reader.group, time_ms)
         for topic, time_ms in oldest_ms.items()
-        if not never_expires(reader.group, topic, table.find_topic)
+        if not never_expires(reader.group, topic, table.is_application)
     }
     return reader._replace(left_ms=0 if group is None else group.empty_since_ms, offsets_expire_ms=expire_ms)
 
@@ -157,7 +156,7 @@ def _queue(table: GroupTable, group: ShareGroupState) -> Reader:
 
 
 def _kind(table: GroupTable, group_id: str, topics: Mapping[str, object]) -> Kind:
-    if isinstance(table.groups.get(group_id), StreamsGroupState) or table.find_topic(group_id + REGISTRY_SUFFIX):
+    if isinstance(table.groups.get(group_id), StreamsGroupState) or table.is_application(group_id):
         return "streams"
     if topics and all(records_retries(group_id, topic) for topic in topics):
         return "retries"

@@ -16,6 +16,7 @@ from typing import TYPE_CHECKING, TypeVar
 from msgspec.structs import replace
 
 from ottla.common.messages import counted, show_bytes, some_of
+from ottla.common.owners import OWNER
 from ottla.common.tasks import bounded_gather
 from ottla.log.batch.rebuilding import empty_batches
 from ottla.log.batch.records import RecordBatch
@@ -294,6 +295,7 @@ class Undelete:
     def _configs(self, mark: UndeleteMark) -> dict[str, str]:
         old = self._survey.topic(self._entry)
         dropped = {*NOT_RESTORED, *(SCHEMA_CONFIGS if self._request.name != old.name else ())}  # subjects have its name
+        dropped |= {OWNER} if self._request.name != old.name else set()  # the owner uses only the old name
         dropped |= {RETENTION_GROUPS, PROTECTED} if mark.is_trimmed else set()
         configs = {key: value for key, value in old.configs.items() if key not in dropped}
         return configs | {**(KEEP_ALL if mark.is_trimmed else {}), RESTORE_BACKUP: str(mark)}

@@ -13,7 +13,7 @@ import msgspec
 
 from ottla.client.errors import OttlaError
 from ottla.common.messages import visible
-from ottla.common.streams_topics import application_of
+from ottla.common.owners import STREAMS, owner_of
 from ottla.protocol.addresses import Address
 
 from ..output import Output, fitting, plain, show_document, show_table, size_cell, time_cell
@@ -110,6 +110,7 @@ class TopSample(NamedTuple):
     unseen: int = 0
     is_whole: bool = True
     traffic: TrafficSample = TrafficSample()
+    applications: Mapping[str, str] = {}  # the owner of each internal topic of Streams
 
 
 def read_metrics(exposition: str) -> NodeCounters:
@@ -205,7 +206,7 @@ def _topic(name: str, before: TopSample | None, now: TopSample, seconds: float |
         "in_bytes_per_s": now.traffic.topics.get(name, {}).get("bytes_in_per_s"),
         "out_bytes_per_s": now.traffic.topics.get(name, {}).get("bytes_out_per_s"),
         "ends": metrics.ends,
-        "application": application_of(name, now.topics),
+        "application": now.applications.get(name),
     }
 
 
@@ -449,8 +450,8 @@ async def _take_sample(client: "Client", session: "aiohttp.ClientSession") -> To
     """Sample the cluster's metrics, leaving out nodes that do not respond. Raises OttlaError if none does."""
     cluster, topics = await asyncio.gather(describe_cluster(client), client.admin.list_topics())
     named = sorted((topic for topic in topics if not topic.name.startswith("__")), key=lambda topic: topic.name)
-    names = {topic.name for topic in named}
-    internal = {name for name in names if application_of(name, names)}
+    by_name = {topic.name: topic for topic in named}
+    internal = {name: it.name for name in by_name if (it := owner_of(name, by_name)) and it.kind == STREAMS}
     get = partial(_get, client, session, cluster)
     sampled = named if len(named) <= TOPICS_MAX else await _busiest(get, named)
     unknown: list[str] = []
@@ -469,6 +470,7 @@ async def _take_sample(client: "Client", session: "aiohttp.ClientSession") -> To
         unseen + len(named) - len(sampled),
         is_whole=len(named) == len(sampled),
         traffic=traffic._replace(unknown=[*traffic.unknown, *unknown]),
+        applications=internal,
     )
 
 

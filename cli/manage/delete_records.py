@@ -5,8 +5,8 @@ from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.client.cluster.grants import Need
 from ottla.common.command_errors import UsageProblem
+from ottla.common.kafka_streams import is_trimmed_by_reader
 from ottla.common.messages import counted, eprint
-from ottla.common.streams_topics import REPARTITION_SUFFIX
 from ottla.protocol.message import INTERNAL_TOPICS
 
 from ..options import confirm
@@ -79,6 +79,8 @@ def confirm_and_trim(servers: str, plan: TrimPlan, *, yes: bool, for_good: bool)
     name = plan.topic
 
     async def preview(client: "Client") -> tuple[list[str], str]:
+        from ottla.client.administration.owners import with_evidence
+
         ranges = {(name, number): range(*offsets) for number, offsets in plan.starts.items()}
         counts = [] if yes else await describe_loss(client.cluster, ranges)
         if for_good:
@@ -86,7 +88,7 @@ def confirm_and_trim(servers: str, plan: TrimPlan, *, yes: bool, for_good: bool)
                 counts,
                 "The records are deleted for good, also in a remote store, and so are those of earlier trims.",
             )
-        is_routine = name.endswith(REPARTITION_SUFFIX) or name in INTERNAL_TOPICS
+        is_routine = name in INTERNAL_TOPICS or is_trimmed_by_reader(name, await with_evidence(client.cluster, name))
         default_ms = 0 if is_routine else await default_trash_ms(client.cluster)
         kept_ms = trash_ms(default_ms, (await client.cluster.topic(name)).configs)
         return counts, way_back(kept_ms, name, is_trimmed=True, option=SERVERS_OPTION.get())

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any
 from ottla.client.cluster.grants import Need
 from ottla.client.errors import NotAuthorized, OttlaError, TopicExists, TopicNotFound
 from ottla.common.messages import counted, eprint, show_bytes, show_duration
-from ottla.common.streams_topics import application_of
+from ottla.common.owners import Owner, owner_of
 from ottla.protocol.message import INTERNAL_TOPICS
 
 from ..cluster.start import parse_pairs
@@ -92,6 +92,7 @@ def grow(servers: str, name: str, partitions: int) -> None:
 def remove(servers: str, name: str, *, yes: bool, for_good: bool = False) -> None:
     """Delete a topic with its records, after a confirmation prompt that says what is lost."""
     from ottla.client.administration.losses import after_deletion, deletion_loss, left_in_trash
+    from ottla.client.administration.owners import needed_by
 
     async def preview(client: "Client") -> tuple[list[str], str]:
         if for_good and (items := await left_in_trash(client.cluster, name)):
@@ -105,13 +106,15 @@ def remove(servers: str, name: str, *, yes: bool, for_good: bool = False) -> Non
             topic = await client.cluster.current_topic(name)
         except OttlaError:  # the deletion reports its own error
             return [f"The records and readers of {name} are unknown."], ""
-        counts = [] if yes else await deletion_loss(client.cluster, [topic])
+        counts = await needed_by(client.cluster, name) + ([] if yes else await deletion_loss(client.cluster, [topic]))
         return counts, "" if for_good else await after_deletion(client.cluster, topic, SERVERS_OPTION.get())
 
     counts, undo = with_client(servers, preview, is_removal=True, needs=[Need("delete", "topic", name)])
     undo = "Its records are deleted for good, also in a remote store." if for_good else undo
     confirm(f"Delete topic {name} with all its records?", yes, [*counts, undo])
     with_client(servers, lambda client: client.admin.delete_topic(name, for_good=for_good), is_removal=True)
+    for warning in counts if yes else ():  # there was no prompt to show it
+        eprint(warning)
     eprint(f"Removed {name}. {undo}".rstrip())
 
 
@@ -131,16 +134,21 @@ def preview_removal(servers: str, name: str, output: Output) -> None:
 
 
 def list_all(servers: str, output: Output, everything: bool = False) -> None:
-    """Print a row for each topic. The cluster's internal topics are listed only with ``everything``."""
-    topics = with_client(servers, lambda client: client.admin.list_topics())
-    names = {topic.name for topic in topics}
-    shown = [topic for topic in topics if everything or topic.name not in INTERNAL_TOPICS]
-    rows = [{**summarize(topic), "internal_to": application_of(topic.name, names)} for topic in shown]
-    show_rows(rows, LIST_COLUMNS + ("internal_to",) * any(row["internal_to"] for row in rows), output)
+    """Print the user's topics, then those of each owner. The cluster's own are listed only with ``everything``."""
+    topics = {topic.name: topic for topic in with_client(servers, lambda client: client.admin.list_topics())}
+    shown = [topic for name, topic in topics.items() if everything or name not in INTERNAL_TOPICS]
+    rows = [summarize(topic) | _owner_fields(owner_of(topic.name, topics)) for topic in shown]
+    rows.sort(key=lambda row: row["owner"] or "")
+    show_rows(rows, LIST_COLUMNS + ("owner", "role") * any(row["owner"] for row in rows), output)
+
+
+def _owner_fields(owner: Owner | None) -> dict[str, Any]:
+    return {"owner": owner and owner.label, "role": owner and owner.role}
 
 
 def show(servers: str, name: str, everything: bool, output: Output) -> None:
     """Print a topic's settings, partitions and clients. With ``everything``, a table of all settings follows."""
+    from ottla.client.administration.owners import with_evidence
     from ottla.protocol.mirrors import is_state_topic, mirror_in
 
     from .topic_traffic import add_traffic, show_traffic
@@ -156,7 +164,7 @@ def show(servers: str, name: str, everything: bool, output: Output) -> None:
             if everything:
                 raise
             eprint(f"The settings are left out: {str(error.args[0]).rstrip('.')}.")
-        document = describe(topic, configs)
+        document = describe(topic, configs) | _owner_fields(owner_of(name, await with_evidence(client.cluster, name)))
         return topic, configs, document, await add_traffic(client, document)
 
     needs = [Need("describe", "topic", name), Need("describe-configs", "topic", name, is_optional=not everything)]
@@ -168,6 +176,8 @@ def show(servers: str, name: str, everything: bool, output: Output) -> None:
     shown = [entry for entry in configs if entry.source != "default" or entry.name in ALWAYS_SHOWN]
     settings = ", ".join(f"{entry.name}={entry.value}" for entry in shown)
     print(f"{topic.name}  id {topic.topic_id}  {settings}".rstrip())
+    if document["owner"]:
+        print(f"This is the {document['role']} topic of {document['owner']}. To list its topics: ottla topic ls")
     if mirror := mirror_in(topic.configs):
         what = (
             "has the state of" if is_state_topic(topic.name, topic.configs) else "is mirrored from another cluster by"

@@ -6,6 +6,7 @@ from typing import Any
 from ottla.client.administration.configs import text_of
 from ottla.client.administration.queues import PAUSED
 from ottla.common.command_errors import UsageProblem
+from ottla.common.owners import OWNER
 from ottla.common.units import as_duration, as_size, plain_setting
 from ottla.raft.metadata.config_rules import ConfigRule, canonical
 from ottla.raft.metadata.config_tables import NOT_RESTORED, RESTORE_BACKUP
@@ -13,8 +14,8 @@ from ottla.raft.metadata.group_configs import AUTOMATIC
 
 from .document import Table
 
-OPERATIONAL = frozenset({*NOT_RESTORED, RESTORE_BACKUP, PAUSED, AUTOMATIC})
-"""These are the state of a move, a mirror, a restore or a pause. A manifest neither sets nor resets them."""
+OPERATIONAL = frozenset({*NOT_RESTORED, RESTORE_BACKUP, PAUSED, AUTOMATIC, OWNER})
+"""These are the owner, and the state of a move, a mirror, a restore or a pause. A manifest leaves them alone."""
 Rules = Mapping[str, ConfigRule]
 
 

@@ -12,6 +12,7 @@ from ottla.client.administration.requests import change
 from ottla.client.client import Client
 from ottla.client.errors import ConfigError, error_for
 from ottla.common.messages import eprint, some_of
+from ottla.common.owners import DJANGO, recorded_owner
 from ottla.protocol.admin import CreatePartitionsRequest, TopicChanged
 from ottla.protocol.keys import INDEX_RETENTION, KEY_INDEX, is_indexed
 from ottla.protocol.message import INT32_MAX, INTERNAL_TOPICS
@@ -118,6 +119,9 @@ async def plan(plan: Plan, declared: Mapping[str, Topic], present: ClusterTopics
         if name.startswith(DEAD_LETTERS_PREFIX) and not any(
             name.startswith(each) and each.startswith(DEAD_LETTERS_PREFIX) for each in plan.prefixes
         ):
+            continue
+        if (owner := recorded_owner(present.topics[name].configs)) and owner.kind == DJANGO:
+            eprint(f"Not pruned, as a topic of {owner.title}: {name}.")
             continue
         delete = partial(plan.client.admin.delete_topic, name)
         plan.add(plan.root, f"- topic {name}", delete, Risk("deletes its records", DATA_LOSS))

@@ -16,6 +16,7 @@ from ottla.client.client import Client
 from ottla.client.errors import OttlaError, TopicExists
 from ottla.common.command_errors import NotFound, UsageProblem, incomplete
 from ottla.common.messages import counted, eprint, show_bytes, some_of
+from ottla.common.owners import OWNER
 from ottla.common.tasks import bounded_gather
 from ottla.log.model import TopicId, TopicIdPartition
 from ottla.log.remote.part import PartName
@@ -233,7 +234,7 @@ async def undelete(client: Client, topic: str, new_name: str | None = None) -> N
         )
     count, pointers, problems = await _plan(nodes, image, notes)
     if present is None:
-        left_out = {*NOT_RESTORED, REMOTE_ENABLE, DELETE_ON_DISABLE, POLICY}
+        left_out = {*NOT_RESTORED, REMOTE_ENABLE, DELETE_ON_DISABLE, POLICY, *[OWNER] * (name != note.topic)}
         configs = {key: value for key, value in note.configs.items() if key not in left_out}
         configs |= {} if note.topic else dict.fromkeys((BY_AGE, BY_SIZE), "-1")
         await client.admin.create_topic(

@@ -11,13 +11,15 @@ from contextlib import suppress
 import msgspec
 
 from ottla.common.connect_topics import TABLES_TOPIC as TABLES_TOPIC
+from ottla.common.owners import CONNECT, Owner
 
 from ..cluster.metadata import Cluster
 from ..cluster.origins import origin_of
 from ..errors import TopicNotFound
 from .table_headers import TableHeader
 
-TABLES_CONFIG = {"cleanup.policy": "compact"}
+TABLES_OWNER = Owner(CONNECT, "connect", "tables")
+TABLES_CONFIG = {"cleanup.policy": "compact", **TABLES_OWNER.config}
 
 
 class CopyEnd(msgspec.Struct, frozen=True, array_like=True):

@@ -18,8 +18,11 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field
 from typing import Any, NamedTuple
 
+from ottla.common.owners import Owner, owner_of
+
 from ..admin import create_missing
 from ..administration.configs import alter_configs, describe_configs
+from ..administration.owners import claim, foreign_topic, with_evidence
 from ..cluster.grants import Need, advising_grants, to_produce
 from ..cluster.metadata import Cluster
 
@@ -62,10 +65,19 @@ def to_configure(topic: str) -> list[Need]:
     return [*to_produce(topic), Need("describe-configs", "topic", topic), optional]
 
 
-async def configure(cluster: Cluster, topic: str, config: Mapping[str, str]) -> None:
+async def create_owned(cluster: Cluster, name: str, config: Mapping[str, str], owner: Owner) -> None:
+    """Create a topic that the settings name, or claim it, since a producer may have created it. Raises ConfigError."""
+    await create_missing(cluster, name, config={**config, **owner.config})
+    topics = await with_evidence(cluster, name)
+    if (present := owner_of(name, topics)) and present.is_internal:
+        raise foreign_topic(name, present, owner, "Choose another topic in the backend's OPTIONS.")
+    await claim(cluster, topics[name], owner)
+
+
+async def configure(cluster: Cluster, topic: str, config: Mapping[str, str], owner: Owner) -> None:
     """Create a topic of results, or correct one that a producer has created, or that has an earlier expiry."""
     with advising_grants(to_configure(topic)):
-        await create_missing(cluster, topic, config=config)
+        await create_owned(cluster, topic, config, owner)
         present = {entry.name: entry.value for entry in await describe_configs(cluster, topic=topic)}
         if any(present.get(name) != config[name] for name in REQUIRED_CONFIGS & config.keys()):
             await alter_configs(cluster, topic=topic, broker=None, changes=config, validate_only=False)

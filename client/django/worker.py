@@ -15,6 +15,7 @@ from typing import Any
 from django.utils.crypto import get_random_string
 
 from ottla.common.dead_letters import PER_TOPIC, configured_topic, queue_topic
+from ottla.common.owners import DJANGO, QUEUE, Owner
 from ottla.common.tasks import cancel_and_wait
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER
@@ -43,7 +44,7 @@ from ..queue.runner import Outcomes
 from ..runtime.handlers import HandlerThreads
 from ..schedule import Schedule
 from .execution import Attempt, TaskExecutor, call_of
-from .results import Call, ResultTopics, configure, error_of, event, to_configure
+from .results import Call, ResultTopics, configure, create_owned, error_of, event, to_configure
 from .tasks import LATER, OttlaBackend
 
 log = logging.getLogger("ottla.client")
@@ -134,7 +135,7 @@ class TaskWorker:
         """
         config, admin = {RETENTION_GROUPS: self._backend.group}, client.admin
         try:
-            await create_missing(client.cluster, topic, config=config)
+            await create_owned(client.cluster, topic, config, Owner(DJANGO, self._backend.group, "tasks"))
             if not (await client.cluster.current_topic(topic)).configs.get(RETENTION_GROUPS):
                 await admin.alter_topic_config(topic, config)
         except (NotAuthorized, RequestFailed) as error:
@@ -200,7 +201,7 @@ class ResultWriter:
         """Configure the topics, and read dead letters during the block. A failure of that is raised at its end."""
         client = self._client
         for topic, config in self._topics.configs().items():
-            await configure(client.cluster, topic, config)
+            await configure(client.cluster, topic, config, Owner(DJANGO, self._group, "results"))
         configs = await _group_configs(client, self._group)
         topics = sorted({configured_topic(configs, topic) for topic in queue_topics})
         if not all(topics):
@@ -210,7 +211,7 @@ class ResultWriter:
             )
         with advising_grants([Need("create", "topic", topic) for topic in topics]):
             for topic in topics:
-                await create_missing(client.cluster, topic)
+                await create_missing(client.cluster, topic, config=Owner(QUEUE, self._group, "dead-letters").config)
         async with client.queue(topics, group=self._group + RESULTS_GROUP) as letters:
             reading = asyncio.create_task(run_until_failure(letters, self._dead, log.error, stop_on_sigterm=False))
             reading.add_done_callback(lambda _: on_failure())

@@ -12,6 +12,7 @@ from msgspec.structs import replace
 from ottla.client import Client, NotAuthorized, TopicExists
 from ottla.client.capture.captured_tables import (
     TABLES_CONFIG,
+    TABLES_OWNER,
     TABLES_TOPIC,
     CapturedTable,
     captured_key,
@@ -20,6 +21,7 @@ from ottla.client.capture.captured_tables import (
     parse_captured,
 )
 from ottla.client.spi.connect_topics import connect_access, descriptions_through_node, store_through_node
+from ottla.client.spi.owners import claim
 
 log = logging.getLogger("ottla.connect")
 
@@ -89,6 +91,8 @@ class TableRegistry:
         topic_id = await current_topic_id(self._client.cluster, TABLES_TOPIC)
         if topic_id != self._topic_id:
             self._topic_id, self._next_offset = topic_id, 0
+            if topic_id and self._claims:
+                await claim(self._client.cluster, await self._client.cluster.topic(TABLES_TOPIC), TABLES_OWNER)
         if topic_id:
             start: int | Literal["earliest"] = self._next_offset or "earliest"
             async with self._client.consumer(TABLES_TOPIC, partitions=[0], start=start) as consumer:

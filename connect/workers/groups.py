@@ -15,8 +15,10 @@ from typing import NamedTuple
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError
 from ottla.client.spi.cluster import Need, require_all
 from ottla.client.spi.connect_topics import connect_access
+from ottla.common.owners import CONNECT, Owner
 
-from ..tasks.source.offset_store import OFFSETS, OFFSETS_PARTITIONS, create_compacted
+from ..tasks.internal_topics import create_compacted
+from ..tasks.source.offset_store import OFFSETS, OFFSETS_PARTITIONS
 
 DEFAULT_GROUP = "connect"
 SLOTS = 60
@@ -82,11 +84,11 @@ def completing_hints(name: str, group: WorkerGroup) -> Iterator[None]:
 
 
 async def create_topics(client: Client, group: WorkerGroup, *, validate_only: bool = False) -> None:
-    """Create the topics that are missing. Raises ConfigError if an existing one is not compacted."""
-    for name, partitions in zip(group[1:], (1, OFFSETS_PARTITIONS, 5, SLOTS), strict=True):
+    """Create the topics that are missing. Raises ConfigError if one is not compacted, or not Connect's."""
+    for role, name, partitions in zip(group._fields[1:], group[1:], (1, OFFSETS_PARTITIONS, 5, SLOTS), strict=True):
         if name == OFFSETS and not (await connect_access(client.cluster)).writes_offsets:
             continue  # each connector gets a topic of its own
-        await create_compacted(client, name, partitions, validate_only=validate_only)
+        await create_compacted(client, name, partitions, Owner(CONNECT, group.name, role), validate_only=validate_only)
 
 
 def transactional_id_of(group: WorkerGroup) -> str:

@@ -2,6 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
+from ottla.common.owners import OWNER, recorded_owner
 from ottla.protocol.keys import KEY_INDEX, is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.mirrors import MIRROR_WRITER
@@ -100,6 +101,7 @@ def _alter_topic(image: MetadataImage, body: AlterConfigs) -> Decision:
     configs = altered(topic.configs, body.changes, tables_at(level).topic, "topic", replace=body.replace, level=level)
     if topic.mirror_writer and all(change.key != MIRROR_WRITER for change in body.changes):
         configs[MIRROR_WRITER] = topic.mirror_writer  # a tool that replaces all configs must not promote the topic
+    configs |= _kept_owner(topic, configs, body.changes)
     if is_indexed(configs) and topic.name in INTERNAL_TOPICS:
         raise IllegalConfigs(f"topic config {KEY_INDEX} is not for internal topics")
     defaults = image.broker_configs.get(ALL_BROKERS, {})
@@ -107,6 +109,16 @@ def _alter_topic(image: MetadataImage, body: AlterConfigs) -> Decision:
         raise IllegalConfigs(reason)
     events = _reelected(image, topic, configs, defaults) + disabled_pointers(image, topic, configs)
     return Decision([ConfigsChanged(topic.topic_id, "", configs), *events], Done())
+
+
+def _kept_owner(topic: Topic, configs: Mapping[str, str], changes: Sequence[ConfigChange]) -> dict[str, str]:
+    """Return the topic's ``owner`` unless the changes name it. Of two programs that claim a topic, only one wins."""
+    if OWNER in topic.configs and all(change.key != OWNER for change in changes):
+        return {OWNER: topic.configs[OWNER]}
+    old, new = recorded_owner(topic.configs), recorded_owner(configs)
+    if old and new and old != new and not topic.mirror_writer:
+        raise IllegalConfigs(f"topic {topic.name!a} has the owner {str(old)!a}. Set {OWNER}=user before another one")
+    return {}
 
 
 def _alter_broker(image: MetadataImage, body: AlterConfigs) -> Decision:

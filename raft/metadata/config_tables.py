@@ -8,6 +8,7 @@ import re
 from collections.abc import Collection, Mapping
 from typing import Any, NamedTuple
 
+from ottla.common.owners import OWNER, USER, Owner
 from ottla.protocol.keys import KEY_INDEX
 from ottla.protocol.mirrors import MIRROR_WRITER
 
@@ -376,12 +377,24 @@ _LEVEL_6 = _LEVEL_5.extended(
 
 # --- the level that is not released yet: add new configs here ---------------------------------------------------------
 
+
+class _TopicOwner(ConfigRule):
+    """Validates the config that names a topic's owner."""
+
+    __slots__ = ()
+
+    def validation_error(self, value: str) -> str | None:
+        is_valid = value == USER or Owner.parse(value) is not None
+        return None if is_valid else f"is {USER}, or a program's KIND:NAME:ROLE such as streams:shop:changelog"
+
+
 FLUSH = "flush"
 _LEVEL_7 = _LEVEL_6.extended(
     topic={
         # No decision reads this default, so a node applies it at every level.
         FLUSH: one_of("ack os", "ack: a record is acknowledged once it is on disk; os: once it is in the page cache"),
         **_changed("retention.ms", default="-1"),
+        OWNER: _TopicOwner("string", USER, description="the program that has created the topic for its own use"),
         # name: rule
     },
     broker={},

@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterable, Mapping
 import msgspec
 
 from ottla.client import Client, GroupConsumer, OttlaError, Producer, TopicExists
+from ottla.common.owners import STREAMS, Owner
 from ottla.common.streams_topics import REGISTRY_MESSAGE_BYTES
 from ottla.common.system import loopback_id
 from ottla.common.tasks import wait_at_most
@@ -44,8 +45,9 @@ CONFIG = {"cleanup.policy": "compact", "max.message.bytes": REGISTRY_MESSAGE_BYT
 
 async def create_registry(client: Client, topic: str) -> None:
     """Create the topic of a worker registry, unless it exists."""
+    owner = Owner(STREAMS, topic.removesuffix(SUFFIX), "registry")
     with contextlib.suppress(TopicExists):
-        await client.admin.create_topic(topic, partitions=1, config=CONFIG)
+        await client.admin.create_topic(topic, partitions=1, config={**CONFIG, **owner.config})
 
 
 class Announcer:

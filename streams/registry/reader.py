@@ -8,6 +8,8 @@ import msgspec
 
 from ottla.client import Client, ConsumerRecord, GroupDescription, OttlaError, Progress
 from ottla.client.spi.cluster import check_permission
+from ottla.common.legacy import is_compacted
+from ottla.common.owners import OWNER, has_registry
 
 from ..runtime.watermarks import InputProgress, MaxEventTime
 from ..steps.output_formats import combined
@@ -125,7 +127,9 @@ async def read_registry(client: Client, app: str) -> list[WorkerEntry]:
 async def read_snapshot(client: Client, app: str) -> WorkerRegistry:
     """Return the current worker registry, which is empty before the first worker has run. Raises OttlaError."""
     registry = WorkerRegistry()
-    if app + SUFFIX in {topic.name for topic in await client.admin.list_topics(current=True)}:
+    topics = {topic.name: topic for topic in await client.admin.list_topics(current=True)}
+    configs = topics[app + SUFFIX].configs if app + SUFFIX in topics else {}
+    if has_registry(app, topics) or (OWNER not in configs and is_compacted(configs)):  # or its records are the evidence
         async with client.consumer(app + SUFFIX) as consumer:
             async for record in consumer.read_to_end():
                 registry.take(record)
@@ -146,14 +150,14 @@ class Application(NamedTuple):
 
 async def applications(client: Client) -> list[Application]:
     """Return the streams applications that are registered in a cluster, sorted by name. Raises OttlaError."""
-    topics = {topic.name for topic in await client.admin.list_topics()}
+    topics = {topic.name: topic for topic in await client.admin.list_topics()}
     groups = [group.group_id for group in (await client.admin.list_groups()).groups]
-    return [await _application(client, name) for name in sorted(groups) if name + SUFFIX in topics]
+    return [await _application(client, name) for name in sorted(groups) if has_registry(name, topics)]
 
 
 async def application(client: Client, name: str) -> Application:
     """Return one application. Raises OTTLA-NOT-FOUND, and other OttlaErrors."""
-    if name + SUFFIX not in {topic.name for topic in await client.admin.list_topics()}:
+    if not has_registry(name, {topic.name: topic for topic in await client.admin.list_topics()}):
         await check_permission(client.cluster, "describe", "topic", name + SUFFIX)  # or it may exist
         raise OttlaError(f"no application {name} has run here.", code="OTTLA-NOT-FOUND")
     return await _application(client, name)

@@ -12,18 +12,20 @@ from ottla.client.spi.cluster import commits_of
 from ottla.client.spi.origins import origin_of
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX
+from ottla.protocol.metadata import TopicMetadata
 
 from ..dsl.topic_codecs import open_codecs
 from ..dsl.topology import PENDING, Topology
 from ..errors import REBUILD
 from ..legacy.lineage import store_entry
-from ..registry.entries import StoreEntry
+from ..registry.entries import SUFFIX, StoreEntry
 from ..registry.reader import WorkerRegistry
 from ..state.changelog import SAVED, TIMES
 from ..state.store import JOIN
 from ..steps.step import time_keys
 from .history import History
 from .lineage import AUXILIARY, Lineage
+from .owners import Ownership
 from .positions import Commit, InputPositions, StoreIdentity, StorePosition, digest, has_positions, positions_at
 from .task_positions import Release
 
@@ -90,7 +92,8 @@ def _kind(name: str, meaning: str) -> str:
 class Deployment:
     """A release and the state that it would start from. Call ``load`` first. Methods raise OttlaError.
 
-    ``present`` has the partition count of each existing topic. ``positions`` has all partitions that the release reads.
+    ``present`` has the partition count of each existing topic, except those of other owners that have the name of an
+    internal topic. ``positions`` has all partitions that the release reads.
     """
 
     def __init__(self, client: Client, graph: Topology, registry: WorkerRegistry) -> None:
@@ -98,6 +101,7 @@ class Deployment:
         self.lineage = Lineage(graph)
         self.history = History(client)
         self.release = Release(self.lineage, {}, last_names(graph.app, registry))
+        self.ownership = Ownership(graph.app, {}, registry)
         self.present: dict[str, int] = {}
         self.configs: dict[str, Mapping[str, str]] = {}
         self.commits: dict[TopicPartitionKey, Commit] = {}
@@ -106,11 +110,12 @@ class Deployment:
         self.absent_key_fields: dict[str, list[str]] = {}
         self._newer: set[str] = set()
 
-    async def load(self, listed: Collection[str], *, stable: bool = False) -> None:
+    async def load(self, listed: Mapping[str, TopicMetadata], *, stable: bool = False) -> None:
         """Read the offsets. ``listed`` has the topics that existed before the registry was read.
 
         With ``stable``, this waits for the open transactions of workers that have died.
         """
+        self.ownership = Ownership(self.graph.app, listed, self.registry)
         await self._list_topics()
         counts = {topic: self.present.get(topic, 0) for topic in self.graph.topics}
         if self.lineage.topics or stable:
@@ -124,8 +129,17 @@ class Deployment:
                 self._newer.add(name)
         await self.identify_stores()
 
+    def _internal_names(self) -> set[str]:
+        """Return all names under which this release looks for its internal topics, or for those of earlier ones."""
+        graph = self.graph
+        bypassed = {f"{graph.app}-{store}{REPARTITION_SUFFIX}" for store in graph.stores}
+        pending = map(pending_changelog, graph.repartition_topics)
+        names = {graph.app + SUFFIX, *graph.changelogs, *bypassed, *pending, *self._stored_topics()}
+        return names.difference(graph.topics).union(graph.repartition_topics)
+
     async def _list_topics(self) -> dict[str, str]:
-        topics = await self.client.admin.list_topics(current=True)
+        foreign = {*filter(self.ownership.is_foreign, self._internal_names())}
+        topics = [each for each in await self.client.admin.list_topics(current=True) if each.name not in foreign]
         self.present = {topic.name: len(topic.partitions) for topic in topics}
         self.configs = {topic.name: topic.configs for topic in topics}
         return {topic.name: str(topic.topic_id) for topic in topics}
@@ -327,11 +341,14 @@ class Deployment:
     def changelog_of(self, store: str) -> str:
         return f"{self.graph.app}-{store}{CHANGELOG_SUFFIX}"
 
+    def _stored_topics(self) -> set[str]:
+        names = [it for it in (*self.release.earlier, *self.registry.lineage) if it.endswith(REPARTITION_SUFFIX)]
+        return {*map(self.changelog_of, self.registry.stores), *(f"{self.graph.app}-{name}" for name in names)}
+
     def unused_topics(self) -> list[str]:
         """Return the changelogs and repartition topics that only earlier releases have."""
-        names = [it for it in (*self.release.earlier, *self.registry.lineage) if it.endswith(REPARTITION_SUFFIX)]
-        topics = {*map(self.changelog_of, self.registry.stores), *(f"{self.graph.app}-{name}" for name in names)}
-        return sorted(topics.intersection(self.present).difference(self.graph.changelogs, self.graph.topics))
+        topics = self._stored_topics().intersection(self.present)
+        return sorted(topics.difference(self.graph.changelogs, self.graph.topics))
 
     def bypassed_topic(self, store: str) -> str | None:
         """Return the repartition topic through which an earlier release has fed a store, if this one does not."""

@@ -13,10 +13,12 @@ from typing import Any, NamedTuple
 from ottla.client import Client, ConfigError, OttlaError, TopicExists
 from ottla.client.spi.origins import is_being_copied
 from ottla.client.spi.records import TopicPartitionKey
+from ottla.common.owners import recorded_owner
 from ottla.common.tasks import wait_at_most
 
 from ..dsl.topology import Topology
 from ..errors import REBUILD, START_OVER
+from ..releases.owners import name_taken, wanted_owner
 from ..steps.topic_limits import NO_LIMIT_MS
 
 log = logging.getLogger("ottla.streams")
@@ -48,7 +50,8 @@ class InternalTopicLayout(NamedTuple):
 
 def internal_configs(graph: Topology) -> dict[str, Mapping[str, object]]:
     """Return the settings of each internal topic."""
-    return {**dict.fromkeys(graph.repartition_topics, PASSAGE), **dict.fromkeys(graph.changelogs, CHANGELOG)}
+    settings = {**dict.fromkeys(graph.repartition_topics, PASSAGE), **dict.fromkeys(graph.changelogs, CHANGELOG)}
+    return {topic: {**config, **wanted_owner(graph.app, topic).config} for topic, config in settings.items()}
 
 
 def layout_of(graph: Topology, present: Mapping[str, int]) -> InternalTopicLayout:
@@ -102,15 +105,18 @@ async def create_internal_topics(client: Client, graph: Topology) -> Mapping[str
 
     Raises ConfigError, and errors of the client.
     """
-    present = {topic.name: len(topic.partitions) for topic in await client.admin.list_topics(current=True)}
+    topics = {topic.name: topic for topic in await client.admin.list_topics(current=True)}
+    present = {name: len(topic.partitions) for name, topic in topics.items()}
     for topic, config in internal_configs(graph).items():
-        if topic not in present:
+        if topic not in topics:
             count = layout_of(graph, present).checked()[topic]
             try:
-                await client.admin.create_topic(topic, partitions=count, config=config)
+                topics[topic] = await client.admin.create_topic(topic, partitions=count, config=config)
             except TopicExists:  # another worker was faster
-                count = len((await client.admin.describe_topic(topic)).partitions)
-            present[topic] = count
+                topics[topic] = await client.cluster.current_topic(topic)
+            present[topic] = len(topics[topic].partitions)
+        if (owner := recorded_owner(topics[topic].configs)) not in (None, wanted_owner(graph.app, topic)):
+            raise name_taken(graph.app, topic, owner)  # its application has started since the checks
     return layout_of(graph, present).checked()
 
 

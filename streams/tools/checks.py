@@ -14,6 +14,7 @@ import msgspec
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, TopicExists, TopicNotFound
 from ottla.client.spi.cluster import Need, check_permission, group_if_any, require_all
 from ottla.common.streams_topics import REPARTITION_SUFFIX
+from ottla.protocol.metadata import TopicMetadata
 
 from ..dsl.topology import Topology
 from ..errors import REBUILD, START_OVER
@@ -25,6 +26,7 @@ from ..registry.reader import WorkerRegistry, read_snapshot
 from ..registry.topologies import check_program
 from ..releases.deployment import Deployment, keep_order
 from ..releases.handover import count_in_flight, in_flight
+from ..releases.owners import Ownership
 from ..runtime.app_definition import AppDefinition
 from ..runtime.internal_topics import internal_configs, layout_of
 from ..state.changelog import TIMES
@@ -117,7 +119,7 @@ def missed_tombstones_hint(app: AppDefinition) -> str:
 async def check_start(client: Client, app: AppDefinition, transactional_id: str) -> Deployment:
     """Check that an application can start, and raise the first error.
 
-    If the checks pass, this logs their warnings, and stores the formats of the internal topics in the registry.
+    If the checks pass, this logs their warnings, claims the internal topics, and stores their formats in the registry.
     """
     checks = StartChecks(client, app, transactional_id, START_VALUES_MAX)
     await checks.run()
@@ -131,6 +133,7 @@ async def check_start(client: Client, app: AppDefinition, transactional_id: str)
         if text := deployment.outdated(name):
             log.warning("The store %s continues. %s", name, text)
     await _warn_of_unread_topics(deployment)
+    await deployment.ownership.claim(client, [*internal_configs(app.graph), *deployment.unused_topics()])
     try:
         async with asyncio.timeout(WRITE_S):
             await update_registry(client, app.name, registry_updates(deployment, internal_configs(app.graph)))
@@ -178,7 +181,7 @@ class StartChecks:
         self._values_max = values_max
         self._internal = internal_configs(app.graph) if app.is_transactional else {}
         self._inputs = sorted({*app.graph.topics, *app.graph.global_tables} - {*app.graph.repartition_topics})
-        self._configs: dict[str, dict[str, str]] = {}
+        self._topics: dict[str, TopicMetadata] = {}
         self.registry = WorkerRegistry()
         self.deployment: Deployment | None = None  # unless topics or permissions are missing
         self.present: dict[str, int] = {}
@@ -208,6 +211,8 @@ class StartChecks:
         if keep_order(self._graph, self.registry, self.present):
             self._internal = internal_configs(self._graph)
         await self._check_permissions()
+        if not self._check_owners():
+            return  # the other checks would judge another owner's topics
         await self._check_name()
         self._check_meanings()
         self._check_formats()
@@ -251,7 +256,15 @@ class StartChecks:
                 except TopicNotFound as error:
                     self._refuse("input", name, error, MISSING)
         self.present = {name: len(topic.partitions) for name, topic in topics.items()}
-        self._configs = {name: topic.configs for name, topic in topics.items()}
+        self._topics = topics
+
+    def _check_owners(self) -> bool:
+        """Refuse internal topics that belong to a user or another program. Returns whether there are none."""
+        ownership = Ownership(self._app.name, self._topics, self.registry)
+        foreign = [topic for topic in (self._app.name + SUFFIX, *self._internal) if ownership.is_foreign(topic)]
+        for topic in foreign:
+            self._refuse("topic", topic, ownership.refusal(topic))
+        return not foreign
 
     def _needs(self) -> Iterator[Need]:
         """Yield the permissions without which a worker does not start."""
@@ -347,7 +360,7 @@ class StartChecks:
         try:
             config = {entry.name: entry.value for entry in await self._client.admin.topic_config(topic)}
         except NotAuthorized:
-            config = self._configs[topic]
+            config = self._topics[topic].configs
         policy = config.get("cleanup.policy", "delete")
         is_unlimited = config.get("retention.ms", "-1") == "-1" and config.get("retention.bytes", "-1") == "-1"
         is_deleting = "delete" in policy and not is_unlimited
@@ -401,7 +414,7 @@ class StartChecks:
         if not self._has_topics:
             return
         self.deployment = deployment = Deployment(self._client, self._graph, self.registry)
-        await deployment.load(self.present)
+        await deployment.load(self._topics)
         for name in deployment.lineage.stores:
             if not self._is_refused(("store", name)) and (error := deployment.refusal(name)):
                 self._require_rebuild("store", name, error, REFUSED)

@@ -127,7 +127,7 @@ class Rebuild:
     async def _replay(self, file: TaskFile, *, is_final: bool) -> None:
         client, app = self._client, self._app
         deployment, _ = await checked_deployment(client, app, 1)
-        await deployment.load(deployment.present, stable=is_final)
+        await deployment.load({it.name: it for it in await client.admin.list_topics(current=True)}, stable=is_final)
         graph, replaced = deployment.lineage.for_rebuild(self._stores), replaced_topics(deployment, self._stores)
         partitions, handover = layout_of(app.graph, deployment.present).checked(), Handover(deployment, graph, replaced)
         await handover.find_ends()

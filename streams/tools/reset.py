@@ -106,7 +106,7 @@ def _fed_topics(lineage: Lineage, inputs: Collection[str]) -> list[str]:
 
 
 async def _deployment(client: Client, app: App) -> Deployment:
-    listed, registry = {topic.name for topic in await client.admin.list_topics(current=True)}, WorkerRegistry()
+    listed, registry = {it.name: it for it in await client.admin.list_topics(current=True)}, WorkerRegistry()
     with suppress(NotAuthorized):
         registry = await read_snapshot(client, app.name)
     deployment = Deployment(client, app.graph, registry)

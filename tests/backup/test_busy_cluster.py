@@ -227,7 +227,7 @@ async def test_offsets_of_a_commit_that_cannot_end_count(client: ottla.Client, t
 
 @limited
 async def test_streams_cannot_trim_what_the_backup_has_yet_to_copy(client, tmp_path, monkeypatch):
-    await client.admin.create_topic("app-repartition", partitions=1)
+    await client.admin.create_topic("app-repartition", partitions=1, config={"owner": "streams:app:repartition"})
     async with client.producer() as producer:
         await producer.send("app-repartition", b"tea")
     choose = create.RetentionHold.choose

@@ -235,7 +235,7 @@ async def test_streams_reset_deletes_the_stores_and_moves_to_its_position(ottla,
     program = tmp_path / "reset_tally.py"
     program.write_text('from ottla.streams import App\napp = App("tally")\napp.stream("words").count("counts")\n')
     await fill(client, "words")
-    await client.admin.create_topic("tally-counts-changelog", config={"cleanup.policy": "compact"})
+    await client.admin.create_topic("tally-counts-changelog", config={"owner": "streams:tally:changelog"})
     await client.admin.set_offsets("tally", {("words", 0): 1})
     assert await ottla.destroy(f"streams reset {program} --to @{FIRST_MS + 3000}", state) == (False, 3)
     assert await ottla.destroy(f"streams reset {program} --to end", state) == (False, 5)

@@ -18,6 +18,8 @@ from ottla.client.capture.captured_tables import CapturedTable
 from ottla.client.capture.table_headers import TableHeader
 from ottla.client.spi.cluster import check_permission
 from ottla.client.spi.connect_topics import positions_through_node, store_through_node
+from ottla.client.spi.owners import claim
+from ottla.common.owners import Owner
 from ottla.connect import Source
 from ottla.connect.capture.registry import TableRegistry
 from ottla.connect.capture.topics import CaptureTopics
@@ -45,6 +47,7 @@ from ottla.streams import App
 from ottla.streams.tools.dead_letters import retry
 from ottla.streams.tools.reset import reset
 from tests.connect.teams import Shared, in_background, shared_cluster
+from tests.helpers.owners import OLD_CHANGELOG, OLD_REGISTRY
 from tests.helpers.polling import until
 
 pytestmark = pytest.mark.slow
@@ -386,6 +389,16 @@ async def test_a_team_retries_dead_letters_and_resets_its_application(shared: Sh
     async with shared.client("web") as team:
         assert await retry(team, release("")) == (1, 0)
         assert (await reset(team, release(""), "earliest")).deleted == ["web.app-roster"]
+
+
+async def test_the_permission_to_create_claims_only_what_is_presumed(shared: Shared) -> None:
+    await shared.add_user("old")
+    assert await shared.command("admin", "acl grant old read,write,create,delete topic:old-*") == 0
+    async with shared.client("old") as client:
+        await client.admin.create_topic("old-roster", 1, config=OLD_REGISTRY)
+        for config, is_claimed in ((OLD_CHANGELOG, True), ({}, False)):
+            topic = await client.admin.create_topic(f"old-{is_claimed}-changelog", 1, config=config)
+            assert await claim(client.cluster, topic, Owner("streams", "old", "changelog")) == is_claimed
 
 
 async def test_descriptions_follow_the_permissions_on_their_topics(shared: Shared) -> None:

@@ -21,7 +21,6 @@ from ottla.protocol import sites as protocol
 from tests.helpers.polling import until
 from tests.mirror.outbox import Shop
 from tests.mirror.sites import two_sites
-from tests.soak.known_faults import expected_failure, known_fault
 
 pytestmark = pytest.mark.slow
 
@@ -131,7 +130,6 @@ def test_it_stops_if_lost_rows_are_gone(play, monkeypatch):
     play(steps)
 
 
-@known_fault("A source that follows an early failover creates connect-offsets itself. Seed 568271845 has found this.")
 def test_a_relay_follows_a_failover_that_comes_before_its_offsets_topic_is_copied(play):
     async def steps(it):
         async def knowing_both_sites(_):
@@ -152,8 +150,7 @@ def test_a_relay_follows_a_failover_that_comes_before_its_offsets_topic_is_copie
         assert not relay.task.done(), f"it has stopped: {relay.task.result()}"
         await it.order(it.b)
 
-    with expected_failure("it has stopped: connect-offsets has cleanup.policy=delete"):
-        play(steps, begins=False)
+    play(steps, begins=False)
 
 
 def test_a_drill_works_with_a_copy_of_the_database_and_leaves_the_original_alone(play):

@@ -14,6 +14,7 @@ from ottla.mirror.registries import own_versions
 from ottla.mirror.roles import read_site, store_site
 from ottla.mirror.topics import TopicFollower
 from ottla.protocol.replicas import EpochQuery, OffsetForLeaderEpochRequest
+from tests.helpers.owners import of_streams
 
 from .sites import Site, Sites, two_sites
 
@@ -542,6 +543,7 @@ def test_the_state_of_an_application_that_was_reset_is_not_promoted(command):
     async def story(sites: Sites):
         names = "app-counts-changelog", "app-roster", "deleted"
         for name in names:
+            await sites.a.admin.create_topic(name, 1, config=None if name == "deleted" else of_streams("app", name))
             await sites.a.send(name, b"0")
         await standby(sites)
         for name in names:

@@ -21,13 +21,14 @@ pytestmark = [pytest.mark.slow, pytest.mark.interpreted]
 
 SETTINGS = {"offsets_topic_num_partitions": 1, "transaction_state_log_num_partitions": 1}
 COORDINATED = {"__consumer_offsets", "__transaction_state", "__share_group_state", "__schemas"}
-PROGRAMS = ("shop-counts-changelog", "connect-offsets")
+PROGRAMS = {"shop-counts-changelog": "streams:shop:changelog", "connect-offsets": "connect:connect:offsets"}
 ROUNDS = 80
 
 
 async def work(client: Client, rounds: int = ROUNDS) -> None:
     for topic in ("jobs", "ordinary", *PROGRAMS):
         config = {} if topic == "jobs" else {"cleanup.policy": "compact"}
+        config |= {"owner": PROGRAMS[topic]} if topic in PROGRAMS else {}
         await client.admin.create_topic(topic, partitions=1, replication=3, config=config)
     async with client.queue("jobs", group="workers") as queue:
         for number in range(rounds):

@@ -14,6 +14,7 @@ from ottla.client.errors import OttlaError, TopicExists, TopicNotFound
 from ottla.common.cluster_clock import ClusterClock
 from ottla.log.directory import trash
 from ottla.log.remote.part import PartName
+from tests.helpers.owners import JAVA_REPARTITION
 from tests.log.builders import batch
 
 from .signals import as_client, check, image_of
@@ -405,7 +406,14 @@ def test_a_log_that_began_inside_a_batch_returns_despite_a_full_disk():
     run(story)
 
 
-@pytest.mark.parametrize(("name", "config"), [("t-repartition", {}), ("t", {"file.delete.delay.ms": 0})])
+@pytest.mark.parametrize(
+    ("name", "config"),
+    [
+        ("t", {"owner": "streams:a:repartition"}),
+        ("a-n-repartition", JAVA_REPARTITION),
+        ("t", {"file.delete.delay.ms": 0}),
+    ],
+)
 def test_routine_trims_and_an_explicit_delay_bypass_the_trash(name, config):
     async def story(cluster, client):
         await client.admin.create_topic(name, 1, config=config)

@@ -348,6 +348,7 @@ def test_kafkas_requests(log: Log) -> None:
 @slow
 def test_routine_commits_and_trims_do_not_flood_the_log(log: Log) -> None:
     log.fill(topic := "app-repartition")
+    log.admin.alter_topic_config(topic, {"owner": "streams:app:repartition"})
     with log.gets("sdk"), log.client.consumer(topic, group="member", start="earliest") as consumer:
         for _ in zip(range(9), consumer, strict=False):
             consumer.commit()

@@ -11,8 +11,8 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Protocol, cast
 
+from ottla.common.kafka_streams import is_trimmed_by_reader
 from ottla.common.scheduling import in_turns
-from ottla.common.streams_topics import REPARTITION_SUFFIX
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.requests import Response
@@ -82,7 +82,8 @@ async def trim(call: Call) -> Finish:
                 is_copy = replica.log.config.is_restoring or bool(
                     (it := manager.image.topics.get(name)) and it.mirror_writer
                 )
-                old, new = topics.setdefault((name, is_copy or name.endswith(REPARTITION_SUFFIX)), ({}, {}))
+                is_routine = is_copy or is_trimmed_by_reader(name, manager.image.topics)
+                old, new = topics.setdefault((name, is_routine), ({}, {}))
                 old[replica.name], new[replica.name] = start, replica.log.log_start_offset
         for (name, is_routine), (old, new) in topics.items():
             if not is_routine or audit.is_first_today(call.sender, name):

@@ -6,6 +6,7 @@ from typing import Any, NamedTuple
 from ottla.broker.security.authorizer import CheckedByHandler, Filtered, NoPermission
 from ottla.common.connect_topics import own_offsets_topic
 from ottla.common.dead_letters import TOPIC_CONFIG
+from ottla.common.owners import OWNER, Owner, owner_of
 from ottla.protocol import (
     connectors,
     trash,
@@ -90,6 +91,25 @@ def if_forgotten(request: Any, image: MetadataImage) -> Iterable[str]:
 def without_owner(request: Any, image: MetadataImage) -> Iterable[str]:
     """Return the cluster if the configs are neither a topic's nor a group's."""
     return (CLUSTER,) if request.topic is None and request.group is None else ()
+
+
+def claimed_topic(request: Any, image: MetadataImage) -> Iterable[str]:
+    """Return the topic if a config change only records the kind of owner and the role that it is presumed to have.
+
+    That gives the topic no new treatment. So a program that may create its topics needs no further permission for it.
+    """
+    topic = image.topics.get(request.topic or "")
+    if topic is None or OWNER in topic.configs or request.replace or len(request.changes) != 1:
+        return ()
+    change, presumed = request.changes[0], owner_of(topic.name, image.topics)
+    claimed = Owner.parse(change.value) if (change.key, change.op) == (OWNER, "set") else None
+    is_claim = claimed and presumed and (claimed.kind, claimed.role) == (presumed.kind, presumed.role)
+    return (topic.name,) if is_claim else ()
+
+
+def configured_topic(request: Any, image: MetadataImage) -> Iterable[str]:
+    """Return the topic of a config change, unless it is the ``claimed_topic``."""
+    return () if request.topic is None or claimed_topic(request, image) else (request.topic,)
 
 
 def dead_letter_topic(request: Any, image: MetadataImage) -> Iterable[str]:

@@ -14,6 +14,7 @@ from msgspec.structs import replace
 
 from ottla.common.clock import Clock
 from ottla.common.cluster_clock import expiry_ms, observed_s
+from ottla.common.owners import has_registry
 from ottla.common.randomness import RandomSource, new_id
 from ottla.common.scheduling import RunBlocking, TurnLimit, in_turns
 from ottla.common.tasks import cancel_and_wait
@@ -596,6 +597,7 @@ class GroupCoordinator(CoordinatorRuntime[GroupCoordinatorContext]):
         state.permissions_version, state.visibility_of = self._permissions_version, self.visibility_of
         state.count_all, state.member_changes.report = self._count_all, self.on_member_change
         state.configs_of = lambda group_id: self._manager.image.group_configs.get(group_id, {})
+        state.is_application = lambda group_id: has_registry(group_id, self._manager.image.topics)
         context = GroupCoordinatorContext(replica, state, self.clock, self._commit_timeout_s)
         state.find_complete, state.saved.is_trashed = self._find_complete, self._is_trashed
         context.linger = self._linger

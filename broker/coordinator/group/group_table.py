@@ -78,6 +78,7 @@ class GroupTable:
         self.offsets = OffsetMetadataManager()
         self.saved = SavedOffsets(self.offsets)
         self.configs_of: Callable[[str], Mapping[str, str]] = lambda group_id: {}  # a group's own configs
+        self.is_application: Callable[[str], bool] = lambda group_id: False  # of Ottla's Streams
         self.count_all: Callable[[], tuple[int, int]] = self._count  # counts the groups of all shards of the broker
         self.pending_share_groups: set[str] = set()  # their share state must still be initialized or deleted
         self.seen_topics: dict[str, int] = {}  # version of the topics for which each group's target was computed
@@ -233,7 +234,7 @@ class GroupTable:
             offsets.deactivation(OffsetCommitKey(group_id, *where), committed[where], state, self.find_topic)
             for where in unread
             if self.expires_ms(group_id, committed[where].timestamp_ms) <= now_ms
-            and not offsets.never_expires(group_id, where[0], self.find_topic)
+            and not offsets.never_expires(group_id, where[0], self.is_application)
         ]
 
     def expires_ms(self, group_id: str, committed_ms: int) -> int:

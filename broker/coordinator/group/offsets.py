@@ -11,12 +11,12 @@ A partition has an active or an inactive offset, never both. Inactive ones end w
 or by ``eviction``.
 """
 
-from collections.abc import Collection, Iterable, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
 from msgspec.structs import replace
 
 from ottla.common.dead_letters import records_retries
-from ottla.common.streams_topics import POSITIONS_CHARS_MAX, POSITIONS_PREFIX, REGISTRY_SUFFIX
+from ottla.common.streams_topics import POSITIONS_CHARS_MAX, POSITIONS_PREFIX
 from ottla.log.batch.markers import Marker
 from ottla.log.model import Offset, ProducerEpoch, ProducerId, TopicId, TopicPartitionKey
 from ottla.protocol.committed_offsets import (
@@ -308,13 +308,9 @@ def tombstones(group_id: str, wheres: Iterable[TopicPartitionKey]) -> Iterator[G
         yield GroupRecord(OffsetCommitKey(group_id, topic, partition), None)
 
 
-def never_expires(group_id: str, topic: str, find_topic: FindTopic) -> bool:
-    """Return whether an offset is that of a sink, a Streams application, or retried dead letters.
-
-    They are recognized by names, which also covers groups of earlier releases, restored ones and mirrored ones.
-    """
-    is_application = find_topic(group_id + REGISTRY_SUFFIX) is not None
-    return is_application or group_id.startswith("connect-") or records_retries(group_id, topic)
+def never_expires(group_id: str, topic: str, is_application: Callable[[str], bool]) -> bool:
+    """Return whether an offset is that of a sink, a Streams application, or retried dead letters."""
+    return is_application(group_id) or group_id.startswith("connect-") or records_retries(group_id, topic)
 
 
 def deactivation(key: OffsetCommitKey, value: CommittedOffset, state: int, find_topic: FindTopic) -> GroupRecord:

@@ -57,6 +57,7 @@ export function Topic({ name, tab = 'records', query, setQuery }) {
   const [deleting, setDeleting] = useState(false);
   const refusal = useRefusal('delete', `topic:${name}`);
   return html`<div class="head"><h1>${name}</h1><${Action} refusal=${refusal} class="danger" onClick=${() => setDeleting(true)}>Delete<//></div>
+    ${poll.data?.owner && html`<p class="soft">This is the ${poll.data.role} topic of ${poll.data.owner}.</p>`}
     <${TopicHistory} topic=${name} />
     <nav class="tabs" aria-label="Topic sections">${Object.entries(TABS).map(([key, title]) => html`<a key=${key} href=${link('topics', name, key)} aria-current=${key === tab ? 'page' : null}>${title}</a>`)}</nav>
     ${tab === 'flow' ? html`<${Flow} topic=${name} />` : tab === 'clients' ? html`<${TopicClients} topic=${name} />`

@@ -43,7 +43,7 @@ function NewTopic({ close, mayCreateAll }) {
 }
 
 export function Topics({ query, setQuery }) {
-  const { match = '', sort = 'topic', internal = '' } = query;
+  const { match = '', sort = 'owner', internal = '' } = query;
   const [creating, setCreating] = useState(false);
   const ofCluster = useRefusal('create', 'cluster');
   const ofTopics = useRefusal('create', 'topic');
@@ -56,13 +56,14 @@ export function Topics({ query, setQuery }) {
       <label>Internal topics<select value=${internal} onChange=${(event) => change({ internal: event.target.value })}><option value="">hidden</option><option value="1">shown</option></select></label></div>
     <${Loaded} of=${poll}>${({ topics, total, unanswered, has_all_groups: hasAllGroups }) => total === 0
       ? html`<p class="empty">${match ? 'No topic matches.' : 'No topics yet.'}</p>`
-      : html`${unanswered.map((each) => html`<p class="note" key=${each.node}>The figures of n${each.node} are unknown: ${each.problem}</p>`)}<table><thead><tr><${Sort} by=${by} name="topic">Name<//><${Sort} by=${by} name="partitions" number small>Partitions<//><${Sort} by=${by} name="records" number small>Records<//>
+      : html`${unanswered.map((each) => html`<p class="note" key=${each.node}>The figures of n${each.node} are unknown: ${each.problem}</p>`)}<table><thead><tr><${Sort} by=${by} name="topic">Name<//><${Sort} by=${by} name="owner" small>Owner<//><${Sort} by=${by} name="partitions" number small>Partitions<//><${Sort} by=${by} name="records" number small>Records<//>
           <${Sort} by=${by} name="records_per_s" number>Records in<//><${Sort} by=${by} name="bytes" number small>Size, all replicas<//><${Sort} by=${by} name="lag" number>Lag<//></tr></thead>
         <tbody>${topics.map((row) => html`<tr class="row" key=${row.topic}>
           <td><a href=${link('topics', row.topic)}>${row.topic}</a>
-            ${row.application && html` <span class="soft">internal to ${row.application}</span>`}
+            ${row.owner && html` <span class="narrow soft">${row.owner}</span>`}
             ${row.leaderless > 0 && html`<div class="bad">${row.leaderless} offline</div>`}
             ${row.leaderless === 0 && row.under_replicated > 0 && html`<div class="warn">${row.under_replicated} under-replicated</div>`}</td>
+          <td class="small">${row.owner && html`${row.owner} <span class="soft">${row.role}</span>`}</td>
           <td class="number small">${row.partitions}</td><td class="number small">${whole(row.records)}</td><td class=${`number ${row.application ? 'soft' : ''}`}>${rate(row.records_per_s)}</td>
           <td class="number small">${atLeast(row.bytes, row.has_all_bytes, bytes)}</td>
           <td class="number">${row.groups.length === 0 && hasAllGroups ? html`<span class="soft">no group</span>`

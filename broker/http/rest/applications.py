@@ -6,8 +6,9 @@ import msgspec
 
 from ottla.client.administration.group_admin import group_if_any
 from ottla.client.administration.group_descriptions import GroupDescription
+from ottla.common import owners
 from ottla.common.dead_letters import application_topic, retry_group
-from ottla.streams.management import WorkerEntry, WorkerRegistry, application_names, is_restoring, registry_topic
+from ottla.streams.management import WorkerEntry, WorkerRegistry, is_restoring, registry_topic
 
 from .cluster import Nothing
 from .context import PartQuery, RestContext, not_found, part_of
@@ -114,7 +115,7 @@ async def applications_of_topic(context: RestContext, topic: str) -> list[Applic
 
 
 async def _describe_visible(context: RestContext, topic: str | None) -> list[ApplicationState]:
-    names = application_names(context.around.image().topics)
+    names = owners.applications(context.around.image().topics)
     visible = [
         name
         for name in names

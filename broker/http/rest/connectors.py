@@ -7,6 +7,7 @@ import msgspec
 
 from ottla.client.errors import RequestFailed
 from ottla.common.dead_letters import retry_group
+from ottla.common.owners import worker_groups
 from ottla.connect import management
 from ottla.connect.management import ConnectorOverview, Overview
 
@@ -153,7 +154,7 @@ async def _read_overview(context: RestContext, group: str) -> Overview:
 
 def groups_of(context: RestContext) -> list[str]:
     """Return the Connect worker groups that the caller may see, found by their internal topics' default names."""
-    return [name for name in management.worker_groups(context.around.image().topics) if context.may_see("group", name)]
+    return [name for name in worker_groups(context.around.image().topics) if context.may_see("group", name)]
 
 
 async def rows_of(context: RestContext, group: str) -> tuple[list[ConnectorRow], int]:

@@ -162,7 +162,8 @@ class TopicRow(msgspec.Struct, kw_only=True):
     """A topic in the list. ``bytes`` is the size of all its replicas together, or at least that much without
     ``has_all_bytes``. ``records`` is null while a partition's leader does not respond.
 
-    ``application`` is the Streams application whose internal topic this is, such as a changelog, or null.
+    ``owner`` is the program that has created the topic for its own use, such as ``streams:shop``, and ``role`` that
+    use. Both are null for a user's topic. ``application`` is the owner's name if that is a Streams application.
     """
 
     topic: str
@@ -177,6 +178,8 @@ class TopicRow(msgspec.Struct, kw_only=True):
     groups: list[GroupLag]
     application: str | None = None
     has_all_bytes: bool = True
+    owner: str | None = None
+    role: str | None = None
 
 
 class TopicList(msgspec.Struct):
@@ -239,6 +242,8 @@ class TopicState(msgspec.Struct, kw_only=True):
     groups: list[GroupLag]
     has_all_groups: bool = True
     settings_hidden: bool = False
+    owner: str | None = None
+    role: str | None = None
 
 
 class NewTopic(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):

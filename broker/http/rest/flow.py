@@ -14,7 +14,7 @@ from ottla.client.administration import traffic
 from ottla.client.administration.traffic import ClientTraffic, TrafficRates
 from ottla.client.errors import NotAuthorized, TopicNotFound
 from ottla.common.errors import OttlaError
-from ottla.common.streams_topics import application_of
+from ottla.common.owners import STREAMS, has_role
 from ottla.log.model import BrokerId
 from ottla.protocol.metadata import TopicMetadata
 
@@ -166,6 +166,6 @@ def _beyond(
         writes = {name for part in each.parts for name in part.writes}
         near, far = (reads, writes) if forward else (writes, reads)
         if topic in near:
-            outside = (name for name in sorted(far) if application_of(name, existing) != each.application)
+            outside = (name for name in sorted(far) if not has_role(name, existing, STREAMS))
             found.append((each, [name for name in outside if context.may_see("topic", name)]))
     return found

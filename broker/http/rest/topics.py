@@ -9,8 +9,8 @@ from ottla.client.admin import PartitionDescription
 from ottla.client.administration.configs import new_index_warning
 from ottla.client.administration.offset_targets import SetTo
 from ottla.client.errors import RequestFailed
+from ottla.common.owners import STREAMS, owner_of
 from ottla.common.scheduling import in_turns, map_in_turns
-from ottla.common.streams_topics import application_of
 from ottla.common.units import plain_setting, readable_setting
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import INTERNAL_TOPICS
@@ -51,6 +51,7 @@ _FIELDS: dict[str, Callable[[RestContext, SamplePair, Topic], Any]] = {
     "bytes_per_s": lambda context, samples, topic: samples.topic_rate(topic.name, "bytes_in"),
     "under_replicated": lambda context, samples, topic: sum(state.under_replicated for state in topic.partitions),
     "leaderless": lambda context, samples, topic: sum(state.leader is None for state in topic.partitions),
+    "owner": lambda context, samples, topic: (it := owner_of(topic.name, context.around.image().topics)) and it.label,
     "lag": lambda context, samples, topic: sum(
         each.lag for each in _readers(context, samples.now.topics.get(topic.name))
     ),
@@ -75,6 +76,8 @@ async def list_topics(context: RestContext, query: ListQuery) -> TopicList:
             is_wanted = match in name.casefold() and (query.internal or name not in INTERNAL_TOPICS)
             if is_wanted and context.may_see("topic", name):
                 values[name] = None if field is None else field(context, samples, topics[name])
+    if query.sort == "owner":  # the user's topics come first
+        values = {name: label or "" for name, label in values.items()}
     page, count, following = part_of(list(values), query, str, tuple(_FIELDS), lambda name, _: values[name])
     rows = await map_in_turns(lambda name: _row(context, samples, topics[name]), page, ROWS_AT_ONCE)
     return TopicList(rows, count, following, _silent(samples.now), samples.now.has_all_groups)
@@ -115,10 +118,12 @@ def _silent(now: ClusterSample) -> list[Unanswered]:
 
 
 def _row(context: RestContext, samples: SamplePair, topic: Topic) -> TopicRow:
+    owner = owner_of(topic.name, context.around.image().topics)
     return TopicRow(
         **{name: field(context, samples, topic) for name, field in _FIELDS.items() if name != "lag"},
         groups=group_lags(context, samples.now.topics.get(topic.name)),
-        application=application_of(topic.name, context.around.image().topics),
+        application=owner.name if owner and owner.kind == STREAMS else None,
+        role=owner.role if owner else None,
         has_all_bytes=samples.now.has_all_replicas(topic),
     )
 
@@ -139,6 +144,7 @@ async def show_topic(context: RestContext, query: Nothing, *, topic: str) -> Top
     hidden = not context.may_see("topic", topic, "describe-configs")
     configs = () if hidden else await admin.topic_config(topic)
     now = await context.around.metrics.now()
+    owner = owner_of(topic, context.around.image().topics)
     return TopicState(
         topic=described.name,
         topic_id=described.topic_id,
@@ -156,6 +162,8 @@ async def show_topic(context: RestContext, query: Nothing, *, topic: str) -> Top
         groups=group_lags(context, now.topics.get(topic)),
         has_all_groups=now.has_all_groups,
         settings_hidden=hidden,
+        owner=owner.label if owner else None,
+        role=owner.role if owner else None,
     )
 
 

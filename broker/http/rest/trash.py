@@ -4,6 +4,7 @@ import msgspec
 
 from ottla.client.administration import losses, trash
 from ottla.client.administration.configs import alter_configs
+from ottla.client.administration.owners import needed_by
 from ottla.protocol.trash import TrashItem
 
 from .. import setting_losses
@@ -61,7 +62,7 @@ async def show_losses(context: RestContext, query: LossQuery, *, topic: str) -> 
     await client.admin.delete_topic(topic, validate_only=True)
     found = await client.cluster.current_topic(topic)
     counts, undo = (
-        await losses.deletion_loss(client.cluster, [found]),
+        [*await needed_by(client.cluster, found.name), *await losses.deletion_loss(client.cluster, [found])],
         await losses.after_deletion(client.cluster, found),
     )
     return Losses(context.around.cluster_id, counts + undo.splitlines())

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
 import msgspec
 
+from ottla.common.owners import OWNER
 from ottla.log.model import BrokerId
 from ottla.protocol.addresses import Address
 from ottla.protocol.admin import (
@@ -314,8 +315,8 @@ async def _altered(
             raise ApiError(ErrorCode.INVALID_REQUEST, "the resource is in the request twice")
         if again := repeated(config.name for config in resource.configs):
             raise ApiError(ErrorCode.INVALID_REQUEST, f"{', '.join(sorted(again))} is in the request twice")
-        level = level_to_use(view.image)
-        changes = tuple(change for change in map(_change, resource.configs) if not _is_no_op(change, target, level))
+        level, given = level_to_use(view.image), _without_owner(view.image, target, map(_change, resource.configs))
+        changes = tuple(change for change in given if not _is_no_op(change, target, level))
         wanted = AlterConfigsRequest(
             target.topic, target.broker, changes, replace, bool(request.validate_only), group=target.group
         )
@@ -328,6 +329,19 @@ async def _altered(
         "resource_type": resource.resource_type,
         "resource_name": resource.resource_name,
     }
+
+
+def _without_owner(image: MetadataImage, target: _Resource, changes: Iterable[ConfigOp]) -> Iterator[ConfigOp]:
+    """Yield the changes, except one that repeats a topic's ``owner``. Raises ApiError for a change of the owner.
+
+    Kafka's tools copy and reconcile configs without knowing them, and so would drop or forge an owner.
+    """
+    topic = image.topics.get(target.topic or "")
+    for change in changes:
+        if topic is None or change.key != OWNER:
+            yield change
+        elif change.value != topic.configs.get(OWNER, ""):
+            raise ApiError(ErrorCode.INVALID_CONFIG, f"{OWNER} is read-only for Kafka's clients. Use: ottla topic set")
 
 
 def _change(config: requests.AlterableConfig) -> ConfigOp:

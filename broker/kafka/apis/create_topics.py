@@ -8,6 +8,7 @@ from itertools import product, starmap
 from typing import TYPE_CHECKING, TypeVar
 from uuid import UUID
 
+from ottla.common.owners import OWNER
 from ottla.log.model import BrokerId
 from ottla.protocol.admin import (
     CreatePartitionsRequest,
@@ -145,6 +146,8 @@ def _configs(configs: tuple[requests.CreatableTopicConfig, ...]) -> dict[str, st
     missing = [config.name for config in configs if config.value is None]
     if missing:
         raise ApiError(ErrorCode.INVALID_CONFIG, f"{', '.join(missing)} has no value")
+    if any(config.name == OWNER for config in configs):  # the copy of an owned topic is not the owner's
+        raise ApiError(ErrorCode.INVALID_CONFIG, f"{OWNER} is read-only for Kafka's clients")
     return {config.name: config.value for config in configs if config.value is not None}
 
 

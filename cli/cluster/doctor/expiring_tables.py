@@ -4,6 +4,7 @@ import asyncio
 from collections.abc import Sequence
 
 from ottla.client import Client, OttlaError
+from ottla.common.owners import CONNECT, has_role, owner_of
 from ottla.connect.capture.legacy import sampled_tables
 from ottla.connect.capture.registry import TableRegistry
 from ottla.connect.capture.retention import growth_problem, retention_problem
@@ -18,7 +19,8 @@ async def expiring_tables(client: Client, topics: Sequence[TopicMetadata]) -> li
 
     Returns (True, problem, remedy) for each. If the check cannot finish, a last entry with False says why.
     """
-    if not any(topic.name.endswith(("-offsets", "-tables", "-work")) for topic in topics):
+    by_name = {topic.name: topic for topic in topics}
+    if not any(has_role(name, by_name, CONNECT) for name in by_name):
         return []  # no source has run
     registry, problems = TableRegistry(client), []
     readable = [topic for topic in topics if all(partition.leader is not None for partition in topic.partitions)]
@@ -31,7 +33,8 @@ async def expiring_tables(client: Client, topics: Sequence[TopicMetadata]) -> li
                     if problem := growth_problem(registry.described[table.origin][topic.name], len(topic.partitions)):
                         problems.append((True, *problem))
             for name in sorted(described, key=lambda name: not described[name]):  # sampling the others takes longer
-                if tables := described[name] or ([] if RESERVED.search(name) else await sampled_tables(client, name)):
+                is_internal = RESERVED.search(name) or owner_of(name, by_name)
+                if tables := described[name] or ([] if is_internal else await sampled_tables(client, name)):
                     config = {entry.name: entry.value for entry in await client.admin.topic_config(name)}
                     if problem := retention_problem(tables, config):
                         problems.append((True, *problem))

@@ -20,7 +20,8 @@ from ottla.common.addresses import address_setting, cannot_listen, is_loopback
 from ...connector import Source
 from ...model import CaughtUp, Headers, Record
 from ...secrets import Secret
-from ...tasks.source.offset_store import OVERHEAD_BYTES, config_if_allowed
+from ...tasks.internal_topics import config_if_allowed
+from ...tasks.source.offset_store import OVERHEAD_BYTES
 from .fields import SURROGATE, decoded, leniently_decoded, text_at
 
 log = logging.getLogger("ottla.connect")

@@ -19,7 +19,8 @@ from confluent_kafka.admin import AdminClient
 from ottla.client import Client, ConfigError, OttlaError
 
 from ...capture.retention import is_compacted
-from ...tasks.source.offset_store import config_if_allowed, positions_if_any
+from ...tasks.internal_topics import config_if_allowed
+from ...tasks.source.offset_store import positions_if_any
 from .comparison import LogTails, RecordHash
 from .positions import COPY_ID, RECREATED, PartitionPositions, diverged, is_recreated, scan
 from .source import MIRROR, KafkaSource

@@ -10,8 +10,9 @@ from confluent_kafka import IsolationLevel, KafkaError, KafkaException, TopicCol
 
 from ottla.client import Client, OttlaError, TopicExists, TopicNotFound
 from ottla.client.administration.requests import grow_copy
+from ottla.common.owners import OWNER
 
-from ...tasks.source.offset_store import config_if_allowed
+from ...tasks.internal_topics import config_if_allowed
 
 exports: Any = admin  # it does not declare all that it exports
 log = logging.getLogger("ottla.connect")
@@ -99,6 +100,7 @@ async def configs_of(kafka: admin.AdminClient, names: Iterable[str]) -> dict[str
             configs[resource.name] = {
                 each.name: each.value
                 for each in response.values()
+                if each.name != OWNER  # the copy of another Ottla cluster's topic is the user's
                 if each.value is not None and (each.source == own or each.name in (*INHERITED, TIMESTAMP_TYPE))
             }
         elif response.args[0].code() != KafkaError.UNKNOWN_TOPIC_OR_PART:

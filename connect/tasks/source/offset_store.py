@@ -35,10 +35,8 @@ from ottla.client import (
     BufferFull,
     Client,
     ConfigError,
-    NotAuthorized,
     OttlaError,
     RecordTooLarge,
-    TopicExists,
     TopicNotFound,
     Transaction,
 )
@@ -53,6 +51,7 @@ from ... import clock
 from ...model import Bad, Headers, Record, Records
 from ..audit import ConnectorChange, report
 from ..encoding import encoded, headers_error, position_value, unit_key
+from ..internal_topics import create_compacted, offsets_owner
 from ..offsets_topic import (
     MOVED,
     Copies,
@@ -384,9 +383,10 @@ class ClusterOffsetStore:
         The producer then refuses an oversized record at once, and ``limits`` gets the limit. Otherwise a worker's task,
         which is a new process in each attempt, would fail at that record for ever.
         """
-        if unknown := [topic for topic in topics if self._client.cluster.known_topic(topic) is None]:
+        cluster = self._client.cluster
+        if unknown := [it for it in topics if cluster.known_topic(it) is None and it not in cluster.never_created]:
             with suppress(OttlaError):  # the producer tries again, and reports the error
-                await self._client.cluster.refresh(unknown, auto_create=True)
+                await cluster.refresh(unknown, auto_create=True)
 
     @asynccontextmanager
     async def begin(self) -> AsyncIterator[_Outputs]:
@@ -402,42 +402,20 @@ def positions_checksum(positions: Iterable[tuple[Any, Any]]) -> int:
     return sum(map(checksum, positions))
 
 
-async def config_if_allowed(client: Client, topic: str, purpose: str) -> dict[str, str | None] | None:
-    """Return the settings of a topic. If the user may not describe them, log that and return None."""
-    try:
-        return {entry.name: entry.value for entry in await client.admin.topic_config(topic)}
-    except NotAuthorized as error:
-        log.warning("cannot %s of %s: %s", purpose, topic, error)
-        return None
-
-
-async def create_compacted(client: Client, topic: str, partitions: int, *, validate_only: bool = False) -> None:
-    """Create a compacted topic, unless it exists. Raises ConfigError if it has another cleanup policy."""
-    try:
-        create = client.admin.validate_topic if validate_only else client.admin.create_topic
-        await create(topic, partitions=partitions, config={"cleanup.policy": "compact"})
-    except TopicExists:
-        config = await config_if_allowed(client, topic, "check cleanup.policy")
-        if config is not None and (policy := config.get("cleanup.policy")) != "compact":
-            raise ConfigError(
-                f"{topic} has cleanup.policy={policy}, so its records would be deleted.",
-                hint=f"Run: ottla topic set {topic} cleanup.policy=compact",
-            ) from None
-
-
 async def prepare_offsets(client: Client, name: str, group_offsets: str, *, resets: bool = False) -> str:
     """Create the topic to which a connector's positions are written, unless it exists, and return its name."""
     topic = await topic_to_write(client, name, group_offsets)
     if topic != group_offsets and not resets:
         await check_not_deleted(client, name)
-    await create_compacted(client, topic, OFFSETS_PARTITIONS if topic == group_offsets else 1)
+    partitions = OFFSETS_PARTITIONS if topic == group_offsets else 1
+    await create_compacted(client, topic, partitions, offsets_owner(group_offsets))
     return topic
 
 
 async def store_move(client: Client, name: str) -> None:
     """Write the entry ``move_key`` to the shared topic. A node does this for users who may not write it."""
     if not await current_topic_id(client.cluster, OFFSETS):
-        await create_compacted(client, OFFSETS, OFFSETS_PARTITIONS)
+        await create_compacted(client, OFFSETS, OFFSETS_PARTITIONS, offsets_owner(OFFSETS))
     async with client.producer(linger_ms=0) as producer:
         await producer.send(OFFSETS, b'{"position":null}', move_key(name))
 

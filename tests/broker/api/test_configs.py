@@ -227,7 +227,7 @@ def api_of(quorum: SmallQuorum) -> ConfigsApi:
 async def test_changed_settings_are_described(api: ConfigsApi) -> None:
     await api.alter(AlterConfigsRequest("t", "", (ConfigOp("retention.ms", "set", "5"),)))
     reported = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest("t"))).configs}
-    assert set(reported) == set(tables_at(NEWEST).topic) - {"internal.segment.bytes"}
+    assert set(reported) == set(tables_at(NEWEST).topic) - {"internal.segment.bytes", "owner"}
     assert (reported["retention.ms"].value, reported["retention.ms"].source) == ("5", "topic")
 
 
@@ -314,7 +314,7 @@ async def test_a_setting_is_validated_stored_and_described(
     reported = {entry.name: entry for entry in (await api.describe(DescribeConfigsRequest(topic))).configs}
     assert (reported[key].value, reported[key].source) == (value, "cluster" if topic is None else "topic")
     tables = tables_at(NEWEST)
-    assert set(reported) == set(tables.broker if topic is None else tables.topic) - {"internal.segment.bytes"}
+    assert set(reported) == set(tables.broker if topic is None else tables.topic) - {"internal.segment.bytes", "owner"}
 
 
 @pytest.mark.parametrize(

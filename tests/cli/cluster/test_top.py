@@ -26,6 +26,7 @@ from ottla.cli.problems import EXIT_FAILED, EXIT_INTERRUPTED, EXIT_USAGE
 from ottla.client import sync
 from ottla.client.testing import LocalCluster
 from tests.helpers.nobody import NOBODY
+from tests.helpers.owners import of_streams
 
 pytestmark = pytest.mark.slow
 
@@ -170,7 +171,7 @@ def test_internal_topics_of_streams_are_marked_and_not_in_the_total() -> None:
     def with_application(at_s: float, ends: int) -> TopSample:
         sample = look(at_s, ends=ends, lag=0, figures=NodeCounters())
         own = {"sales-roster": TopicCounters(1, 0), "sales-sums-repartition": TopicCounters(1, 10 * ends)}
-        return sample._replace(topics={**sample.topics, **own})
+        return sample._replace(topics={**sample.topics, **own}, applications=dict.fromkeys(own, "sales"))
 
     document = compare(with_application(0, 0), with_application(1, 3))
     assert document["records_per_s"] == 3
@@ -194,15 +195,21 @@ def test_bytes_of_internal_topics_are_not_in_the_totals_and_lists_mark_them(
         assert run([*command, "--servers", ",".join(ottla_cluster)]) == 0
         return capsys.readouterr().out
 
+    for topic in internal:
+        shown("topic", "create", topic, "-c", f"owner={of_streams('sales', topic)['owner']}")
     monkeypatch.setattr(top, "_take_sample", write_and_sample)
     document = json.loads(shown("top", "-i", "0.1", "-o", "json"))
     assert document["in_bytes_per_s"] == 0 < document["nodes"][0]["in_bytes_per_s"]
     written.append("team-roster")
     assert json.loads(shown("top", "-i", "0.1", "-o", "json"))["in_bytes_per_s"] > 0
 
-    marks = {row["name"]: row["internal_to"] for row in json.loads(shown("topic", "ls", "-o", "json"))}
-    assert marks == {**dict.fromkeys(internal, "sales"), "team-roster": None}
-    assert "INTERNAL TO" in shown("topic", "ls")
+    rows = json.loads(shown("topic", "ls", "-o", "json"))
+    assert [(row["name"], row["owner"], row["role"]) for row in rows] == [
+        ("team-roster", None, None),
+        ("sales-roster", "streams:sales", "registry"),
+        ("sales-sums-repartition", "streams:sales", "repartition"),
+    ]
+    assert "OWNER" in shown("topic", "ls")
 
 
 def test_of_too_many_topics_the_busiest_are_shown_and_no_total(

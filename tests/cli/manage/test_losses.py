@@ -102,13 +102,24 @@ def test_what_cannot_be_found_out_is_unknown(client, monkeypatch, failing):
 
 @pytest.mark.parametrize(
     ("name", "delay_ms", "kept"),
-    [("plain", None, "24 hours"), ("brief", 600_000, "10 minutes"), ("zero", 0, None), ("a-repartition", None, None)],
+    [
+        ("plain", None, "24 hours"),
+        ("brief", 600_000, "10 minutes"),
+        ("zero", 0, None),
+        ("a-repartition", None, "24 hours"),
+        ("owned", None, None),
+    ],
 )
 def test_the_printed_way_back_is_true(client, name, delay_ms, kept):
-    fill(client, name, {"retention.ms": -1} | ({} if delay_ms is None else {"file.delete.delay.ms": delay_ms}))
+    owner = {"owner": "streams:a:repartition"} if name == "owned" else {}
+    fill(client, name, {"retention.ms": -1} | owner | ({} if delay_ms is None else {"file.delete.delay.ms": delay_ms}))
     said = ottla(f"topic trim {name} --to 2 -y")
     assert (kept or "for good") in said
     assert bool(client.admin.list_trash(name)) == bool(kept)
+    if owner:
+        assert "repartition topic of streams:a." in ottla(f"topic show {name}")
+        assert "of the Streams application a, which needs it" in ottla(f"topic rm {name}", "n", code=1)
+        assert "of the Streams application a, which needs it" in ottla(f"topic rm {name} -y")
     if kept:
         assert "4 records" in ottla(re.search("To undo: ottla (.*)", said)[1])
         assert "leave the trash now" in ottla("config set trash.retention.ms=0", "n", code=1)

@@ -14,6 +14,7 @@ from ottla.client.administration.schemas import ask_registry
 from ottla.client.cluster.connection import Connection
 from ottla.connect.workers.groups import create_topics, group_of
 from tests.cli.destructive_shell import SimulatedShell
+from tests.helpers.owners import JAVA_REPARTITION, of_streams
 from tests.mirror.sites import SMALL
 from tests.simulation.signals import check
 from tests.simulation.world import CLIENT
@@ -273,7 +274,10 @@ def test_pruning_stays_within_its_prefix_and_the_sections_of_the_file():
 def test_what_others_manage_is_left_alone():
     async def story(client, ottla):
         admin = client.admin
-        for name in ("a.app-roster", "a.app-n-changelog", "a.java-n-repartition", "a.own-changelog", "a.own-status"):
+        for name in ("a.app-roster", "a.app-n-changelog"):
+            await admin.create_topic(name, config=of_streams("a.app", name))
+        await admin.create_topic("a.java-n-repartition", config=JAVA_REPARTITION)
+        for name in ("a.own-changelog", "a.own-status"):
             await admin.create_topic(name)
         await admin.set_offsets("a.java", "earliest", topics=["a.own-status"])
         await admin.create_topic("a.copy", config={"mirror.writer": "main"})
@@ -288,6 +292,7 @@ def test_what_others_manage_is_left_alone():
         await admin.alter_topic_config("a.own-status", {"leader.replication.throttled.replicas": "*"})
         assert await ottla.export() == exported
         await ottla.apply(f"{text}\n[schemas]", "--check --prune a. --prune _")
+        assert "other commands manage" in (await ottla.apply('[topics."a.own-status"]\nowner = "user"', "", 2)).err
         assert "managed by a mirror" in await ottla.refusal('[topics."a.copy"]\nflush = "ack"')
 
     on_cluster(story)

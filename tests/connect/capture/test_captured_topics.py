@@ -24,6 +24,7 @@ from ottla.connect.workers.properties import checked, is_sink, properties_of
 from ottla.protocol.error_codes import ErrorCode
 from tests.client.time_limit import limited
 from tests.connect.tasks.harness import Appending, client, dead, drain, name, of, running, send, stored  # noqa: F401
+from tests.helpers.owners import described, of_streams
 
 # ruff: noqa: F811
 
@@ -237,14 +238,17 @@ async def test_a_refused_source_leaves_no_slot(url, database, client, name, tmp_
 
 
 def test_patterns_match_the_worker_registry_of_an_application_only_on_purpose():
-    topics = {"pay.words-roster", "pay.words-counts-changelog", "pay.staff-roster"}
+    owned = {name: of_streams("pay.words", name) for name in ("pay.words-roster", "pay.words-counts-changelog")}
+    topics = described({**owned, "pay.staff-roster": {}})
     assert TopicSelection("copy", ["pay.*"]).matches(topics) == {"pay.staff-roster"}
     assert TopicSelection("copy", ["*-roster"]).matches(topics) == {"pay.words-roster", "pay.staff-roster"}
 
 
 def test_patterns_match_reserved_topics_only_on_purpose():
-    topics = {"a.b", "axb", "order-status", "dlq.a.b", "dlq.connect-copy", "a.b-changelog", "__consumer_offsets"}
-    topics |= {"connect-offsets", "connect-tables", "g-configs", "g-offsets", "g-status", "g-work"}
+    names = ("a.b", "axb", "order-status", "dlq.a.b", "dlq.connect-copy", "__consumer_offsets")
+    configs = {name: {} for name in (*names, "connect-offsets", "connect-tables")}
+    configs |= {f"g-{role}": {"owner": f"connect:g:{role}"} for role in ("configs", "offsets", "status", "work")}
+    topics = described({**configs, "a.b-changelog": {"owner": "streams:a:changelog"}})
     assert TopicSelection("copy", ["*"]).matches(topics) == {"a.b", "axb", "order-status"}
     assert TopicSelection("copy", ["a.*", "*.?"]).matches(topics) == {"a.b"}
     assert TopicSelection("copy", ["dlq.*"]).matches(topics) == {"dlq.a.b"}

@@ -13,9 +13,9 @@ from ottla.connect import Bad, Record, Source, dead_letters
 from ottla.connect.run import _Run, make_task
 from ottla.connect.tasks.dead_letters import OWN_TIME, PREFIX, write_dead_letters
 from ottla.connect.tasks.encoding import position_value, unit_key
+from ottla.connect.tasks.internal_topics import create_compacted, offsets_owner
 from ottla.connect.tasks.source.offset_store import (
     ClusterOffsetStore,
-    create_compacted,
     forget_positions,
     read_positions,
 )
@@ -85,7 +85,7 @@ async def test_dead_letters_of_earlier_releases_are_ordered_by_time_or_skipped(c
 
 @limited
 async def test_no_stale_position_wins_in_a_topic_that_has_grown(client, name):
-    await create_compacted(client, name, 4)
+    await create_compacted(client, name, 4, offsets_owner(name))
     async with client.producer() as producer:
         for unit, partitions in (("a", (0, 3)), ("b", (3, 0))):
             for position, partition in enumerate(partitions, 1):  # written by a clock that is ahead

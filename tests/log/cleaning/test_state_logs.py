@@ -10,6 +10,7 @@ from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.markers import read_marker
 from ottla.log.config import LogConfig
 from ottla.log.model import ProducerEpoch, ProducerId
+from tests.helpers.owners import COMPACT, JAVA_CHANGELOG, OLD_CHANGELOG, OLD_REGISTRY, described
 from tests.log.builders import DIRECTORY, PARTITION, TOPIC_ID, HandClock, whole
 from tests.log.housekeeping import batches_of, drive, inline, log_cleaner_of, manager_of
 from tests.log.partition.transactions import EPOCH, end, marker
@@ -116,9 +117,13 @@ def test_a_log_that_may_not_be_compacted_is_not_rolled_again_and_again() -> None
     assert state.log.segment_count == 2
 
 
-def test_state_topics_are_known_by_their_names() -> None:
-    ours = ["__consumer_offsets", "__transaction_state", "__schemas", "shop-counts-changelog", "connect-offsets.crm"]
-    ours += ["connect-offsets", "connect-tables", "east-configs", "east-offsets", "east-status", "shop-roster"]
-    topics = {name: SimpleNamespace(name=name, configs={}) for name in (*ours, "orders", "order-status", "team-roster")}
-    topics["shop-roster"].configs["max.message.bytes"] = "16777216"
-    assert [name for name, topic in topics.items() if early_roll_bytes(SimpleNamespace(topics=topics), topic)] == ours
+def test_state_topics_are_known_by_their_owners_or_settings() -> None:
+    ours = {name: {} for name in ("__consumer_offsets", "__transaction_state", "__schemas")}
+    ours |= {"a": {"owner": "streams:a:changelog"}, "b": {"owner": "connect:b:status"}, "j-n-changelog": JAVA_CHANGELOG}
+    ours |= {"shop-counts-changelog": OLD_CHANGELOG, "shop-roster": OLD_REGISTRY, "connect-offsets.crm": COMPACT}
+    ours |= dict.fromkeys(("connect-offsets", "connect-tables", "east-configs", "east-offsets", "east-status"), COMPACT)
+    others = dict.fromkeys(("orders", "order-status", "team-roster", "shop-price-changelog", "print-offsets"), COMPACT)
+    topics = described(ours | others, {"east-offsets": 25})
+    assert [name for name, topic in topics.items() if early_roll_bytes(SimpleNamespace(topics=topics), topic)] == [
+        *ours
+    ]

@@ -84,7 +84,7 @@ class Site:
         async with self.client.consumer("shop-roster") as consumer:
             records = [it async for it in consumer.read_to_end() if it.key != b"lineage " + store.encode()]
         await self.admin.delete_topic("shop-roster")
-        await self.admin.create_topic("shop-roster", 1)
+        await self.admin.create_topic("shop-roster", 1, config={"cleanup.policy": "compact"})
         async with self.client.producer() as producer:
             await producer.send_columns("shop-roster", [it.value for it in records], [it.key for it in records])
 

@@ -20,6 +20,7 @@ from ottla.streams.tools.checks import CHANGED, MISSING, REFUSALS, REFUSED
 from ottla.streams.tools.dead_letters import retry, waiting_dead_letters
 from ottla.streams.tools.plan import STAYS, plan
 from tests.client.time_limit import limited
+from tests.helpers.owners import of_streams
 from tests.streams.runtime.stopping import stopped
 
 pytestmark = pytest.mark.slow
@@ -203,12 +204,12 @@ async def test_internal_topics_with_wrong_settings_or_partitions_are_foreseen(
 ) -> None:
     app, passage, changelog = counting("made", moved=True), "made-counts-repartition", "made-counts-changelog"
     async with operator(servers, tmp_path) as op:
-        for topic in ("made-in", changelog):
-            await op.admin.create_topic(topic, config={"retention.ms": 7 * 86_400_000})
+        await op.admin.create_topic("made-in")
+        await op.admin.create_topic(changelog, config={"retention.ms": 7 * 86_400_000, **of_streams("made", changelog)})
         assert "cleanup.policy=compact" in await op.refused(app, "topic", changelog)
         await op.admin.alter_topic_config(changelog, {"cleanup.policy": "compact,delete"})
         assert "may delete the values" in {row.name: row for row in await plan(op.client, app)}[changelog].advice
-        await op.admin.create_topic(passage, config={"cleanup.policy": "compact"})
+        await op.admin.create_topic(passage, config={"cleanup.policy": "compact", **of_streams("made", passage)})
         assert "cleanup.policy=delete" in await op.refused(app, "topic", passage)
         await op.admin.alter_topic_config(passage, {"cleanup.policy": "delete"})
         await op.admin.grow_topic(passage, 3)

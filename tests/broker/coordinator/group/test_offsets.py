@@ -229,14 +229,14 @@ def test_the_offsets_of_retried_dead_letters_never_expire() -> None:
 
 @pytest.mark.parametrize("limits", [GroupLimits(), GroupLimits(retention_ms=60_000)])
 def test_the_offsets_of_sinks_and_applications_never_expire(limits: GroupLimits) -> None:
-    topics = {name: (topic_id(name), 1) for name in ("t", "sales-roster")}
-    here = World(limits=limits, topics=topics)
+    here, applications = World(limits=limits, topics={"t": (topic_id("t"), 1)}), {"sales"}
+    here.shard.is_application = applications.__contains__
     for group in ("connect-lake", "sales", "other"):
         here.ask(OffsetCommitRequest(group, None, "", (CommitPartition("t", 0, 1),)))
     here.now_s += 400 * 86_400
     sweep(here)
     assert here.shard.all_ids() == ["connect-lake", "sales"]
-    del here.topics["sales-roster"]
+    applications.clear()
     sweep(here)
     assert here.shard.all_ids() == ["connect-lake"]
 
