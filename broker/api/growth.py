@@ -121,6 +121,6 @@ def _ordered(name: str, count: int) -> str:
 
 def _copy_commands(name: str, options: str) -> str:
     return (
-        f"ottla topic create {name}-2 {options} && ottla consume {name} --raw -o json "
-        f"""| sed 's/"partition":[0-9]*,//' | ottla produce {name}-2 --json --raw"""
+        f"`ottla topic create {name}-2 {options} && ottla consume {name} --raw -o json "
+        f"""| sed 's/"partition": [0-9]*, //' | ottla produce {name}-2 --json --raw`. Then use {name}-2"""
     )

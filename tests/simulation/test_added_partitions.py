@@ -86,11 +86,4 @@ def test_the_command_has_all_end_offsets_or_none() -> None:
     with mock.patch.object(ControllerClient, "decide", autospec=True, side_effect=ControllerClient.decide) as decide:
         play(story, ends_equal=False)
     bodies = [call.args[1] for call in decide.call_args_list]
-    assert [body.ends for body in bodies if isinstance(body, CreatePartitions5)] == [
-        (
-            1,
-            0,
-            2,
-        ),
-        (),
-    ]
+    assert [body.ends for body in bodies if isinstance(body, CreatePartitions5)] == [(1, 0, 2), ()]
