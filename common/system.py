@@ -299,6 +299,11 @@ LINK_LOCAL = "20"
 LISTEN = "0A"
 
 
+def machine_id() -> str:
+    """Return the id that the operating system got at its installation, or "" if it has none, as in most containers."""
+    return _read(Path("/etc/machine-id")).strip()
+
+
 def boot_id(proc: Path = PROC) -> str | None:
     """Return a text that changes whenever the machine starts, or None if the system has none."""
     if IS_LINUX:

@@ -122,10 +122,10 @@ def _other_histories(stores: Collection[RemoteStoreDescription]) -> Iterator[Rem
         )
         yield RemoteProblem(topic, text, remedy, is_urgent=is_out_of_date)
     if is_shared := any(store.is_shared for store in stores):
-        text = "A copy of this cluster has run on the same remote store, so neither of them deletes any parts."
+        text = "A copy of this cluster has run on the same remote store, or all nodes have moved. No parts are deleted."
         remedy = (
-            "Stop the copy, or give it its own copy of the store. Then run this with any topic, but never on a copy "
-            "that still shares the store: ottla remote resume TOPIC"
+            "If there is a copy, stop it, or give it its own copy of the store. Then run this with any topic, but "
+            "never on a copy that still shares the store: ottla remote resume TOPIC"
         )
         yield RemoteProblem("remote store", text, remedy, is_urgent=False)
     for topic in sorted({each for store in stores for each in store.lost}):

@@ -1,17 +1,22 @@
-"""Detects a copy of the cluster that runs on the same remote store, before either of them deletes a part.
+"""Detects a copy of the cluster that uses the same remote store, before either of them deletes a part.
 
 A copy from disk snapshots has the ids and the metadata of its original, but its nodes are new processes. So a node that
 starts after tiering has begun writes a *claim* with the id of its process, and deletes nothing for CLAIM_S. Every
 POLL_S, the quorum's leader removes the claims of processes that are not registered in its cluster. Those are its own
 former processes, or the processes of a copy. A registered node whose claim has vanished has therefore found a copy.
 
-    deleted/CLUSTER/claims/run-INCARNATION   empty: a claim
-    deleted/CLUSTER/claims/shared            empty: a node has found a copy. Both clusters delete nothing until `resume`
+That finds nothing while the original is stopped. So the store also has the *place* of each node: a hash of its
+advertised host, its machine and its data directory. When a node's claim is CLAIM_S old, the node must be in its
+recorded place, or another running node must have recorded its own, as when nodes move one at a time. Otherwise the
+whole cluster is a copy or has moved, and only the operator knows which.
 
-A copy that runs only while its original is stopped looks like the original after a move, and is not detected.
+    deleted/CLUSTER/claims/run-INCARNATION               empty: a claim
+    deleted/CLUSTER/claims/place-NODE.HASH.INCARNATION   empty: where a node runs, or ran last
+    deleted/CLUSTER/claims/shared                        empty: a copy was found. No cluster deletes until `resume`
 """
 
 import asyncio
+import hashlib
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 
@@ -25,7 +30,7 @@ from .store_client import StoreClient
 
 log = structlog.get_logger(__name__)
 
-CLAIMS, RUN, SHARED = "claims/", "run-", "shared"
+CLAIMS, RUN, PLACE, SHARED = "claims/", "run-", "place-", "shared"
 POLL_S, CLAIM_S = 10.0, 25.0
 CHECK_S = 1.0
 
@@ -33,13 +38,14 @@ CHECK_S = 1.0
 class StoreClaim:
     """This node's claim that its cluster is the only one with this id in the store.
 
-    ``catch_up`` returns when this node's metadata image is up to date.
+    ``location`` identifies its data directory. ``catch_up`` returns when this node's metadata image is up to date.
     """
 
     def __init__(
         self,
         manager: ReplicaManager,
         store: StoreClient,
+        location: str,
         *,
         catch_up: Callable[[], Awaitable[object]],
         leads_quorum: Callable[[], bool],
@@ -47,12 +53,14 @@ class StoreClaim:
         self.is_shared = False  # as last listed
         self._manager = manager
         self._store = store
+        self._location = location
         self._catch_up = catch_up
         self._leads_quorum = leads_quorum
         self._now_s = manager.clock.monotonic
         self._needs_claim = True  # not if this process is older than all parts: it then belongs to no copy
         self._claimed_s: float | None = None  # when the claim was written
         self._is_confirmed = False  # the claim was still there after CLAIM_S
+        self._is_placed = False  # the store has the place of this process
         self._lock = asyncio.Lock()
 
     @property
@@ -72,7 +80,7 @@ class StoreClaim:
                 self._needs_claim &= not self._manager.active
             elif self._store.is_healthy and self._manager.active:
                 is_polling = (self._leads_quorum() or self.is_shared) and self._now_s() >= polled_s + POLL_S
-                if is_polling or self._is_claim_due():
+                if is_polling or self._is_claim_due() or not (self._needs_claim or self._is_placed):
                     polled_s = self._now_s()
                     try:
                         await self._remove_unregistered(await self._read())
@@ -96,9 +104,10 @@ class StoreClaim:
             await asyncio.sleep(CHECK_S)
 
     async def resume(self) -> None:
-        """Forget that a copy was found. One that still runs is found again. Raises StoreError."""
+        """Accept this node's place, and forget a copy. One that still runs is found again. Raises StoreError."""
         async with self._lock:
             names = await self._list()
+            await self._record_place(names)
             if SHARED in names:
                 await self._store.delete([self._folder + SHARED])
             if self._own_name() not in names:
@@ -123,16 +132,49 @@ class StoreClaim:
                 await self._create(SHARED)
                 names.add(SHARED)
                 self._claimed_s, self._is_confirmed = None, False
+            is_claim_old = self._claimed_s is not None and began_s >= self._claimed_s + CLAIM_S
+            if not self._is_placed and SHARED not in names:
+                await self._check_place(names, is_claim_old=is_claim_old)
             if SHARED in names and not self.is_shared:
+                problem = "a copy of this cluster uses the same store, or all its nodes have moved"
                 hint = "No part is deleted. For the remedy, see: ottla doctor"
-                log.error("remote.shared", problem="a copy of this cluster uses the same store", hint=hint)
+                log.error("remote.shared", problem=problem, hint=hint)
             self.is_shared = SHARED in names
             if self._claimed_s is not None:
-                self._is_confirmed = began_s >= self._claimed_s + CLAIM_S
+                self._is_confirmed = is_claim_old
             elif self._needs_claim and not self.is_shared:
                 await self._create(self._own_name())
                 self._claimed_s = self._now_s()
             return names
+
+    def _own_place(self) -> tuple[str, str, str]:
+        """Return the three parts of the name of this process's place."""
+        incarnation, node = self._own_name().removeprefix(RUN), self._manager.local
+        place = f"{self._manager.image.brokers[node].host} {self._location}".encode(errors="surrogateescape")
+        return f"{PLACE}{node}.", f"{hashlib.sha256(place).hexdigest()[:32]}.", incarnation
+
+    async def _check_place(self, names: set[str], *, is_claim_old: bool) -> None:
+        """Record this node's place if it is known to belong to the original, or else add SHARED once that is due."""
+        node, place, _ = self._own_place()
+        places = [name for name in names if name.startswith(PLACE)]
+        if not self._needs_claim or not places or any(name.startswith(node + place) for name in places):
+            await self._record_place(names)
+        elif is_claim_old:  # by now, a copy has fenced the processes of its original
+            await self._catch_up()
+            running = {each.incarnation_id for each in self._manager.image.brokers.values() if not each.fenced}
+            if any(name.rpartition(".")[2] in running for name in places):
+                await self._record_place(names)
+            else:
+                await self._create(SHARED)
+                names.add(SHARED)
+
+    async def _record_place(self, names: set[str]) -> None:
+        node, place, incarnation = self._own_place()
+        if (own := node + place + incarnation) not in names:
+            await self._create(own)
+        if former := [self._folder + name for name in sorted(names - {own}) if name.startswith(node)]:
+            await self._store.delete(former)
+        self._is_placed = True
 
     async def _create(self, name: str) -> None:
         await self._store.verify()  # an empty mount point has no claims either

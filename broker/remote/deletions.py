@@ -64,7 +64,7 @@ CHECK_S, HELD_S = 1.0, 300.0
 LATE_MS = 120_000
 """The notes are read again this long after a failed write. A note that appears even later waits for the daily read."""
 DELAY = "file.delete.delay.ms"
-SHARED = "a copy of this cluster uses the same store"
+SHARED = "a copy of this cluster uses the same store, or all its nodes have moved"
 
 
 class _Verdict(NamedTuple):

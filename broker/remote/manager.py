@@ -31,6 +31,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from dataclasses import dataclass, field
 from functools import partial
+from pathlib import Path
 from typing import NamedTuple
 
 import structlog
@@ -193,7 +194,8 @@ class RemoteLogManager:
         self._access = RemoteAccess(
             store.read_for_reader, footers, blocks, store.note_damage, store.list_for_reader, store.leftovers_for_reader
         )
-        self._claim = StoreClaim(manager, store, catch_up=catch_up, leads_quorum=leads_quorum)
+        location = environment.storage.location_of(Path(settings.data))
+        self._claim = StoreClaim(manager, store, location, catch_up=catch_up, leads_quorum=leads_quorum)
         self.deletions = DelayedDeletions(
             manager,
             self.store,

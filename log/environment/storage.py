@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import NamedTuple, Protocol
 
 from ottla.common.durable_files import make_directory
-from ottla.common.system import boot_id, drop_cached, sync_file
+from ottla.common.system import boot_id, drop_cached, machine_id, sync_file
 
 from ..model import Buffer as Buffer
 from .file_region import Content
@@ -184,6 +184,10 @@ class Storage(Protocol):
         """Set the time that ``modified_ms`` returns until the next write."""
         ...
 
+    def location_of(self, directory: Path) -> str:
+        """Return a text that outlasts reboots, and differs for a copy of the directory, or on another machine."""
+        ...
+
     def boot_id(self) -> str | None:
         """Return an id that changes whenever the machine boots; None if it is unknown.
 
@@ -297,6 +301,10 @@ class SystemStorage:
 
     def set_modified_ms(self, path: Path, time_ms: int) -> None:
         os.utime(path, ns=(time_ms * 1_000_000,) * 2)
+
+    def location_of(self, directory: Path) -> str:
+        # The number of the device is left out, since it may change when a volume is attached again.
+        return f"{machine_id()} {directory.resolve()} {directory.stat().st_ino}"
 
     def boot_id(self) -> str | None:
         return boot_id()

@@ -555,6 +555,9 @@ class CrashingStorage:
     def admit_segments(self, directory: Path, count: int, *, is_new_log: bool = False) -> None:
         pass
 
+    def location_of(self, directory: Path) -> str:
+        return str(directory)  # a copy of this storage is a snapshot of the whole disk
+
     def boot_id(self) -> str | None:
         return f"boot-{self._boot}"
 

@@ -57,8 +57,12 @@ class SimulatedStore:
         self._random = Random(f"store {seed}")
 
     def without_claims(self) -> set[str]:
-        """Return the names of all objects but the claims that restarted nodes keep in the store."""
-        return {name for name in self.objects if "/claims/run-" not in name}
+        """Return the names of all objects but the claims and places that nodes keep in the store."""
+        return {name for name in self.objects if "/claims/run-" not in name and "/claims/place-" not in name}
+
+    def places(self) -> list[str]:
+        """Return the hash of each place that a node has recorded."""
+        return [name.split(".")[1] for name in self.objects if "/claims/place-" in name]
 
     def plan(self, kind: str, fault: str, name_contains: str = "") -> None:
         """Let the next request of this kind (read, create, list, delete) with such a name have one of FAULTS."""

@@ -419,7 +419,7 @@ def test_a_leader_looks_for_the_parts_of_a_running_copy_before_it_deletes() -> N
         await fill(t)
         old, before = snapshot(t), dict(t.store.objects)
         await fill(t)
-        objects, t.store.objects = t.store.objects, before
+        objects, t.store.objects = {name: t.store.objects[name] for name in t.store.without_claims()}, before
         await restart_all(t, old)
         assert not await diverged_topics(t.client)
         t.store.objects |= objects
@@ -503,6 +503,71 @@ def test_a_copy_that_runs_beside_an_idle_original_deletes_nothing(mistake: str) 
     assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
 
 
+@pytest.mark.parametrize("mistake", ["trim", "purge", "move"])
+def test_a_copy_of_a_stopped_original_deletes_nothing_until_it_is_resumed(mistake: str) -> None:
+    async def story(cluster: SimulatedCluster) -> None:
+        async with connect(cluster.servers) as client:
+            t = Tiered(cluster, client)
+            await cluster.until(lambda: t.image().remote.store_id, "tiering")
+            await client.admin.create_topic("t", partitions=1, config=CONFIG)
+            await fill(t)
+            await cluster.until(t.store.places, "recorded")
+            cluster.kill("b1")
+            parts, copy = (
+                parts_in(t.store.objects, ""),
+                SimulatedCluster(cluster.loop, 2, 1, SETTINGS | DEFAULTS, site=1),
+            )
+            copy.store, copy.members["c1"].storage = t.store, snapshot(t)["b1"]
+            copy.members["c1"].storage.replace(Path("/b1"), Path("/c1"))
+            copy.start_all()
+            await copy.until_ready()
+            async with connect(copy.servers) as other:
+                if mistake == "purge":
+                    await other.admin.delete_topic("t")
+                    with pytest.raises(OttlaError, match="all its nodes have moved"):
+                        await purge(other, await pending_deletions(other), is_forced=False)
+                else:
+                    await other.admin.delete_records("t", {0: 25}, for_good=True)
+                await asyncio.sleep(2 * CLAIM_S)
+                assert parts_in(t.store.objects, "") == parts
+                assert "or all nodes have moved" in (await problems(Tiered(copy, other)))[0]
+                if mistake == "move":
+                    await resume(other, ["t"])
+                    await copy.until(lambda: parts_in(t.store.objects, "") != parts, "deleted", 2 * CLAIM_S)
+                    copy.kill("c1")
+                    copy.start_all()
+                    await asyncio.sleep(2 * CLAIM_S)
+                    assert not await problems(Tiered(copy, other))
+                    return
+            copy.kill("c1")
+            await restart_all(t)
+            assert await t.read() == t.written
+
+    async def whole(cluster: SimulatedCluster) -> None:
+        cluster.start_all()
+        await cluster.until_ready()
+        await cluster.loop.spawn(CLIENT, story(cluster))
+
+    outcome = simulate(1, whole, brokers=1, settings=SETTINGS | DEFAULTS, remote=True)
+    assert outcome.error is None, f"{outcome.error!r}\n{outcome.loop.trace.tail()}"
+
+
+def test_nodes_that_move_one_at_a_time_are_no_copy(monkeypatch: pytest.MonkeyPatch) -> None:
+    async def story(t: Tiered) -> None:
+        await fill(t)
+        before = set(t.store.places())
+        monkeypatch.setattr(type(t.cluster.members["b1"].storage), "location_of", lambda _, path: f"new {path}")
+        for host in t.cluster.hosts:
+            t.cluster.kill(host)
+            t.cluster.start(host)
+            await asyncio.sleep(CLAIM_S + POLL_S)
+        after = t.store.places()
+        assert (len(before), len(after), before.isdisjoint(after)) == (3, 3, True)
+        assert not await problems(t)
+
+    run(story)
+
+
 def test_a_deposed_leader_of_the_quorum_does_not_take_a_restarted_node_for_a_copy() -> None:
     async def story(t: Tiered) -> None:
         await fill(t)
@@ -516,7 +581,7 @@ def test_a_deposed_leader_of_the_quorum_does_not_take_a_restarted_node_for_a_cop
         cluster.resume(other)
         cluster.kill(restarted)
         cluster.start(restarted)
-        await cluster.until(lambda: t.store.without_claims() != t.store.objects.keys(), "claimed")
+        await cluster.until(lambda: any("/claims/run-" in name for name in t.store.objects), "claimed")
         await asyncio.sleep(POLL_S)
         cluster.isolate(deposed)
         cluster.resume(deposed)

@@ -138,6 +138,7 @@ def run_tiered(
         async with connect(cluster.servers) as client:
             tiered = Tiered(cluster, client)
             await cluster.until(lambda: all(tiered.image(host).remote.store_id for host in cluster.hosts), "tiering")
+            await cluster.until(lambda: len(tiered.store.places()) == len(cluster.hosts), "recorded")
             await client.admin.create_topic("t", partitions=1, replication=replication, config=CONFIG | (config or {}))
             await story(tiered)
 

@@ -405,7 +405,8 @@ class StoreRun:
             elif "/owner/" in name or "/taken/" in name:
                 is_needed = bool(self.records)
             else:
-                is_needed = name == "store-id" or name.split("/")[1] in ("backups", "data") or "/claims/run-" in name
+                is_claim = name not in self.store.without_claims()
+                is_needed = name == "store-id" or name.split("/")[1] in ("backups", "data") or is_claim
             if not is_needed and not name.startswith(self._abandoned):
                 garbage.append(name)
         return garbage
