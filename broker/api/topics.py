@@ -1,7 +1,7 @@
 """The requests CreateTopics, DeleteTopics and CreatePartitions. Every broker accepts them, and the quorum decides."""
 
 import asyncio
-from collections.abc import AsyncIterator
+from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 
 from ottla.common.randomness import RandomSource, new_id
@@ -21,7 +21,7 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.config_tables import RESTORE_BACKUP
 from ottla.raft.metadata.events import PartitionsAdded, TopicCreated
 from ottla.raft.metadata.feature_levels import GROWTH_OFFSETS_LEVEL
-from ottla.raft.metadata.image import Partition
+from ottla.raft.metadata.image import Partition, Topic
 from ottla.raft.metadata.results import TopicCreation
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 from ottla.raft.metadata.topic_decisions import MAX_PARTITIONS
@@ -30,7 +30,6 @@ from ..coordinator.group.decision import is_internal
 from ..errors import ApiError
 from ..resources.file_budget import HINT, FileBudget
 from .controller_client import ControllerClient
-from .growth import GrowthCheck
 
 _CONTENTS = {
     "__consumer_offsets": "the offsets of all consumer groups",
@@ -40,6 +39,9 @@ _CONTENTS = {
     SCHEMA_TOPIC: "the schemas of the registry",
 }
 """What each internal topic stores."""
+
+CheckGrowth = Callable[[Topic, CreatePartitionsRequest], Awaitable[tuple[Offset, ...]]]
+"""Returns the end offsets of a topic, or raises ApiError if it must not grow (http/topic_growth.py)."""
 
 
 class TopicsApi:
@@ -53,10 +55,10 @@ class TopicsApi:
         default_partitions: int,
         default_replication_factor: int | None,
         limit: "ReplicaLimit | None" = None,
-        growth: GrowthCheck | None = None,
+        check_growth: CheckGrowth | None = None,
         may_delete: bool = True,
     ) -> None:
-        self._growth = growth
+        self._check_growth = check_growth
         self._may_delete = may_delete
         self._limit = limit
         self._controller = controller
@@ -134,8 +136,8 @@ class TopicsApi:
         topic = await self._controller.topic(request.name)
         ends: tuple[Offset, ...] = ()
         # The quorum refuses the other cases, or recognizes the retry of a change that it has made.
-        if self._growth is not None and request.count > len(topic.partitions) and not is_indexed(topic.configs):
-            ends = await self._growth.ends(topic, request.count, is_copy=request.is_copy)
+        if self._check_growth and request.count > len(topic.partitions) and not is_indexed(topic.configs):
+            ends = await self._check_growth(topic, request)
         fields = topic.topic_id, request.count, self._rng.randbelow(1 << 31), request.assignments
         has_ends = self._controller.level >= GROWTH_OFFSETS_LEVEL
         body = CreatePartitions5(*fields, ends=ends) if has_ends else CreatePartitions(*fields)

@@ -18,10 +18,12 @@ from ottla.common.clock import Clock
 from ottla.common.errors import OttlaError
 from ottla.log.model import BrokerId, Offset
 from ottla.protocol.addresses import Address
+from ottla.protocol.admin import CreatePartitionsRequest
 from ottla.protocol.connectors import ConnectRecordsRequest, ConnectResponse
 from ottla.protocol.mirror_state import MirrorState
 from ottla.protocol.requests import Request, Response
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
+from ottla.raft.metadata.image import Topic
 from ottla.wire.stream import WebSocketStream
 
 from ..security.access import Caller, own_transactions
@@ -156,6 +158,13 @@ class SdkHandlers:
         from ottla.client.reports.mirrors import read_state
 
         return (await read_state(client, name)).state
+
+    async def check_growth(self, topic: Topic, request: CreatePartitionsRequest) -> tuple[Offset, ...]:
+        """Return the end offsets of a topic that is to get more partitions. Raises ApiError if it must not."""
+        client = await self.client()
+        from .topic_growth import checked_ends
+
+        return await checked_ends(client, self.surroundings().image(), self._own.node_id, topic, request)
 
     async def client(self) -> "Client":
         return await (await self._opened(NODE)).records.client()

@@ -23,7 +23,6 @@ from ..api.controller_client import ControllerClient
 from ..api.dispatch import Api
 from ..api.feature_levels import FeatureLevelsApi
 from ..api.groups import GroupsApi
-from ..api.growth import GrowthCheck
 from ..api.keys import KeysApi
 from ..api.log_directories import LogDirectoriesApi
 from ..api.metadata import MetadataApi
@@ -113,7 +112,7 @@ class ApiComponents:
             default_partitions=settings.num_partitions,
             default_replication_factor=settings.default_replication_factor,
             limit=ReplicaLimit(self._node.node_id, self._node.machine, controller, self._node.budgets.files),
-            growth=GrowthCheck(self._manager, lambda: self._sdk().client()),
+            check_growth=lambda topic, request: self._sdk().check_growth(topic, request),
             may_delete=settings.delete_topic_enable,
         )
         self.audit = self._make_audit(topics)

@@ -5,6 +5,7 @@ from ottla.protocol.subscriptions import MemberSubscription
 
 from ..administration.group_admin import group_if_any, set_commits
 from ..administration.permissions import Need, check_permission, require_all
+from ..administration.requests import grow_copy
 from ..cluster.grants import grants_hint, refused_need
 from ..cluster.metadata import matching
 from ..cluster.moves import Move, OnMove
@@ -58,6 +59,7 @@ __all__ = [
     "fetch_topic_commits",
     "finished_offsets",
     "group_if_any",
+    "grow_copy",
     "hand_records_on",
     "has_backlog",
     "has_unfinished",

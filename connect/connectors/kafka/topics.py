@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 from confluent_kafka import IsolationLevel, KafkaError, KafkaException, TopicCollection, TopicPartition, admin
 
 from ottla.client import Client, OttlaError, TopicExists, TopicNotFound
-from ottla.client.administration.requests import grow_copy
+from ottla.client.spi.cluster import grow_copy
 from ottla.common.owners import OWNER
 
 from ...tasks.internal_topics import config_if_allowed

@@ -8,23 +8,23 @@ leaders and the coordinators, with its own client.
 """
 
 import asyncio
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from functools import partial
-from typing import TYPE_CHECKING
 
+from ottla.client.administration.group_requests import check_response, send_to_coordinator
+from ottla.client.client import Client
+from ottla.client.consume.offsets import list_offsets_of
+from ottla.client.errors import OttlaError
 from ottla.common.tasks import bounded_gather
-from ottla.log.model import Offset, TopicIdPartition
+from ottla.log.model import BrokerId, Offset, TopicIdPartition
+from ottla.protocol.admin import CreatePartitionsRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.offsets import EARLIEST, LATEST, OffsetResult
 from ottla.protocol.share_groups import DescribeShareOffsetsRequest, DescribeShareOffsetsResponse
-from ottla.raft.metadata.image import Topic
+from ottla.raft.metadata.image import MetadataImage, Topic
 
 from ..errors import ApiError
 from ..replication.log_configs import topic_settings
-from ..replication.replica_manager import ReplicaManager
-
-if TYPE_CHECKING:
-    from ottla.client.client import Client
 
 ASK_S = 3.0
 """The wait for the leaders, and then for the coordinators. Both together are shorter than an attempt of the SDK."""
@@ -32,44 +32,32 @@ GROUPS_AT_ONCE = 16
 _ORDERED = "share.key.ordering.enable"
 
 
-class GrowthCheck:
-    """Finds the end offsets of a topic that is to get more partitions, and checks that it may."""
+async def checked_ends(
+    client: Client, image: MetadataImage, local: BrokerId, topic: Topic, request: CreatePartitionsRequest
+) -> tuple[Offset, ...]:
+    """Return the end offset of each partition, or nothing if a leader does not respond and the topic may grow anyway.
 
-    def __init__(self, manager: ReplicaManager, client: Callable[[], Awaitable["Client"]]) -> None:
-        self._manager = manager
-        self._client = client
-
-    async def ends(self, topic: Topic, count: int, *, is_copy: bool) -> tuple[Offset, ...]:
-        """Return the end offset of each partition, or nothing if a leader does not respond and the topic may grow.
-
-        Raises ApiError if the topic must not grow to ``count`` partitions, or if that cannot be found out.
-        """
-        client = await self._client()
-        starts, ends = await asyncio.gather(_offsets(client, topic, EARLIEST), _offsets(client, topic, LATEST))
-        if is_copy or (ends and starts == ends):
-            return ends
-        policy = topic_settings(self._manager.image, topic, self._manager.local)["cleanup.policy"].value
-        if "compact" in policy:
-            refusal = _compacted(topic.name, count, policy)
-        elif await _is_queue_of(client, topic, self._ordered_groups()):
-            refusal = _ordered(topic.name, count)
-        else:
-            return ends
-        if not (starts and ends):
-            problem = f"{topic.name} can get more partitions only while it is empty, and a leader does not respond"
-            raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, problem)
-        raise ApiError(ErrorCode.POLICY_VIOLATION, refusal)
-
-    def _ordered_groups(self) -> list[str]:
-        configs = self._manager.image.group_configs
-        return [group for group in configs if configs[group].get(_ORDERED) == "true"]
+    Raises ApiError if the topic must not get more partitions, or if that cannot be found out.
+    """
+    starts, ends = await asyncio.gather(_offsets(client, topic, EARLIEST), _offsets(client, topic, LATEST))
+    if request.is_copy or (ends and starts == ends):
+        return ends
+    policy = topic_settings(image, topic, local)["cleanup.policy"].value
+    ordered = [group for group, configs in image.group_configs.items() if configs.get(_ORDERED) == "true"]
+    if "compact" in policy:
+        refusal = _compacted(topic.name, request.count, policy)
+    elif await _is_queue_of(client, topic, ordered):
+        refusal = _ordered(topic.name, request.count)
+    else:
+        return ends
+    if not (starts and ends):
+        problem = f"{topic.name} can get more partitions only while it is empty, and a leader does not respond"
+        raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, problem)
+    raise ApiError(ErrorCode.POLICY_VIOLATION, refusal)
 
 
-async def _offsets(client: "Client", topic: Topic, position: str) -> tuple[Offset, ...]:
+async def _offsets(client: Client, topic: Topic, position: str) -> tuple[Offset, ...]:
     """Return an offset of each partition, or nothing if one is unknown."""
-    from ottla.client.consume.offsets import list_offsets_of
-    from ottla.client.errors import OttlaError
-
     targets = [TopicIdPartition(topic.topic_id, number) for number in range(len(topic.partitions))]
     try:
         async with asyncio.timeout(ASK_S):
@@ -82,10 +70,8 @@ async def _offsets(client: "Client", topic: Topic, position: str) -> tuple[Offse
     return offsets if len(offsets) == len(targets) else ()
 
 
-async def _is_queue_of(client: "Client", topic: Topic, groups: Sequence[str]) -> bool:
+async def _is_queue_of(client: Client, topic: Topic, groups: Sequence[str]) -> bool:
     """Return whether one of these share groups has progress in the topic. Raises ApiError."""
-    from ottla.client.administration.group_requests import check_response, send_to_coordinator
-    from ottla.client.errors import OttlaError
 
     async def reads(group: str) -> bool:
         request = DescribeShareOffsetsRequest(group)
