@@ -93,7 +93,7 @@ class Source(Connector):
     """Whether the source declares tables to ``capture_topics``."""
     has_transforms = False
     """Whether transforms may change its records and their topics. It is set before ``open``."""
-    masked_fields = cast("Mapping[str, str]", {})
+    fields_masked_by_transforms = cast("Mapping[str, str]", {})
     """The fields that transforms mask or drop, each with its transform. A source that knows its fields checks them."""
 
     async def units(self) -> Iterable[Any]:
@@ -114,7 +114,7 @@ class Source(Connector):
         """Yield the first records of a unit for `ottla connect try`. This must not change the other system."""
         return self.read(unit, None)
 
-    async def locate(self, bad: Bad) -> str:
+    async def locate_bad_record(self, bad: Bad) -> str:
         """Return where a bad record of ``bad.unit`` is, without its content, for the error that stops the source."""
         return str(bad.place)
 

@@ -169,7 +169,7 @@ def make_task(
         )
         connector.transactional_id = offset_store.transactional_id
         connector.has_transforms = bool(each.transforms)
-        connector.masked_fields = masked_input_fields(each.transforms)
+        connector.fields_masked_by_transforms = masked_input_fields(each.transforms)
         if isinstance(connector, RelaySource):
             connector.worker_group = offset_store.group, offset_store.group_offsets
         origin = settings_checksum(each.unresolved) if isinstance(each.unresolved, Source) else 0

@@ -223,7 +223,7 @@ class FileSource(TransientSource):
         if unit in self._unread and time.monotonic() - self._unread[unit][0] >= REFUSED_S:
             yield Waiting(f"a readable file: {self._unread[unit][1]}")
 
-    def locate(self, bad: Bad) -> str:  # type: ignore[override]
+    def locate_bad_record(self, bad: Bad) -> str:  # type: ignore[override]
         path = self._finder.path(bad.unit)
         if path is not None and isinstance(bad.place, FilePlace):
             with (

@@ -149,7 +149,7 @@ class TableSelection:
 
 
 def check_masks(masked: Mapping[str, str], tables: Collection[SourceTable], *, has_envelope: bool) -> None:
-    """Raise ConfigError if a transform masks or drops a field that no record has. See ``Source.masked_fields``."""
+    """Raise ConfigError if no record has a ``masked`` field. Each has the alias of its transform."""
     columns = {column.name for table in tables for column in table.entry.columns}
     for name, transform in masked.items() if tables else ():
         if has_envelope and name not in ENVELOPE_FIELDS:

@@ -473,7 +473,9 @@ class PostgresSource(Source):
         for subject, problem in catalog_snapshot.problems.items():
             if start is None or (subject in named and subject not in start.tables):
                 raise ConfigError(problem.reason, hint=problem.hint)
-        check_masks(self.masked_fields, catalog_snapshot.tables.values(), has_envelope=self.format != "rows")
+        check_masks(
+            self.fields_masked_by_transforms, catalog_snapshot.tables.values(), has_envelope=self.format != "rows"
+        )
         for pattern in selection.unused_exclusions(catalog_snapshot.tables):
             log.warning("%s: %s in exclude_columns matches no column.", name, pattern.text)
         self._log_omissions(context, catalog_snapshot)

@@ -438,7 +438,7 @@ class SourceTask(BaseTask):
                 self._stored[key] = position
                 await call(self._source.confirm, unit, position)
         if self._refused is not None:
-            self._refused.place = await call(self._source.locate, self._refused)
+            self._refused.place = await call(self._source.locate_bad_record, self._refused)
             raise self._refused.stop() if isinstance(self._refused, Unmaskable) else not_tolerated(self._refused)
         self.progress.complete(as_of_s)
         self._is_open = False

@@ -39,7 +39,7 @@ class Reading:
 
     def make(self):
         source = (configured := check_connector(self.name, self.settings)).make()
-        source.masked_fields = masked_input_fields(configured.transforms)
+        source.fields_masked_by_transforms = masked_input_fields(configured.transforms)
         return source
 
     async def __aenter__(self):
