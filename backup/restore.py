@@ -13,7 +13,7 @@ from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import counted, eprint, show_bytes, some_of
 from ottla.common.progress import progress
 from ottla.common.tasks import bounded_gather
-from ottla.log.model import TopicId, TopicIdPartition
+from ottla.log.model import Offset, TopicId, TopicIdPartition
 from ottla.protocol.message import INTERNAL_TOPICS, SCHEMA_TOPIC
 from ottla.protocol.mirrors import STATE_PREFIX
 from ottla.protocol.topic_patterns import matching_with_positions
@@ -42,7 +42,14 @@ from .restored_parts import (
     warn_of_other_histories,
     with_parts,
 )
-from .restored_schemas import check_subjects, check_without_registry, compare_registries, has_registry, registry_in
+from .restored_schemas import (
+    check_subjects,
+    check_without_registry,
+    compare_registries,
+    has_registry,
+    registry_in,
+    reserving_batch,
+)
 from .restored_security import restore_security
 from .restored_settings import (
     groups_without_progress,
@@ -144,7 +151,7 @@ async def _restore(
         effective = await keep_inherited(client, image, topics, applied)
         await nodes.refresh()
         if new_registry:  # first, so that damage in another topic leaves it complete
-            await _restore_records(nodes, location, new_registry, ids)
+            await _restore_registry(nodes, location, new_registry[0], ids[SCHEMA_TOPIC])
             await finish_topics(client, name, [SCHEMA_TOPIC])
         if isinstance(location, StoreLocation):
             chosen = await restore_pointers(nodes, image, chosen, ids)
@@ -327,6 +334,16 @@ async def _check_files(location: BackupLocation, backup: Backup, topics: Iterabl
                 raise BackupDamaged(f"{location}/{part.name} is missing, so nothing was restored.")
             if sizes[part.name] != part.size:
                 raise BackupDamaged(f"{location}/{part.name} is damaged, so nothing was restored.")
+
+
+async def _restore_registry(nodes: Nodes, location: BackupLocation, registry: RestoreTarget, topic_id: TopicId) -> None:
+    for log in registry.logs:
+        partition = TopicIdPartition(topic_id, log.partition)
+        batch = await reserving_batch(location, log, nodes.clock.now_ms())
+        with progress("Restoring", log.size_bytes, in_bytes=True) as bar:
+            restorer = LogRestorer(nodes, location, bar)
+            await restorer.restore(partition, log, batch)
+        await restorer.until_whole([(partition, replace(log, end=Offset(log.end + 1)))])
 
 
 async def _restore_records(

@@ -5,10 +5,18 @@ Records name their schema by id, so they are decoded correctly only if each id h
 
 from collections.abc import AsyncIterator, Iterable, Iterator, Mapping, Sequence
 
-from ottla.broker.coordinator.schemas.records import SchemaVersion, decode_record
+from ottla.broker.coordinator.schemas.records import (
+    HighestIds,
+    RegistryRecord,
+    SchemaVersion,
+    decode_record,
+    encode_key,
+    encode_value,
+)
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import incomplete
 from ottla.common.messages import eprint, some_of
+from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.batch_format import Record
 from ottla.log.batch.records import batches_in
 from ottla.log.environment.storage import Buffer
@@ -18,6 +26,7 @@ from ottla.protocol.backups import LogRead, ReadLogRequest
 from ottla.protocol.message import SCHEMA_TOPIC
 from ottla.protocol.primitives import Malformed
 from ottla.protocol.schemas import context_of, id_in, in_context
+from ottla.protocol.sites import last_reserved_id
 from ottla.raft.metadata.config_tables import BY_BOTH, BY_RECORD, RESTORE_BACKUP
 from ottla.raft.metadata.image import MetadataImage
 
@@ -35,6 +44,28 @@ def registry_in(backup: Backup, image: MetadataImage) -> RestoreTarget | None:
     """Return the backup's schema registry topic as a restore target under its original name, or None if absent."""
     copy = next((topic for topic in backup.topics if topic.name == SCHEMA_TOPIC), None)
     return None if copy is None else RestoreTarget(image.topics[SCHEMA_TOPIC], SCHEMA_TOPIC, copy.logs)
+
+
+async def reserving_batch(location: BackupLocation, log: LogManifest, now_ms: int) -> bytes:
+    """Return a batch for the end of a restored registry's log, after which it skips ids. Raises BackupDamaged.
+
+    The original may have assigned further ids since the backup, and running producers keep writing them into records.
+    """
+    highest: dict[str, int] = {}
+    async for each in _stored_records(location, [log]):
+        match _decoded(each):
+            case RegistryRecord(value=SchemaVersion(subject=subject, id=number)):
+                found = {context_of(subject): number}
+            case RegistryRecord(value=HighestIds(highest_ids=found)):
+                pass
+            case _:
+                continue
+        highest |= {context: max(number, highest.get(context, 0)) for context, number in found.items()}
+    default = context_of("")
+    highest[default] = max([highest.get(default, 0), *map(last_reserved_id, (0, *highest.values()))])
+    record, builder = RegistryRecord("NOOP", "", value=HighestIds(highest)), BatchBuilder()
+    builder.append(encode_key(record), encode_value(record), timestamp_ms=now_ms)
+    return bytes(builder.build(base_offset=log.end))
 
 
 def has_registry(nodes: Nodes) -> bool:
@@ -140,13 +171,17 @@ def _meaning(
     return version.schema_type, version.schema, tuple(referred)
 
 
+def _decoded(record: Record) -> RegistryRecord | None:
+    try:
+        return decode_record(record.key or b"", record.value)
+    except Malformed as error:
+        raise OttlaError(f"the record at offset {record.offset} of {SCHEMA_TOPIC} is invalid: {error}.") from error
+
+
 def _versions(records: Iterable[Record]) -> VersionsBySubject:
     versions: dict[tuple[str, int], SchemaVersion] = {}
     for each in records:
-        try:
-            record = decode_record(each.key or b"", each.value)
-        except Malformed as error:
-            raise OttlaError(f"the record at offset {each.offset} of {SCHEMA_TOPIC} is invalid: {error}.") from error
+        record = _decoded(each)
         if record is not None and isinstance(record.value, SchemaVersion):
             versions[record.subject, record.version] = record.value
         elif record is not None and record.kind == "SCHEMA":

@@ -160,19 +160,22 @@ class LogRestorer:
         self._location = location
         self._bar = bar
 
-    async def restore(self, location: TopicIdPartition, log: LogManifest) -> None:
+    async def restore(self, location: TopicIdPartition, log: LogManifest, last_batch: bytes = b"") -> None:
         """Restore one partition's log. After a leader change, the batches that the new leader lacks are sent again.
 
-        Raises BackupDamaged and OttlaError.
+        ``last_batch`` is appended behind those of the backup. Raises BackupDamaged and OttlaError.
         """
         while True:
             present = await self._described(location)
             if log.remote is not None and present.log_end < log.remote.end_offset:
                 await asyncio.sleep(PAUSE_S)  # its leader has not applied the pointer yet
                 continue
-            if present.log_end >= log.end:
+            if present.log_end >= log.end + bool(last_batch):
                 return
             try:
+                if present.log_end == log.end:
+                    await self._append(location, log.end, log.log_start, last_batch)
+                    continue
                 if log.start and not present.log_end:
                     await self._append(location, present.log_end, log.start)
                     await self._nodes.until_all_begin_at(location, log.start)

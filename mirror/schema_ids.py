@@ -13,7 +13,7 @@ from ottla.client.reports.mirrors import read_state
 from ottla.common.messages import some_of
 from ottla.protocol.mirror_state import MirrorState
 from ottla.protocol.mirrors import is_state_topic
-from ottla.protocol.sites import RESERVED_IDS
+from ottla.protocol.sites import RESERVED_IDS, last_reserved_id
 
 from .destination import Destination, mirror_of
 from .registries import own_versions, set_mode
@@ -55,12 +55,6 @@ async def dependent_mirrors(destination: Destination, state: MirrorState) -> lis
     return [
         f"These mirrors of the source would get no more schemas: {names}. Let one copy them, or promote them first."
     ]
-
-
-def last_reserved_id(highest: int) -> int:
-    """Return the last id that is left to a source with this highest id, or 0 if too few ids would remain."""
-    last = (highest // RESERVED_IDS + 2) * RESERVED_IDS
-    return last if last + RESERVED_IDS < 2**31 else 0
 
 
 async def reserve_ids(cluster: Cluster, last: int) -> None:

@@ -16,11 +16,12 @@ from ottla.client.errors import OttlaError
 from ottla.common.messages import some_of
 from ottla.protocol.message import SCHEMA_TOPIC
 from ottla.protocol.mirror_state import Notice
+from ottla.protocol.sites import last_reserved_id
 
 from . import registries
 from .ottla_source import OttlaSource
 from .registries import Differences, RegistryContent, SubjectVersion, key_of
-from .schema_ids import PLACEHOLDER, last_reserved_id, remove_placeholder, reserve_ids
+from .schema_ids import PLACEHOLDER, remove_placeholder, reserve_ids
 from .settings import MirrorSettings
 from .source import SourceCluster
 from .stored import OwnedState, Replaced

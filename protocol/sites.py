@@ -145,3 +145,9 @@ class SiteDescribed(Message, tag="site_described"):
 
 
 SiteRequest = DescribeSiteRequest | AlterSiteRequest | RaiseEpochsRequest
+
+
+def last_reserved_id(highest: int) -> int:
+    """Return the last id that is left to another registry with this highest id, or 0 if too few ids would remain."""
+    last = (highest // RESERVED_IDS + 2) * RESERVED_IDS
+    return last if last + RESERVED_IDS < 2**31 else 0

@@ -43,7 +43,7 @@ def test_schemas_keep_their_ids(tmp_path: Path, capfd: pytest.CaptureFixture[str
         assert "subjects" not in backup(new, "restore", "--topic", "orders", "--as", "c.")
         assert ask(new, "GET", "/subjects/orders-value/versions") == [1, 2, 3]
         assert '"doc":"1"' in ask(new, "GET", "/schemas/ids/2")["schema"]
-        assert add(new, "orders-value", schema(doc="new"))["id"] == 4
+        assert add(new, "orders-value", schema(doc="new"))["id"] == 200_001, "the old cluster may have assigned 4"
     with cluster() as other:
         add(other, "a", schema(doc="0"))
         add(other, "b", schema())
