@@ -18,6 +18,7 @@ from django.utils import timezone
 from django.utils.module_loading import import_string
 
 from ottla.common.durations import seconds_of
+from ottla.common.owners import DJANGO, Owner
 
 from .. import sync
 from ..cluster.connect_options import default_servers
@@ -326,8 +327,9 @@ class OttlaBackend(BaseTaskBackend):
         except TopicNotFound:
             return []
         except ConfigError:  # a producer has created the topic without an index, and no worker has run since
+            config, owner = topics.configs()[topic], Owner(DJANGO, self.group, "results")
             try:
-                client._background.run(lambda: configure(client._inner.cluster, topic, topics.configs()[topic]))
+                client._background.run(lambda: configure(client._inner.cluster, topic, config, owner))
             except NotAuthorized as error:
                 hint = f'Start a worker with the option "{RESULTS}", which turns it on.'
                 raise ConfigError(f"{topic} has no key index yet.", hint=hint) from error

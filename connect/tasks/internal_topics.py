@@ -1,7 +1,7 @@
 """Creates the compacted topics in which Connect keeps its state, and never takes a topic that has other data."""
 
 import logging
-from contextlib import aclosing, suppress
+from contextlib import suppress
 
 from ottla.client import Client, ConfigError, NotAuthorized, TopicExists
 from ottla.client.spi.owners import claim, foreign_topic
@@ -67,8 +67,7 @@ async def create_compacted(
 async def _has_other_records(client: Client, topic: str, role: str) -> bool:
     """Return whether a topic begins with a record that is not Connect's. An operator may have created an empty one."""
     with suppress(NotAuthorized):  # then Connect cannot use it either
-        consumer = client.consumer(topic, isolation="read_uncommitted")
-        async with consumer, aclosing(consumer.read_to_end()) as records:
-            async for record in records:
+        async with client.consumer(topic, isolation="read_uncommitted") as consumer:
+            async for record in consumer.read_to_end():
                 return not (record.key or b"").startswith(_KEYS[role])
     return False

@@ -10,9 +10,9 @@ from typing import NamedTuple
 from ottla.client import Client, ConfigError
 from ottla.client.spi.cluster import commits_of
 from ottla.client.spi.origins import origin_of
+from ottla.client.spi.owners import TopicMetadata
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX
-from ottla.protocol.metadata import TopicMetadata
 
 from ..dsl.topic_codecs import open_codecs
 from ..dsl.topology import PENDING, Topology

@@ -6,10 +6,9 @@ The store `eu-totals` of `shop` and the store `totals` of `shop-eu` both need th
 from collections.abc import Iterable, Mapping
 
 from ottla.client import Client, ConfigError
-from ottla.client.spi.owners import claim, foreign_topic
+from ottla.client.spi.owners import TopicMetadata, claim, foreign_topic
 from ottla.common.owners import OWNER, STREAMS, Owner, owner_of, recorded_owner
 from ottla.common.streams_topics import REPARTITION_SUFFIX
-from ottla.protocol.metadata import TopicMetadata
 
 from ..legacy.owners import is_own
 from ..registry.entries import SUFFIX

@@ -13,8 +13,8 @@ import msgspec
 
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, TopicExists, TopicNotFound
 from ottla.client.spi.cluster import Need, check_permission, group_if_any, require_all
+from ottla.client.spi.owners import TopicMetadata
 from ottla.common.streams_topics import REPARTITION_SUFFIX
-from ottla.protocol.metadata import TopicMetadata
 
 from ..dsl.topology import Topology
 from ..errors import REBUILD, START_OVER

@@ -228,10 +228,11 @@ class Topics:
         self.trimmed: list[tuple[str, Mapping[int, int]]] = []
 
     async def list_topics(self, current: bool) -> Any:
-        return [SimpleNamespace(name=name, partitions=range(count)) for name, count in self.partitions.items()]
+        return [SimpleNamespace(name=name, partitions=range(it), configs={}) for name, it in self.partitions.items()]
 
-    async def create_topic(self, topic: str, partitions: int, config: Mapping[str, object]) -> None:
+    async def create_topic(self, topic: str, partitions: int, config: Mapping[str, object]) -> Any:
         self.partitions[topic], self.configs[topic] = partitions, config
+        return SimpleNamespace(partitions=range(partitions), configs=config)
 
     async def delete_records(self, topic: str, offsets: Mapping[int, int]) -> None:
         self.trimmed.append((topic, offsets))

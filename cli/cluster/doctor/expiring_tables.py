@@ -1,7 +1,7 @@
 """The `ottla doctor` check for change data capture topics whose retention deletes table rows, or that have grown."""
 
 import asyncio
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 
 from ottla.client import Client, OttlaError
 from ottla.common.owners import CONNECT, has_role, owner_of
@@ -33,8 +33,9 @@ async def expiring_tables(client: Client, topics: Sequence[TopicMetadata]) -> li
                     if problem := growth_problem(registry.described[table.origin][topic.name], len(topic.partitions)):
                         problems.append((True, *problem))
             for name in sorted(described, key=lambda name: not described[name]):  # sampling the others takes longer
-                is_internal = RESERVED.search(name) or owner_of(name, by_name)
-                if tables := described[name] or ([] if is_internal else await sampled_tables(client, name)):
+                if tables := described[name] or (
+                    [] if _is_internal(name, by_name) else await sampled_tables(client, name)
+                ):
                     config = {entry.name: entry.value for entry in await client.admin.topic_config(name)}
                     if problem := retention_problem(tables, config):
                         problems.append((True, *problem))
@@ -43,3 +44,7 @@ async def expiring_tables(client: Client, topics: Sequence[TopicMetadata]) -> li
         what = f"Not all topics were examined for captured tables that expire: {reason}."
         problems.append((False, what, "Each source names such topics in its log when it starts."))
     return problems
+
+
+def _is_internal(name: str, topics: Mapping[str, TopicMetadata]) -> bool:
+    return bool(RESERVED.search(name) or owner_of(name, topics))

@@ -140,8 +140,11 @@ def test_copies_go_to_other_machines() -> None:
 )
 async def test_another_node_continues_the_events_of_a_connector(tmp_path: Path, first_node, second_node, texts) -> None:
     node, clock, problems = Recording(tmp_path), clock_at(), {}
-    topic = SimpleNamespace(partitions=[SimpleNamespace(leader=1)])
-    image = SimpleNamespace(topic_names={}, topics=dict.fromkeys(("c-work", "c-configs", "c-status"), topic))
+    topics = {
+        f"c-{role}": SimpleNamespace(partitions=[SimpleNamespace(leader=1)], configs={"owner": f"connect:c:{role}"})
+        for role in ("work", "configs", "status")
+    }
+    image = SimpleNamespace(topic_names={}, topics=topics)
     timeline = Timeline(1, clock)
 
     async def read(group: str) -> dict[str, str | None]:

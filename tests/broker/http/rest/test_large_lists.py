@@ -18,7 +18,7 @@ pytestmark = pytest.mark.slow
 NAMES = [f"t{number:05}" for number in range(8_000)]
 OFFLINE = SimpleNamespace(leader=None, under_replicated=True, replicas=(1,))
 IMAGE: Any = SimpleNamespace(
-    topics={name: SimpleNamespace(name=name, partitions=(OFFLINE,), replication_factor=1) for name in NAMES}
+    topics={name: SimpleNamespace(name=name, partitions=(OFFLINE,), replication_factor=1, configs={}) for name in NAMES}
 )
 SIZES = {f'topic="{name}"': number for number, name in enumerate(NAMES)}
 RESPONSES = {1: KafkaMetricsResponse({"kafka_log_log_size": SIZES})}
