@@ -86,6 +86,7 @@ nav:
       - reference/security.md
       - reference/trash.md
       - reference/owners.md
+      - reference/ancestry.md
       - reference/backups.md
       - reference/mirrors.md
       - reference/standby.md

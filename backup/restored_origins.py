@@ -1,4 +1,4 @@
-"""Records the origin of each restored topic, so that sinks and Streams can resume in it. See client/cluster/origins.py.
+"""Records the origin of each restored topic, so that sinks and Streams can resume in it. See protocol/ancestry.py.
 
 The origin is the topic that was backed up. It is stored while the restored topic still refuses producers, so every
 topic of a finished restore has one.
@@ -9,8 +9,9 @@ from collections.abc import Iterable, Iterator, Mapping, Sequence
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError, error_for
 from ottla.log.model import TopicId
+from ottla.protocol.ancestry import Descent
 from ottla.protocol.message import PIECE
-from ottla.protocol.mirrors import AlterOriginsRequest, OriginChange, OriginsAltered, TopicOrigin
+from ottla.protocol.mirrors import AlterOriginsRequest, OriginChange, OriginsAltered, TopicOrigin, ancestry_of
 from ottla.protocol.requests import ErrorResponse
 from ottla.raft.metadata.image import MetadataImage
 
@@ -18,7 +19,7 @@ from .contents import LogManifest
 from .nodes import TIMEOUT_S, within_limits
 
 COMMAND_PARTITIONS = 20_000
-"""The most partitions whose fork offsets go into one command of the quorum."""
+"""The most fork offsets that go into one command of the quorum."""
 
 
 def fork_offset(log: LogManifest) -> int:
@@ -35,11 +36,11 @@ def new_origin(
     image: MetadataImage, cluster_id: str, topic_id: str, forks: Sequence[int], ends: Sequence[int], time_ms: int
 ) -> TopicOrigin:
     """Return the TopicOrigin for a copy of the topic ``topic_id``. Its generation is that topic's plus one."""
-    own = image.origins.get(TopicId(topic_id))
+    own, topic = image.origins.get(TopicId(topic_id)), image.topic_by_id(TopicId(topic_id))
     generation = 1 if own is None else own.generation + 1
-    return TopicOrigin(
-        cluster_id, topic_id, tuple(forks), () if forks == ends else tuple(ends), generation, time_ms=time_ms
-    )
+    descent = Descent(ancestry_of(topic_id, own, topic.growths if topic else ()).inherited(), "restore")
+    higher = () if forks == ends else tuple(ends)
+    return TopicOrigin(cluster_id, topic_id, tuple(forks), higher, generation, time_ms=time_ms, descent=descent)
 
 
 def origin_in_backup(image: MetadataImage, topic_id: TopicId, logs: Iterable[LogManifest], made_ms: int) -> TopicOrigin:
@@ -61,7 +62,5 @@ async def store_origins(client: Client, origins: Mapping[TopicId, TopicOrigin]) 
 
 
 def _commands(origins: Mapping[TopicId, TopicOrigin]) -> Iterator[tuple[OriginChange, ...]]:
-    for some in within_limits(
-        origins, (lambda each: len(origins[each].forks), COMMAND_PARTITIONS), (lambda _: 1, PIECE)
-    ):
+    for some in within_limits(origins, (lambda each: origins[each].size, COMMAND_PARTITIONS), (lambda _: 1, PIECE)):
         yield tuple(OriginChange(topic_id, "", "", origins[topic_id]) for topic_id in some)

@@ -434,6 +434,12 @@ def topic_id_of(consumer: GroupConsumer[Any, Any], topic: str, partition: int) -
     return consumer._partition(topic, partition).target.topic_id
 
 
+def leader_epoch_before(consumer: GroupConsumer[Any, Any], key: tuple[str, int], offset: int) -> int | None:
+    """Return the leader epoch of the record before ``offset``, if the consumer has read it lately."""
+    found = consumer._fetcher.partitions.get(pair(key))
+    return None if found is None else found.trail.before(offset)
+
+
 async def fetch_commits(
     consumer: GroupConsumer[Any, Any], keys: Iterable[tuple[str, int]]
 ) -> dict[tuple[str, int], tuple[int, str]]:

@@ -5,6 +5,8 @@ from typing import NamedTuple
 
 import msgspec
 
+from ottla.client.spi.origins import Position
+
 from .errors import CheckpointConflict
 
 LOST = -1
@@ -45,9 +47,11 @@ class Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True):
     # What a destination without transactions adds when it loads a checkpoint:
     partial_end: int = 0  # an interrupted write may have stored records up to here
     output_end: int | None = None  # where the remaining files end, if the last one is missing
-    # Of a cluster that has a standby or is one:
-    term: int = 0
+    term: int = 0  # only release 0.5.0 has written it
     drill_fork: int | None = None  # in a drill, the offset from which its records differ from the primary's
+    position: Position | None = None  # the topic's timelines, and the last record that was written
+    id_salt: str = ""  # by which the record ids differ from those of other sinks
+    timed_from: int = 0  # the ids of earlier records are those of an earlier release, which had no timestamps
 
     @classmethod
     def parse(cls, text: str | bytes) -> "Checkpoint":
@@ -61,6 +65,11 @@ class Checkpoint(msgspec.Struct, frozen=True, omit_defaults=True):
     def key(self) -> str:
         """The name under which to store it, of at most 300 characters."""
         return f"{self.topic}/{self.partition}/{self.slot}"
+
+    @property
+    def kept(self) -> int:
+        """The offset up to which the destination still has its output."""
+        return self.offset if self.output_end is None else self.output_end
 
     def sequence(self, offset: int) -> int:
         """Return a number for an offset that grows even across rewinds. Before the first one, it is the offset."""

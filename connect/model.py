@@ -10,7 +10,7 @@ import msgspec
 
 from ottla.client import ConsumerRecord, RecordColumns
 
-from .checkpoints import CheckpointUpdate
+from .checkpoints import Checkpoint, CheckpointUpdate
 from .errors import DestinationError as DestinationError
 
 Headers = tuple[tuple[str, bytes | None], ...]
@@ -163,16 +163,28 @@ class Batch(Sequence[Record]):
     def record_id(self, record: Record) -> str:
         """Return an id that a record keeps when it is delivered again, and that no other record has.
 
-        It differs for a record at the same offset of a recreated or restored topic. See ``Strategy.RECORD_IDS``.
+        It differs for a record at the same offset of a recreated, restored or truncated topic. See
+        ``Strategy.RECORD_IDS``.
         """
         at = record.coordinates
-        suffixes = self._id_suffixes.get(at[:2]) or ((0, ""),)
+        if (checkpoint := self._new_checkpoints.get(at[:2])) is None or not checkpoint.id_suffixes:
+            return str(at)
+        suffixes = checkpoint.id_suffixes
         suffix = next((text for first, text in reversed(suffixes) if first <= at.offset), suffixes[0][1])
+        if checkpoint.id_salt and at.offset >= checkpoint.timed_from:
+            # After a node has gone back to a snapshot, nothing else tells a new record from the lost one.
+            time_ms = record.timestamp_ms if self.read is None else self.read._timestamps_ms[at[:3]]
+            suffix = f"{(int(suffix, 16) + (time_ms or 0)) % (1 << 48):012x}"
         return f"{at}-{suffix}" if suffix else str(at)
 
     @cached_property
-    def _id_suffixes(self) -> dict[tuple[str, int], Sequence[tuple[int, str]]]:
-        return {(new.topic, new.partition): new.id_suffixes for _, new in self.checkpoints}
+    def _new_checkpoints(self) -> dict[tuple[str, int], Checkpoint]:
+        return {(new.topic, new.partition): new for _, new in self.checkpoints}
+
+    @cached_property
+    def _timestamps_ms(self) -> dict[tuple[str, int, int], int]:
+        rows = ((it, zip(it.offsets, it.timestamps_ms, strict=True)) for it in self.columns)
+        return {(it.topic, it.partition, offset): time_ms for it, some in rows for offset, time_ms in some}
 
     def _materialized(self) -> list[Record]:
         if self._records is None:

@@ -15,6 +15,7 @@ from ottla.common.owners import MIRROR, Owner
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.compression import Compression
 from ottla.log.model import BrokerId, Buffer, Offset, TopicId, TopicIdPartition
+from ottla.protocol.ancestry import Ancestry
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import PIECE, pieces
 from ottla.protocol.metadata import TopicMetadata
@@ -87,14 +88,20 @@ def partitions_of(topic: TopicMetadata) -> list[TopicIdPartition]:
     return [TopicIdPartition(id_of(topic), number) for number in range(len(topic.partitions))]
 
 
+async def described_origins(
+    client: Client, topic_ids: Iterable[TopicId]
+) -> dict[TopicId, tuple[TopicOrigin | None, Ancestry]]:
+    """Return for each topic the topic that it was copied from, or None, and its ancestry. Raises OttlaError."""
+    found = {}
+    for some in pieces(list(topic_ids), PIECE):
+        described = await send_change(client, DescribeOriginsRequest(some), OriginsDescribed)
+        found |= {each: (described.origins[n], described.ancestry(each, n)) for n, each in enumerate(some)}
+    return found
+
+
 async def origins_of(client: Client, topic_ids: Iterable[TopicId]) -> dict[TopicId, TopicOrigin | None]:
     """Return for each topic the topic that it was copied from (its ``TopicOrigin``), or None. Raises OttlaError."""
-    found: dict[TopicId, TopicOrigin | None] = {}
-    for some in pieces(topic_ids, PIECE):
-        found.update(
-            zip(some, (await send_change(client, DescribeOriginsRequest(some), OriginsDescribed)).origins, strict=True)
-        )
-    return found
+    return {topic_id: origin for topic_id, (origin, _) in (await described_origins(client, topic_ids)).items()}
 
 
 class Destination:
@@ -258,7 +265,7 @@ class Destination:
         refused: set[TopicId] = set()
         for some in within_limits(
             changes,
-            (lambda each: len(each.origin.forks) if each.origin else 0, COMMAND_PARTITIONS),
+            (lambda each: each.origin.size if each.origin else 0, COMMAND_PARTITIONS),
             (lambda _: 1, PIECE),
         ):
             response = await send_change(self.client, AlterOriginsRequest(tuple(some)), OriginsAltered)

@@ -18,10 +18,11 @@ from msgspec.structs import replace
 from ottla.backup.restored_settings import configure, send_change
 from ottla.client.errors import OttlaError, TopicNotFound
 from ottla.protocol.admin import ConfigsAltered
+from ottla.protocol.ancestry import Descent
 from ottla.protocol.message import INTERNAL_TOPICS, SHARE, pieces
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.mirror_state import Cut, Drill, GroupPosition, MirrorState
-from ottla.protocol.mirrors import MIRROR_WRITER, OriginChange, Truncation
+from ottla.protocol.mirrors import MIRROR_WRITER, OriginChange, TopicOrigin, Truncation
 from ottla.protocol.security import requests
 from ottla.protocol.security.requests import AT_ONCE, AclEntry
 from ottla.raft.metadata.image import MetadataImage
@@ -207,10 +208,7 @@ class DrillEnd:
 
     async def _resume(self, topics: list[TopicMetadata]) -> None:
         name, origins = self._store.state.name, await origins_of(self._client, map(id_of, topics))
-        mirrored = (
-            OriginChange(topic_id, self._writer, name, origin and replace(origin, ends=(), epochs=()))
-            for topic_id, origin in origins.items()
-        )
+        mirrored = (OriginChange(each, self._writer, name, it and _as_mirrored(it)) for each, it in origins.items())
         if await self._destination.alter_origins(mirrored):
             raise promotion.NotReady("another command is ending the drill.", hint="See: ottla mirror show")
         site = await read_site(self._client)
@@ -240,6 +238,10 @@ class DrillEnd:
             lacks_holes=True,
             restarts=state.restarts + 1,
         )
+
+
+def _as_mirrored(origin: TopicOrigin) -> TopicOrigin:
+    return replace(origin, ends=(), epochs=(), descent=origin.descent and Descent(origin.descent.ancestry))
 
 
 def _by_partition(progress: Iterable[GroupPosition]) -> dict[tuple[str, int], GroupPosition]:

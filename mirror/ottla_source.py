@@ -4,6 +4,7 @@ import asyncio
 import logging
 from collections.abc import AsyncIterator, Iterable
 from contextlib import asynccontextmanager, suppress
+from typing import NamedTuple
 
 from ottla.backup.create import COMMITS_MS
 from ottla.backup.nodes import Nodes
@@ -17,11 +18,12 @@ from ottla.client.errors import AuthenticationFailed, ConnectFailed, NotAuthoriz
 from ottla.client.reports.mirrors import read_state
 from ottla.log.model import TopicId
 from ottla.protocol.addresses import Address
+from ottla.protocol.ancestry import Ancestry
 from ottla.protocol.backups import HeldForBackup, HoldForBackupRequest
 from ottla.protocol.mirror_state import GroupPosition, MirrorState
 from ottla.protocol.mirrors import TopicOrigin, is_state_topic
 
-from .destination import mirror_of, origins_of, writer_of
+from .destination import described_origins, mirror_of, writer_of
 from .groups import DormantOffsets, queue_states
 from .kafka_client import SourceLoginFailed
 from .settings import MirrorSettings
@@ -36,6 +38,14 @@ class NotHeld(OttlaError):
     retriable = True
 
 
+class SourceOrigin(NamedTuple):
+    """Where a topic of the source came from."""
+
+    ancestry: Ancestry
+    origin: TopicOrigin | None = None
+    is_mirrored: bool = False
+
+
 class OttlaSource:
     """The source cluster, accessed with Ottla's own client. Methods raise OttlaError."""
 
@@ -46,14 +56,15 @@ class OttlaSource:
         self._holder = self.nodes.new_id()
         self._failures = 0  # of holds, in a row
 
-    async def origins(self, topic_ids: Iterable[str]) -> dict[str, tuple[TopicOrigin, bool]]:
-        """Return the origins of those topics that have one, each with whether the topic is still mirrored."""
+    async def origins(self, topic_ids: Iterable[str]) -> dict[str, SourceOrigin]:
+        """Return where those of these topics came from that still exist."""
         if not (wanted := [TopicId(each) for each in topic_ids]):
             return {}
         await self.nodes.refresh()  # first, so that the origin of a promoted topic is the final one
         topics = self.nodes.topics
-        found = await origins_of(self.client, (each for each in wanted if each in topics))
-        return {each: (origin, bool(writer_of(topics[each]))) for each, origin in found.items() if origin is not None}
+        is_mirrored = {each: bool(writer_of(topics[each])) for each in wanted if each in topics}
+        found = await described_origins(self.client, is_mirrored)
+        return {each: SourceOrigin(ancestry, origin, is_mirrored[each]) for each, (origin, ancestry) in found.items()}
 
     async def mirrors_of(self, cluster_id: str) -> list[MirrorState]:
         """Return the states of the mirrors in the source that copy, or have copied, the cluster ``cluster_id``."""

@@ -22,6 +22,7 @@ from ottla.common.tasks import cancel_and_wait
 from ottla.protocol.mirror_state import Check, Cut, MirrorState, Notice
 from ottla.protocol.mirrors import STATE_PREFIX, OriginChange, Truncation
 from ottla.raft.metadata.config_tables import NEWEST_TABLES
+from ottla.raft.metadata.feature_levels import ANCESTRY_LEVEL
 from ottla.raft.metadata.image import Security
 
 from . import promotion
@@ -342,7 +343,7 @@ class MirrorProcess:
         _, here = await self._destination.nodes.read_metadata()
         entries = {each.name: each.value for each in await self._destination.client.admin.broker_config(None)}
         topics.defaults = {name: entries[each] for each, name in NEWEST_TABLES.defaults.items() if each in entries}
-        topics.has_store = bool(here.remote.store_id)
+        topics.has_store, topics.records_ancestry = bool(here.remote.store_id), here.open_level >= ANCESTRY_LEVEL
         if self._ottla is not None:
             await self._ottla.nodes.refresh()
         await topics.follow(with_configs=True)

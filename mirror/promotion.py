@@ -28,6 +28,7 @@ from ottla.common.command_errors import NotFound
 from ottla.common.messages import each_of, some_of
 from ottla.common.tasks import bounded_gather
 from ottla.log.model import TopicIdPartition
+from ottla.protocol.ancestry import Descent
 from ottla.protocol.keys import is_indexed
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.mirror_state import NO_EPOCH, Drill, MirrorState, PartitionCut, Promotion
@@ -464,7 +465,12 @@ def _final(
         epochs.append(next((epoch for epoch, first in reversed(known) if first < end), NO_EPOCH))
         forks.append(min(end, cuts[number].fork) if number in cuts else end)
     time_ms = state.whole_ms if state.cut is None else state.cut.time_ms
-    origin = replace(origin, is_planned=state.promotion is not None and not state.promotion.is_forced)
+    promotion = state.promotion
+    assert promotion is not None
+    succession = "failover" if promotion.is_forced else "switch"
+    kind = succession if promotion.term else "drill" if state.drill else "promotion"
+    descent = origin.descent and Descent(origin.descent.ancestry, kind, promotion.stamp, promotion.term)
+    origin = replace(origin, is_planned=not promotion.is_forced, descent=descent)
     return replace(
         origin, forks=tuple(forks), ends=() if forks == ends else tuple(ends), epochs=tuple(epochs), time_ms=time_ms
     )

@@ -34,10 +34,11 @@ from ottla.common.messages import counted, each_of, some_of
 from ottla.common.owners import OWNER, STREAMS, has_role
 from ottla.common.tasks import bounded_gather
 from ottla.log.model import TopicIdPartition
+from ottla.protocol.ancestry import Ancestry, Descent
 from ottla.protocol.keys import KEY_INDEX, is_indexed
 from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.mirror_state import NO_EPOCH, Divergence, MirrorState, Notice, PartitionStatus, Rewind, TopicStatus
-from ottla.protocol.mirrors import MIRROR_WRITER, MIRRORED_MS, OriginChange, TopicOrigin
+from ottla.protocol.mirrors import MIRROR_WRITER, MIRRORED_MS, OriginChange, TopicOrigin, ancestry_of
 from ottla.protocol.trash import UndeleteMark
 from ottla.raft.metadata.config_rules import elements
 from ottla.raft.metadata.config_tables import NEWEST_TABLES
@@ -48,7 +49,7 @@ from . import configs as topic_rules
 from .copier import Copier, PartitionCopy
 from .destination import Destination, id_of, mirror_of, origins_of, partitions_of, writer_of
 from .groups import GroupWriter, live_readers
-from .ottla_source import OttlaSource
+from .ottla_source import OttlaSource, SourceOrigin
 from .removal import REMOVED, Removal, is_saved, saved_name, stamp_of
 from .settings import MirrorSettings
 from .source import TOPIC, ResourceConfigs, SourceCluster, SourceTopic
@@ -76,6 +77,7 @@ class _Pair(NamedTuple):
     their: TopicOrigin | None
     own: TopicOrigin | None
     source_id: str
+    ancestry: Ancestry  # of the source topic
 
     @property
     def is_copy(self) -> bool:
@@ -94,9 +96,13 @@ class _Pair(NamedTuple):
     @property
     def new_origin(self) -> TopicOrigin:
         """The origin with which a copy of the source's topic begins."""
-        return TopicOrigin(
-            self.source_id, self.topic.topic_id, generation=self.their.generation + 1 if self.their else 1
-        )
+        generation, descent = self.their.generation + 1 if self.their else 1, Descent(self.ancestry.inherited())
+        return TopicOrigin(self.source_id, self.topic.topic_id, generation=generation, descent=descent)
+
+    @property
+    def continued_origin(self) -> TopicOrigin:
+        """The origin of a copy that continues. The source's topic may have grown, or been promoted, since it began."""
+        return replace(self.own, descent=self.new_origin.descent) if self.own else self.new_origin
 
     def is_failback(self, cluster_id: str, topic_id: str) -> bool:
         """Return whether the source's topic is a copy of the local topic with these ids.
@@ -116,7 +122,7 @@ class _Decisions:
     rewinds: dict[str, dict[int, Divergence]] = field(default_factory=dict)  # before they are copied
     promoted: dict[str, TopicOrigin] = field(default_factory=dict)
     loops: list[str] = field(default_factory=list)
-    recreated: list[str] = field(default_factory=list)
+    recreated: list[_Pair] = field(default_factory=list)
     readers: dict[str, set[str]] | None = None  # the groups with members here, by topic; None: not needed so far
 
     def rewind(self, pair: _Pair, partitions: dict[int, Divergence]) -> None:
@@ -129,7 +135,7 @@ class TopicFollower:
     def __init__(self, settings: MirrorSettings, copier: Copier, ottla: OttlaSource | None, stored: OwnedState) -> None:
         self.notices: list[Notice] = []
         self.defaults: dict[str, str] = {}  # what topics inherit here
-        self.has_store = False
+        self.has_store = self.records_ancestry = False
         self.is_fenced = False  # the source has succeeded this cluster
         self.is_in_use = False  # a topic waits for its failback, so this cluster is no standby yet
         self.copied: dict[str, TopicOrigin] = {}  # the topics whose partitions the copier has
@@ -258,14 +264,18 @@ class TopicFollower:
     async def _decide(self, selected: Mapping[str, SourceTopic]) -> dict[str, TopicOrigin]:
         """Return the topics to copy with their origins, after rewinding those that need it."""
         here, self.is_in_use = self._destination.topics, False
-        found = _Decisions({name: self.copied[name] for name, topic in selected.items() if self._is_unchanged(topic)})
-        others = [topic for name, topic in selected.items() if name not in found.copied]
-        ours = await origins_of(self._destination.client, (id_of(here[t.name]) for t in others if t.name in here))
-        theirs = {} if self._ottla is None else await self._ottla.origins(topic.topic_id for topic in others)
-        for topic in others:
-            local, (their, is_mirrored) = here.get(topic.name), theirs.get(topic.topic_id, (None, False))
-            pair = _Pair(topic, their, None if local is None else ours[id_of(local)], self._source.cluster_id)
-            if is_mirrored and their is not None and their.cluster_id == self._destination.cluster_id:
+        unchanged = {name: self.copied[name] for name, topic in selected.items() if self._is_unchanged(topic)}
+        others = (id_of(here[name]) for name in selected if name in here and name not in unchanged)
+        found, ours = _Decisions({}), await origins_of(self._destination.client, others)
+        theirs = {} if self._ottla is None else await self._ottla.origins(it.topic_id for it in selected.values())
+        for name, topic in selected.items():
+            local = here.get(name)
+            ancestry, their, is_mirrored = theirs.get(topic.topic_id) or SourceOrigin(ancestry_of(topic.topic_id, None))
+            own = unchanged.get(name) or (None if local is None else ours[id_of(local)])
+            pair = _Pair(topic, their, own, self._source.cluster_id, ancestry)
+            if name in unchanged:
+                found.copied[name] = pair.continued_origin if topic.topic_id in theirs else unchanged[name]
+            elif is_mirrored and their is not None and their.cluster_id == self._destination.cluster_id:
                 found.loops.append(topic.name)
                 self._name(topic.name, "is mirrored from this cluster to the source", "", blocks=False)
             else:
@@ -277,7 +287,7 @@ class TopicFollower:
             reason = f"the source mirrors {some_of(asked)} from this cluster. To fail back, first promote it"
             await self._stored.update(partial(replace, resync_wanted=(), refusal=reason))
             raise OttlaError(f"{reason}.", retriable=True)
-        await self._replace(found, selected, {name: origin for name, (origin, _) in theirs.items()})
+        await self._replace(found)
         self.promoted = found.promoted
         await self._name_late_records(found.promoted)
         for name in await self._rewind(found.rewinds, found.copied):
@@ -355,27 +365,25 @@ class TopicFollower:
             complete_ms = min([pair.their.time_ms, *(each.complete_ms for each in statuses if each.complete_ms)])
             found.rewind(pair, self._failback(local, replace(pair.their, time_ms=complete_ms)))
         elif pair.own is not None and not pair.is_copy:
-            found.recreated.append(name)
+            found.recreated.append(pair)
         else:
-            found.copied[name] = pair.own or pair.new_origin
+            found.copied[name] = pair.continued_origin
             copies = self._copier.copies.values() if name in self._stored.state.resync_wanted else ()
             if stopped := [copy for copy in copies if copy.key[0] == name and copy.is_stopped]:
                 found.rewind(pair, {copy.key[1]: _divergence_of(copy) for copy in stopped})
 
-    async def _replace(
-        self, found: _Decisions, selected: Mapping[str, SourceTopic], origins: Mapping[str, TopicOrigin]
-    ) -> None:
+    async def _replace(self, found: _Decisions) -> None:
         """Move the copies of recreated topics to the trash, and decide to copy the new topics."""
         destination, theirs = self._destination, {} if self._ottla is None else self._ottla.nodes.topics
-        for topic in (selected[name] for name in found.recreated):
-            name, now_ms = topic.name, destination.clock.now_ms()
+        for pair in found.recreated:
+            topic, name, now_ms = pair.topic, pair.topic.name, destination.clock.now_ms()
             if topic.topic_id in theirs and UndeleteMark.of(theirs[topic.topic_id].configs):
                 continue  # it may turn out to be the same topic
             await self._read_configs([name])
             if not await self._move_to_trash(destination.topics[name], "was deleted and created again in the source"):
                 continue
             await self._stored.update(partial(_with_recreated, name, now_ms))
-            found.copied[name] = _Pair(topic, origins.get(topic.topic_id), None, self._source.cluster_id).new_origin
+            found.copied[name] = pair.new_origin
         if found.recreated:
             await destination.refresh()
 
@@ -520,17 +528,15 @@ class TopicFollower:
     async def _copy(
         self, selected: Mapping[str, SourceTopic], names: Iterable[str], wanted: Mapping[str, TopicOrigin]
     ) -> None:
-        """Store the origin of each newly mirrored topic, and set the copier's topics to ``names``."""
+        """Store the origins that are new or have another ancestry, and set the copier's topics to ``names``."""
         here, writer = self._destination.topics, self._settings.name
         origins = {name: wanted[name] for name in names if writer_of(here[name]) == writer}
         ids = {name: id_of(here[name]) for name in origins}
-        stored = await origins_of(
-            self._destination.client, (ids[name] for name in origins if not self._is_unchanged(selected[name]))
-        )
+        stored = await origins_of(self._destination.client, ids.values())
         changes = [
             OriginChange(ids[name], writer, writer, origin)
             for name, origin in origins.items()
-            if stored.get(ids[name], origin) is None
+            if (known := stored[ids[name]]) is None or (self.records_ancestry and known.descent != origin.descent)
         ]
         refused = await self._destination.alter_origins(changes)
         self.copied = {name: origin for name, origin in origins.items() if ids[name] not in refused}

@@ -30,7 +30,7 @@ from ottla.protocol.mirror_state import GroupPosition, KafkaReturn, MirrorState
 from ottla.protocol.mirrors import STATE_PREFIX, TopicOrigin
 from ottla.protocol.topic_patterns import matching
 
-from .destination import Destination, StateStore, id_of, origins_of, partitions_of, writer_of
+from .destination import Destination, StateStore, described_origins, id_of, partitions_of, writer_of
 from .groups import local_progress
 from .implicit_access import GRANT_WARNING
 from .kafka_client import SourceUnavailable, refusal
@@ -105,14 +105,16 @@ class WayBack:
     async def _choose(self, state: MirrorState, pattern: str | None) -> Plan:
         here = self._destination.topics
         names = [name for name in matching(pattern or ".*", here) if self._is_candidate(state, name)]
-        origins = await origins_of(self._destination.client, (id_of(here[name]) for name in names))
+        origins = await described_origins(self._destination.client, (id_of(here[name]) for name in names))
         plan = Plan({}, [], {}, [])
         for name in names:
-            theirs, origin = self._kafka.topics.get(name), origins[id_of(here[name])]
+            theirs, (origin, ancestry) = self._kafka.topics.get(name), origins[id_of(here[name])]
             if theirs is None:
                 plan.staying.append(name)
-            elif origin is not None and origin.topic_id == theirs.topic_id:
-                plan.topics[name] = origin
+            elif timeline := ancestry.last_of(theirs.topic_id):
+                numbers = range(len(here[name].partitions))
+                forks = (ancestry.valid_until([(timeline, 0)], number) or 0 for number in numbers)
+                plan.topics[name] = TopicOrigin(state.source_id, theirs.topic_id, tuple(forks))
             elif origin is not None and origin.cluster_id != state.source_id and name in state.promoted:
                 problem = (
                     f"{name} was copied again since its promotion, as by a switch, so its fork from Kafka is unknown."

@@ -5,13 +5,14 @@ this writer. The writer is the mirror's name. A process that truncates the topic
 All requests but DescribeOriginsRequest need the permission that backups need.
 """
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from typing import Annotated
 
 import msgspec
 
 from ottla.log.model import Offset, TopicId
 
+from .ancestry import Ancestry, Descent, Offsets, Timeline, timeline_id
 from .committed_offsets import OffsetCommitRequest
 from .error_codes import ErrorCode
 from .message import FetchOffset, GroupId, Int32, Many, Message, OfTopic
@@ -58,7 +59,7 @@ class TopicOrigin(msgspec.Struct, frozen=True, array_like=True):
     copy lacks the transactions open at the cut. ``epochs`` has the origin's leader epochs at these ends.
 
     ``replaced`` has the offset range that each partition of this topic lost when it last became a copy, as in a
-    failback. The topic keeps its id then, and uses these offsets again.
+    failback. The topic keeps its id then, and uses these offsets again. Only positions without a path need it.
     """
 
     cluster_id: _Id
@@ -70,6 +71,12 @@ class TopicOrigin(msgspec.Struct, frozen=True, array_like=True):
     time_ms: int = 0  # of the cut
     is_planned: bool = False  # at its promotion, the origin had no record beyond the fork offsets
     replaced: Annotated[tuple[tuple[FetchOffset, FetchOffset], ...], OfTopic] = ()
+    descent: Descent | None = None  # from feature level 7
+
+    @property
+    def size(self) -> int:
+        """The number of its fork offsets, and of those that it has inherited."""
+        return len(self.forks) + (self.descent.ancestry.size if self.descent else 0)
 
     def fork(self, partition: int) -> int:
         return self.forks[partition] if partition < len(self.forks) else 0
@@ -84,6 +91,25 @@ class TopicOrigin(msgspec.Struct, frozen=True, array_like=True):
         Such a position is valid up to ``end``, whichever epochs the copy has counted meanwhile.
         """
         return partition < len(self.epochs) and epoch // EPOCH_STEP >= self.epochs[partition] // EPOCH_STEP
+
+
+def ancestry_of(topic_id: str, origin: TopicOrigin | None, growths: Sequence[Offsets] = ()) -> Ancestry:
+    """Return the ancestry of a topic, from what the metadata has about it.
+
+    The topic's own timeline is derived from its origin. So the command that changes an origin also changes that.
+    """
+    if origin is None:
+        return Ancestry((Timeline(topic_id),), tuple(growths))
+    if (descent := origin.descent) is None:  # below feature level 7, only the parent is known
+        parent = Ancestry((Timeline(timeline_id(origin.topic_id, origin.generation - 1)),))
+        descent = Descent(parent, "copy" if origin.time_ms or origin.epochs or origin.is_planned else "mirror")
+    own_id, inherited = timeline_id(topic_id, origin.generation, descent.stamp), descent.ancestry
+    own = Timeline(own_id, descent.kind, origin.forks, origin.ends, origin.time_ms, origin.is_planned, descent.term)
+    if own.kind == "mirror":  # its offsets still change
+        own = Timeline(own_id, own.kind)
+    # A mirror repeats each growth of its source, at lower offsets.
+    by_count = {len(ends): ends for ends in (*growths, *inherited.growths)}
+    return Ancestry((*inherited.timelines, own), tuple(by_count[count] for count in sorted(by_count)))
 
 
 class OriginChange(Message):
@@ -124,6 +150,11 @@ class OriginsDescribed(Message, tag="origins_described"):
     """The origins in the order of the request. None: the topic has none, or does not exist."""
 
     origins: tuple[TopicOrigin | None, ...]
+    growths: dict[str, tuple[tuple[int, ...], ...]] = msgspec.field(default_factory=dict)  # where there are any
+
+    def ancestry(self, topic_id: str, index: int = 0) -> Ancestry:
+        """Return the ancestry of the topic at ``index`` of the request."""
+        return ancestry_of(topic_id, self.origins[index], self.growths.get(topic_id, ()))
 
 
 # --- records ----------------------------------------------------------------------------------------------------------

@@ -39,7 +39,8 @@ class ProduceRequest(Message, tag="produce"):
 class ProduceResult(Message, gc=False):
     """The result for one partition.
 
-    For an error about leadership, ``leader`` and ``leader_epoch`` are the current ones (KIP-951).
+    For an error about leadership, ``leader`` and ``leader_epoch`` are the current ones (KIP-951). A stored
+    batch of a transaction gets only ``leader_epoch``, by which a source connector can later notice a truncation.
     """
 
     topic_id: TopicId

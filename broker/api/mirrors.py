@@ -77,7 +77,10 @@ class MirrorApi:
                 return MirroredTruncated((await self._controller.decide(body, request.change_id))[1])
             case DescribeOriginsRequest():
                 await self._controller.catch_up()
-                return OriginsDescribed(tuple(map(self._manager.image.origins.get, request.topic_ids)))
+                image = self._manager.image
+                grown = (it for it in map(image.topic_by_id, request.topic_ids) if it is not None and it.growths)
+                origins = tuple(map(image.origins.get, request.topic_ids))
+                return OriginsDescribed(origins, {it.topic_id: it.growths for it in grown})
             case MirrorOffsetsRequest():
                 names = {each.topic for each in request.partitions}
                 await self._learn_of_writer(map(self._manager.image.topics.get, names), request.writer)

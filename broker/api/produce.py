@@ -207,6 +207,8 @@ class DelayedProduce:
         result = self.results[index] = ProduceResult(replica.topic_id, replica.partition, _NO_ERROR, first, log_start)
         if stored.log_append_time_ms is not None:
             result.log_append_time_ms = stored.log_append_time_ms
+        if batch.is_transactional:
+            result.leader_epoch = replica.leader_epoch
         if self._is_over or self._acks == ACKS_NONE:
             return
         # Set first, because the replica may call ``committed`` before it returns.

@@ -5,7 +5,7 @@ The records of a table cannot describe it while it is empty, and do not name its
 ``connect-tables`` is compacted. It has one partition, which orders concurrent claims of sources to a topic.
 """
 
-from collections.abc import Iterable, Iterator
+from collections.abc import Collection, Iterable, Iterator
 from contextlib import suppress
 
 import msgspec
@@ -14,7 +14,7 @@ from ottla.common.connect_topics import TABLES_TOPIC as TABLES_TOPIC
 from ottla.common.owners import CONNECT, Owner
 
 from ..cluster.metadata import Cluster
-from ..cluster.origins import origin_of
+from ..cluster.origins import fetch_ancestry
 from ..errors import TopicNotFound
 from .table_headers import TableHeader
 
@@ -70,15 +70,14 @@ def parse_captured(values: Iterable[bytes | None]) -> Iterator[CapturedTable]:
             yield msgspec.json.decode(value or b"", type=CapturedTable)
 
 
-async def inherited_id(cluster: Cluster, tables: Iterable[CapturedTable], topic_id: str) -> str:
-    """Return the id of the topic that ``topic_id`` is a restored or mirrored copy of, or "". Raises OttlaError.
+async def inherited_ids(cluster: Cluster, tables: Iterable[CapturedTable], topic_id: str) -> Collection[str]:
+    """Return the ids of a topic and of its ancestors, whose descriptions apply to it too. Raises OttlaError.
 
-    Descriptions of the original apply to the copy too. If none of ``tables`` has another topic id, this returns "".
+    The ancestors are looked up only if one of ``tables`` has another topic id.
     """
     if not topic_id or all(table.topic_id in ("", topic_id) for table in tables):
-        return ""
-    origin = await origin_of(cluster, topic_id)
-    return "" if origin is None else origin.topic_id
+        return [topic_id]
+    return (await fetch_ancestry(cluster, topic_id)).topic_ids
 
 
 async def current_topic_id(cluster: Cluster, topic: str) -> str:

@@ -1,10 +1,10 @@
 """A client's move to the successor of its cluster, as its producers and consumers learn of it. See succession.py."""
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Mapping, Sequence
 from typing import NamedTuple, Protocol
 
 from ottla.log.model import TopicId, TopicIdPartition
-from ottla.protocol.mirrors import TopicOrigin
+from ottla.protocol.ancestry import Timeline
 
 from .connection import ConnectionLost
 
@@ -17,11 +17,11 @@ class Moved(ConnectionLost):
 
 
 class MovedTopic(NamedTuple):
-    """A topic at the successor. ``origin`` is None unless it describes the fork from the history that was left."""
+    """A topic at the successor. ``timelines`` has those since the one that was left, if they are known."""
 
     name: str
     topic_id: TopicId
-    origin: TopicOrigin | None
+    timelines: Sequence[Timeline]
 
 
 class Move(NamedTuple):
@@ -40,7 +40,7 @@ class Move(NamedTuple):
     def end(self, old: TopicIdPartition) -> int | None:
         """Return the offset at which the successor's own records begin, or None if that is unknown."""
         topic = self.topics.get(old.topic_id)
-        return None if topic is None or topic.origin is None else topic.origin.end(old.partition)
+        return min((each.end(old.partition) for each in (topic.timelines if topic else ())), default=None)
 
     def position(self, old: TopicIdPartition, offset: int) -> int | None:
         """Return where a reader at ``offset`` continues without a gap, or None if that is unknown."""

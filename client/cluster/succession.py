@@ -26,7 +26,9 @@ from ottla.common.clock import Clock
 from ottla.common.tasks import wait_at_most
 from ottla.log.model import TopicId
 from ottla.protocol.addresses import Address
+from ottla.protocol.ancestry import Ancestry, Timeline
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
+from ottla.protocol.mirrors import ancestry_of
 from ottla.protocol.sites import NAMES_SUCCESSOR, NO_SITE, SWITCHING
 
 from ..errors import ConfigError, ConnectFailed, OttlaError
@@ -412,11 +414,17 @@ class Succession:
             if old is None or old.topic_id is None or topic.topic_id is None:
                 continue
             origin = topics.origins[topic.topic_id]
-            is_copy = origin is not None and origin.topic_id == old.topic_id
+            later = self._timelines_since(old.topic_id, ancestry_of(topic.topic_id, origin), site.term)
+            is_copy = bool(later) or (origin is not None and origin.topic_id == old.topic_id)
             if is_copy or topic.topic_id == old.topic_id or site.term == self._term:
-                has_fork = is_copy and site.term == self._term + 1  # an origin describes only the last promotion
-                moved[old.topic_id] = MovedTopic(topic.name, topic.topic_id, origin if has_fork else None)
+                moved[old.topic_id] = MovedTopic(topic.name, topic.topic_id, later)
         return Move(site.failover_term <= self._term, moved)
+
+    def _timelines_since(self, topic_id: TopicId, ancestry: Ancestry, term: int) -> tuple[Timeline, ...]:
+        """Return the timelines that the terms since the client's have begun, if they continue its topic."""
+        timelines = ancestry.timelines
+        count = 1 if term == self._term + 1 else sum(each.term > self._term for each in timelines)
+        return timelines[-count:] if 0 < count < len(timelines) and timelines[-count - 1].topic_id == topic_id else ()
 
     async def close(self) -> None:
         self._is_closed = True

@@ -1,11 +1,11 @@
 """Offset lookups (ListOffsets) by partition leader, with retries."""
 
 import asyncio
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from typing import TypeVar
+from typing import Any, TypeVar
 
-from ottla.log.model import BrokerId, TopicId, TopicIdPartition, TopicPartition
+from ottla.log.model import BrokerId, LeaderEpoch, TopicId, TopicIdPartition, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import PIECE, pieces
 from ottla.protocol.offsets import (
@@ -17,6 +17,7 @@ from ottla.protocol.offsets import (
     OffsetQuery,
     OffsetResult,
 )
+from ottla.protocol.replicas import EpochEnd, EpochQuery, OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse
 from ottla.protocol.requests import ErrorResponse
 
 from ..cluster.backoff import backoff_s
@@ -78,6 +79,25 @@ async def partition_starts(cluster: Cluster, topic_id: str, partitions: Iterable
             raise result
         starts[number] = result
     return starts
+
+
+async def epoch_ends(cluster: Cluster, topic_id: str, epochs: Mapping[int, int]) -> dict[int, int]:
+    """Return where a leader epoch ends in each of these partitions (KIP-320). Raises OttlaError.
+
+    A partition is left out if its leader has not reached that epoch.
+    """
+
+    async def send(broker: BrokerId, some: Sequence[TopicIdPartition]) -> Results[EpochEnd]:
+        queries = tuple(EpochQuery(*target, LeaderEpoch(epochs[target.partition])) for target in some)
+        return await _send(cluster, broker, OffsetForLeaderEpochRequest(queries))
+
+    ends, targets = {}, (TopicIdPartition(TopicId(topic_id), number) for number in epochs)
+    for target, result in (await _send_with_retries(cluster, targets, send, 30.0)).items():
+        if isinstance(result, OttlaError):
+            raise result
+        if result.end_offset is not None:
+            ends[target.partition] = int(result.end_offset)
+    return ends
 
 
 async def list_offsets_of(
@@ -152,7 +172,7 @@ async def _list_offsets(
             OffsetQuery(*target, position, None if leader is None else leader.epoch, timestamp_ms)
             for target, leader in epochs
         ]
-        return await _send(cluster, broker, queries, committed)
+        return await _send(cluster, broker, ListOffsetsRequest(tuple(queries), committed))
 
     found = await _send_with_retries(cluster, targets, send, timeout_s, follows=True)
     # A node refuses a whole request for one topic that the client may not describe, which must not fail the others.
@@ -282,23 +302,22 @@ async def _send_once(cluster: Cluster, targets: Iterable[TopicIdPartition], send
 
 
 async def _send(
-    cluster: Cluster, broker: BrokerId, queries: list[OffsetQuery], committed: bool
-) -> Results[OffsetResult]:
-    targets = (TopicIdPartition(query.topic_id, query.partition) for query in queries)
+    cluster: Cluster, broker: BrokerId, request: ListOffsetsRequest | OffsetForLeaderEpochRequest
+) -> Results[Any]:
+    targets = (TopicIdPartition(query.topic_id, query.partition) for query in request.partitions)
     try:
         connection = await cluster.connection(broker, "control")
-        request = ListOffsetsRequest(tuple(queries), committed)
         response = (await connection.request(request, timeout_s=REQUEST_TIMEOUT_S)).message
     except ConnectionLost as lost:
         cluster.suspect(broker)
         return dict.fromkeys(targets, lost)
-    if isinstance(response, ListOffsetsResponse):
+    if isinstance(response, ListOffsetsResponse | OffsetForLeaderEpochResponse):
         return {TopicIdPartition(each.topic_id, each.partition): _checked(each) for each in response.partitions}
     assert isinstance(response, ErrorResponse)
     return {target: error_for(response.error, response.message) for target in targets}
 
 
-def _checked(result: OffsetResult) -> OffsetResult | OttlaError:
+def _checked(result: OffsetResult | EpochEnd) -> OffsetResult | EpochEnd | OttlaError:
     if not result.error:
         return result
     error = error_for(result.error, result.message)

@@ -446,6 +446,8 @@ class Sender:
             result = results[index]
             if result.error is _NO_ERROR:
                 self._problems.pop(batch.target, None)
+                if result.leader_epoch is not None:
+                    self._cluster.hint(result.topic_id, result.partition, broker, result.leader_epoch)
                 if batch.split is not None:
                     self._part_stored(batch, result)
                 elif self._accumulator.succeeded(batch, result.base_offset):

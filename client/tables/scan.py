@@ -10,7 +10,7 @@ from ottla.protocol.offsets import EARLIEST, LATEST
 
 from ..cluster.grants import advising_grants, to_consume
 from ..cluster.metadata import Cluster
-from ..cluster.origins import continues, origin_of
+from ..cluster.origins import fetch_ancestry
 from ..cluster.tasks import despite_cancellation
 from ..consume.fetcher import Fetcher
 from ..consume.offsets import look_up, offsets_for_time
@@ -77,14 +77,16 @@ async def _check_topic(cluster: Cluster, topic: str, topic_id: TopicId, ends: Ta
     """
     if ends.topic_id in (None, topic_id):
         return
-    origin = await origin_of(cluster, topic_id)
-    if origin is None or origin.topic_id != ends.topic_id:
+    ancestry = await fetch_ancestry(cluster, topic_id)
+    path = [(ancestry.last_of(ends.topic_id or ""), 0)]
+    valid = {number: min(end, ancestry.valid_until(path, number) or 0) for number, end in ends.items()}
+    if ends.topic_id not in ancestry.topic_ids:
         message = f"the offsets belong to another topic than {topic}, or it was deleted and created again."
         hint = "Read it from its beginning."
-    elif beyond := [number for number, end in ends.items() if not continues(origin, origin.topic_id, number, end)]:
-        ranges = ", ".join(f"{origin.fork(number)} to {ends[number] - 1} of {topic}-{number}" for number in beyond)
+    elif beyond := [number for number, end in ends.items() if valid[number] < end]:
+        ranges = ", ".join(f"{valid[number]} to {ends[number] - 1} of {topic}-{number}" for number in beyond)
         message = f"{topic} was restored or promoted, and no longer has the same records at the offsets {ranges}."
-        hint = f"Discard those rows, and give the offsets { {n: min(end, origin.fork(n)) for n, end in ends.items()} }."
+        hint = f"Discard those rows, and give the offsets {valid}."
     else:
         return
     raise TopicNotFound(message, code=ErrorCode.UNKNOWN_TOPIC_ID.stable_code, hint=hint)

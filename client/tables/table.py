@@ -20,7 +20,7 @@ from ottla.protocol.offsets import EARLIEST
 
 from ..administration.connect_topics import connect_access, descriptions_through_node
 from ..administration.schemas import SchemaNotFound
-from ..capture.captured_tables import TABLES_TOPIC, CapturedTable, current_topic_id, inherited_id, parse_captured
+from ..capture.captured_tables import TABLES_TOPIC, CapturedTable, current_topic_id, inherited_ids, parse_captured
 from ..cluster.metadata import Cluster
 from ..consume.arguments import check_whole, chosen_partitions
 from ..consume.reader import Decoding, OnError
@@ -285,7 +285,7 @@ class Table:
         with suppress(NotAuthorized):
             async for values in self._descriptions():
                 newest |= {(it.topic_id, *it.origin): it for it in parse_captured(values) if it.topic == ranges.topic}
-        ids = ranges.topic_id, await inherited_id(self._cluster, newest.values(), ranges.topic_id)
+        ids = await inherited_ids(self._cluster, newest.values(), ranges.topic_id)
         return list({it.origin: it for it in newest.values() if it.topic_id and it.topic_id in ids}.values())
 
     async def _descriptions(self) -> AsyncGenerator[Sequence[bytes | None], None]:

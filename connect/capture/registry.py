@@ -17,7 +17,7 @@ from ottla.client.capture.captured_tables import (
     CapturedTable,
     captured_key,
     current_topic_id,
-    inherited_id,
+    inherited_ids,
     parse_captured,
 )
 from ottla.client.spi.connect_topics import connect_access, descriptions_through_node, store_through_node
@@ -39,24 +39,24 @@ class TableRegistry:
         self._wanted: set[str] = set()  # the topics that callers have passed to ``refresh``
         self._topic_id, self._next_offset = "", 0
         self._by_topic: defaultdict[str, dict[tuple[str, str, str], CapturedTable]] = defaultdict(dict)
-        self._inherited_ids: dict[str, str] = {}  # for a restored or promoted topic's id, its origin's id
+        self._inherited_ids: dict[str, Collection[str]] = {}  # by a topic's id, those of its ancestors
         # All tables that were ever described, by origin and topic. Only these descriptions have their ``copies``.
         self.described: dict[tuple[str, str, str], dict[str, CapturedTable]] = {}
         self.written_ms: dict[tuple[str, ...], int] = {}  # the timestamp of each description, by topic and origin
 
     def tables(self, topic: str, topic_id: str) -> list[CapturedTable]:
         """Return the tables that sources write to a topic, in the order in which they were registered for it."""
-        ids = {topic_id, self._inherited_ids.get(topic_id, "")} - {""}
+        ids = {topic_id, *self._inherited_ids.get(topic_id, ())} - {""}
         return [replace(it, topic_id=topic_id) for it in self._by_topic.get(topic, {}).values() if it.topic_id in ids]
 
     async def current_tables(self, topic: str, topic_id: str) -> list[CapturedTable]:
-        """Return the tables of a topic, including those of the topic from which it was restored or promoted.
+        """Return the tables of a topic, including those of the topics from which it was restored or promoted.
 
-        That origin is looked up once, and later calls of ``tables`` include it too.
+        These are looked up once, and later calls of ``tables`` include them too.
         """
         tables = self._by_topic.get(topic, {}).values()
         if topic_id not in self._inherited_ids and any(table.topic_id not in ("", topic_id) for table in tables):
-            self._inherited_ids[topic_id] = await inherited_id(self._client.cluster, tables, topic_id)
+            self._inherited_ids[topic_id] = await inherited_ids(self._client.cluster, tables, topic_id)
         return self.tables(topic, topic_id)
 
     async def refresh(self, topics: Collection[str] = ()) -> None:

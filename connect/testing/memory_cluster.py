@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager, suppress
 from typing import Any
 
 from ottla.client import ConfigError
-from ottla.client.spi.origins import TopicOrigin
+from ottla.client.spi.origins import Position, TopicOrigin, ancestry_of
 from ottla.client.spi.records import TopicPartitionKey
 
 from ..checkpoints import Checkpoint
@@ -51,7 +51,13 @@ class MemoryCluster:
     async def log_end(self, key: TopicPartitionKey) -> int:
         return Batch(self.records).ends.get(key, 0)
 
-    async def check_is_final(self, topic: str, topic_id: str) -> None: ...
+    def leader_epoch(self, key: TopicPartitionKey, offset: int) -> int | None:
+        return None
+
+    async def is_replaced(self, key: TopicPartitionKey, position: Position, end: int) -> bool:
+        return False
+
+    async def check_is_final(self, topic: str) -> None: ...
 
     async def remembered(self, topic: str) -> Sequence[Checkpoint]:
         return [each for each in self._remembered.values() if each.topic == topic]
@@ -82,7 +88,8 @@ class MemoryInputs(SinkInputs):
         cluster, ends, begins = self._cluster, Batch(self._cluster.records).ends, {}
         self.positions = _CountedPositions(self.sink, cluster, self._writes)
         for name in dict(ends.keys()):
-            logs = {key[1]: Log(0, end, cluster.origins.get(name)) for key, end in ends.items() if key[0] == name}
+            past = ancestry_of(cluster.topic_id, origin := cluster.origins.get(name)), origin
+            logs = {key[1]: Log(0, end, *past) for key, end in ends.items() if key[0] == name}
             commits = {key[1]: commit for key, commit in cluster.commits.items() if key[0] == name}
             begins[name] = await self.positions.begin(name, InputTopic(cluster.topic_id, max(logs) + 1, logs, commits))
         self._records = [it for it in cluster.records if (it.offset or 0) >= begins[it.topic][it.partition or 0]]

@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 from ottla.client import ConfigError
-from ottla.client.spi.origins import TopicOrigin
+from ottla.client.spi.origins import Ancestry, Descent, Timeline, TopicOrigin
 
 from ..checkpoints import Strategy
 from ..connector import Sink
@@ -221,12 +221,10 @@ async def _check_histories(check: _Check) -> None:
     old, new = (_numbered([replace(it) for it in half]) for half in (good[: len(good) // 2], good[len(good) // 2 :]))
     for event in ("recreated", "restored", "failed back"):
         await check.inputs(cluster := MemoryCluster(old)).run()
-        replaced = ((0, len(old)),) * (max((each.partition or 0 for each in good), default=0) + 1)
-        origin = TopicOrigin("cluster", cluster.topic_id)
-        if event == "failed back":
-            origin = TopicOrigin("standby", NEW_ID, generation=2, replaced=replaced)
-        else:
-            cluster.topic_id = NEW_ID
+        timelines = Timeline(cluster.topic_id), *[Timeline(f"{NEW_ID}/1", "failover")] * (event == "failed back")
+        descent = Descent(Ancestry(timelines), "switch" if event == "failed back" else "restore")
+        origin = TopicOrigin("cluster", timelines[-1].topic_id, generation=len(timelines), descent=descent)
+        cluster.topic_id = cluster.topic_id if event == "failed back" else NEW_ID
         cluster.records, cluster.commits = new, {}
         cluster.origins = {} if event == "recreated" else {each.topic: origin for each in new}
         await check.resolving(cluster)

@@ -8,7 +8,7 @@ from itertools import count
 from typing import Any
 
 from ottla.client import ConfigError
-from ottla.client.spi.origins import TopicOrigin
+from ottla.client.spi.origins import Descent, TopicOrigin
 
 from ..connector import Source, recovery_of
 from ..model import Bad, Record, Records
@@ -49,6 +49,9 @@ class _MemoryTopics:
     async def ends(self, name: str) -> tuple[int, ...]:
         return (self.lengths[name],)
 
+    async def epoch_ends(self, topic_id: str, epochs: Mapping[int, int]) -> Mapping[int, int]:
+        return {}
+
 
 class MemoryOffsetStore:
     """An ``OffsetStore`` that keeps the records and positions of a source in memory."""
@@ -80,10 +83,11 @@ class MemoryOffsetStore:
 
     def replace_topic(self, topic: str, restored: int | None = None) -> None:
         """Delete a topic and create it again, or restore it from a backup of its first ``restored`` records."""
-        old, numbers, kept = self._topics.state(topic).topic_id, count(), restored or 0
+        old, numbers, kept = self._topics.state(topic), count(), restored or 0
         self.records = [each for each in self.records if each.topic != topic or next(numbers) < kept]
-        origin = None if restored is None else TopicOrigin("memory", old, (kept,))
-        self._topics.replaced[topic], self._topics.lengths[topic] = TopicState(f"{old}'", 1, origin), kept
+        origin = TopicOrigin("memory", old.topic_id, (kept,), descent=Descent(old.ancestry, "restore"))
+        self._topics.replaced[topic] = TopicState(f"{old.topic_id}'", 1, None if restored is None else origin)
+        self._topics.lengths[topic] = kept
 
     async def positions(self) -> Mapping[bytes, Any]:
         return {key: position_of(value) for key, value in self.stored.items()}

@@ -68,11 +68,12 @@ class GroupConfigsChanged(msgspec.Struct, frozen=True, tag="GroupConfigsChanged/
     configs: dict[str, str]
 
 
-class PartitionsAdded(msgspec.Struct, frozen=True, tag="PartitionsAdded/1"):
-    """Partitions were added to a topic, after its last one."""
+class PartitionsAdded(msgspec.Struct, frozen=True, omit_defaults=True, tag="PartitionsAdded/1"):
+    """Partitions were added to a topic, after its last one. ``ends`` has the end offsets of the others, if known."""
 
     topic_id: TopicId
     partitions: tuple[Partition, ...]
+    ends: tuple[int, ...] = ()
 
 
 class PartitionChanged(msgspec.Struct, frozen=True, tag="PartitionChanged/1", gc=False):

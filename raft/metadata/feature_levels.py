@@ -44,6 +44,8 @@ STAMP_TRASH_LEVEL = 7
 """A time in the trash that came from a wrong or unconfirmed clock is replaced with the cluster time."""
 TOMBSTONE_HOLDS_LEVEL = 7
 """Before a compaction, a replica asks the group coordinators which tombstones are unread."""
+ANCESTRY_LEVEL = 7
+"""The origin of a copy has the timelines of the topic that it was copied from."""
 GROWTH_OFFSETS_LEVEL = 7
 """The command that adds partitions has the end offsets of the existing ones."""
 

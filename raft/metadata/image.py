@@ -466,13 +466,14 @@ class Partition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
         return self.has_default_factor and len(self.target) < DEFAULT_REPLICATION_FACTOR
 
 
-class Topic(msgspec.Struct, frozen=True):
+class Topic(msgspec.Struct, frozen=True, omit_defaults=True):
     """One topic. All its partitions are created with the same number of replicas."""
 
     name: str
     topic_id: TopicId
     partitions: tuple[Partition, ...]
     configs: dict[str, str]  # only explicitly set ones; never changed in place
+    growths: tuple[tuple[int, ...], ...] = ()  # the end offsets at the last additions of partitions; from level 7
 
     @property
     def replication_factor(self) -> int:
@@ -716,7 +717,8 @@ def _canonical(image: MetadataImage) -> LongArray:
     Mappings become sorted lists, because their order differs between a replay of the log and a loaded snapshot.
     """
     topics = (
-        (topic.name, topic.topic_id, topic.partitions, sorted(topic.configs.items())) for topic in ordered_topics(image)
+        (topic.name, topic.topic_id, topic.partitions, sorted(topic.configs.items()), *topic.growths)
+        for topic in ordered_topics(image)
     )
     names = ((topic_id, image.topic_names[topic_id]) for topic_id in _sorted_later(image.topic_names))
     results = [
@@ -758,11 +760,20 @@ def stored_tail(image: MetadataImage) -> tuple[LongArray | Site, ...]:
     origins, truncations, trash = image.origins, image.truncations, image.trash
     count = 4 if image.site.version else 3 if trash else 2 if origins or truncations else 0
     return (
-        LongArray(len(origins), ((each, origins[each]) for each in _sorted_later(origins))),
+        LongArray(len(origins), ((each, _stored_origin(origins[each])) for each in _sorted_later(origins))),
         LongArray(len(truncations), ((each, sorted(truncations[each].items())) for each in _sorted_later(truncations))),
-        LongArray(len(trash), (trash[each] for each in _sorted_later(trash))),
+        LongArray(len(trash), (_stored_entry(trash[each]) for each in _sorted_later(trash))),
         image.site,
     )[:count]
+
+
+def _stored_origin(origin: TopicOrigin | None) -> object:
+    """Leave out a missing descent, so that the digest below feature level 7 is that of release 0.5.0."""
+    return msgspec.structs.astuple(origin)[:-1] if origin and origin.descent is None else origin
+
+
+def _stored_entry(entry: TrashEntry) -> tuple[object, ...]:
+    return *msgspec.structs.astuple(entry)[:-1], _stored_origin(entry.origin)
 
 
 def _sorted_later(keys: Iterable[TopicId]) -> Iterator[TopicId]:

@@ -23,7 +23,7 @@ from .events import (
     SiteChanged,
     TruncationsChanged,
 )
-from .feature_levels import level_of
+from .feature_levels import ANCESTRY_LEVEL, level_of
 from .image import LogTruncation, MetadataImage, Topic
 from .results import Done, OriginsChanged
 
@@ -58,8 +58,11 @@ def _changes(image: MetadataImage, topic: Topic, change: OriginChange) -> Iterat
     if topic.mirror_writer != change.writer:
         configs = {name: value for name, value in topic.configs.items() if name != MIRROR_WRITER}
         yield ConfigsChanged(topic.topic_id, "", configs | ({MIRROR_WRITER: change.writer} if change.writer else {}))
-    if image.origins.get(topic.topic_id) != change.origin:
-        yield OriginChanged(topic.topic_id, change.origin)
+    origin = change.origin
+    if origin is not None and image.open_level < ANCESTRY_LEVEL:
+        origin = replace(origin, descent=None)
+    if image.origins.get(topic.topic_id) != origin:
+        yield OriginChanged(topic.topic_id, origin)
 
 
 def truncate_mirrored(context: DecisionContext, body: TruncateMirrored) -> Decision:

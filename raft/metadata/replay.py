@@ -7,6 +7,7 @@ from msgspec.structs import replace
 
 from ottla.log.model import BrokerId, TopicId
 from ottla.log.remote_pointer import RemotePointer
+from ottla.protocol.ancestry import GROWTHS_MAX
 from ottla.protocol.mirrors import TopicOrigin
 
 from .events import (
@@ -144,9 +145,10 @@ class _Delta:
                 self._change_configs(event)
             case GroupConfigsChanged(group_id=group_id, configs=configs):
                 self._group_configs = updated(self._group_configs, {group_id: configs or None})
-            case PartitionsAdded(topic_id=topic_id, partitions=partitions):
+            case PartitionsAdded(topic_id=topic_id, partitions=partitions, ends=ends):
                 topic = self._topic(topic_id)
-                self._topics[topic.name] = replace(topic, partitions=topic.partitions + partitions)
+                growths = (*topic.growths, ends)[-GROWTHS_MAX:] if any(ends) else topic.growths
+                self._topics[topic.name] = replace(topic, partitions=topic.partitions + partitions, growths=growths)
             case ProducerIdsAllocated(next_producer_id=next_producer_id):
                 self._next_producer_id = next_producer_id
             case ResultRecorded():
@@ -255,7 +257,7 @@ class _Delta:
         partitions = list(topic.partitions)
         for number, state in states.items():
             partitions[number] = state
-        return Topic(name, topic_id, tuple(partitions), topic.configs)
+        return Topic(name, topic_id, tuple(partitions), topic.configs, topic.growths)
 
     def _writable_brokers(self) -> dict[BrokerId, Broker]:
         if self._brokers is None:

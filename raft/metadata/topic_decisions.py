@@ -12,6 +12,7 @@ from ottla.protocol.topic_names import MAX_TOPIC_NAME as MAX_TOPIC_NAME, topic_n
 from .commands import (
     MAX_REPLICAS,
     CreatePartitions,
+    CreatePartitions5,
     CreateTopic,
     DeleteTopic,
 )
@@ -196,7 +197,8 @@ def create_partitions(context: DecisionContext, body: CreatePartitions) -> Decis
         replicas = _placed(_added_placement(image, context.replicas, topic, body), body)
     by_default = topic.partitions[0].gains_replicas  # the new ones have as many replicas as the first
     added = _new_partitions(image, replicas, first_epoch(image), pinned=pinned, has_default_factor=by_default)
-    return Decision([PartitionsAdded(topic.topic_id, added)], PartitionCreation(topic.topic_id, body.new_count))
+    ends = body.ends if isinstance(body, CreatePartitions5) else ()
+    return Decision([PartitionsAdded(topic.topic_id, added, ends)], PartitionCreation(topic.topic_id, body.new_count))
 
 
 def _growth_error(image: MetadataImage, index: ReplicaIndex, topic: Topic, body: CreatePartitions) -> Decision | None:

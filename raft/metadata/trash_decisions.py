@@ -6,8 +6,9 @@ from functools import partial
 from msgspec.structs import replace
 
 from ottla.log.model import TopicId
+from ottla.protocol.ancestry import Descent
 from ottla.protocol.message import INTERNAL_TOPICS
-from ottla.protocol.mirrors import MIRROR_WRITER, MIRRORED_MS, TopicOrigin
+from ottla.protocol.mirrors import MIRROR_WRITER, MIRRORED_MS, TopicOrigin, ancestry_of
 from ottla.protocol.trash import DELETION_DISABLED, UndeleteMark
 
 from .commands import ExpireTrash, NoteRemovals, PurgeTrash, StampTrash
@@ -60,7 +61,8 @@ def origin_after(image: MetadataImage, entry: TrashEntry, ends: tuple[int, ...],
     """Return the origin of a topic that continues this deleted one at ``ends``."""
     generation = 1 if entry.origin is None else entry.origin.generation + 1
     origin = TopicOrigin(image.cluster_id or "", entry.topic.topic_id, ends, generation=generation)
-    return replace(origin, time_ms=entry.deleted_ms or 0, is_planned=is_complete)
+    descent = Descent(ancestry_of(entry.topic.topic_id, entry.origin, entry.topic.growths).inherited(), "undelete")
+    return replace(origin, time_ms=entry.deleted_ms or 0, is_planned=is_complete, descent=descent)
 
 
 def protection_error(topic: Topic, refused: str) -> str | None:

@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 from ottla.client import Client, ConfigError
 from ottla.client.spi.cluster import commits_of
-from ottla.client.spi.origins import origin_of
+from ottla.client.spi.origins import Ancestry, fetch_ancestry
 from ottla.client.spi.owners import TopicMetadata
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX
@@ -147,24 +147,35 @@ class Deployment:
     async def identify_stores(self) -> None:
         """Find the ids of the internal topics, and with them ``positions``. Call it again after creating any."""
         ids, identities = await self._list_topics(), {}
-        cluster_id = latest.cluster_id if (latest := self.client.cluster.latest) else ""
         for name, topic in self.lineage.topics.items():
-            origin = await origin_of(self.client.cluster, ids[topic]) if topic in ids else None
-            if origin and origin.is_planned and (origin.cluster_id, origin.generation) == (cluster_id, 1):
-                self._check_undeleted(name, topic, ("", digest(ids[topic]), digest(origin.topic_id)))
-            is_copy = origin is not None
+            ancestry = await fetch_ancestry(self.client.cluster, ids[topic]) if topic in ids else None
+            is_copy = ancestry is not None and len(ancestry.timelines) > 1
+            if ancestry is not None and is_copy:
+                await self._check_copy(name, topic, ancestry, ids)
             identities[name] = StoreIdentity(digest(ids[topic]) if topic in ids else None, is_copy, name in self._newer)
         self.release = self.release._replace(identities=identities)
         partitions = (each for topic in self.graph.topics for each in self.partitions_of(topic))
         self.positions = {each: self.release.positions(each[0], self.commits.get(each)) for each in partitions}
 
-    def _check_undeleted(self, name: str, topic: str, digests: Collection[str]) -> None:
-        """Raise ConfigError if the committed offsets count for another topic that has had this name meanwhile."""
-        for commit in self.commits.values():
-            if (position := positions_at(commit, {}).stores.get(name)) and position.topic_id not in digests:
+    async def _check_copy(self, name: str, topic: str, ancestry: Ancestry, ids: Mapping[str, str]) -> None:
+        """Raise ConfigError if a copied changelog lacks changes that the committed offsets count on."""
+        stored = ((key[0], positions_at(commit, {}).stores.get(name)) for key, commit in self.commits.items())
+        timelines = {digest(each.topic_id): each.id for each in ancestry.timelines}
+        for source, known in sorted({(source, it.topic_id) for source, it in stored if it and it.topic_id}):
+            later = ancestry.after(timelines.get(known, ""))
+            if later is None and ancestry.current.kind == "undelete":
                 raise ConfigError(
                     f"{topic} was undeleted, but {self.graph.app} has since run with another topic of that name.",
                     hint=f"Remove it, then undelete the newer one or rebuild the store: ottla topic rm {topic}",
+                )
+            if cuts_ms := {each.cut_ms for each in later or () if not each.is_lossless and each.kind != "mirror"}:
+                # A commit is copied with its topic.
+                cuts_ms -= {each.cut_ms for each in (await fetch_ancestry(self.client.cluster, ids[source])).timelines}
+            if cuts_ms:
+                raise ConfigError(
+                    f"{topic} was restored or promoted without {source}, so the store {name} may lack records that "
+                    f"{self.graph.app} has committed.",
+                    hint=f"Restore both from one backup. Or remove it, and rebuild the store: ottla topic rm {topic}",
                 )
 
     def partitions_of(self, topic: str) -> list[TopicPartitionKey]:

@@ -5,11 +5,9 @@ from collections.abc import AsyncIterator, Callable, Iterable, Mapping, Sequence
 from functools import partial
 from typing import Protocol
 
-from msgspec.structs import replace
-
 from ottla.client import Client
 from ottla.client.spi.cluster import partition_offset, partition_starts
-from ottla.client.spi.origins import TopicOrigin, origin_of
+from ottla.client.spi.origins import Ancestry, fetch_ancestry
 
 from ..legacy import idle_watermarks
 from .storage import ChangelogBounds, TaskStorage
@@ -36,26 +34,19 @@ class ClusterChangelogs:
 
     def __init__(self, client: Client) -> None:
         self._client = client
-        self._histories: dict[str, tuple[str, TopicOrigin | None]] = {}
+        self._ancestries: dict[str, Ancestry] = {}
         self._lookup = asyncio.Lock()  # all tasks start at once
 
-    async def _history(self, topic: str) -> tuple[str, TopicOrigin | None]:
-        """Return the id that identifies a changelog in state files, and the topic's origin if it is a copy.
-
-        After a failback, a topic has its old topic id but other records. So the id includes the mirror's generation.
-        """
+    async def _ancestry(self, topic: str) -> Ancestry:
         async with self._lookup:
-            if topic not in self._histories:
+            if topic not in self._ancestries:
                 topic_id = str((await self._client.cluster.current_topic(topic)).topic_id)
-                if (origin := await origin_of(self._client.cluster, topic_id)) is not None:
-                    topic_id = _with_generation(topic_id, origin.generation)
-                    origin = replace(origin, topic_id=_with_generation(origin.topic_id, origin.generation - 1))
-                self._histories[topic] = topic_id, origin
-        return self._histories[topic]
+                self._ancestries[topic] = await fetch_ancestry(self._client.cluster, topic_id)
+        return self._ancestries[topic]
 
     async def bounds(self, topic: str, partition: int) -> ChangelogBounds:
         # A consumer would fetch the metadata of all partitions, and every task asks for its own.
-        topic_id, origin = await self._history(topic)
+        ancestry = await self._ancestry(topic)
         cluster = self._client.cluster
         present_id = str((await cluster.topic(topic)).topic_id)
         offset = partial(partition_offset, cluster, present_id, partition)
@@ -63,19 +54,19 @@ class ClusterChangelogs:
         while await offset("latest", committed=True) < end:  # noqa: ASYNC110 - the cluster tells nobody
             await asyncio.sleep(PAUSE_S)
         return ChangelogBounds(
-            topic_id, start.offset or 0, end, partition, origin, start.removed_below, start.removed_ms
+            ancestry.current.id, start.offset or 0, end, partition, ancestry, start.removed_below, start.removed_ms
         )
 
     async def ends(self, topic: str) -> Mapping[int, ChangelogBounds]:
         """Return each partition's log start offset and last stable offset. Raises OttlaError."""
-        topic_id, origin = await self._history(topic)
+        ancestry = await self._ancestry(topic)
         async with self._client.consumer(topic, start="latest") as consumer:
             present_id = str((await self._client.cluster.topic(topic)).topic_id)
             starts = await partition_starts(self._client.cluster, present_id, consumer.partitions)
             ends = await consumer.end_offsets()
         return {
             number: ChangelogBounds(
-                topic_id, it.offset or 0, ends[number], number, origin, it.removed_below, it.removed_ms
+                ancestry.current.id, it.offset or 0, ends[number], number, ancestry, it.removed_below, it.removed_ms
             )
             for number, it in starts.items()
             if number in ends
@@ -93,10 +84,6 @@ class ClusterChangelogs:
                         yield record.offset + 1, some
                         some = []
         yield end, some
-
-
-def _with_generation(topic_id: str, generation: int) -> str:
-    return f"{topic_id}/{generation}" if generation else topic_id
 
 
 # --- restoration ------------------------------------------------------------------------------------------------------

@@ -4,7 +4,7 @@ from collections.abc import Callable
 from typing import NamedTuple, Protocol
 
 from ottla.client import OttlaError
-from ottla.client.spi.origins import TopicOrigin, continues
+from ottla.client.spi.origins import Ancestry
 
 from .store import CommittedEntries, MemoryEntries, StoreSpec
 
@@ -13,13 +13,13 @@ CLOCKS_MS = 5_000
 
 
 class ChangelogBounds(NamedTuple):
-    """The start and end offsets of a changelog partition. ``topic_id`` tells a recreated topic from the old one."""
+    """The start and end offsets of a changelog partition. ``topic_id`` is the id of its current timeline."""
 
     topic_id: str
     start: int
     end: int
     partition: int = 0
-    origin: TopicOrigin | None = None  # its ``topic_id`` has the same form
+    ancestry: Ancestry | None = None
     removed_below: int = 0  # compaction has removed tombstones below this offset, the last one at ``removed_ms``
     removed_ms: int = 0
 
@@ -28,9 +28,10 @@ class ChangelogBounds(NamedTuple):
         return self.start < position < self.removed_below and since_ms <= self.removed_ms + CLOCKS_MS
 
     def has_position(self, topic_id: str, position: int) -> bool:
-        """Whether a store restored up to ``position`` of the topic ``topic_id`` can resume from this changelog."""
-        is_same = topic_id == self.topic_id or continues(self.origin, topic_id, self.partition, position)
-        return is_same and self.start <= position <= self.end
+        """Whether a store restored up to ``position`` of the timeline ``topic_id`` can resume from this changelog."""
+        valid = self.ancestry and self.ancestry.valid_until([(topic_id, 0)], self.partition)
+        is_valid = topic_id == self.topic_id or (valid is not None and position <= valid)
+        return is_valid and self.start <= position <= self.end
 
 
 class TaskStorage(Protocol):

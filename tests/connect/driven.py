@@ -1,6 +1,7 @@
 """Lets a test hand batches to a sink directly, with the checkpoints that a task would add."""
 
-from ottla.connect.tasks.sink.decision import ALL, Log
+from ottla.client.spi.origins import ALL, ancestry_of
+from ottla.connect.tasks.sink.decision import Log
 from ottla.connect.tasks.sink.positions import InputTopic, SinkPositions
 from ottla.connect.testing.memory_cluster import MemoryCluster
 
@@ -22,8 +23,9 @@ class Driven:
     async def offsets(self, partitions):
         """Return the offsets that the destination has."""
         for name in dict(partitions):
-            logs = {number: Log(0, ALL) for topic, number in partitions if topic == name}
-            await self.positions.begin(name, InputTopic(self.sink.topic_ids.get(name, "first"), 100, logs, {}))
+            topic_id = self.sink.topic_ids.get(name, "first")
+            logs = {number: Log(0, ALL, ancestry_of(topic_id, None)) for topic, number in partitions if topic == name}
+            await self.positions.begin(name, InputTopic(topic_id, 100, logs, {}))
         return {key: offset for key in partitions if (offset := self.cluster.commits[key].written) is not None}
 
     async def write(self, batch):

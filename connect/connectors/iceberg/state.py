@@ -18,6 +18,7 @@ from pyiceberg.table.snapshots import Snapshot
 from pyiceberg.types import IcebergType, ListType, MapType, StructType
 
 from ottla.client import ConfigError
+from ottla.client.spi.origins import Position
 from ottla.client.spi.tables import (
     RECORD_COLUMNS,
     TableColumn,
@@ -55,11 +56,18 @@ class TablePosition(msgspec.Struct, frozen=True, omit_defaults=True):
     """The source, schema, table and number of the newest generation, if that began with a copy of all rows."""
     writers: list[tuple[Checkpoint, list[int]]] = []
     """The rest of the checkpoints, each with the partitions that share it. Earlier releases drop this field."""
+    positions: dict[int, Position | None] = {}
+    """The part of a checkpoint that differs in each partition."""
 
     def checkpoints(self) -> dict[int, Checkpoint]:
         known = {number: checkpoint for checkpoint, numbers in self.writers for number in numbers}
         released = Checkpoint(self.topic, 0, 0, self.topic_id)
-        return {n: replace(known.get(n, released), partition=n, offset=end) for n, end in self.offsets.items()}
+        return {
+            number: replace(
+                known.get(number, released), partition=number, offset=end, position=self.positions.get(number)
+            )
+            for number, end in self.offsets.items()
+        }
 
     def with_checkpoints(self, new: Sequence[Checkpoint]) -> "TablePosition":
         checkpoints, writers = (
@@ -67,9 +75,10 @@ class TablePosition(msgspec.Struct, frozen=True, omit_defaults=True):
             dict[Checkpoint, list[int]](),
         )
         for number, each in checkpoints.items():
-            writers.setdefault(replace(each, partition=0, offset=0), []).append(number)
+            writers.setdefault(replace(each, partition=0, offset=0, position=None), []).append(number)
         offsets = {number: each.offset for number, each in checkpoints.items()}
-        return replace(self, topic_id=new[0].topic_id, offsets=offsets, writers=list(writers.items()))
+        positions = {number: each.position for number, each in checkpoints.items()}
+        return replace(self, topic_id=new[0].topic_id, offsets=offsets, writers=[*writers.items()], positions=positions)
 
 
 class Sequences(msgspec.Struct, frozen=True):

@@ -20,7 +20,7 @@ from ...secrets import Secret
 from ...tasks.encoding import unit_key
 from ...tasks.sites import TaskSite
 from ...tasks.source.cluster_topics import ClusterTopics
-from ...tasks.source.decision import TopicState, is_same_cut
+from ...tasks.source.decision import TopicState
 from ...tasks.source.offset_store import OFFSETS, records_in_group
 from ...tasks.source.other_groups import positions_elsewhere
 from ...tasks.source.resolution import PositionStop
@@ -332,9 +332,11 @@ class PostgresSource(Source):
         states = await lookup.states(topics.values())
         for name, topic in topics.items():
             state, former_id = states.get(topic, TopicState()), tables[name].topic_id
-            if (origin := state.origin) is not None and is_same_cut(state, offsets):
-                is_whole = origin.is_planned or not any(origin.ends or origin.forks)  # the task tracks no empty topic
-                if former_id in self.inherited_topic_ids or (former_id == origin.topic_id and is_whole):
+            later = state.ancestry.after(state.ancestry.last_of(former_id)) or ()
+            if 0 != state.ancestry.current.cut_ms == offsets.ancestry.current.cut_ms:
+                # The task tracks no empty topic.
+                is_whole = all(each.is_lossless or not any(each.ends or each.forks) for each in later)
+                if former_id in self.inherited_topic_ids or (later and is_whole):
                     tables[name] = replace(tables[name], topic_id=state.topic_id)
         return start._replace(tables=tables)
 

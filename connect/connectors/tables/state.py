@@ -6,6 +6,7 @@ right to alter it or to create another table. It has three kinds of rows:
 * **Positions.** ``sink`` is a JSON list of the connector's name, its setting ``table`` and the topic's id, ``number`` a
   partition, and ``next`` an offset. ``legacy`` converts the rows of earlier releases.
 * **The rest of each checkpoint,** as JSON in ``topic``. ``number`` is CHECKPOINT, and ``next`` the partition.
+  A write compares that text. So the last record, which changes with each write, is in a second row with LAST_RECORD.
 * **Facts about a table.** ``sink`` is a JSON list with the table's name, and ``number`` a negative ``Fact``.
 
 ``ottla_connect_pending`` has the changes that wait for a later record. It is created for the first such change.
@@ -35,7 +36,7 @@ OFFSETS_COLUMNS = "sink text, topic text, number int, next bigint NOT NULL, PRIM
 PENDING_COLUMNS = "destination text, id text, row_key text, reason text, change text, PRIMARY KEY (destination, id)"
 PENDING_ROWS_MAX, PENDING_BYTES_MAX = 100_000, 64 << 20
 AT_ONCE = 100
-CHECKPOINT = -100
+CHECKPOINT, LAST_RECORD = -100, -101
 _STORE = (
     f"INSERT INTO {OFFSETS} VALUES (?, ?, ?, ?) ON CONFLICT (sink, topic, number) DO UPDATE SET next = excluded.next"
 )
@@ -61,6 +62,10 @@ class Fact(IntEnum):
 
 def _listed(*parts: str) -> str:
     return msgspec.json.encode(parts).decode()
+
+
+def _description(checkpoint: Checkpoint) -> str:
+    return str(replace(checkpoint, offset=0, position=None))
 
 
 @dataclass(slots=True)
@@ -183,9 +188,11 @@ class StoredOffsets:
 
     async def checkpoints(self, database: Database, topic: str) -> list[Checkpoint]:
         """Return the checkpoints of a topic. Earlier releases have left one for each id that the topic has had."""
-        select = f"SELECT topic FROM {OFFSETS} WHERE sink = ? AND number = {CHECKPOINT}"
-        described = (Checkpoint.parse(text) for (text,) in await database.query(select, self._about(topic)))
-        known, prefix = {(each.topic_id, each.partition): each for each in described}, self._sink("")[: -len('""]')]
+        select = f"SELECT topic FROM {OFFSETS} WHERE sink = ? AND number IN ({CHECKPOINT}, {LAST_RECORD})"
+        rows = [Checkpoint.parse(text) for (text,) in await database.query(select, self._about(topic))]
+        placed = {replace(each, position=None): each for each in rows if each.position}
+        known = {(each.topic_id, each.partition): placed.get(each, each) for each in rows if not each.position}
+        prefix = self._sink("")[: -len('""]')]
         found = []
         for sink, number, end in await database.query(
             f"SELECT sink, number, next FROM {OFFSETS} WHERE topic = ?", topic
@@ -207,7 +214,7 @@ class StoredOffsets:
     async def store(self, database: Database, updates: Sequence[CheckpointUpdate]) -> None:
         """Replace the expected checkpoints by the new ones. Raises CheckpointConflict."""
         for expected, new in sorted(updates, key=lambda update: update.new.key):
-            about, text = self._about(new.topic), str(replace(new, offset=0))
+            about, text = self._about(new.topic), _description(new)
             values: list[object] = [self._sink(new.topic_id), new.offset, new.topic, new.partition]
             statement = f"INSERT INTO {OFFSETS} (sink, next, topic, number) VALUES (?, ?, ?, ?) ON CONFLICT DO NOTHING"
             if expected is not None:
@@ -217,13 +224,18 @@ class StoredOffsets:
                 values += self._sink(expected.topic_id), expected.offset
                 if expected.history:
                     statement += f" AND EXISTS (SELECT 1 FROM {OFFSETS} WHERE sink = ? AND topic = ?)"
-                    values += about, str(replace(expected, offset=0))
+                    values += about, _description(expected)
             if not await database.query(f"{statement} RETURNING 1", *values):
                 raise CheckpointConflict(f"the position of {new.topic}-{new.partition} in {OFFSETS} has changed")
-            if expected is None or replace(expected, offset=new.offset) != new:
-                describe = f"UPDATE {OFFSETS} SET topic = ? WHERE sink = ? AND next = ? RETURNING 1"
-                if not await database.query(describe, text, about, new.partition):
-                    await database.query(_STORE, about, text, CHECKPOINT, new.partition)
+            if expected is None or _description(expected) != text:
+                await self._describe(database, new, CHECKPOINT, text)
+            if new.position is not None:
+                await self._describe(database, new, LAST_RECORD, str(replace(new, offset=0)))
+
+    async def _describe(self, database: Database, new: Checkpoint, number: int, text: str) -> None:
+        update = f"UPDATE {OFFSETS} SET topic = ? WHERE sink = ? AND number = ? AND next = ? RETURNING 1"
+        if not await database.query(update, text, self._about(new.topic), number, new.partition):
+            await database.query(_STORE, self._about(new.topic), text, number, new.partition)
 
     async def tables(self, database: Database, topic: str) -> list[TableName]:
         """Return the tables to which this sink has written records of a topic, or for which it has staged some."""

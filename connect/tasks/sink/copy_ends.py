@@ -17,10 +17,10 @@ from typing import NamedTuple
 from ottla.client import Client, OttlaError
 from ottla.client.capture.captured_tables import current_topic_id
 from ottla.client.spi.cluster import fetch_group_commits
-from ottla.client.spi.origins import origin_of
+from ottla.client.spi.origins import fetch_ancestry
 
 from ...capture.registry import TableRegistry, partition_ends
-from .decision import Commit, finished_offset
+from .decision import Commit
 
 log = logging.getLogger("ottla.connect")
 
@@ -79,8 +79,9 @@ class CopyEnds:
         ends = next((copy.ends for copy in described.copies if copy.generation == generation), None)
         if ends is None or described.topic_id == topic_id:
             return ends
-        forked = await origin_of(self._client.cluster, topic_id)
-        is_whole = forked is not None and all(end <= forked.fork(number) for number, end in enumerate(ends))
+        ancestry = await fetch_ancestry(self._client.cluster, topic_id)
+        path = [(ancestry.last_of(described.topic_id), 0)]
+        is_whole = all(end <= (ancestry.valid_until(path, number) or 0) for number, end in enumerate(ends))
         return ends if is_whole else None
 
     async def _seems_complete(self, topic: str, generation: int, offsets: Mapping[int, int]) -> bool:
@@ -119,6 +120,12 @@ class CopyEnds:
             async for _ in consumer.read_to_end({partition: end}):
                 return True
         return False
+
+
+def finished_offset(stored: int | None, commit: Commit) -> int:
+    """Return the offset up to which a destination is complete, from its ``stored`` offset and the group's commit."""
+    is_valid = stored is None if commit.written is None else (stored or 0) >= commit.written
+    return max(stored or 0, commit.offset or 0 if is_valid else 0)
 
 
 def awaited_copies(names: Sequence[str]) -> str:

@@ -1,57 +1,48 @@
 """Decides where a sink begins in a partition: it resumes, refills its destination, or stops. This module is pure.
 
-The decision compares the checkpoint in the destination, the group's commit, and the log with its origin (see
-``client/cluster/origins.py``). The commit may be ahead of the checkpoint, since it also passes transaction markers,
-dead letters and dropped records. ``Rule`` has a member for each row of the table in docs/reference/checkpoints.md.
+The decision compares the checkpoint in the destination, the group's commit, and the log with its ancestry. The commit
+may be ahead of the checkpoint, since it also passes transaction markers, dead letters and dropped records. ``decide``
+tests the rows of the table in docs/reference/checkpoints.md in their order, and ``Rule`` has a member for each.
 
 Invariant: a sink never begins after a record that is neither written nor a dead letter, unless an operator said so.
 """
 
-from collections.abc import Sequence
 from enum import StrEnum, auto
-from hashlib import blake2b
-from itertools import count
 from typing import NamedTuple
 
 import msgspec
 from msgspec.structs import replace
 
-from ottla.client.spi.origins import NO_SITE, Site, TopicOrigin
+from ottla.client.spi.origins import Ancestry, TopicOrigin
 
 from ...checkpoints import LOST, Checkpoint, Strategy
-
-ALL = 2**63
-SUFFIXES_MAX = 8
 
 
 class Rule(StrEnum):
     """The rows of the decision table."""
 
     MOVED = auto()
-    DRILL = auto()
+    UNKNOWN_OWNER = auto()
     RECREATED = auto()
     OTHER_TOPIC = auto()
-    UNKNOWN_HISTORY = auto()
+    DRILL = auto()
     FORKED = auto()
-    UNKNOWN_OWNER = auto()
     NEW = auto()
     LOST = auto()
     GROUP = auto()
     SKIPPED = auto()
     CHECKPOINT = auto()
-    BEYOND_END = auto()
+    TRUNCATED = auto()
+    PARTIAL = auto()
     DELETED = auto()
 
+    @classmethod
+    def _missing_(cls, value: object) -> "Rule | None":
+        """Read the stops that release 0.5.0 has left in commits."""
+        return {"unknown_history": cls.OTHER_TOPIC, "beyond_end": cls.TRUNCATED}.get(str(value))
 
-STOPS = {
-    Rule.DRILL,
-    Rule.OTHER_TOPIC,
-    Rule.UNKNOWN_HISTORY,
-    Rule.FORKED,
-    Rule.UNKNOWN_OWNER,
-    Rule.BEYOND_END,
-    Rule.DELETED,
-}
+
+STOPS = {Rule.UNKNOWN_OWNER, Rule.OTHER_TOPIC, Rule.DRILL, Rule.FORKED, Rule.TRUNCATED, Rule.PARTIAL, Rule.DELETED}
 
 
 class Decision(msgspec.Struct, frozen=True):
@@ -82,6 +73,7 @@ class Commit(msgspec.Struct, frozen=True, omit_defaults=True):
     # Requests of `ottla connect resolve`, each with the topic id, so that they do not apply in a restored topic:
     move: str = ""
     adopt: str = ""
+    leader_epoch: int | None = None  # of the record before ``offset``, in the timeline of ``checkpoint``
 
     @classmethod
     def of(cls, offset: int | None, metadata: str) -> "Commit":
@@ -106,18 +98,17 @@ class Commit(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class Log(NamedTuple):
-    """An input partition. ``is_added`` means that it was created after the sink had begun to read its topic."""
+    """An input partition."""
 
     start: int
     end: int
-    origin: TopicOrigin | None = None
-    is_added: bool = False
-    site: Site = NO_SITE
-
-    def drill_fork(self, partition: int) -> int | None:
-        if self.site.role != "drill":
-            return None
-        return 0 if self.origin is None else self.origin.fork(partition)
+    ancestry: Ancestry
+    origin: TopicOrigin | None = None  # for ``legacy``
+    is_in_drill: bool = False
+    is_added: bool = False  # it was created after the sink had begun to read its topic
+    epoch_end: int | None = None  # where the leader epoch of the commit ends, if that is of the current timeline
+    truncation: int | None = None  # from here on, it may have lost records that the sink has read, without a fork
+    floor: int = 0  # the records before it could set rows back; see ``grown_topics``
 
 
 class Traits(NamedTuple):
@@ -127,174 +118,77 @@ class Traits(NamedTuple):
     follows_recreated_topics: bool = False
 
 
-def digest(*parts: object) -> str:
-    """Return a short hash of values that JSON can write."""
-    return blake2b(msgspec.json.encode(parts, enc_hook=str, order="sorted"), digest_size=6).hexdigest()
+class Facts(NamedTuple):
+    """All that a decision depends on. ``own`` describes the sink and the topic as of now."""
+
+    traits: Traits
+    own: Checkpoint
+    log: Log
+    commit: Commit
+    stored: Checkpoint | None = None  # in the destination
+
+    def valid_until(self, checkpoint: Checkpoint | None) -> int | None:
+        """Return the offset below which the log has the records of a checkpoint, or None if it is of another topic."""
+        if checkpoint is None or checkpoint.position is None:
+            return None
+        return self.log.ancestry.valid_until(checkpoint.position.path, self.own.partition)
 
 
-def history_of(generation: int, *replaced: int) -> str:
-    """Return ``Checkpoint.history`` for the generation of a topic's origin, and the offsets of its replaced ranges."""
-    return f"{generation}.{digest(*replaced)}" if replaced else str(generation)
-
-
-def _generation(checkpoint: Checkpoint) -> int:
-    return int(checkpoint.history.partition(".")[0] or 0)
-
-
-def choose(own: Checkpoint, log: Log, commit: Commit, found: Sequence[Checkpoint]) -> Checkpoint | None:
-    """Return the sink's checkpoint among those of a partition. ``own`` describes the sink and the topic as of now."""
-
-    def is_own(each: Checkpoint) -> bool:
-        if each.owner:
-            return each.owner == own.owner or (each.destination, each.transforms) == (own.destination, own.transforms)
-        # Output under the topic's own name is that of a sink with transforms only if its commit says so.
-        is_confirmed = commit.written is not None and (commit.is_released or each.offset <= commit.written)
-        return each.transforms in (None, own.transforms) or is_confirmed
-
-    def rank(each: Checkpoint) -> tuple[int, ...]:
-        is_of_origin = log.origin is not None and each.topic_id == log.origin.topic_id
-        is_same = each.topic_id == own.topic_id
-        # A sink with record ids that was renamed twice has an entry under each name. The latest has all suffixes.
-        age = (_generation(each), each.epoch) if each.id_suffixes and (is_same or is_of_origin) else (0, 0)
-        return is_own(each), each.owner == own.owner, *age, is_same, bool(each.history), is_of_origin
-
-    return max(found if commit.adopt == own.topic_id else filter(is_own, found), key=rank, default=None)
-
-
-def free_slot(found: Sequence[Checkpoint]) -> int:
-    """Return the slot for a sink that has no checkpoint among ``found``. One derived from output occupies none."""
-    taken = {each.slot for each in found if each.owner or each.transforms is None}
-    return next(slot for slot in count() if slot not in taken)
-
-
-def _replaced(log: Log, partition: int) -> range:
-    return range(*log.origin.replaced[partition]) if log.origin and partition < len(log.origin.replaced) else range(0)
-
-
-def _failback_fork(replaced: range, copies: int | None, stored: Checkpoint, confirmed: int) -> int | None:
-    if copies not in (None, 0, 1, 2):  # a topic remembers only its last failback
-        return None
-    has_passed = copies is None and (stored.offset > replaced.stop or confirmed > replaced.start)
-    return replaced.start if replaced and not has_passed else ALL
-
-
-def fork_offset(own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint) -> int | None:
-    """Return the offset below which the history of ``stored`` has the records of the log, or None if unknown."""
-    if _is_of_other_drill(own, stored):
-        return stored.drill_fork
-    fork, terms, committed = _fork_by_origin(own, log, commit, stored), own.term - stored.term, commit.checkpoint
-    if terms < 2 or committed is None or (committed.topic_id, committed.history) != (stored.topic_id, stored.history):
-        return fork
-    # The topic remembers only its last copy. But the commit has come through all, so this is the sink's topic.
-    if is_only_switched(own, log, stored):
-        return ALL
-    if stored.history == own.history or (fork is not None and fork < max(stored.offset, stored.partial_end)):
-        return fork
-    return commit.offset  # no cut has a commit without the records before it
-
-
-def is_only_switched(own: Checkpoint, log: Log, stored: Checkpoint) -> bool:
-    """Whether the topic was copied since ``stored``, and each copy was a switch. A restore begins no term."""
-    copies = _generation(own) - _generation(stored)
-    return log.site.failover_term <= stored.term < own.term and copies == own.term - stored.term
-
-
-def _is_of_other_drill(own: Checkpoint, stored: Checkpoint) -> bool:
-    same = (stored.topic_id, stored.history, stored.drill_fork) == (own.topic_id, own.history, own.drill_fork)
-    return stored.drill_fork is not None and not same
-
-
-def _fork_by_origin(own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint) -> int | None:
-    origin, replaced = log.origin, _replaced(log, own.partition)
-    if origin is None or (stored.topic_id, stored.history) == (own.topic_id, own.history):
-        return ALL if stored.topic_id == own.topic_id else None
-    copies = origin.generation - _generation(stored) if stored.history else None
-    # A mirror moves commits back. So a later one of the sink shows that it has passed an earlier release's check.
-    confirmed = 0 if commit.is_seek else commit.written or commit.offset or 0
-    if stored.topic_id == own.topic_id:
-        return _failback_fork(replaced, copies, stored, confirmed)
-    if stored.topic_id == origin.topic_id and copies in (None, 1):
-        return ALL if origin.is_planned and stored.partial_end == ALL else origin.fork(own.partition)
-    # A topic remembers only its last origin, but each undelete has passed the sink's commit on.
-    is_ancestor = commit.checkpoint is not None and commit.checkpoint.topic_id == stored.topic_id
-    is_inherited = copies is None or (copies > 1 and origin.is_planned and is_ancestor)
-    return origin.fork(own.partition) if is_inherited and max(stored.offset, stored.partial_end) <= confirmed else None
-
-
-def decide(traits: Traits, own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint | None) -> Decision:
-    """Return where a sink begins. ``own`` describes the sink and the topic, and ``stored`` is its checkpoint."""
-    if commit.move == own.topic_id and commit.offset is not None:
-        found = Decision(Rule.MOVED, commit.offset, stored.offset if stored else 0)
-    else:
-        has_offset = stored is not None and stored.offset != LOST and stored.partial_end != ALL
-        found = (stored and _by_history(traits, own, log, commit, stored)) or (
-            _by_checkpoint(log, commit, stored) if stored and has_offset else _by_group(traits, log, commit)
-        )
-    earlier = commit.stop
-    if found.rule in STOPS:
-        found = replace(found, offset=min(found.offset, log.end)).not_before(log.start)
-    elif found.offset < log.start:
+def decide(facts: Facts) -> Decision:
+    """Return where a sink begins."""
+    log, earlier = facts.log, facts.commit.stop
+    found = _by_request(facts) or _by_ancestry(facts) or _by_group(facts) or _by_checkpoint(facts)
+    if (truncation := _truncation(facts, found)) is not None:
+        found = Decision(Rule.TRUNCATED, truncation, found.reached if found.rule in STOPS else found.offset)
+    elif found.rule not in STOPS and found.offset < log.floor:
+        found = Decision(Rule.PARTIAL, log.floor, found.offset)
+    elif found.rule not in STOPS and found.offset < log.start:
         found = Decision(Rule.DELETED, log.start, found.offset)
-    elif found.offset > log.end or (earlier and (earlier.rule, earlier.reached) == (Rule.BEYOND_END, found.offset)):
-        found = Decision(Rule.BEYOND_END, log.start, found.offset)  # also once new records have taken these offsets
-    return replace(found, is_accepted=_is_accepted(found, commit, _replaced(log, own.partition)))
+    found = replace(found, offset=min(found.offset, log.end)).not_before(log.start)
+    if earlier and earlier.is_accepted and (earlier.rule, earlier.reached) == (found.rule, found.reached):
+        return replace(found, is_accepted=found.offset <= earlier.offset)  # it skips no more than was announced
+    return found
 
 
-def _is_accepted(found: Decision, commit: Commit, replaced: range) -> bool:
-    if (
-        commit.stop
-        and commit.stop.is_accepted
-        and (commit.stop.rule, commit.stop.reached) == (found.rule, found.reached)
-    ):
-        return found.offset <= commit.stop.offset
-    # Earlier releases asked for a seek to the fork offset. In a failback, the mirror itself makes that seek.
-    is_sought = commit.is_seek and commit.offset == found.offset and not replaced
-    return found.rule is Rule.FORKED and is_sought
-
-
-def _kept(stored: Checkpoint) -> int:
-    return stored.offset if stored.output_end is None else stored.output_end
-
-
-def _written_offset(origin: TopicOrigin, commit: Commit, stored: Checkpoint, had: int | None) -> int:
-    """Estimate how much of a log the destination has. The offsets of a topic that only had its name say nothing."""
-    related = origin.topic_id, commit.checkpoint and commit.checkpoint.topic_id
-    is_original = stored.history == history_of(0) and stored.topic_id not in related
-    if is_original and (origin.generation == 1 or had is not None):
-        return commit.offset or 0
-    return max(_kept(stored), had or 0)
-
-
-def _by_history(traits: Traits, own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint) -> Decision | None:
-    """Return the decision if the checkpoint's offset is not valid for this sink in this log."""
-    reached, fork = max(stored.offset, stored.partial_end), fork_offset(own, log, commit, stored)
-    # A restored commit shows what the destination had before it was rewound for a topic that has stood in meanwhile.
-    had = commit.offset if commit.written and commit.checkpoint and commit.checkpoint.epoch < stored.epoch else None
-    if traits.strategy is Strategy.RECORD_IDS or (reached <= 0 and had is None):
-        return None
-    if not stored.topic_id:
-        return Decision(Rule.UNKNOWN_OWNER, log.start, reached)
-    if fork is None and log.origin is not None:
-        offset = _written_offset(log.origin, commit, stored, had)
-        return Decision(Rule.UNKNOWN_HISTORY, min(offset, log.origin.fork(own.partition)), reached)
-    if fork is None:
-        rule = Rule.RECREATED if traits.follows_recreated_topics else Rule.OTHER_TOPIC
-        return Decision(rule, _by_group(traits, log, commit).offset, reached)
-    if reached > fork:
-        return _beyond_fork(own, commit, stored, fork, reached)
-    if own.transforms and not stored.owner and commit.offset is None and commit.adopt != own.topic_id:
-        return Decision(Rule.UNKNOWN_OWNER, log.start, reached)
+def _by_request(facts: Facts) -> Decision | None:
+    _, own, _, commit, stored = facts
+    if commit.move == own.topic_id and commit.offset is not None:
+        return Decision(Rule.MOVED, commit.offset, stored.offset if stored else 0)
     return None
 
 
-def _beyond_fork(own: Checkpoint, commit: Commit, stored: Checkpoint, fork: int, reached: int) -> Decision:
-    if not _is_of_other_drill(own, stored):
-        return Decision(Rule.FORKED, min(_kept(stored), fork), reached)
-    written = commit.written or 0 if own.drill_fork is None else 0  # the drill may have rewound the primary's sink
-    return Decision(Rule.DRILL, max(min(_kept(stored), fork), written), reached)
+def _by_ancestry(facts: Facts) -> Decision | None:
+    """Return the decision if the checkpoint's offset is not valid for this sink in this log."""
+    traits, own, log, commit, stored = facts
+    if stored is None:
+        return None
+    reached, valid = max(stored.offset, stored.partial_end), facts.valid_until(stored)
+    # A restored commit shows what the destination had before it was rewound for a topic that has stood in meanwhile.
+    had = commit.offset if commit.written and commit.checkpoint and commit.checkpoint.epoch < stored.epoch else None
+    if reached <= 0 and had is None:
+        return None
+    may_be_of_other_sink = own.transforms and not stored.owner and commit.offset is None and valid is not None
+    if not stored.topic_id or (may_be_of_other_sink and commit.adopt != own.topic_id):
+        return Decision(Rule.UNKNOWN_OWNER, log.start, reached)
+    if valid is None:
+        # The sink may have written a topic that came back from a backup or the trash, before it wrote the other one.
+        has_come_back = any(each.kind in ("restore", "undelete", "copy") for each in log.ancestry.timelines)
+        rule = Rule.RECREATED if traits.follows_recreated_topics and not has_come_back else Rule.OTHER_TOPIC
+        return Decision(rule, _without_checkpoint(facts).offset if had is None else had, reached)
+    if reached <= valid:
+        return None
+    if stored.drill_fork is None:
+        return Decision(Rule.FORKED, min(stored.kept, valid), reached)
+    written = 0 if log.is_in_drill else commit.written or 0  # the drill may have rewound the primary's sink
+    return Decision(Rule.DRILL, max(min(stored.kept, valid), written), reached)
 
 
-def _by_group(traits: Traits, log: Log, commit: Commit) -> Decision:
+def _by_group(facts: Facts) -> Decision | None:
+    return _without_checkpoint(facts) if facts.stored is None or facts.stored.offset == LOST else None
+
+
+def _without_checkpoint(facts: Facts) -> Decision:
+    traits, _, log, commit, _ = facts
     if commit.offset is None:
         return Decision(Rule.NEW, 0 if log.is_added else log.start)
     if commit.written is not None and traits.strategy is Strategy.STORED_CHECKPOINT:
@@ -302,9 +196,11 @@ def _by_group(traits: Traits, log: Log, commit: Commit) -> Decision:
     return Decision(Rule.GROUP, commit.offset)
 
 
-def _by_checkpoint(log: Log, commit: Commit, stored: Checkpoint) -> Decision:
-    offset, replaced = commit.offset or 0, _replaced(log, stored.partition)
-    if commit.is_seek and not (replaced and offset <= replaced.stop):  # which a mirror may have made
+def _by_checkpoint(facts: Facts) -> Decision:
+    _, own, log, commit, stored = facts
+    assert stored is not None
+    offset, cuts = commit.offset or 0, (each.end(own.partition) for each in log.ancestry.timelines[1:])
+    if commit.is_seek and offset not in (facts.valid_until(stored), *cuts):  # a mirror moves groups to these
         if offset > stored.offset:
             return Decision(Rule.SKIPPED, offset, stored.offset)
         if stored.output_end is not None:
@@ -313,46 +209,11 @@ def _by_checkpoint(log: Log, commit: Commit, stored: Checkpoint) -> Decision:
     return Decision(Rule.CHECKPOINT, max(stored.offset, offset if is_complete else 0), stored.offset)
 
 
-def next_checkpoint(
-    traits: Traits, own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint | None, decision: Decision
-) -> Checkpoint:
-    """Return the checkpoint with which the sink begins after a decision."""
-    fork, epoch = (fork_offset(own, log, commit, stored), stored.epoch) if stored else (None, 0)
-    if traits.strategy is Strategy.RECORD_IDS:
-        own = replace(own, epoch=epoch + (decision.rule is Rule.BEYOND_END))
-        return replace(own, id_suffixes=_id_suffixes(own, log, stored, 0 if decision.rule is Rule.BEYOND_END else fork))
-    if (stored or commit.checkpoint) and _rewinds(log, stored, decision, fork or 0):
-        return replace(own, offset=decision.offset, epoch=epoch + 1)
-    before = stored or commit.checkpoint or own
-    stays = before.is_adopted and (before.topic_id, before.history) == (own.topic_id, own.history)
-    was_released = not before.history or (commit.is_released and log.origin is None)
-    offset = stored.offset if stored and decision.rule is Rule.CHECKPOINT else decision.offset
-    return replace(own, offset=offset, epoch=epoch, is_adopted=stays or was_released or commit.adopt == own.topic_id)
-
-
-def _rewinds(log: Log, stored: Checkpoint | None, decision: Decision, fork: int) -> bool:
-    """Whether the sink will write offsets that the destination may have already."""
-    if decision.rule is not Rule.MOVED:
-        return stored is not None and decision.rule in {Rule.RECREATED, *STOPS} - {Rule.DELETED}
-    if stored is None or stored.offset == log.start:  # it may have met output of another history
-        return decision.offset == log.start or (stored is not None and fork < stored.offset)
-    return decision.offset < _kept(stored) or fork < max(stored.offset, stored.partial_end)
-
-
-def _id_suffixes(own: Checkpoint, log: Log, stored: Checkpoint | None, fork: int | None) -> tuple[tuple[int, str], ...]:
-    """Return suffixes with which records below the fork offset keep their ids, and all others get unused ones."""
-    sink, origin = (own.destination, own.transforms), log.origin
-    if stored is not None and fork is not None:
-        known = stored.id_suffixes or ((0, ""),)  # earlier releases had none
-    elif origin is not None:
-        fork, known = origin.fork(own.partition), ((0, digest(*sink, origin.topic_id, str(origin.generation - 1), 0)),)
-    else:
-        fork, known = 0, ()
-    new = () if fork == ALL else ((fork, digest(*sink, own.topic_id, own.history, own.epoch)),)
-    return (*(each for each in known if each[0] < fork), *new)[-SUFFIXES_MAX:]
-
-
-def finished_offset(stored: int | None, commit: Commit) -> int:
-    """Return the offset up to which a destination is complete, from its ``stored`` offset and the group's commit."""
-    is_valid = stored is None if commit.written is None else (stored or 0) >= commit.written
-    return max(stored or 0, commit.offset or 0 if is_valid else 0)
+def _truncation(facts: Facts, found: Decision) -> int | None:
+    """Return the offset from which the log may have lost records, if the sink would begin after it."""
+    log, earlier = facts.log, facts.commit.stop
+    if log.truncation is not None and found.offset > log.truncation and found.rule is not Rule.MOVED:
+        return log.truncation
+    if earlier and (earlier.rule, earlier.reached) == (Rule.TRUNCATED, found.offset):
+        return earlier.offset - earlier.deleted  # also once new records have taken these offsets
+    return log.start if found.rule not in STOPS and found.offset > log.end else None

@@ -7,8 +7,14 @@ from contextlib import contextmanager, suppress
 import msgspec
 
 from ottla.client import Client, GroupConsumer, NotAuthorized, OttlaError, TopicNotFound
-from ottla.client.spi.cluster import commit_with_metadata, fetch_group_commits, fetch_topic_commits, topic_id_of
-from ottla.client.spi.origins import TopicOrigin, final_origin, origin_of
+from ottla.client.spi.cluster import (
+    commit_with_metadata,
+    fetch_group_commits,
+    fetch_topic_commits,
+    leader_epoch_before,
+    topic_id_of,
+)
+from ottla.client.spi.origins import Ancestry, Position, check_is_final, describe_origin, epoch_ends, fetch_ancestry
 from ottla.client.spi.records import TopicPartitionKey
 
 from ...checkpoints import Checkpoint
@@ -40,7 +46,7 @@ class GroupCluster:
         self._client, self._consumer, self._name, self._offsets = client, consumer, name, offsets
         self._write_dead_letters = write_dead_letters
         self._remembered: list[Checkpoint] | None = None  # read at most once for each assignment
-        self._origins: dict[str, tuple[str, TopicOrigin | None]] = {}
+        self._ancestries: dict[str, Ancestry] = {}
         self.at = TaskSite(client)
 
     async def topics(self, keys: Collection[TopicPartitionKey]) -> dict[str, InputTopic]:
@@ -51,13 +57,17 @@ class GroupCluster:
         ends: Mapping[TopicPartitionKey, int] = {**await consumer.end_offsets()}  # type: ignore[dict-item]
         for topic, last in dict(sorted(keys)).items():
             topic_id = self._topic_id((topic, last))
-            origin, count = await origin_of(cluster, topic_id), len((await cluster.topic(topic)).partitions)
-            commits = await fetch_topic_commits(consumer, topic, count := max(count, last + 1))
+            described, count = await describe_origin(cluster, topic_id), len((await cluster.topic(topic)).partitions)
+            stored = await fetch_topic_commits(consumer, topic, count := max(count, last + 1))
             if (await cluster.current_topic(topic)).topic_id != topic_id:  # its origin and commits went with it
                 raise _deleted(topic)
-            self._origins[topic] = topic_id, origin
-            logs = {key[1]: Log(starts[key], ends[key], origin, site=self.at.site) for key in keys if key[0] == topic}
-            found[topic] = InputTopic(topic_id, count, logs, {n: Commit.of(*each) for n, each in commits.items()})
+            ancestry = self._ancestries[topic] = described.ancestry(topic_id)
+            commits, numbers = {n: Commit.of(*each) for n, each in stored.items()}, {n for t, n in keys if t == topic}
+            epochs = {n: it.leader_epoch for n, it in commits.items() if n in numbers and _is_in(it, ancestry)}
+            epoch_end = await epoch_ends(cluster, topic_id, {n: it for n, it in epochs.items() if it is not None})
+            shared = ancestry, described.origins[0], self.at.is_drill
+            logs = {n: Log(starts[topic, n], ends[topic, n], *shared, epoch_end=epoch_end.get(n)) for n in numbers}
+            found[topic] = InputTopic(topic_id, count, logs, commits, ancestry.growths)
         self.at.check()
         return found
 
@@ -67,17 +77,31 @@ class GroupCluster:
         The consumer follows a recreated topic at once, while the task may still write records of the old one.
         """
         topic_id = topic_id_of(self._consumer, *key)
-        if key[0] in self._origins and self._origins[key[0]][0] != topic_id:
+        if key[0] in self._ancestries and self._ancestries[key[0]].current.topic_id != topic_id:
             raise _deleted(key[0])
         return topic_id
 
-    async def is_resynced(self, topic: str) -> bool:
-        """Whether a mirror has replaced records since the assignment. Only a failback waits for the sink to stop."""
-        topic_id, before = self._origins[topic]
-        with suppress(OttlaError):  # which the consumer reports, if it lasts
-            now = before and await origin_of(self._client.cluster, topic_id)
-            return bool(before and now and now.replaced != before.replaced)
+    async def has_other_timeline(self, topic: str) -> bool:
+        """Whether a mirrored topic was promoted since the assignment, or a promoted one is mirrored again."""
+        before = self._ancestries[topic]
+        if len(before.timelines) > 1:
+            with suppress(OttlaError):  # which the consumer reports, if it lasts
+                return (await fetch_ancestry(self._client.cluster, before.current.topic_id)).current != before.current
         return False
+
+    def leader_epoch(self, key: TopicPartitionKey, offset: int) -> int | None:
+        return leader_epoch_before(self._consumer, key, offset)
+
+    async def is_replaced(self, key: TopicPartitionKey, position: Position, end: int) -> bool:
+        topic, number = key
+        async with self._client.consumer(topic, partitions=[number], start=end - 1, isolation="read_uncommitted") as it:
+            async for record in it.read_to_end({number: end}):
+                later_ms = record.timestamp_ms - (position.timestamp_ms or 0)
+                return later_ms != 0 if end == position.offset else later_ms > 0
+        if position.leader_epoch is None or not position.is_in(self._ancestries[topic]):
+            return False
+        ends = await epoch_ends(self._client.cluster, self._topic_id(key), {number: position.leader_epoch})
+        return ends.get(number, 0) < end
 
     async def commit_of(self, name: str, key: TopicPartitionKey) -> Commit:
         found: dict[int, tuple[int, str]] = {}
@@ -96,8 +120,8 @@ class GroupCluster:
             self._topic_id(key)
         await commit_with_metadata(self._consumer, owned)
 
-    async def check_is_final(self, topic: str, topic_id: str) -> None:
-        await final_origin(self._client.cluster, topic, topic_id)
+    async def check_is_final(self, topic: str) -> None:
+        await check_is_final(self._client.cluster, topic)
 
     async def remembered(self, topic: str) -> Sequence[Checkpoint]:
         if self._remembered is None:
@@ -136,6 +160,10 @@ class GroupCluster:
                 async for it in consumer.read_to_end({key[1]: offsets.stop})
             ]
         await self._write_dead_letters(bad)
+
+
+def _is_in(commit: Commit, ancestry: Ancestry) -> bool:
+    return bool(commit.checkpoint and commit.checkpoint.position and commit.checkpoint.position.is_in(ancestry))
 
 
 def _deleted(topic: str) -> TopicNotFound:

@@ -10,7 +10,16 @@ from itertools import accumulate, groupby
 
 import msgspec
 
-from ottla.client import CallbackFailed, Client, ConfigError, GroupConsumer, OttlaError, TombstonesMissed, TopicNotFound
+from ottla.client import (
+    CallbackFailed,
+    Client,
+    ConfigError,
+    GroupConsumer,
+    LogTruncated,
+    OttlaError,
+    TombstonesMissed,
+    TopicNotFound,
+)
 from ottla.client.capture.table_headers import BLOBS, QUOTED, UNSET
 from ottla.client.spi.cluster import (
     check_tombstones,
@@ -183,7 +192,8 @@ class SinkGroupInputs(SinkInputs):
             for name, topic in (await self._cluster.topics(ready)).items():
                 try:
                     await self._subscription.copy_empty_tables(self._sink, self._progress, name)
-                    offsets = await self.positions.begin(name, topic)
+                    floors = None if self._sink.only_appends else self._grown.floors
+                    offsets = await self.positions.begin(name, topic, floors)
                 except Exception as error:
                     if getattr(error, "blamed_topic", "") != name or not self.hold(error):
                         raise
@@ -237,7 +247,7 @@ class SinkGroupInputs(SinkInputs):
         began_s = self._progress.now_s()
         for topic, some in groupby(sorted(self._running()), lambda key: key[0]):
             keys = set(some)
-            if await self._cluster.is_resynced(topic):
+            if await self._cluster.has_other_timeline(topic):
                 raise TopicsChanged
             try:
                 with self._progress.calling("the checkpoints of the sink"), blaming(topic, CheckpointConflict):
@@ -290,7 +300,7 @@ class SinkGroupInputs(SinkInputs):
         except OttlaError as error:
             if self._has_new_topic:
                 raise TopicsChanged from error
-            if isinstance(error, TopicNotFound) or error.code == "OTTLA-OFFSET-OUT-OF-RANGE":
+            if isinstance(error, TopicNotFound) or error.code in ("OTTLA-OFFSET-OUT-OF-RANGE", LogTruncated.code):
                 log.warning("%s checks its positions again: %s", self._progress.name, error.args[0])
                 await asyncio.sleep(CHECK_INTERVAL_S)
                 raise TopicsChanged from error

@@ -2,21 +2,20 @@
 
 Such a key has older records in one partition, and newer ones in another. So one task claims the topic (see
 ``assignor``), and merges it by timestamp (see ``timestamp_merge``). ``Commit.ordered`` then gets the new partition
-count. The metadata does not say whether a topic has grown before the sink began, so a sample of its keys must.
-
-Producers with different partitioners also put a key into two partitions. That has no end, so it is only reported.
+count. A sample shows whether the topic has keys at all, and whether it has grown before its ancestry recorded that.
 """
 
 import logging
 import zlib
-from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping
 from contextlib import suppress
+from itertools import islice, zip_longest
 
 from ottla.client import Client, GroupConsumer, OttlaError, murmur2
 
 from ...model import Columns
-from .positions import InputTopic, SinkPositions
+from .decision import Decision, Rule
+from .positions import InputTopic, SinkPositions, ordered_count
 from .task import TopicsChanged
 from .timestamp_merge import UNPLACED, TimestampMerge
 
@@ -25,43 +24,6 @@ log = logging.getLogger("ottla.connect")
 HASHES: tuple[Callable[[bytes], int], ...] = (lambda key: murmur2(key) & 0x7FFFFFFF, zlib.crc32)
 """The default partitioners: that of Ottla and Java, and that of librdkafka."""
 SAMPLE, SAMPLED_PARTITIONS = 1_000, 8
-STRIDE = 16
-"""One of so many keys is compared with the partitioners."""
-EVIDENCE, MINORITY = 32, 4
-"""So many different keys must fit only one partitioner, and so many only the other."""
-
-
-class MixedPartitioners:
-    """Warns once for a topic whose keys were placed by both default partitioners, and by no other one."""
-
-    def __init__(self, sink_name: str) -> None:
-        self._sink_name = sink_name
-        self._fitting: defaultdict[tuple[str, int], tuple[set[int], set[int]]] = defaultdict(lambda: (set(), set()))
-        self._decided: set[tuple[str, int]] = set()
-
-    def note(self, columns: Columns, count: int) -> None:
-        """Sample the keys of one partition of a topic that has ``count`` partitions."""
-        if count == 1 or (topic := (columns.topic, count)) in self._decided:
-            return
-        fitting = self._fitting[topic]
-        for key in columns.keys[::STRIDE]:
-            if not key or key in UNPLACED:
-                continue
-            fits = [keys for it, keys in zip(HASHES, fitting, strict=True) if it(key) % count == columns.partition]
-            if not fits:  # another partitioner, whose keys fit each of these by chance
-                self._decided.add(topic)
-                return
-            if len(fits) == 1 and len(fits[0]) < EVIDENCE:
-                fits[0].add(hash(key))
-        if max(map(len, fitting)) == EVIDENCE and min(map(len, fitting)) >= MINORITY:
-            self._decided.add(topic)
-            log.warning(
-                "%s: some keys of %s were placed by murmur2, as in Ottla and Java, and others by CRC-32, as in "
-                "librdkafka. Partitions have no common order, so a row that both kinds of producer write may keep an "
-                "older value. Set partitioner=murmur2_random in librdkafka, and send such rows again.",
-                self._sink_name,
-                columns.topic,
-            )
 
 
 class GrownTopics:
@@ -79,11 +41,30 @@ class GrownTopics:
         self._client, self._consumer, self._positions, self._merge = client, consumer, positions, merge
         self._counts: dict[str, int] = {}  # of partitions, at each topic's last assignment
         self._unfinished: set[str] = set()  # until the end of their merge is committed
-        self._mixed = MixedPartitioners(sink_name)
 
     def claimed(self) -> set[str]:
         """Return the topics of which this task needs all partitions."""
         return self._unfinished & {topic for topic, _ in self._consumer.assignment}
+
+    async def floors(self, name: str, topic: InputTopic, decisions: Mapping[int, Decision]) -> dict[int, int]:
+        """Return the offsets before which partitions must not begin, because their records could set rows back.
+
+        That is so if a new or moved sink would write records from before a growth, but not all records since.
+        """
+        offsets, rules = {n: it.offset for n, it in decisions.items()}, {it.rule for it in decisions.values()}
+        if not topic.growths or rules.isdisjoint({Rule.MOVED, Rule.NEW, Rule.GROUP}) or ordered_count(topic, offsets):
+            return {}
+        starts = [each.start_offset or 0 for each in (await self._client.admin.describe_topic(name)).partitions]
+        planned = {number: commit.offset or 0 for number, commit in topic.commits.items()} | offsets
+        begins = [max(start, planned.get(number, 0)) for number, start in enumerate(starts)]
+        if begins == starts and rules == {Rule.MOVED}:  # the operator has asked for all that is left
+            return {}
+        for ends in reversed(topic.growths):
+            older = {n: range(begins[n], end) for n, end in enumerate(ends[: len(begins)]) if begins[n] < end}
+            if older and any(begin > end for begin, end in zip_longest(begins, ends[: len(begins)], fillvalue=0)):
+                has_keys = any(key not in UNPLACED for _, key in await self._sample(name, older, len(begins) - 1))
+                return {number: some.stop for number, some in older.items()} if has_keys else {}
+        return {}
 
     async def begin(self, name: str, topic: InputTopic, offsets: Mapping[int, int]) -> None:
         """Start to merge a topic if it needs that. Its newly assigned partitions begin at ``offsets``."""
@@ -97,7 +78,7 @@ class GrownTopics:
         if name in self._unfinished or (
             positions.ordered[name] < count and await self._needs_merge(name, topic, offsets, is_grown=is_grown)
         ):
-            if positions.ordered[name] == 0 and any(offsets.values()):  # it is new or rewound, and omits records
+            if positions.ordered[name] == 0 and any(offsets.values()) and not topic.growths:  # see ``floors``
                 log.warning(
                     "%s: it writes only a part of %s, which may have a key in several partitions, as after partitions "
                     "were added. A row may go back to an older value if its newest record was deleted or is not "
@@ -119,17 +100,19 @@ class GrownTopics:
             number: range(max(begins.get(number, 0) - written, it.start_offset or 0), it.end_offset or 0)
             for number, it in enumerate(logs[: count - 1])
         }
-        sampled = dict([each for each in ranges.items() if each[1]][:SAMPLED_PARTITIONS])
-        if not sampled or not (sample := await self._sample(name, sampled, count - 1)):
+        if not any(ranges.values()) or not (sample := await self._sample(name, ranges, count - 1)):
             return is_grown
         keys = [(number, key or b"") for number, key in sample if key not in UNPLACED]
-        return bool(keys) if is_grown else not any(all(it(key) % count == n for n, key in keys) for it in HASHES)
+        if is_grown or any(begins.get(n, 0) < end for ends in topic.growths for n, end in enumerate(ends)):
+            return bool(keys)
+        return not any(all(it(key) % count == n for n, key in keys) for it in HASHES)
 
     async def _sample(self, topic: str, ranges: Mapping[int, range], last: int) -> set[tuple[int, bytes | None]]:
         """Return partitions and keys from the start of each range, and before the last partition's first record."""
         async with self._client.consumer(topic, partitions=[last], max_wait_ms=20) as consumer:
             start = (await consumer.beginning_offsets())[last]
             times_ms = [each.timestamp_ms async for each in consumer.read_to_end({last: start + SAMPLE})]
+        ranges = dict(islice((each for each in ranges.items() if each[1]), SAMPLED_PARTITIONS))
         sample, size = set[tuple[int, bytes | None]](), SAMPLE // len(ranges)
         for number, some in ranges.items():
             async with self._client.consumer(topic, partitions=[number], start=some.start, max_wait_ms=20) as consumer:
@@ -151,9 +134,6 @@ class GrownTopics:
                 await self._client.cluster.refresh({columns.topic for columns in keyed})
             if self.has_grown():
                 raise TopicsChanged
-        for columns in keyed:
-            if columns.topic not in self._unfinished:  # whose older keys were placed among fewer partitions
-                self._mixed.note(columns, self._counts[columns.topic])
 
     async def finish(self, running: Collection[tuple[str, int]]) -> None:
         """Commit which topics are merged. All records that the merge has returned must be written."""

@@ -7,13 +7,14 @@ Invariant: a task stores a changed checkpoint, and then commits, before it write
 """
 
 import logging
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from msgspec.structs import replace
 
 from ottla.client import ConfigError
+from ottla.client.spi.origins import Position
 from ottla.client.spi.records import TopicPartitionKey
 
 from ...checkpoints import LOST, Checkpoint, CheckpointUpdate, Strategy
@@ -21,8 +22,9 @@ from ...connector import Sink, strategy_of
 from ...model import Batch, Record, blaming
 from ...settings import settings_of
 from ..calls import call
-from . import decision as rules, legacy
-from .decision import ALL, STOPS, Commit, Decision, Log, Rule, Traits, digest
+from . import legacy
+from .checkpoints import choose, digest, free_slot, next_checkpoint, with_record_ids
+from .decision import STOPS, Commit, Decision, Facts, Log, Rule, Traits, decide
 from .resolution import explained, warnings
 
 log = logging.getLogger("ottla.connect")
@@ -37,6 +39,7 @@ class InputTopic(NamedTuple):
     partitions: int
     logs: Mapping[int, Log]
     commits: Mapping[int, Commit]
+    growths: Sequence[Sequence[int]] = ()  # see ``Ancestry``
 
 
 class SinkCluster(Protocol):
@@ -51,7 +54,13 @@ class SinkCluster(Protocol):
     async def log_end(self, key: TopicPartitionKey) -> int:
         """Fetch the end offset of a partition again."""
 
-    async def check_is_final(self, topic: str, topic_id: str) -> None:
+    def leader_epoch(self, key: TopicPartitionKey, offset: int) -> int | None:
+        """Return the leader epoch of the record before an offset, if the task has read it."""
+
+    async def is_replaced(self, key: TopicPartitionKey, position: Position, end: int) -> bool:
+        """Whether the record before ``end`` is not the one that a reader has seen on its way to ``position``."""
+
+    async def check_is_final(self, topic: str) -> None:
         """Raise ConfigError while a topic is mirrored or restored, since its fork offsets may still change."""
 
     async def remembered(self, topic: str) -> Sequence[Checkpoint]:
@@ -64,6 +73,19 @@ class SinkCluster(Protocol):
         """Make dead letters of records that an interrupted task has passed without writing them."""
 
 
+Floors = Callable[[str, InputTopic, Mapping[int, Decision]], Awaitable[Mapping[int, int]]]
+"""Returns ``Log.floor`` for the partitions of a topic that have one, if they were to begin as decided."""
+
+
+class _Loaded(NamedTuple):
+    """The facts of a partition, with its checkpoint as the destination has it, or else as the sink has noted it."""
+
+    facts: Facts
+    checkpoint: Checkpoint | None
+    noted: Checkpoint | None  # of a sink with record ids
+    free_slot: int
+
+
 @dataclass(slots=True)
 class _Position:
     decision: Decision
@@ -74,7 +96,7 @@ class _Position:
     ordered: int = 0  # in that commit
 
 
-def _ordered(topic: InputTopic, offsets: Mapping[int, int]) -> int:
+def ordered_count(topic: InputTopic, offsets: Mapping[int, int]) -> int:
     """Return ``Commit.ordered`` for a topic in which partitions begin at ``offsets``. A rewind makes it unknown."""
     counts = (
         (it.partitions if it.is_released else it.ordered) if offsets.get(number, it.offset) >= it.offset else 0
@@ -82,19 +104,6 @@ def _ordered(topic: InputTopic, offsets: Mapping[int, int]) -> int:
         if it.offset is not None
     )
     return 1 if topic.partitions == 1 else min((each or 0 for each in counts), default=0)
-
-
-def _checkpoint_of_ids(own: Checkpoint, log: Log, commit: Commit, known: Sequence[Checkpoint]) -> Checkpoint | None:
-    """Return the checkpoint of a sink with record ids, from its commit or else from the offsets topic (``known``).
-
-    Its destination cannot be read back, and may have any offset of that history. So its ``partial_end`` is ALL.
-    """
-    found = (
-        commit.checkpoint
-        or rules.choose(own, log, commit, [each for each in known if each.partition == own.partition])
-        or legacy.history_of_ids(own, commit, known)
-    )
-    return found and replace(found, partition=own.partition, offset=commit.offset or 0, partial_end=ALL)
 
 
 class SinkPositions:
@@ -118,7 +127,7 @@ class SinkPositions:
         self.first_counts: dict[str, int] = {}  # the partitions that each topic had when the sink began to read it
         self.ordered: dict[str, int] = {}  # see ``Commit``
 
-    async def begin(self, name: str, topic: InputTopic) -> dict[int, int]:
+    async def begin(self, name: str, topic: InputTopic, floors: Floors | None = None) -> dict[int, int]:
         """Return the offset at which each partition of a topic begins. Raises ConfigError if the sink must stop."""
         sink, origin = self._sink, next(iter(topic.logs.values())).origin
         if sink.topic_ids.get(name, topic.topic_id) != topic.topic_id and not (origin or self.is_stored):
@@ -130,19 +139,20 @@ class SinkPositions:
         found = await self._load([(name, number) for number in topic.logs]) if self.is_stored else {}
         remembers = self._has_ids or any(not each.topic_id for some in found.values() for each in some)
         known = await self._cluster.remembered(name) if remembers else ()
-        history = rules.history_of(origin.generation, *sum(origin.replaced, ())) if origin else "0"
-        begun: dict[TopicPartitionKey, _Position] = {}
+        loaded: dict[int, _Loaded] = {}
         for number, partition in sorted(topic.logs.items()):
-            own = Checkpoint(name, number, 0, topic.topic_id, history, *self._owner)
-            own = replace(own, term=partition.site.term, drill_fork=partition.drill_fork(number))
+            own = Checkpoint(name, number, 0, topic.topic_id, legacy.history_of(origin), *self._owner)
+            own = replace(own, drill_fork=partition.ancestry.current.fork(number)) if partition.is_in_drill else own
             partition = partition._replace(is_added=number >= self.first_counts[name])
-            commit = topic.commits.get(number, Commit())
-            begun[name, number] = await self._decide(own, partition, commit, found.get((name, number), ()), known)
+            facts = Facts(self._traits, own, partition, topic.commits.get(number, Commit()))
+            loaded[number] = await self._with_checkpoint(facts, found.get((name, number), ()), known)
+        lowest = await floors(name, topic, {n: decide(it.facts) for n, it in loaded.items()}) if floors else {}
+        begun = {(name, number): self._position(it, lowest.get(number, 0)) for number, it in loaded.items()}
         with blaming(name, ConfigError):
             await self._stop_if_needed(topic, begun)
         self._report(begun.values())
         self._positions |= begun
-        self.ordered[name] = _ordered(topic, {key[1]: it.decision.offset for key, it in begun.items()})
+        self.ordered[name] = ordered_count(topic, {key[1]: it.decision.offset for key, it in begun.items()})
         await self._store_changes(topic, begun)
         if remembers and (new := {replace(it.current, offset=0) for it in begun.values()} - {*known}):
             await self._cluster.remember(sorted(new, key=str))
@@ -161,47 +171,57 @@ class SinkPositions:
             found.get((each.topic, each.partition), []).append(each)
         return found
 
-    async def _decide(
-        self, own: Checkpoint, partition: Log, commit: Commit, found: Sequence[Checkpoint], known: Sequence[Checkpoint]
-    ) -> _Position:
-        stored = loaded = rules.choose(own, partition, commit, found)
-        if self._has_ids:
-            stored = _checkpoint_of_ids(own, partition, commit, known)
-        elif loaded is not None and not loaded.topic_id:
-            stored = legacy.with_topic_id(loaded, own, partition, commit, known)
-        if stored is not None and stored.topic_id != own.topic_id:
+    async def _with_checkpoint(self, facts: Facts, found: Sequence[Checkpoint], known: Sequence[Checkpoint]) -> _Loaded:
+        """Complete the facts from the checkpoints of the destination (``found``) and the offsets topic (``known``)."""
+        _, own, partition, commit, _ = facts
+        stored = loaded = choose(facts, found)
+        if loaded is not None:
+            stored = legacy.with_path(facts, loaded if loaded.topic_id else legacy.with_topic_id(facts, loaded, known))
+        noted = legacy.checkpoint_of_ids(facts, known) if self._has_ids else None
+        if (earlier := stored or noted) is not None and earlier.topic_id != own.topic_id:
             with blaming(own.topic, ConfigError):
-                await self._cluster.check_is_final(own.topic, own.topic_id)
+                await self._cluster.check_is_final(own.topic)
         if max(commit.offset or 0, stored.offset if stored else 0) > partition.end:  # an old task may still write
-            partition = partition._replace(
-                end=max(partition.end, await self._cluster.log_end((own.topic, own.partition)))
-            )
-        if commit.offset is None and loaded is not None and loaded.offset < partition.start:
-            commit = await self._inherit(rules.choose(own, partition, commit, known) or loaded, loaded, commit)
-        return self._position(own, partition, commit, found, loaded, stored)
-
-    def _position(
-        self,
-        own: Checkpoint,
-        partition: Log,
-        commit: Commit,
-        found: Sequence[Checkpoint],
-        loaded: Checkpoint | None,
-        stored: Checkpoint | None,
-    ) -> _Position:
-        """Decide for a sink that has ``loaded`` its checkpoint among ``found``. ``stored`` is that with its history."""
-        traits = self._traits
+            end = await self._cluster.log_end((own.topic, own.partition))
+            partition = partition._replace(end=max(partition.end, end))
+        truncation = await self._truncation(facts._replace(log=partition, stored=stored))
         if loaded is None and commit.is_released and any(each.owner for each in found):
             commit = replace(commit, written=None, partitions=1)  # two sinks shared a position, and the other has it
-        if commit.offset is None and loaded is None and found and not self._names_outputs:
+        elif commit.offset is None and loaded is not None and loaded.offset < partition.start:
+            commit = await self._inherit(choose(facts, known) or loaded, loaded, commit)
+        elif commit.offset is None and loaded is None and found and not self._names_outputs:
             stored = replace(own, offset=max(found[0].offset, 1), topic_id="")  # it may be this sink's
-        decision = rules.decide(traits, own, partition, commit, stored)
-        if decision.rule is Rule.UNKNOWN_OWNER and (loaded is None or (stored and stored.topic_id)):
-            stored = loaded = None  # it stays for its owner
-        own = replace(own, slot=loaded.slot if loaded else rules.free_slot(found))
-        current = rules.next_checkpoint(traits, own, partition, commit, stored, decision)
-        said = warnings(current, partition, commit, stored, decision, is_stored=self.is_stored)
-        return _Position(decision, current, loaded, list(said))
+        facts = Facts(facts.traits, own, partition._replace(truncation=truncation), commit, stored)
+        return _Loaded(facts, loaded, noted, free_slot(found))
+
+    async def _truncation(self, facts: Facts) -> int | None:
+        """Return ``Log.truncation``.
+
+        The leader epoch of the commit reveals an unclean election. But a node that has gone back to a snapshot has the
+        older commit too, and may use its epochs again. So a checkpoint that the commit lacks is compared with the log.
+        """
+        _, own, partition, commit, stored = facts
+        committed, position = commit.offset or 0, stored and stored.position
+        if partition.epoch_end is not None and partition.epoch_end < committed:
+            return partition.epoch_end
+        is_committed = partition.epoch_end is not None and commit.checkpoint and commit.checkpoint.position == position
+        if position is None or position.timestamp_ms is None or is_committed:
+            return None
+        end, key = min(position.offset, facts.valid_until(stored) or 0), (own.topic, own.partition)
+        if end > partition.end or (end > partition.start and await self._cluster.is_replaced(key, position, end)):
+            return 0 if commit.is_seek or committed >= end else committed
+        return None
+
+    def _position(self, loaded: _Loaded, floor: int) -> _Position:
+        facts, checkpoint = loaded.facts._replace(log=loaded.facts.log._replace(floor=floor)), loaded.checkpoint
+        decision = decide(facts)
+        if decision.rule is Rule.UNKNOWN_OWNER and (checkpoint is None or (facts.stored and facts.stored.topic_id)):
+            facts, checkpoint = facts._replace(stored=None), None  # it stays for its owner
+        current = replace(next_checkpoint(facts, decision), slot=checkpoint.slot if checkpoint else loaded.free_slot)
+        if self._has_ids:
+            current = with_record_ids(facts, replace(current, offset=0, epoch=0, is_adopted=False), loaded.noted)
+        said = warnings(facts._replace(own=current, stored=facts.stored or loaded.noted), decision)
+        return _Position(decision, current, checkpoint, list(said))
 
     async def _inherit(self, former: Checkpoint, loaded: Checkpoint, commit: Commit) -> Commit:
         """Take over the commit of a renamed sink, which may have passed markers that are now deleted."""
@@ -239,13 +259,16 @@ class SinkPositions:
     async def write(self, batch: Batch, ends: Mapping[TopicPartitionKey, int]) -> Mapping[TopicPartitionKey, int]:
         """Write records with the checkpoints of ``ends``. Returns the offsets that ``Sink.write`` has returned."""
         positions = {key: self._positions[key] for key in ends}
-        batch.checkpoints = [
-            CheckpointUpdate(it.stored, replace(it.current, offset=max(ends[key], it.current.offset)))
-            for key, it in positions.items()
-        ]
+        updates = {key: replace(it.current, offset=max(ends[key], it.current.offset)) for key, it in positions.items()}
+        for each in (batch if batch.read is None else batch.read).columns if self.is_stored else ():
+            key, end = (each.topic, each.partition), each.offsets[-1] + 1
+            if (before := updates[key].position) is not None and end == updates[key].offset:
+                last = Position(before.path, end, self._cluster.leader_epoch(key, end), each.timestamps_ms[-1])
+                updates[key] = replace(updates[key], position=last)
+        batch.checkpoints = [CheckpointUpdate(it.stored, updates[key]) for key, it in positions.items()]
         ahead: Mapping[TopicPartitionKey, int] = await call(self._sink.write, batch) or {}
         for key, it in positions.items() if self.is_stored else ():
-            it.current = replace(it.current, offset=max(ends[key], it.current.offset, ahead.get(key, 0)))
+            it.current = replace(updates[key], offset=max(updates[key].offset, ahead.get(key, 0)))
             it.stored = None if ahead.get(key) == LOST else it.current
         return ahead
 
@@ -263,9 +286,8 @@ class SinkPositions:
         for key, offset in offsets.items():
             it, until = self._positions[key], (suspects_ends or {}).get(key)
             written = it.stored.offset if it.stored and it.stored.topic_id in ("", it.current.topic_id) else None
-            commits[key] = Commit(
-                offset, written, until, self.first_counts[key[0]], it.current, ordered=ordered[key[0]]
-            ).encoded()
+            commit = Commit(offset, written, until, self.first_counts[key[0]], it.current, ordered=ordered[key[0]])
+            commits[key] = replace(commit, leader_epoch=self._cluster.leader_epoch(key, offset)).encoded()
         await self._cluster.commit(commits)
         for key, offset in offsets.items():
             self._positions[key].committed, self._positions[key].ordered = offset, ordered[key[0]]

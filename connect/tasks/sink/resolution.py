@@ -14,8 +14,8 @@ from ottla.client.capture.captured_tables import current_topic_id
 from ottla.client.spi.cluster import commits_of, group_if_any, set_commits
 from ottla.client.spi.records import TopicPartitionKey
 
-from ...checkpoints import Checkpoint
-from .decision import ALL, STOPS, Commit, Decision, Log, Rule, is_only_switched
+from ...checkpoints import Checkpoint, Strategy
+from .decision import STOPS, Commit, Decision, Facts, Rule
 
 PAUSE_S, KILLED_S, STOPPING_S = 0.2, 8.0, 60.0
 """How long the group of a killed task, and of one that finishes its write, may take to become empty."""
@@ -28,21 +28,16 @@ _TEXTS = {
         f"The sink writes {{where}} from offset {{offset}}, and skips {{skipped}}. {_STAYS}",
     ),
     Rule.OTHER_TOPIC: (
-        "the destination has offsets of another {where}: the topic was deleted and created again, or is in another "
-        "cluster.",
-        f"The sink writes {{where}} from offset {{offset}}, and skips {{skipped}}. {_STAYS}",
+        "the destination has offsets of another {where}: the topic was deleted and created again, was restored over "
+        "another one of its name, or is in another cluster.",
+        "The sink writes {where} from offset {offset}, and skips {skipped}. It repeats any later records that it has "
+        f"written from this topic before. {_STAYS}",
     ),
     Rule.UNKNOWN_OWNER: (
         "the destination is at offset {reached} of {where}, but that may be the position of another sink, or in an "
         "earlier topic of this name. If you have only renamed the sink, use --adopt.",
         "The sink writes {where} from offset {offset}, and skips {skipped}. If the position was its own, it repeats "
         "the offsets {range}.",
-    ),
-    Rule.UNKNOWN_HISTORY: (
-        "the destination has records of {where} from another copy than the one from which the topic was restored or "
-        "promoted. It is not known up to where the two have the same records.",
-        "The sink writes {where} from offset {offset}. It skips the records before it, even if the other copy had "
-        f"different ones, and repeats later ones that both have. {_STAYS}",
     ),
     Rule.FORKED: (
         "the destination has the offsets {range} of {where}, which were written before a restore, promotion or "
@@ -51,9 +46,17 @@ _TEXTS = {
         "in the destination. Any at the offsets {range} that it has kept are repeated, and so are lost ones that "
         "a source or another producer writes again.",
     ),
-    Rule.BEYOND_END: (
-        "the sink is at offset {reached} of {where}, which ends before it. The topic has lost records.",
-        f"The sink writes {{where}} from offset {{offset}}, and so repeats the records that were not lost. {_STAYS}",
+    Rule.TRUNCATED: (
+        "the sink has read {where} up to offset {reached}, and the partition has since been truncated, as by an "
+        "unclean election or by the restore of a node from a snapshot.",
+        "The sink writes {where} from offset {offset}, and skips {skipped}. It repeats the later records that were "
+        f"not lost. {_STAYS}",
+    ),
+    Rule.PARTIAL: (
+        "the sink would write the offsets {range} of {where}, which are from before partitions were added, without all "
+        "later records of the other partitions. That could set rows back to older values. To write all that the topic "
+        "still has, use --to start.",
+        "The sink skips the offsets {range} of {where}, and writes the later ones.",
     ),
     Rule.DELETED: (
         "the offsets {range} of {where} were deleted before the sink had written them.",
@@ -72,7 +75,7 @@ Requests = dict[TopicPartitionKey, Commit]
 
 def explained(key: TopicPartitionKey, stop: Decision) -> tuple[str, str]:
     """Return the cause of a stop, and what the sink does once the stop is accepted."""
-    first = stop.offset - stop.deleted if stop.rule in (Rule.FORKED, Rule.DRILL) else 0  # that the destination lacks
+    first = stop.offset - stop.deleted if stop.rule in (Rule.FORKED, Rule.DRILL, Rule.TRUNCATED) else 0  # unwritten
     low, high = (first, stop.reached) if stop.rule is Rule.FORKED else sorted((stop.offset, stop.reached))
     skipped = f"the offsets {first} to {stop.offset - 1}" if first < stop.offset else "nothing"
     values = {"where": f"{key[0]}-{key[1]}", "range": f"{low} to {high - 1}", "reached": stop.reached}
@@ -80,16 +83,16 @@ def explained(key: TopicPartitionKey, stop: Decision) -> tuple[str, str]:
     return cause, effect
 
 
-def _may_lack_records(own: Checkpoint, log: Log, before: Checkpoint) -> bool:
-    is_switched = is_only_switched(own, log, before) and log.origin is not None and log.origin.is_planned
-    return before.topic_id != own.topic_id and not is_switched
+def _may_lack_records(facts: Facts, before: Checkpoint) -> bool:
+    if before.position is None or (later := facts.log.ancestry.after(before.position.path[-1][0])) is None:
+        return before.topic_id != facts.own.topic_id
+    return not all(each.is_lossless for each in later)
 
 
-def warnings(
-    own: Checkpoint, log: Log, commit: Commit, stored: Checkpoint | None, decision: Decision, *, is_stored: bool
-) -> Iterator[str]:
+def warnings(facts: Facts, decision: Decision) -> Iterator[str]:
     """Yield what an operator must know about a sink that continues."""
     # Complexity: a flat table of conditions and messages.
+    (_, own, log, commit, stored), is_stored = facts, facts.traits.strategy is Strategy.STORED_CHECKPOINT
     where, rule, offset, before = f"{own.topic}-{own.partition}", decision.rule, decision.offset, commit.checkpoint
     move = f"ottla connect resolve {own.owner} --to {own.topic}:{own.partition}:"
     refill = f"ottla connect resolve {own.owner} --to start -t {own.topic}"
@@ -108,7 +111,7 @@ def warnings(
         yield f"it continues at offset {offset} of {where}. If files are missing, run: {move}{decision.reached}"
     elif before is not None and before.destination != own.destination and offset > log.start:
         yield f"its settings have changed. Only if they name a new destination, write all records again: {refill}"
-    elif not is_stored and (before := stored or before) and _may_lack_records(own, log, before):
+    elif not is_stored and (before := stored or before) and _may_lack_records(facts, before):
         yield f"{own.topic} was created again, restored or promoted. The destination may have records that it lacks."
     if is_stored and rule is Rule.GROUP and commit.is_seek and offset > log.start:
         yield f"the destination has no checkpoint of {own.topic}, so it begins at the offsets of its group."
@@ -154,7 +157,7 @@ def explained_move(key: TopicPartitionKey, commit: Commit | None, offset: int) -
     """Return what a sink repeats or skips if it is moved to ``offset``."""
     before = commit or Commit()
     reached = before.checkpoint.offset if before.move and before.checkpoint else before.offset or 0
-    reached = before.stop.reached if before.stop and before.stop.reached != ALL else reached
+    reached = before.stop.reached if before.stop and before.stop.rule is not Rule.PARTIAL else reached
     begins = f"it begins at offset {offset} of {key[0]}-{key[1]}"
     if before.is_seek:
         return f"{begins}. It skips earlier records that the destination lacks, and repeats later ones that it has."

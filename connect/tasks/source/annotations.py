@@ -23,14 +23,17 @@ class Output(msgspec.Struct, frozen=True, omit_defaults=True):
 
     topic_id: str
     ends: tuple[int, ...]  # of the source's records, for each partition that the topic had
-    replaced: tuple[tuple[int, int], ...] = ()  # the topic's last failback, as in ``TopicOrigin``
-    offsets_id: str = ""  # the id of the offsets topic
+    replaced: tuple[tuple[int, int], ...] = ()  # this, the next and ``lead`` are for ``legacy``
+    offsets_id: str = ""
     setting: str = ""  # the source's setting ``topic``
     units: frozenset[str] | None = None  # the keys of the units that have written it; None stands for all
     tables: frozenset[str] = frozenset()  # the topics, before transforms, of the captured tables in it
-    former_ids: tuple[str, ...] = ()  # of topics from which it has inherited all of the source's records
+    former_ids: tuple[str, ...] = ()  # of the timelines from which it has inherited all of the source's records
     routing: int = 0  # the ``routing_checksum`` with which it was last written
-    lead: int = 0  # how many more times than the offsets topic it had been copied
+    lead: int = 0
+    timeline: str = ""  # the id of the topic's timeline
+    offsets_timeline: str = ""  # that of the offsets topic
+    epochs: tuple[int, ...] = ()  # for each partition, a leader epoch that no record of the source is later than
 
 
 class UnitOrigin(msgspec.Struct, frozen=True, omit_defaults=True):

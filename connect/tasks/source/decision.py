@@ -4,10 +4,11 @@ A position claims that the origin's records before it are in the topics. ``topic
 what has become of either side, and ``decide`` looks up what the source does about it.
 """
 
+from collections.abc import Mapping, Sequence
 from enum import Enum, auto
 from typing import NamedTuple
 
-from ottla.client.spi.origins import TopicOrigin
+from ottla.client.spi.origins import ALL, Ancestry, Timeline, TopicOrigin, ancestry_of
 
 from ...connector import Recovery
 from .annotations import Output, UnitOrigin
@@ -22,19 +23,22 @@ class Change(Enum):
     LOST_RECORDS = auto()
     GROWN = auto()
     OLDER_POSITION = auto()
-    COPIED_REPEATEDLY = auto()
     OTHER_ORIGIN = auto()
     DOUBTFUL_ORIGIN = auto()
 
 
 class Action(Enum):
-    """What a source does. RECOPY begins a generation of tables, and REREAD deletes positions."""
+    """What a source does. RECOPY begins a generation of tables, and REREAD deletes positions.
+
+    After STOP, `ottla connect resolve` lets it read again. After CONFIRM, the command lets it resume.
+    """
 
     RESUME = auto()
     WARN = auto()
     REREAD = auto()
     RECOPY = auto()
     STOP = auto()
+    CONFIRM = auto()
 
 
 class Rule(NamedTuple):
@@ -55,11 +59,10 @@ RULES = (
     Rule(Change.LOST_RECORDS, "snapshot", None, Action.RECOPY),
     Rule(Change.LOST_RECORDS, "reread", would_repeat=False, action=Action.REREAD),
     Rule(Change.LOST_RECORDS, "reread", would_repeat=True, action=Action.STOP),
-    Rule(Change.LOST_RECORDS, "none", None, Action.WARN),
+    Rule(Change.LOST_RECORDS, "none", None, Action.CONFIRM),
     Rule(Change.GROWN, "snapshot", None, Action.RECOPY),
     Rule(Change.GROWN, None, None, Action.WARN),
-    Rule(Change.OLDER_POSITION, None, None, Action.WARN),
-    Rule(Change.COPIED_REPEATEDLY, None, None, Action.WARN),
+    Rule(Change.OLDER_POSITION, None, None, Action.CONFIRM),
     Rule(Change.OTHER_ORIGIN, None, None, Action.REREAD),
     Rule(Change.DOUBTFUL_ORIGIN, None, None, Action.WARN),
 )
@@ -81,80 +84,50 @@ class TopicState(NamedTuple):
     partitions: int = 0
     origin: TopicOrigin | None = None
     is_compacted: bool = False
+    epochs: tuple[int, ...] = ()  # of its leaders
+    truncations: Mapping[int, int] = {}  # the partitions that have lost records of the source without a fork
 
     @property
-    def replaced(self) -> tuple[tuple[int, int], ...]:
-        return () if self.origin is None else self.origin.replaced
-
-    @property
-    def copies(self) -> int:
-        """How often the topic has been restored, undeleted or mirrored."""
-        return 0 if self.origin is None else self.origin.generation
+    def ancestry(self) -> Ancestry:
+        return ancestry_of(self.topic_id, self.origin)
 
 
 def topic_change(output: Output, setting: str, topic: TopicState, offsets: TopicState) -> Change:
     """Compare what a source has written with the present states of that topic and of its offsets topic."""
     if output.setting != setting:
         return Change.OTHER_TOPIC
-    is_same = topic.topic_id == output.topic_id
-    if not is_same and topic.origin is None:
+    if topic.topic_id != output.topic_id and topic.origin is None:
         return Change.DELETED
-    # A cut never divides a transaction, so positions that were copied at the same cut match the topic.
-    is_copied_together = output.offsets_id != offsets.topic_id and is_same_cut(topic, offsets)
-    is_copied_together &= not _differs_from_cut(output, topic, offsets)
-    if not is_copied_together and lost_offsets(output, topic):
+    if lost_offsets(output, topic, offsets):
         return Change.LOST_RECORDS
     if output.tables and topic.partitions != len(output.ends):
         return Change.GROWN
-    if _is_ahead(output, topic, offsets):
-        return Change.OLDER_POSITION
-    # The numbers of copies also agree if the topic was recreated, or restored again from the same backup.
-    is_unproven = is_copied_together and not is_same and _origin_id(topic) not in (output.topic_id, *output.former_ids)
-    return Change.COPIED_REPEATEDLY if is_unproven else Change.NONE
+    # Positions that come from another cut than the topic are older than it, unless it ends where they do.
+    own_cuts_ms = {each.cut_ms for each in _later(topic, output.timeline)}
+    if any(not (each.is_lossless or each.cut_ms in own_cuts_ms) for each in _later(offsets, output.offsets_timeline)):
+        ends = enumerate(_valid_ends(output, topic, offsets))
+        if any(valid > output.ends[number] + 1 for number, valid in ends):  # 1 for the commit marker
+            return Change.OLDER_POSITION
+    return Change.NONE
 
 
-def _origin_id(topic: TopicState) -> str:
-    return "" if topic.origin is None else topic.origin.topic_id
+def _later(topic: TopicState, timeline: str) -> Sequence[Timeline]:
+    return topic.ancestry.timelines[1:] if (later := topic.ancestry.after(timeline)) is None else later
 
 
-def _differs_from_cut(output: Output, topic: TopicState, offsets: TopicState) -> bool:
-    """Whether the cut has left out a partition, or the topic had been restored or recreated without the positions."""
-    origin = topic.origin
-    if origin is None or offsets.origin is None:
-        return False
-    # An origin names only the last copy. After several, the end offsets and the numbers of copies still tell.
-    is_shorter = any(origin.end(number) < end for number, end in enumerate(output.ends))
-    is_copied_alone = offsets.origin.topic_id == output.offsets_id or topic.copies - offsets.copies != output.lead
-    return is_shorter or (origin.topic_id != output.topic_id and is_copied_alone)
+def _valid_ends(output: Output, topic: TopicState, offsets: TopicState) -> list[int]:
+    """Return for each partition the offset below which the topic has the records that the source has written."""
+    # The source has written nothing since the oldest of its former timelines, so any of them will do.
+    path = [(each, ALL) for each in (*output.former_ids, output.timeline)]
+    ancestry, cuts_ms = topic.ancestry, {each.cut_ms for each in _later(offsets, output.offsets_timeline)} - {0}
+    valid = (ancestry.valid_until(path, number, cuts_ms) or 0 for number in range(len(output.ends)))
+    return [min(end, topic.truncations.get(number, ALL)) for number, end in enumerate(valid)]
 
 
-def _is_ahead(output: Output, topic: TopicState, offsets: TopicState) -> bool:
-    """Whether the positions come from an earlier cut than the topic, which may then have records after them."""
-    if offsets.origin is None:
-        return False
-    if topic.topic_id == output.topic_id or (origin := topic.origin) is None:
-        return offsets.origin.topic_id == output.offsets_id
-    has_more = any(origin.fork(number) > end + 1 for number, end in enumerate(output.ends))  # 1 for the commit marker
-    return has_more and origin.time_ms > offsets.origin.time_ms
-
-
-def is_same_cut(topic: TopicState, other: TopicState) -> bool:
-    """Whether two topics come from one backup or promotion."""
-    first, second = topic.origin, other.origin
-    if first is None or second is None or not first.time_ms:
-        return False
-    return (first.cluster_id, first.time_ms) == (second.cluster_id, second.time_ms)
-
-
-def lost_offsets(output: Output, topic: TopicState) -> dict[int, range]:
+def lost_offsets(output: Output, topic: TopicState, offsets: TopicState) -> dict[int, range]:
     """Return, by partition, the offsets at which the topic may lack records that the source has written."""
-    kept = dict.fromkeys(range(len(output.ends)), 0)
-    if topic.topic_id == output.topic_id:
-        replaced = () if topic.replaced == output.replaced else topic.replaced
-        kept = {number: first for number, (first, end) in enumerate(replaced) if first < end}
-    elif topic.origin is not None and topic.origin.topic_id in (output.topic_id, *output.former_ids):
-        kept = {number: topic.origin.fork(number) for number in kept}
-    return {number: range(kept[number], end) for number, end in enumerate(output.ends) if kept.get(number, end) < end}
+    ends = enumerate(zip(_valid_ends(output, topic, offsets), output.ends, strict=True))
+    return {number: range(valid, end) for number, (valid, end) in ends if valid < end}
 
 
 def origin_change(stored: UnitOrigin, found: UnitOrigin, *, has_known_record: bool = False) -> Change:

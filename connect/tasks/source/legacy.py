@@ -1,4 +1,7 @@
-"""Positions of a source that were stored without the annotations of its output topics."""
+"""Positions of a source that were stored without annotations, or without the timelines of its output topics.
+
+Below feature level 7, a topic remembers only its last copy. A position from before that one is converted here too.
+"""
 
 import re
 from collections.abc import AsyncIterator, Callable, Mapping
@@ -11,10 +14,40 @@ from ottla.client.spi.outbox import topic_error
 
 from ...connector import Source
 from .annotations import Output
-from .decision import TopicState, is_same_cut
+from .decision import TopicState
 from .offset_store import OffsetStore
 
 Units = frozenset[str] | None
+
+
+def is_same_cut(topic: TopicState, other: TopicState) -> bool:
+    """Whether two topics come from one backup or promotion."""
+    return 0 != topic.ancestry.current.cut_ms == other.ancestry.current.cut_ms
+
+
+def last_copy(topic: TopicState, offsets: TopicState) -> dict[str, Any]:
+    """Return fields of an ``Output``: the offsets lost in a failback, and how much more often the topic was copied."""
+    own, other = (each.origin.generation if each.origin else 0 for each in (topic, offsets))
+    replaced = topic.origin.replaced if topic.origin else ()
+    return {"replaced": replaced, "offsets_id": offsets.topic_id, "lead": own - other}
+
+
+def with_timelines(output: Output, topic: TopicState, offsets: TopicState) -> tuple[Output, TopicState]:
+    """Give an output timelines that its topics know, and the topic the truncations of a failback since then."""
+    ancestry, origin = topic.ancestry, topic.origin
+    if output.timeline and (origin is None or origin.descent or ancestry.after(output.timeline) is not None):
+        return output, topic
+    now = replace(output, **last_copy(topic, offsets))
+    output = replace(output, offsets_timeline=output.offsets_timeline or offsets.ancestry.last_of(output.offsets_id))
+    if topic.topic_id == output.topic_id:
+        replaced = enumerate(() if now.replaced == output.replaced else now.replaced)
+        truncations = {number: first for number, (first, end) in replaced if first < end}
+        output = replace(output, timeline=ancestry.current.id, offsets_timeline=offsets.ancestry.current.id, epochs=())
+        return output, topic._replace(truncations=truncations)
+    timeline = next(filter(None, map(ancestry.last_of, (output.topic_id, *output.former_ids))), "")
+    if not timeline and is_same_cut(topic, offsets) and offsets.ancestry.after(output.offsets_timeline) is None:
+        timeline = ancestry.timelines[-2].id if now.lead == output.lead else ""  # both were copied several times
+    return replace(output, timeline=timeline), topic
 
 
 def named_topics(setting: str, positions: Mapping[bytes, Any]) -> dict[str, Units]:

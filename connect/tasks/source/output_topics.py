@@ -21,11 +21,12 @@ import msgspec
 from msgspec.structs import replace
 
 from ottla.client import OttlaError
+from ottla.client.spi.origins import Timeline
 
 from ...connector import Source, TransientSource, recovery_of, topic_setting
 from .annotations import AnnotationChanges, Output, Recopies, UnitOrigin, annotation_unit, checksum, of_kind
 from .decision import Action, Change, TopicState, decide, lost_offsets, topic_change
-from .legacy import adopted_outputs, named_topics
+from .legacy import adopted_outputs, last_copy, named_topics, with_timelines
 from .offset_store import OffsetStore, Written
 from .resolution import PositionStop
 
@@ -73,9 +74,14 @@ class OutputTopics:
             async for topic, output in adopted:
                 self._put(topic, output)
         lost = await self._review(list(self._outputs))
-        self._source.inherited_topic_ids = {each for it in self._outputs.values() for each in it.former_ids}
+        former = (each for it in self._outputs.values() for each in it.former_ids)
+        self._source.inherited_topic_ids = {Timeline(each).topic_id for each in former}
         if not lost:
             return []
+        if unconfirmed := {topic: cause for topic, (action, cause) in lost.items() if action is Action.CONFIRM}:
+            effect = "The source can continue at its position, so that lost records stay lost, and later ones repeat."
+            forgotten = [(annotation_unit((Output, topic)), None) for topic in unconfirmed]
+            raise PositionStop("; ".join(unconfirmed.values()) + ".", effect, forgotten)
         causes = "; ".join(cause for _, cause in lost.values())
         units = self._entries_of(lost, positions)
         if any(action is Action.STOP for action, _ in lost.values()):
@@ -109,7 +115,8 @@ class OutputTopics:
 
     async def _review(self, topics: Collection[str]) -> dict[str, tuple[Action, str]]:
         """Apply the decisions that keep the positions. Returns the other ones by topic, with their causes."""
-        states = await self._store.lookup.states(topics)
+        found = await self._store.lookup.states(topics)
+        states = {topic: await self._with_truncations(topic, state) for topic, state in found.items()}
         changes = {topic: self._change(topic, state) for topic, state in states.items()}
         harmless = {  # reading again duplicates nothing in these
             topic
@@ -120,11 +127,21 @@ class OutputTopics:
         for topic, change in changes.items():
             would_repeat = topic not in harmless or not harmless.issuperset(self._sharing_units(topic))
             action = decide(change, self._recovery, would_repeat=would_repeat)
-            if action in (Action.REREAD, Action.STOP):
+            if action in (Action.REREAD, Action.STOP, Action.CONFIRM):
                 lost[topic] = action, self._cause(topic, change, states[topic])
             else:
                 self._continue(topic, change, action, states[topic])
         return lost
+
+    async def _with_truncations(self, topic: str, state: TopicState) -> TopicState:
+        """Find the partitions whose new leaders lack records of the source."""
+        output, state = with_timelines(self._outputs[topic], state, self._offsets)
+        self._outputs[topic] = output
+        pairs = enumerate(zip(output.epochs, state.epochs, strict=False))
+        epochs = {number: then for number, (then, now) in pairs if then != now}
+        if not epochs or output.timeline != state.ancestry.current.id:
+            return state
+        return state._replace(truncations=await self._store.lookup.epoch_ends(state.topic_id, epochs))
 
     def _change(self, topic: str, state: TopicState) -> Change:
         output = self._outputs[topic]
@@ -148,39 +165,36 @@ class OutputTopics:
             for table in output.tables:
                 self.changes[Recopies, table] = Recopies(capture.request_copy(table))
         elif action is Action.WARN:
-            self._warn(self._cause(topic, change, state), has_gap=change not in (Change.GROWN, Change.OLDER_POSITION))
+            self._warn(self._cause(topic, change, state), has_gap=change is not Change.GROWN)
         if change in (Change.OTHER_TOPIC, Change.DELETED):
             self._put(topic, None)
             return
-        lost = lost_offsets(output, state) if change is Change.LOST_RECORDS else {}
+        lost, now = lost_offsets(output, state, self._offsets), self._new(state, (), None)
         ends = [lost[number].start if number in lost else end for number, end in enumerate(output.ends)]
-        former = output.former_ids if state.topic_id == output.topic_id else (*output.former_ids, output.topic_id)
+        former = output.former_ids if now.timeline == output.timeline else (*output.former_ids, output.timeline)
         new = replace(
-            output,
-            topic_id=state.topic_id,
+            now,
             ends=(*ends, *[0] * state.partitions)[: state.partitions],
-            replaced=state.replaced,
-            offsets_id=self._offsets.topic_id,
-            lead=state.copies - self._offsets.copies,
+            units=output.units,
+            tables=output.tables,
             former_ids=() if lost else former[-FORMER_IDS_MAX:],
+            routing=output.routing,
         )
         if new != output:
             self._put(topic, new)
 
     def _cause(self, topic: str, change: Change, state: TopicState) -> str:
-        lost = lost_offsets(self._outputs[topic], state)
+        lost = lost_offsets(self._outputs[topic], state, self._offsets)
         offsets = ", ".join(f"{at.start} to {at[-1]} of {topic}-{number}" for number, at in islice(lost.items(), 12))
         records = f"the source's records among the offsets {offsets}{', and more' * (len(lost) > 12)}"
         return {
             Change.NONE: f"{topic} is unchanged",
             Change.OTHER_TOPIC: f"the setting topic is {self._setting} now, and the earlier records went to {topic}",
             Change.DELETED: f"{topic} was deleted" + f", with {records}" * bool(lost),
-            Change.LOST_RECORDS: f"after a restore, promotion or failback, {topic} lacks {records}",
+            Change.LOST_RECORDS: f"after a restore, promotion, failback or truncation, {topic} lacks {records}",
             Change.GROWN: f"{topic} has {state.partitions} partitions now, so a row's older versions may be in another "
             "partition than its newest",
-            Change.OLDER_POSITION: f"its positions are older than {topic}, so records there may be repeated",
-            Change.COPIED_REPEATEDLY: f"the cluster was copied more than once since its last start, so {topic} lacks "
-            "records if it had been recreated or restored without the positions before",
+            Change.OLDER_POSITION: f"its positions are older than {topic}, which may have later records of the source",
         }[change]
 
     def _warn(self, cause: str, *, has_gap: bool = True) -> None:
@@ -196,16 +210,9 @@ class OutputTopics:
             self._outputs[topic] = output
 
     def _new(self, state: TopicState, ends: tuple[int, ...], units: frozenset[str] | None) -> Output:
-        return Output(
-            state.topic_id,
-            ends,
-            state.replaced,
-            self._offsets.topic_id,
-            self._setting,
-            units,
-            routing=self._routing,
-            lead=state.copies - self._offsets.copies,
-        )
+        output = Output(state.topic_id, ends, setting=self._setting, units=units, **last_copy(state, self._offsets))
+        own, offsets = state.ancestry.current.id, self._offsets.ancestry.current.id
+        return replace(output, routing=self._routing, timeline=own, offsets_timeline=offsets, epochs=state.epochs)
 
     # --- transactions -------------------------------------------------------------------------------------------------
 
@@ -226,8 +233,8 @@ class OutputTopics:
         return self.changes | extended
 
     def _differs(self, topic: str, state: TopicState) -> bool:
-        output, now = self._outputs.get(topic), (state.topic_id, state.partitions, state.replaced)
-        return output is not None and (output.topic_id, len(output.ends), output.replaced) != now
+        output, now = self._outputs.get(topic), (state.ancestry.current.id, state.partitions, state.epochs)
+        return output is not None and (output.timeline, len(output.ends), output.epochs) != now
 
     def _check_first_topics(self, topics: Collection[str], units: Mapping[str, set[bytes]]) -> None:
         """Warn if units continue in other topics after a start, as when a transform or a source's code has changed."""

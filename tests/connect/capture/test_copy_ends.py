@@ -7,8 +7,8 @@ from ottla.client.capture.table_headers import TableHeader
 from ottla.connect import Record
 from ottla.connect.capture.topics import CaptureTopics
 from ottla.connect.tasks.sink import copy_ends
-from ottla.connect.tasks.sink.copy_ends import CopyEnds
-from ottla.connect.tasks.sink.decision import Commit, finished_offset
+from ottla.connect.tasks.sink.copy_ends import CopyEnds, finished_offset
+from ottla.connect.tasks.sink.decision import Commit
 from ottla.protocol.mirrors import TopicOrigin
 from tests.connect.tasks.harness import Appending, client, drain, name, of, recreate, send, servers  # noqa: F401
 from tests.helpers import polling

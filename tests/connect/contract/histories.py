@@ -19,6 +19,9 @@ EVENTS = {
     "topic_restored": "backup send run | restore_topic",
     "cluster_restored": "backup send run | restore_cluster",
     "restored_whole": "send backup run | restore_cluster",
+    "restored_from_one_backup": "backup restore_topic send run | restore_topic",
+    "rolled_back": "snapshot send run | roll_back",
+    "copied_five_times": "| backup restore_cluster switch send switch backup restore_topic switch",
     "cluster_new": "| new_cluster",
     "promoted": "send mirror run | promote",
     "promoted_behind": "mirror send run | promote",
@@ -92,7 +95,7 @@ def directed(events, *groups):
 def generated(events, seed, length):
     """Return a history of at least so many events."""
     rng = Random(seed)
-    left_out = rng.choice([{"promote"}, {"switch", "fail_over"}])  # a successor accepts no failback
+    left_out = rng.choice([{"promote", "roll_back"}, {"switch", "fail_over"}])  # a pair accepts neither of the first
     events = {name: steps for name, steps in events.items() if left_out.isdisjoint(steps.split())}
     steps = [rng.choice(["", "", "route"]), rng.choice(["send run", "send run", "send kill run", "send_one run"])]
     while length > 0:

@@ -15,7 +15,7 @@ ALL = frozenset(SINKS)
 AT_LEAST_ONCE = {kind for kind, row in SINKS.items() if row.strategy == GROUP}
 UNREADABLE = {kind for kind, row in SINKS.items() if row.strategy != STORED}
 NEW_HISTORY = {"recreate", "new_cluster"}
-FORKS = {"restore_topic", "restore_cluster", "promote", "fail_back", "fail_over"}
+FORKS = {"restore_topic", "restore_cluster", "promote", "fail_back", "fail_over", "roll_back"}
 CRASHES = {"kill", "kill_at_start", "kill_one", "replace"}
 LOST_DESTINATION = {"other_destination", "empty", "go_back"}
 
@@ -55,11 +55,13 @@ UNDETECTABLE = (
 )
 STOPS = (
     (NEW_HISTORY, ALL - UNREADABLE - {"files", "postgres", "sqlite"}, "created again|earlier topic"),
-    (FORKS, ALL - UNREADABLE, "restore|ends before it"),
+    (FORKS, ALL - UNREADABLE, "restore"),
 )
 """The steps after which these sinks may stop, and what they must say. Any sink may stop if it lacks deleted records."""
 NEVER_STOP = {("postgres", "restore_cluster", "rename"), ("sqlite", "restore_cluster", "rename")}
-"""The exceptions, in which a sink is right without a stop. Nor may one event stop a sink that has no lost record."""
+"""The exceptions, in which a sink is right without a stop. Nor may forks stop a sink that has no lost record."""
+PARTIAL = {"rename", "expire", "reset", "rewind", "skip", "move_back", "second_sink", "other_destination"}
+"""The steps after which a sink may stop because it would write only a part of a topic that has grown."""
 REFUSALS = (
     ({"iceberg", "upsert"}, {"route", "second_sink"}, "transform"),
     ({"objects", "parquet", "parquet_objects", "redis"}, {"add_topic", "other_topic"}, "Route each topic"),
@@ -90,7 +92,7 @@ def effect_in(text):
         offset, last = int(found[2]), re.search(r"offsets \d+ to (\d+)", text[found.end() :])
         skipped = range(int(found[3]), int(found[4]) + 1) if found[3] else ()
         repeated = range(offset, int(last[1]) + 1 if last else 2**62) if "repeat" in text else ()
-        return found[1], range(offset) if "skips the records before" in text else skipped, repeated
+        return found[1], skipped, repeated
     if found := re.match(r"begins at offset \d+ of (\S+), and (skips|repeats) \D+(?:(\d+) to (\d+))?", text):
         offsets = range(int(found[3]), int(found[4]) + 1) if found[3] else ()
         return (found[1], offsets, ()) if found[2] == "skips" else (found[1], (), offsets)
@@ -141,18 +143,22 @@ class Judge:
         for where, skipped, repeated in filter(None, effects):
             offsets = {v: entry.offset for v, entry in log.items() if f"{entry.topic}-{entry.partition}" == where}
             self._skipped |= {v for v in lacking if offsets.get(v, -1) in skipped}
+            self._repeated -= Counter({v: n for v, n in self._repeated.items() if offsets.get(v, -1) in skipped})
             self._repeated |= {v: found[v] + 1 for v in found if offsets.get(v, -1) in repeated}
         self._excused |= self._skipped
 
     # --- verdicts -----------------------------------------------------------------------------------------------------
 
-    def check_stop(self, log, rows, cause):
+    def check_stop(self, log, rows, cause, has_grown):
         events = [step for step in self._recent if not step.startswith(("send", "run", "start", "backup", "mirror"))]
         has_lost_rows = any(v not in log for _, v in rows)
-        is_harmless = (self._kind, *events) in NEVER_STOP or (len(events) == 1 and not has_lost_rows)
+        is_simple = len(events) == 1 or NEW_HISTORY.isdisjoint(events)
+        is_harmless = (self._kind, *events) in NEVER_STOP or (is_simple and not has_lost_rows)
         texts = [text for steps, kinds, text in STOPS if self._kind in kinds and steps & {*events} and not is_harmless]
         if any(log[v].is_trimmed for v in self._lacking(log, rows)):
             texts.append("deleted")
+        if has_grown and PARTIAL.intersection(events):
+            texts.append("before partitions were added")
         assert texts, f"it stops without a cause: {cause}"
         assert re.search("|".join(texts), cause), f"it names another cause: {cause}"
 

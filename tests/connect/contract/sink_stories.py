@@ -16,7 +16,6 @@ from ottla.protocol.classic_groups import LeaveGroupRequest, LeaveGroupResponse,
 from tests.helpers.polling import freeze, until
 
 from .destinations import SINKS, STORED, Directory
-from .sink_faults import SINK_FAULTS
 from .sink_rules import Entry, Judge, is_refusal
 from .stories import ROUTER, Cell, Refused, Story
 
@@ -91,7 +90,7 @@ class SinkCell(Cell):
         if is_refusal(self.kind, self.story.steps, cause):
             raise Refused
         rows = self.rows()
-        self.judge.check_stop(self.story.log, rows, cause)
+        self.judge.check_stop(self.story.log, rows, cause, has_grown="grow" in self.story.steps)
         self.judge.announce(self.story.log, rows, await self.follow(cause, "-y"))
 
 
@@ -340,14 +339,3 @@ class SinkStory(Story):
         await self._restore({cell.system: cell.saved for cell in self.cells if cell.saved})
         for cell in self.cells:
             cell.recent += self.steps[self._saved_at :]  # its checkpoint has seen none of them
-
-
-class AvoidingSinkStory(SinkStory):
-    """A story that a sink leaves at a step that could cause one of its known faults."""
-
-    async def after_step(self):
-        await super().after_step()
-        for cell in list(self.cells):
-            if any(cell.kind in it.kinds and it.is_possible(self.steps, cell.recent) for it in SINK_FAULTS.values()):
-                self.cells.remove(cell)
-                await cell.kill()

@@ -21,7 +21,7 @@ from .stories import ROUTER, Cell, Story
 
 ALL = frozenset(SOURCES)
 NEW_TOPIC = {"delete_topic", "other_topic"}
-OLDER_CLUSTER = {"restore_cluster", "new_cluster", "promote", "fail_back"}
+OLDER_CLUSTER = {"restore_cluster", "new_cluster", "promote", "fail_back", "roll_back"}
 NEW_ORIGIN = {"other_origin", "replace_origin"}
 
 UNDETECTABLE = (
@@ -44,12 +44,6 @@ UNDETECTABLE = (
         "The origin gives its position, or gets its acknowledgement, only after the rows.",
     ),
     Undetectable(
-        ALL,
-        {"restore_newer_topic"},
-        "repeats",
-        "The topic has records that came after the source's positions, and they look like those of other producers.",
-    ),
-    Undetectable(
         {"poll", "dlt", "singer"},
         {"replace_origin"},
         "only warns",
@@ -64,6 +58,7 @@ UNDETECTABLE = (
 )
 STOPS = (
     ({"restore_topic"}, ALL - {"postgres"}),
+    ({"restore_newer_topic"}, ALL),
     (NEW_ORIGIN, {"postgres", "kafka"}),
     (OLDER_CLUSTER, {"postgres", "outbox"}),
     ({"delete_topic_in_use"}, {"kafka"}),  # its next write may create the topic again, before it checks the topic's id

@@ -8,6 +8,7 @@ import io
 import itertools
 import re
 import shlex
+import shutil
 import signal
 from contextlib import AsyncExitStack, asynccontextmanager, redirect_stderr, redirect_stdout
 from random import Random
@@ -52,11 +53,22 @@ class Site(AsyncExitStack):
     """A cluster. ``log`` is the story's model of its topics."""
 
     async def __aenter__(self):
-        nodes = await self.enter_async_context(cluster(kafka=True, **NODE))
-        self.client = await self.enter_async_context(ottla.connect(nodes))
-        self.client.cluster.follows = False
-        self.servers, self.kafka, self.log = nodes.servers[0], nodes.kafka_servers[0], {}
+        self._nodes = nodes = await self.enter_async_context(cluster(kafka=True, **NODE))
+        self.servers, self.kafka, self.log, self.snapshot = nodes.servers[0], nodes.kafka_servers[0], {}, None
+        await self._connect()
         return self
+
+    async def _connect(self):
+        self.client = await self.enter_async_context(ottla.connect(self._nodes))
+        self.client.cluster.follows = False
+
+    async def while_stopped(self, action):
+        """Kill the node, call ``action`` with its data directory, and start it again."""
+        await self.client.close()
+        await asyncio.to_thread(self._nodes.kill, 1)
+        await asyncio.to_thread(action, self._nodes._directory / "n1")
+        await asyncio.to_thread(self._nodes.start, 1)
+        await self._connect()
 
     async def topics(self):
         return [each.name for each in await self.client.admin.list_topics(current=True)]
@@ -288,6 +300,19 @@ class Story(AsyncExitStack):
             await self.delete(chosen)
             await restore(self.site.client, self._backup, RestoreSelection(pattern="|".join(chosen)))
             self.site.log |= {v: entry for v, entry in log.items() if entry.topic in chosen}
+
+    async def snapshot(self):
+        """Copy the disk of the stopped node. Its next start begins the leader epochs that a rollback uses again."""
+        await self.stop()
+        self.site.snapshot = copy, _ = self.directory / f"snapshot{len(self.steps)}", dict(self.site.log)
+        await self.site.while_stopped(lambda data: shutil.copytree(data, copy))
+
+    async def roll_back(self):
+        if self.site.snapshot is not None:
+            await self.stop()
+            copy, log = self.site.snapshot
+            await self.site.while_stopped(lambda data: (shutil.rmtree(data), shutil.copytree(copy, data)))
+            self.site.log = dict(log)
 
     async def delete(self, topics):
         for topic in set(topics).intersection(await self.site.topics()):

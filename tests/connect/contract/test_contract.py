@@ -12,10 +12,8 @@ from tests.connect.contract.destinations import SINKS
 from tests.connect.contract.fixtures import case, families, forks, services
 from tests.connect.contract.histories import SINK_EVENTS, SOURCE_EVENTS, directed, generated
 from tests.connect.contract.origins import SOURCES
-from tests.connect.contract.sink_faults import SINK_FAULTS
-from tests.connect.contract.sink_stories import AvoidingSinkStory, SinkStory
+from tests.connect.contract.sink_stories import SinkStory
 from tests.connect.contract.source_stories import SourceStory
-from tests.soak.known_faults import expected_failure, known_fault
 
 __all__ = ["forks", "services"]  # fixtures
 
@@ -27,10 +25,12 @@ QUICK = (
     ("sinks", "iceberg parquet_objects by_checkpoint", "zombie recreated_renamed"),
     ("sinks", "sqlite by_checkpoint by_group", "rewound skipped two_tasks cluster_new"),
     ("sinks", "objects sqlite", "cluster_restored+overtaken moved_back outage grown idle:restart"),
+    ("sinks", "files sqlite by_id", "rolled_back copied_five_times+expired"),
     ("sinks", "singer file_stream", "recreated+killed"),
     ("sources", "files postgres poll", "topic_restored other_origin"),
     ("sources", "sqlite redis guide", "topic_deleted+killed origin_replaced"),
     ("sources", "outbox webhook mqtt singer file_stream", "killed"),
+    ("sources", "sqlite", "rolled_back copied_five_times"),
     ("sources", "postgres outbox", "failed_over_behind idle:switched"),
 )
 """The connectors and events for each change. All other cells are nightly."""
@@ -40,6 +40,16 @@ FEW = {"killed", "poison", "outage", "recreated", "topic_restored", "topic_delet
 """The single events for dlt, whose runs take seconds, and for the second name of the search sink."""
 FOUND = ("recreated+overtaken", "cluster_restored+overtaken", "grown idle:restart", "failback+failback")
 """Pairs in which sinks have been wrong."""
+FOUND_IN_SINKS = {
+    "renamed_twice": ("by_id", "send run rename run mirror promote send run fail_back rename send run"),
+    "outage_of_two_topics": ("upsert", "add_topic send run outage send_one run"),
+    "renamed_after_growth": ("sqlite", "send send run grow update run trim_written rename run"),
+    "moved_back_after_growth": ("sqlite", "send run grow update run move_back run move_back run move_back run"),
+    "switched_after_restore": ("by_id", "send run send backup run restore_cluster switch send run"),
+    "restored_twice": ("by_id", "send run send backup run restore_cluster backup restore_cluster send run"),
+    "expired_between_switches": ("by_checkpoint", "send run expire switch switch switch send run"),
+}
+"""Longer histories in which sinks have been wrong."""
 FOUND_IN_SOURCES = {
     "grown_while_running": ("postgres", "send run start send grow update run send run start grow run send run"),
     "empty_other_origin": ("singer poll", "send_one run send kill run other_origin run other_origin send run"),
@@ -77,10 +87,8 @@ def directed_cases():
     for side, kinds, names in QUICK:
         story, _, events = SIDES[side]
         yield case(kinds.split(), story, directed(events, *names.split()), id=f"{side}-{kinds.replace(' ', '-')}")
-    history = "send run rename run mirror promote send run fail_back rename send run"
-    yield case(["by_id"], SinkStory, history, id="sinks-found-renamed_twice", nightly=True)
-    history = "add_topic send run outage send_one run"
-    yield case(["upsert"], SinkStory, history, id="sinks-found-outage_of_two_topics", nightly=True)
+    for name, (kinds, history) in FOUND_IN_SINKS.items():
+        yield case(kinds.split(), SinkStory, history, id=f"sinks-found-{name}", nightly=name != "renamed_after_growth")
     for name, (kinds, history) in FOUND_IN_SOURCES.items():
         yield case(kinds.split(), SourceStory, history, id=f"sources-found-{name}", nightly=True)
     for side, (story, rows, events) in SIDES.items():
@@ -91,26 +99,12 @@ def directed_cases():
         for family, kinds in families(rows).items():
             for name, history in histories.items():
                 if name in FEW or family not in ("dlt", "elasticsearch"):
-                    told = AvoidingSinkStory if name == "failback+failback" else story  # it is in SINK_FAULTS
-                    yield case(kinds, told, history, id=f"{side}-{family}-{name}", nightly=True)
+                    yield case(kinds, story, history, id=f"{side}-{family}-{name}", nightly=True)
 
 
 @pytest.mark.parametrize(("kinds", "story", "history"), list(directed_cases()))
 async def test_an_event_leaves_a_connector_right_or_stops_it(services, forks, tmp_path, kinds, story, history):
     await story(services, forks, tmp_path).play(kinds, history)
-
-
-@pytest.mark.slow
-@pytest.mark.parametrize(
-    "fault",
-    [
-        pytest.param(each, id=name, marks=[known_fault(each.reason), *[pytest.mark.nightly] * each.is_nightly])
-        for name, each in SINK_FAULTS.items()
-    ],
-)
-async def test_a_known_fault(services, forks, tmp_path, fault):
-    with expected_failure(fault.failure):
-        await SinkStory(services, forks, tmp_path).play([fault.kind], fault.history)
 
 
 @pytest.mark.parametrize(
@@ -123,6 +117,6 @@ async def test_a_known_fault(services, forks, tmp_path, fault):
     ],
 )
 async def test_a_history_leaves_a_connector_right_or_stops_it(services, forks, tmp_path, kinds, side, workload, seed):
-    story, events = (AvoidingSinkStory, SINK_EVENTS) if side == "sinks" else (SourceStory, SOURCE_EVENTS)
+    story, _, events = SIDES[side]
     history = generated(events, seed, length=2 if kinds == ["dlt"] else 6)  # each run of dlt takes seconds
     await story(services, forks, tmp_path, seed).play(Random(seed).sample(kinds, min(len(kinds), 6)), history)

@@ -1,12 +1,11 @@
 """A sink that is behind in a grown topic writes the records of each key in their order."""
 
 import asyncio
-import zlib
 from functools import partial
 
 import pytest
 
-from ottla.client import murmur2
+from ottla.client import ConfigError, murmur2
 from ottla.client.spi.cluster import group_if_any
 from ottla.connect import Sink
 from ottla.connect.tasks.sink import timestamp_merge
@@ -14,6 +13,7 @@ from tests.client.time_limit import limited
 from tests.helpers import polling
 
 from .harness import client, drain, grow, name, of, running, servers
+from .restores import follow
 
 pytestmark = pytest.mark.slow
 
@@ -72,25 +72,22 @@ async def test_a_new_sink_notices_a_growth_behind_one_busy_key(client, name):
     assert {tuple(versions[-6:]) for versions in sink.versions.values()} == {(1, 2, 3, 4, 5, 6)}
 
 
-class Ignoring(Sink):
-    async def write(self, batch):
-        pass
-
-
-@pytest.mark.parametrize(
-    ("first", "second", "warnings"),
-    [(murmur2, zlib.crc32, 1), (murmur2, murmur2, 0), (zlib.crc32, zlib.crc32, 0), (int, int, 0)],
-)
+@pytest.mark.parametrize("is_keyed", [True, False])
 @limited
-async def test_a_sink_warns_of_producers_with_different_partitioners(client, name, caplog, first, second, warnings):
-    await client.admin.create_topic(name, partitions=4)
-    await drain(client, of(name, Ignoring()))
-    async with client.producer() as producer:
-        for key_hash, count in ((first, 5_000), (second, 500)):
-            for key in (b"%d" % number for number in range(count)):
-                producer.send_nowait(name, b"", key, partition=key_hash(key) % 4)
-    await drain(client, of(name, Ignoring()))
-    assert caplog.text.count("partitioner=murmur2_random") == warnings
+async def test_a_rewind_of_one_partition_to_before_a_growth_is_refused(client, servers, name, is_keyed):
+    sink, keys = Versions(), KEYS if is_keyed else [None] * len(KEYS)
+    sink.versions[None] = []
+    await put(client, name, 0, keys)
+    await grow(client, name, 4)
+    await put(client, name, 1, keys)
+    await drain(client, of(name, sink))
+    await client.admin.set_offsets(f"connect-{name}", {(name, 0): 0})
+    if is_keyed:
+        with pytest.raises(ConfigError, match="from before partitions were added") as stop:
+            await drain(client, of(name, sink))
+        await follow(stop.value, servers)
+    await drain(client, of(name, sink))
+    assert {sink.versions[key][-1] for key in KEYS} == {1} if is_keyed else len(sink.versions[None]) > 2 * len(KEYS)
 
 
 class Gated(Versions):

@@ -9,12 +9,13 @@ from types import SimpleNamespace
 import pytest
 from msgspec.structs import replace
 
-from ottla.client.spi.origins import TopicOrigin
+from ottla.client.spi.origins import Descent, TopicOrigin
 from ottla.connect import Record, Source
 from ottla.connect.tasks.encoding import position_of
 from ottla.connect.tasks.source import decision, unit_origins
 from ottla.connect.tasks.source.annotations import Output, UnitOrigin, annotation_value
 from ottla.connect.tasks.source.decision import Action, Change, TopicState, origin_change, topic_change
+from ottla.connect.tasks.source.legacy import with_timelines
 from ottla.connect.tasks.source.resolution import PositionStop
 from ottla.connect.testing import MemoryOffsetStore, check_source, read_source
 
@@ -66,11 +67,6 @@ class Story(Source):
     def positions_restored(self):
         self.store.replace_topic(self.store.offsets, 0)
 
-    def copied_twice(self):
-        for name in ("t", self.store.offsets):
-            origin = TopicOrigin("c", "first copy", (2,), generation=2, time_ms=7)
-            self.topics[name] = TopicState(f"second copy of {name}", 1, origin)
-
     def other_origin(self):
         self.identity = "second"
 
@@ -87,11 +83,10 @@ ROWS = [
     (Story.restored, "snapshot", "copies"),
     (Story.restored_compacted, "reread", "rereads"),
     (Story.restored, "reread", "stops"),
-    (Story.restored, "none", "warns"),
+    (Story.restored, "none", "waits"),
     (Story.grown, "snapshot", "copies"),
     (Story.grown, "reread", "warns"),
-    (Story.positions_restored, "reread", "warns"),
-    (Story.copied_twice, "reread", "warns"),
+    (Story.positions_restored, "reread", "waits"),
     (Story.other_origin, "reread", "rereads"),
     (Story.other_records, "reread", "warns"),
 ]
@@ -106,8 +101,7 @@ async def outcome(story, caplog):
             return "rereads"
         return "copies" if story.copies else "warns" if "although" in caplog.text else "resumes"
     await story.store.resolve()
-    assert len(await read_source(story, story.store)) == before + 2
-    return "stops"
+    return {2: "stops", 0: "waits"}[len(await read_source(story, story.store)) - before]
 
 
 @pytest.mark.parametrize("is_planted", [False, True], ids=["right", "planted"])
@@ -153,12 +147,55 @@ LATER_COPY = TopicOrigin("c", "b", (10, 5), time_ms=7)
         (replace(WRITTEN, ends=(11, 0)), TopicState("x", 2, LATER_COPY), TopicState("p", 1, LATER_COPY), True),
         (WRITTEN, TopicState("x", 2, LATER_COPY), TopicState("o", 1, LATER_COPY), True),
         (WRITTEN, TopicState("x", 2, LATER_COPY), TopicState("p", 1, replace(LATER_COPY, time_ms=8)), True),
-        (replace(WRITTEN, ends=(1, 1)), TopicState("x", 1, TopicOrigin("c", "a", (5,))), OFFSETS, True),
+        (replace(WRITTEN, ends=(1, 1)), TopicState("x", 1, TopicOrigin("c", "a", (5,), time_ms=1)), OFFSETS, True),
     ],
 )
-def test_histories(output, topic, offsets, is_lost):
-    kept = Change.NONE if topic.topic_id == output.topic_id else Change.COPIED_REPEATEDLY
-    assert topic_change(output, "", topic, offsets) is (Change.LOST_RECORDS if is_lost else kept)
+def test_outputs_without_timelines(output, topic, offsets, is_lost):
+    output, topic = with_timelines(output, topic, offsets)
+    assert topic_change(output, "", topic, offsets) is (Change.LOST_RECORDS if is_lost else Change.NONE)
+
+
+def copied(name, *cuts):
+    """Return a topic of one partition after restores, each with its time, its fork offset and its end offset."""
+    state = TopicState(name, 1)
+    for time_ms, fork, end in cuts:
+        descent, generation = Descent(state.ancestry, "restore"), len(state.ancestry.timelines)
+        origin = TopicOrigin("c", state.topic_id, (fork,), (end,), generation, time_ms=time_ms, descent=descent)
+        state = TopicState(f"{state.topic_id}'", 1, origin)
+    return state
+
+
+@pytest.mark.parametrize(
+    ("topic", "offsets", "change"),
+    [
+        ([(1, 10, 10), (2, 50, 50), (3, 50, 50)], [], Change.NONE),
+        ([(1, 9, 9), (2, 50, 50)], [], Change.LOST_RECORDS),
+        ([(1, 4, 10), (2, 50, 50)], [(1, 0, 0)], Change.NONE),  # another producer's transaction was open at the cut
+        ([(1, 4, 10), (2, 50, 50)], [(2, 0, 0)], Change.LOST_RECORDS),
+        ([(2, 20, 20)], [(1, 0, 0)], Change.OLDER_POSITION),
+        ([(2, 11, 11)], [(1, 0, 0)], Change.NONE),
+    ],
+)
+def test_a_position_is_compared_with_every_later_timeline(topic, offsets, change):
+    output = Output("a", (10,), timeline="a", offsets_timeline="o")
+    assert topic_change(output, "", copied("a", *topic), copied("o", *offsets)) is change
+
+
+async def test_a_source_stops_if_a_new_leader_lacks_its_records(monkeypatch):
+    story, asked = Story("reread"), []
+
+    async def epoch_ends(topic_id, epochs):
+        asked.append(epochs)
+        return {0: {3: 2, 4: 1}[epochs[0]]}
+
+    monkeypatch.setattr(story.store.lookup, "epoch_ends", epoch_ends)
+    for epoch in (3, 4):
+        story.topics["t"] = story.store.lookup.state("t")._replace(epochs=(epoch,))
+        await read_source(story, story.store)
+    story.topics["t"] = story.topics["t"]._replace(epochs=(5,))
+    with pytest.raises(PositionStop, match="offsets 1 to 1 of t-0"):
+        await read_source(story, story.store)
+    assert asked == [{0: 3}, {0: 4}]
 
 
 @pytest.mark.parametrize(
@@ -213,11 +250,6 @@ async def test_only_another_origin_is_read_again(first, steps, caplog, monkeypat
         caplog.clear()
         has_read = len(store.records) < len(await read_source(api, store))
         assert ("rereads" if has_read else "warns" if caplog.text else "resumes") == expected, changes
-
-
-def test_a_topic_from_a_later_backup_than_the_positions():
-    topic = TopicState("x", 2, TopicOrigin("c", "a", (20, 0), time_ms=8))
-    assert topic_change(WRITTEN, "", topic, TopicState("o", 1, LATER_COPY)) is Change.OLDER_POSITION
 
 
 def test_an_annotation_is_no_position():

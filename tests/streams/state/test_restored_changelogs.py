@@ -64,7 +64,7 @@ async def test_after_a_failback_only_stores_of_the_other_site_continue(client, n
     await send(client, name, b"1", b"2", b"3", key=b"a")
     before = await ClusterChangelogs(client).bounds(name, 0)
     assert before.topic_id == await id_of(client, name)
-    await set_origin(client, name, TopicOrigin("standby", "theirs", (2,), generation=2))
+    await set_origin(client, name, TopicOrigin("standby", "theirs", (2,), generation=2, time_ms=1))
     for bounds in (await ClusterChangelogs(client).bounds(name, 0), (await ClusterChangelogs(client).ends(name))[0]):
         assert not bounds.has_position(before.topic_id, 1)
         assert [bounds.has_position("theirs/1", position) for position in (2, 3)] == [True, False]
