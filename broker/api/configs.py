@@ -1,6 +1,6 @@
 """The requests AlterConfigs and DescribeConfigs, for topics, brokers and groups (KIP-133, KIP-226, KIP-339)."""
 
-from collections.abc import Iterable, Mapping
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 
 import msgspec
 
@@ -18,6 +18,7 @@ from ottla.protocol.admin import (
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.keys import KEY_INDEX, is_indexed
+from ottla.protocol.mirrors import MIRROR_WRITER
 from ottla.raft.metadata.commands import AlterConfigs, AlterGroupConfigs, Body, ConfigChange, LongConfigChange
 from ottla.raft.metadata.config_rules import canonical
 from ottla.raft.metadata.config_tables import (
@@ -102,7 +103,15 @@ class ConfigsApi:
     ``settings`` are this node's own. They are described too, but cannot be changed while the node runs.
     """
 
-    def __init__(self, *, manager: ReplicaManager, controller: ControllerClient, settings: Settings) -> None:
+    def __init__(
+        self,
+        *,
+        manager: ReplicaManager,
+        controller: ControllerClient,
+        settings: Settings,
+        check_compaction: Callable[[Topic], Awaitable[None]] | None = None,
+    ) -> None:
+        self._check_compaction = check_compaction
         self._manager = manager
         self._controller = controller
         self._settings = settings
@@ -114,6 +123,8 @@ class ConfigsApi:
         _refuse_misplaced(request, tables_at(self._controller.level))
         _refuse_fixed(request)
         topic = None if request.topic is None else await self._controller.topic(request.topic)
+        if self._check_compaction and topic is not None and topic.growths and _begins_compaction(request, topic):
+            await self._check_compaction(topic)
         body = _alteration(request, topic, self._manager.image)
         _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)
         return ConfigsAltered(index)
@@ -213,6 +224,18 @@ def _refuse_fixed(request: AlterConfigsRequest) -> None:
             if canonical(rule, change.value) != rule.default:
                 message = f"{request.topic} is an internal topic, which always has {change.key}={rule.default}"
                 raise ApiError(ErrorCode.INVALID_CONFIG, message)
+
+
+def _begins_compaction(request: AlterConfigsRequest, topic: Topic) -> bool:
+    """Whether a user's topic is to be compacted from now on. A copy follows its source, and owners move their keys."""
+    if "compact" in topic.configs.get("cleanup.policy", "") or topic.configs.keys() & {
+        MIRROR_WRITER,
+        RESTORE_BACKUP,
+        OWNER,
+    }:
+        return False
+    changes = (each for each in request.changes if each.key == "cleanup.policy" and each.op in ("set", "append"))
+    return any("compact" in (each.value or "").lower() for each in changes)
 
 
 def _alteration(request: AlterConfigsRequest, topic: Topic | None, image: MetadataImage) -> Body:

@@ -166,6 +166,13 @@ class SdkHandlers:
 
         return await checked_ends(client, self.surroundings().image(), self._own.node_id, topic, request)
 
+    async def check_compaction(self, topic: Topic) -> None:
+        """Raise ApiError if a topic that has got more partitions must not be compacted yet."""
+        client = await self.client()
+        from .topic_growth import check_compaction
+
+        await check_compaction(client, topic)
+
     async def client(self) -> "Client":
         return await (await self._opened(NODE)).records.client()
 

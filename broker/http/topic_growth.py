@@ -56,6 +56,19 @@ async def checked_ends(
     raise ApiError(ErrorCode.POLICY_VIOLATION, refusal)
 
 
+async def check_compaction(client: Client, topic: Topic) -> None:
+    """Raise ApiError if a topic that is to be compacted still has records from before it got more partitions."""
+    if not (starts := await _offsets(client, topic, EARLIEST)):
+        raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, f"{topic.name} has grown, and a leader does not respond")
+    if any(start < end for start, end in zip(starts, topic.growths[-1], strict=False)):
+        raise ApiError(
+            ErrorCode.POLICY_VIOLATION,
+            f"{topic.name} has records from before it got more partitions. So a key may be in two of them, and "
+            "compaction would keep its old value even after a deletion. Copy the topic in the order of its timestamps, "
+            f"or first delete these records: ottla topic trim {topic.name} --to @TIME",
+        )
+
+
 async def _offsets(client: Client, topic: Topic, position: str) -> tuple[Offset, ...]:
     """Return an offset of each partition, or nothing if one is unknown."""
     targets = [TopicIdPartition(topic.topic_id, number) for number in range(len(topic.partitions))]

@@ -166,7 +166,12 @@ class ApiComponents:
                 share_coordinator=self.queues.share_coordinator,
                 states=self.queues.states,
             ),
-            configs=ConfigsApi(manager=self._manager, controller=controller, settings=settings),
+            configs=ConfigsApi(
+                manager=self._manager,
+                controller=controller,
+                settings=settings,
+                check_compaction=lambda topic: self._sdk().check_compaction(topic),
+            ),
             producer_ids=producer_ids,
             describe=describe,
             memory=self._node.budgets.memory,

@@ -38,3 +38,15 @@ def test_the_commands_of_the_refusal_copy_a_compacted_topic(servers: LocalCluste
     assert all(each.partition == partition_for_key(each.key, 7) for each in copied)
     found = [(each.key, each.value) for each in copied]
     assert sorted(found, key=lambda each: each[0]) == sorted(sent, key=lambda each: each[0])
+
+
+def test_a_grown_topic_is_compacted_only_without_its_older_records(servers: LocalCluster) -> None:
+    with sync.connect(servers) as client, client.producer() as producer:
+        client.admin.create_topic("grown", partitions=1)
+        producer.send("grown", b"old", key=b"ann").result()
+        client.admin.grow_topic("grown", 2)
+        with pytest.raises(OttlaError, match="from before it got more partitions"):
+            client.admin.alter_topic_config("grown", {"cleanup.policy": "compact"})
+        client.admin.delete_records("grown", {0: 1})
+        client.admin.alter_topic_config("grown", {"cleanup.policy": "compact"})
+        assert client.admin.describe_topic("grown").configs["cleanup.policy"] == "compact"

@@ -11,6 +11,7 @@ from ottla.connect.tasks.sink.copy_ends import CopyEnds, finished_offset
 from ottla.connect.tasks.sink.decision import Commit
 from ottla.protocol.mirrors import TopicOrigin
 from tests.connect.tasks.harness import Appending, client, drain, name, of, recreate, send, servers  # noqa: F401
+from tests.connect.tasks.restores import set_origin
 from tests.helpers import polling
 
 pytestmark = pytest.mark.slow
@@ -84,18 +85,13 @@ def test_a_commit_does_not_count_after_the_destination_has_moved_back():
 
 
 @pytest.mark.parametrize(("fork", "expected"), [(2, True), (1, False)])
-async def test_a_restored_topic_has_a_copy_only_below_its_fork(client, name, monkeypatch, fork, expected):
+async def test_a_restored_topic_has_a_copy_only_below_its_fork(client, name, fork, expected):
     source = await started(client, name)
     await send(client, name, b"1", b"2", key=b"1")
     await source.report_copy("public", "t", 5, "")
-    origin = TopicOrigin("cluster", await CopyEnds(client, name).topic_id(name), (fork,))
-
-    async def origin_of(cluster, topic_id):
-        return origin
-
-    monkeypatch.setattr("ottla.client.capture.captured_tables.origin_of", origin_of)
-    monkeypatch.setattr(copy_ends, "origin_of", origin_of)
+    origin = TopicOrigin("cluster", await CopyEnds(client, name).topic_id(name), (fork,), time_ms=1)
     await recreate(client, name, b"1", b"2")
+    await set_origin(client, name, origin)
     assert await is_complete(client, name, 5, {0: 2}) is expected
 
 

@@ -204,6 +204,8 @@ class SinkStory(Story):
         await self._trim({number: min(each.start_offset + 2, each.end_offset) for number, each in partitions})
 
     async def compact(self):
+        if "grow" in self.steps:  # then the cluster refuses it
+            return
         topic = self.topics[0]
         last = {(entry.partition, entry.key): entry for entry in self.log.values() if entry.topic == topic}
         self._mark(lambda entry: entry.topic == topic and entry != last[entry.partition, entry.key], is_compacted=True)

@@ -10,7 +10,14 @@ from ottla.backup.locations import DirectoryLocation
 from ottla.backup.restore import RestoreSelection, restore
 from ottla.cli.main import run
 from ottla.client.cluster.origins import origin_of
-from ottla.protocol.mirrors import AlterOriginsRequest, OriginChange, OriginsAltered
+from ottla.protocol.mirrors import (
+    AlterOriginsRequest,
+    OriginChange,
+    OriginsAltered,
+    TruncateMirroredRequest,
+    Truncation,
+)
+from tests.helpers.polling import until
 
 
 async def back_up(client, directory, topics):
@@ -38,6 +45,19 @@ async def set_origin(client, topic, new=None, *, writers=("", ""), **changes):
     response = (await client.cluster.ask_any(AlterOriginsRequest((change,)))).response
     assert isinstance(response, OriginsAltered)
     assert not response.refused
+
+
+async def truncate(client, topic, offset):
+    """Remove the last records of partition 0 in a new leader epoch, as an unclean election does."""
+    topic_id, ask = await id_of(client, topic), client.cluster.ask_any
+    await ask(AlterOriginsRequest((OriginChange(topic_id, "", "test", None),)))
+    await ask(TruncateMirroredRequest("test", (Truncation(topic_id, 0, offset),)))
+    await ask(AlterOriginsRequest((OriginChange(topic_id, "test", "", None),)))
+
+    async def is_truncated():
+        return (await client.admin.describe_topic(topic, current=True)).partitions[0].end_offset == offset
+
+    await until(is_truncated)
 
 
 async def follow(error, servers):

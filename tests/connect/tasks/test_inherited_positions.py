@@ -16,14 +16,13 @@ from ottla.client.capture.captured_tables import CapturedTable
 from ottla.client.capture.table_headers import TableHeader
 from ottla.connect.capture.registry import TableRegistry
 from ottla.connect.configuration import check_connector
-from ottla.connect.tasks.sink import group_inputs
 from ottla.protocol.mirrors import TopicOrigin
 from tests.client.time_limit import limited
 from tests.connect import servers as real
 from tests.connect.lake import lake
 
 from .harness import client, drain, name, recreate, running, servers
-from .restores import back_up, bring_back, follow, id_of, origin, set_origin
+from .restores import back_up, bring_back, follow, id_of, origin, set_origin, truncate
 
 pytestmark = pytest.mark.slow
 
@@ -172,14 +171,12 @@ async def test_files_with_replaced_records_may_be_moved_without_a_gap(client, se
 
 
 @limited
-async def test_a_running_sink_notices_a_resync(client, name, files, monkeypatch):
-    monkeypatch.setattr(group_inputs, "VERIFY_S", 0)
+async def test_a_running_sink_notices_a_truncation(client, name, files):
     await put(client, name, 0, 1)
-    await set_origin(client, name, TopicOrigin("primary", "theirs"))
     async with running(client, sink(name, files)) as (task, until):
         await until(lambda: task.is_idle)
-        await set_origin(client, name, replaced=((1, 2),))
-        with pytest.raises(ConfigError, match="offsets 1 to 1"):
+        await truncate(client, name, 1)
+        with pytest.raises(ConfigError, match="has since been truncated"):
             await until(lambda: False)
 
 
@@ -198,16 +195,14 @@ async def test_an_empty_topic_between_a_deletion_and_the_restore_repeats_nothing
 
 @pytest.mark.parametrize("destination", [*map(long, ("files", "sqlite", "iceberg")), POSTGRES], indirect=True)
 @limited
-async def test_beyond_the_fork_a_sink_stops_until_its_group_is_moved_there(
-    client, servers, name, tmp_path, destination
-):
+async def test_beyond_the_fork_a_sink_stops_until_that_is_resolved(client, servers, name, tmp_path, destination):
     configured = sink(name, destination)
     await write_beyond_the_backup(client, name, configured, tmp_path)
     await refused(client, configured, f"offsets 3 to 4 of {name}-0")
-    await client.admin.set_offsets(f"connect-{name}", {(name, 0): 1})
-    await refused(client, configured, f"offsets 3 to 4 of {name}-0")
+    await client.admin.set_offsets(f"connect-{name}", {(name, 0): 3})
+    error = await refused(client, configured, f"offsets 3 to 4 of {name}-0")
     assert destination.ids() == [0, 1, 2, 3, 4]
-    await client.admin.set_offsets(f"connect-{name}", {(name, 0): 3})  # as release 0.4.0 has asked
+    await follow(error, servers)
     await drain(client, configured)
     assert destination.ids() == [0, 1, 2, 3, 4, 13, 14, 15]
 
@@ -249,11 +244,12 @@ async def test_one_command_confirms_all_topics_and_a_second_restore_repeats_noth
     for number, topic in enumerate(topics):
         await put(client, topic, 2 + number)
     await drain(client, configured)
-    for problem in (f"1 to 1 of {name}.b-0", "from another copy"):
-        await bring_back(client, tmp_path, *topics)
-        await follow(await refused(client, configured, re.escape(problem)), servers)
-        await drain(client, configured)
-        assert files.ids() == [0, 1, 2, 3]
+    await bring_back(client, tmp_path, *topics)
+    await follow(await refused(client, configured, re.escape(f"1 to 1 of {name}.b-0")), servers)
+    await drain(client, configured)
+    await bring_back(client, tmp_path, *topics)
+    await drain(client, configured)
+    assert files.ids() == [0, 1, 2, 3]
 
 
 @pytest.mark.parametrize("destination", ["files", "sqlite"], indirect=True)

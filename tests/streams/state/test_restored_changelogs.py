@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from ottla.client import ConfigError
 from ottla.protocol.mirrors import TopicOrigin
 from ottla.streams import App
 from ottla.streams.runtime.worker import ApplicationWorker
@@ -57,6 +58,28 @@ async def test_a_count_is_exact_and_only_a_store_beyond_the_fork_is_rebuilt(
     monkeypatch.setattr(TaskFile, "begin", note_position)
     assert await count(1) == [1, 2, 3, 4]
     assert bool(positions[0]) != bool(lost)
+
+
+@pytest.mark.slow
+@limited
+async def test_a_changelog_that_was_restored_without_its_input_is_refused(client, servers, name, tmp_path):
+    app, output = App(name), f"{name}-out"
+    app.stream(f"{name}-in", key=str).count("counts").to(output)
+    await client.admin.create_topic(output, partitions=1)
+
+    def worker():
+        return ApplicationWorker(app, ",".join(servers), None, str(tmp_path / "stores"))
+
+    await send(client, f"{name}-in", b"1", key=b"a")
+    running = asyncio.create_task(worker().run())
+    try:
+        await polling.until(lambda: stored(client, output))
+    finally:
+        await stopped(running)
+    await back_up(client, tmp_path, changelog := f"{name}-counts-changelog")
+    await bring_back(client, tmp_path, changelog)
+    with pytest.raises(ConfigError, match=f"restored or promoted without {name}-in"):
+        await worker().run()
 
 
 @limited
