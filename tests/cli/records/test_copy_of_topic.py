@@ -43,7 +43,7 @@ def test_the_commands_of_the_refusal_copy_a_compacted_topic(servers: LocalCluste
 def test_a_grown_topic_is_compacted_only_without_its_older_records(servers: LocalCluster) -> None:
     with sync.connect(servers) as client, client.producer() as producer:
         client.admin.create_topic("grown", partitions=1)
-        producer.send("grown", b"old", key=b"ann").result()
+        producer.send("grown", b"old", key=b"ann")
         client.admin.grow_topic("grown", 2)
         with pytest.raises(OttlaError, match="from before it got more partitions"):
             client.admin.alter_topic_config("grown", {"cleanup.policy": "compact"})
