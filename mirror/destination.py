@@ -92,7 +92,7 @@ async def described_origins(
     client: Client, topic_ids: Iterable[TopicId]
 ) -> dict[TopicId, tuple[TopicOrigin | None, Ancestry]]:
     """Return for each topic the topic that it was copied from, or None, and its ancestry. Raises OttlaError."""
-    found = {}
+    found: dict[TopicId, tuple[TopicOrigin | None, Ancestry]] = {}
     for some in pieces(list(topic_ids), PIECE):
         described = await send_change(client, DescribeOriginsRequest(some), OriginsDescribed)
         found |= {each: (described.origins[n], described.ancestry(each, n)) for n, each in enumerate(some)}

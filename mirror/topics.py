@@ -263,23 +263,8 @@ class TopicFollower:
 
     async def _decide(self, selected: Mapping[str, SourceTopic]) -> dict[str, TopicOrigin]:
         """Return the topics to copy with their origins, after rewinding those that need it."""
-        here, self.is_in_use = self._destination.topics, False
-        unchanged = {name: self.copied[name] for name, topic in selected.items() if self._is_unchanged(topic)}
-        others = (id_of(here[name]) for name in selected if name in here and name not in unchanged)
-        found, ours = _Decisions({}), await origins_of(self._destination.client, others)
-        theirs = {} if self._ottla is None else await self._ottla.origins(it.topic_id for it in selected.values())
-        for name, topic in selected.items():
-            local = here.get(name)
-            ancestry, their, is_mirrored = theirs.get(topic.topic_id) or SourceOrigin(ancestry_of(topic.topic_id, None))
-            own = unchanged.get(name) or (None if local is None else ours[id_of(local)])
-            pair = _Pair(topic, their, own, self._source.cluster_id, ancestry)
-            if name in unchanged:
-                found.copied[name] = pair.continued_origin if topic.topic_id in theirs else unchanged[name]
-            elif is_mirrored and their is not None and their.cluster_id == self._destination.cluster_id:
-                found.loops.append(topic.name)
-                self._name(topic.name, "is mirrored from this cluster to the source", "", blocks=False)
-            else:
-                await self._decide_one(pair, local, found)
+        self.is_in_use = False
+        found = await self._decide_each(selected)
         if found.loops and not found.copied and not self._stored.state.promoted:
             problem = f"the source mirrors {some_of(found.loops)} from this cluster, so this would be a loop."
             raise MirrorLoop(problem, hint="To go back, first promote the topics there: ottla mirror promote")
@@ -293,6 +278,26 @@ class TopicFollower:
         for name in await self._rewind(found.rewinds, found.copied):
             del found.copied[name]
         return found.copied
+
+    async def _decide_each(self, selected: Mapping[str, SourceTopic]) -> _Decisions:
+        here, found = self._destination.topics, _Decisions({})
+        unchanged = {name: self.copied[name] for name, topic in selected.items() if self._is_unchanged(topic)}
+        others = (id_of(here[name]) for name in selected if name in here and name not in unchanged)
+        ours = await origins_of(self._destination.client, others)
+        theirs = {} if self._ottla is None else await self._ottla.origins(it.topic_id for it in selected.values())
+        for name, topic in selected.items():
+            local = here.get(name)
+            ancestry, their, is_mirrored = theirs.get(topic.topic_id) or SourceOrigin(ancestry_of(topic.topic_id, None))
+            own = unchanged.get(name) or (None if local is None else ours[id_of(local)])
+            pair = _Pair(topic, their, own, self._source.cluster_id, ancestry)
+            if name in unchanged:
+                found.copied[name] = pair.continued_origin if topic.topic_id in theirs else unchanged[name]
+            elif is_mirrored and their is not None and their.cluster_id == self._destination.cluster_id:
+                found.loops.append(name)
+                self._name(name, "is mirrored from this cluster to the source", "", blocks=False)
+            else:
+                await self._decide_one(pair, local, found)
+        return found
 
     def _is_unchanged(self, topic: SourceTopic) -> bool:
         local, copy = self._destination.topics.get(topic.name), self._copier.copies.get((topic.name, 0))

@@ -6,7 +6,7 @@ from contextlib import contextmanager, suppress
 from ottla.client import Client, NotAuthorized
 from ottla.client.administration.offset_targets import changes, check_to, partitions_of
 from ottla.client.cluster.grants import to_consume
-from ottla.client.spi.cluster import require_all
+from ottla.client.spi.cluster import group_if_any, require_all
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import eprint, visible
 from ottla.connect.tasks.offsets_topic import is_sink_entry
@@ -83,7 +83,10 @@ async def _commits(client: Client, name: str, topics: Sequence[str]) -> Requests
 
 async def _is_source(client: Client, name: str, workers: WorkerGroup) -> bool:
     with suppress(NotAuthorized):  # a sink needs no permission on the offsets topic
-        return not all(is_sink_entry(*it) for it in await positions_if_any(client, name, workers.offsets, waits=False))
+        if found := await positions_if_any(client, name, workers.offsets, waits=False):
+            return not all(is_sink_entry(*each) for each in found)
+        if await group_if_any(client.admin, f"connect-{name}") is None:  # a source may stop before its first position
+            return bool(await pending_stops(client, name, workers.name, workers.offsets))
     return False
 
 

@@ -29,7 +29,7 @@ class ChangelogBounds(NamedTuple):
 
     def has_position(self, topic_id: str, position: int) -> bool:
         """Whether a store restored up to ``position`` of the timeline ``topic_id`` can resume from this changelog."""
-        valid = self.ancestry and self.ancestry.valid_until([(topic_id, 0)], self.partition)
+        valid = self.ancestry.valid_until([(topic_id, 0)], self.partition) if self.ancestry else None
         is_valid = topic_id == self.topic_id or (valid is not None and position <= valid)
         return is_valid and self.start <= position <= self.end
 

@@ -1,10 +1,14 @@
 """The ancestry of a topic against the logs themselves, in random trees of copies."""
 
 from random import Random
+from types import SimpleNamespace
 
 import msgspec
 import pytest
 
+from ottla.client.cluster.moves import Move, MovedTopic
+from ottla.client.cluster.succession import Succession
+from ottla.log.model import TopicIdPartition
 from ottla.protocol.ancestry import OFFSETS_MAX, PATH_MAX, Ancestry, Descent, Timeline
 from ottla.protocol.mirrors import TopicOrigin, ancestry_of
 
@@ -44,3 +48,14 @@ def test_a_copy_inherits_a_bounded_ancestry():
     inherited = Ancestry(timelines, ((1,) * 9_999,)).inherited()
     assert inherited.size <= OFFSETS_MAX
     assert inherited.timelines == timelines[-4:]
+
+
+@pytest.mark.parametrize(
+    ("topic_id", "term", "end"), [("a", 0, 40), ("b", 1, 70), ("a", 2, 90), ("recreated", 0, None)]
+)
+def test_a_client_that_has_missed_terms_goes_back_to_the_lowest_fork(topic_id, term, end):
+    forks = {"b/1": 40, "a/2": 70, "b/3": 90}
+    later = (Timeline(name, "failover", (fork,), term=term) for term, (name, fork) in enumerate(forks.items(), 1))
+    timelines = Succession._timelines_since(SimpleNamespace(_term=term), topic_id, Ancestry((Timeline("a"), *later)), 3)
+    move = Move(is_lossless=False, topics={topic_id: MovedTopic("t", "b", timelines)})
+    assert move.position(TopicIdPartition(topic_id, 0), 100) == end

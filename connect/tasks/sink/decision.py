@@ -159,11 +159,12 @@ def _by_request(facts: Facts) -> Decision | None:
 
 def _by_ancestry(facts: Facts) -> Decision | None:
     """Return the decision if the checkpoint's offset is not valid for this sink in this log."""
+    # Complexity: a flat table with one condition for each rule.
     traits, own, log, commit, stored = facts
     if stored is None:
         return None
     reached, valid = max(stored.offset, stored.partial_end), facts.valid_until(stored)
-    # A restored commit shows what the destination had before it was rewound for a topic that has stood in meanwhile.
+    # A restored commit shows what the destination had before it was rewound for another topic or another copy.
     had = commit.offset if commit.written and commit.checkpoint and commit.checkpoint.epoch < stored.epoch else None
     if reached <= 0 and had is None:
         return None
@@ -175,6 +176,8 @@ def _by_ancestry(facts: Facts) -> Decision | None:
         has_come_back = any(each.kind in ("restore", "undelete", "copy") for each in log.ancestry.timelines)
         rule = Rule.RECREATED if traits.follows_recreated_topics and not has_come_back else Rule.OTHER_TOPIC
         return Decision(rule, _without_checkpoint(facts).offset if had is None else had, reached)
+    if had is not None and (commit.written or 0) > reached:
+        return Decision(Rule.FORKED, min(stored.kept, valid), commit.written or 0)
     if reached <= valid:
         return None
     if stored.drill_fork is None:

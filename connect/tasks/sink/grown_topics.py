@@ -7,7 +7,7 @@ count. A sample shows whether the topic has keys at all, and whether it has grow
 
 import logging
 import zlib
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from itertools import islice, zip_longest
 
@@ -24,6 +24,15 @@ log = logging.getLogger("ottla.connect")
 HASHES: tuple[Callable[[bytes], int], ...] = (lambda key: murmur2(key) & 0x7FFFFFFF, zlib.crc32)
 """The default partitioners: that of Ottla and Java, and that of librdkafka."""
 SAMPLE, SAMPLED_PARTITIONS = 1_000, 8
+
+
+def _repeated_alone(growths: Sequence[Sequence[int]], begins: Sequence[int]) -> dict[int, range]:
+    """Return the offsets from before a growth at which partitions begin, if any other begins after it."""
+    for ends in (each[: len(begins)] for each in reversed(growths)):
+        older = {number: range(begins[number], end) for number, end in enumerate(ends) if begins[number] < end}
+        if older and any(begin > end for begin, end in zip_longest(begins, ends, fillvalue=0)):
+            return older
+    return {}
 
 
 class GrownTopics:
@@ -59,12 +68,9 @@ class GrownTopics:
         begins = [max(start, planned.get(number, 0)) for number, start in enumerate(starts)]
         if begins == starts and rules == {Rule.MOVED}:  # the operator has asked for all that is left
             return {}
-        for ends in reversed(topic.growths):
-            older = {n: range(begins[n], end) for n, end in enumerate(ends[: len(begins)]) if begins[n] < end}
-            if older and any(begin > end for begin, end in zip_longest(begins, ends[: len(begins)], fillvalue=0)):
-                has_keys = any(key not in UNPLACED for _, key in await self._sample(name, older, len(begins) - 1))
-                return {number: some.stop for number, some in older.items()} if has_keys else {}
-        return {}
+        older = _repeated_alone(topic.growths, begins)
+        sample = await self._sample(name, older, len(begins) - 1) if older else ()
+        return {n: some.stop for n, some in older.items()} if any(key not in UNPLACED for _, key in sample) else {}
 
     async def begin(self, name: str, topic: InputTopic, offsets: Mapping[int, int]) -> None:
         """Start to merge a topic if it needs that. Its newly assigned partitions begin at ``offsets``."""

@@ -14,7 +14,7 @@ from ottla.client.spi.origins import ALL, Position, TopicOrigin, timeline_id
 
 from ...checkpoints import Checkpoint
 from .checkpoints import choose, digest
-from .decision import Facts
+from .decision import Commit, Facts
 
 WHOLE_TOPIC = -1
 
@@ -36,6 +36,8 @@ def topic_entry(owner: str, unit: Mapping[str, Any], value: Mapping[str, Any]) -
 
 def with_topic_id(facts: Facts, loaded: Checkpoint, known: Sequence[Checkpoint]) -> Checkpoint:
     """Complete a destination's position from the offsets topic (``known``), or else from the commit, if possible."""
+    if loaded.topic_id:
+        return loaded
     own, commit = facts.own, facts.commit
     found = (
         (own if commit.adopt == own.topic_id else None)
@@ -55,7 +57,7 @@ def checkpoint_of_ids(facts: Facts, known: Sequence[Checkpoint]) -> Checkpoint |
     found = found or (replace(own, history="") if commit.is_released else _common_entry(known))
     if found is not None and not found.id_salt:
         found = replace(found, id_suffixes=found.id_suffixes or ((0, ""),), timed_from=ALL)
-    return found and with_path(facts, replace(found, offset=commit.offset or 0))
+    return found and with_path(facts, replace(found, partition=own.partition, offset=commit.offset or 0))
 
 
 def _own_entry(own: Checkpoint, known: Sequence[Checkpoint]) -> Checkpoint | None:
@@ -80,7 +82,7 @@ def with_path(facts: Facts, stored: Checkpoint) -> Checkpoint:
 
 
 def _fork_offset(facts: Facts, stored: Checkpoint) -> int | None:
-    _, own, log, commit, _ = facts
+    own, log = facts.own, facts.log
     is_same = (stored.topic_id, stored.history) == (own.topic_id, own.history)
     if stored.drill_fork is not None and not (is_same and stored.drill_fork == own.drill_fork):
         return stored.drill_fork
@@ -90,15 +92,18 @@ def _fork_offset(facts: Facts, stored: Checkpoint) -> int | None:
     timeline = timeline_id(stored.topic_id, generation) if stored.history else log.ancestry.last_of(stored.topic_id)
     if log.ancestry.after(timeline):
         return log.ancestry.valid_until([(timeline, 0)], own.partition)
+    is_failback = stored.topic_id == own.topic_id and (not stored.history or log.origin.generation - generation <= 2)
+    return _by_commit(facts.commit, stored, log.origin.replaced if is_failback else None)
+
+
+def _by_commit(commit: Commit, stored: Checkpoint, replaced: Sequence[tuple[int, int]] | None) -> int | None:
+    """Return the fork offset of a timeline that the topic has forgotten. It has lost ``replaced`` in a failback."""
     # A mirror moves commits back. So a later one of the sink shows that it has passed an earlier release's check.
     confirmed = 0 if commit.is_seek else commit.written or commit.offset or 0
-    if stored.topic_id == own.topic_id and (not stored.history or log.origin.generation - generation <= 2):
-        first, end = (*log.origin.replaced[own.partition :], (0, 0))[0]  # which are those of the last failback
+    if replaced is not None:
+        first, end = (*replaced[stored.partition :], (0, 0))[0]
         return first if first < end and (stored.history or (stored.offset <= end and confirmed <= first)) else ALL
     # A commit is deleted with its topic, and no copy has it without the records before it.
-    if commit.checkpoint and (commit.checkpoint.topic_id, commit.checkpoint.history) == (
-        stored.topic_id,
-        stored.history,
-    ):
+    if (last := commit.checkpoint) and (last.topic_id, last.history) == (stored.topic_id, stored.history):
         return commit.offset
     return confirmed if not stored.history and max(stored.offset, stored.partial_end) <= confirmed else None

@@ -129,23 +129,14 @@ class SinkPositions:
 
     async def begin(self, name: str, topic: InputTopic, floors: Floors | None = None) -> dict[int, int]:
         """Return the offset at which each partition of a topic begins. Raises ConfigError if the sink must stop."""
-        sink, origin = self._sink, next(iter(topic.logs.values())).origin
-        if sink.topic_ids.get(name, topic.topic_id) != topic.topic_id and not (origin or self.is_stored):
-            text = "%s: %s was created again. Records of the old one that it had not read are lost."
-            log.warning(text, sink.connector_name, name)
-        sink.topic_ids = {**sink.topic_ids, name: topic.topic_id}
-        counts = (commit.partitions for commit in topic.commits.values() if commit.partitions)
-        self.first_counts[name] = min([topic.partitions, *counts])
+        self._note_topic(name, topic)
         found = await self._load([(name, number) for number in topic.logs]) if self.is_stored else {}
         remembers = self._has_ids or any(not each.topic_id for some in found.values() for each in some)
         known = await self._cluster.remembered(name) if remembers else ()
-        loaded: dict[int, _Loaded] = {}
-        for number, partition in sorted(topic.logs.items()):
-            own = Checkpoint(name, number, 0, topic.topic_id, legacy.history_of(origin), *self._owner)
-            own = replace(own, drill_fork=partition.ancestry.current.fork(number)) if partition.is_in_drill else own
-            partition = partition._replace(is_added=number >= self.first_counts[name])
-            facts = Facts(self._traits, own, partition, topic.commits.get(number, Commit()))
-            loaded[number] = await self._with_checkpoint(facts, found.get((name, number), ()), known)
+        loaded = {
+            number: await self._with_checkpoint(self._facts(name, topic, number), found.get((name, number), ()), known)
+            for number in sorted(topic.logs)
+        }
         lowest = await floors(name, topic, {n: decide(it.facts) for n, it in loaded.items()}) if floors else {}
         begun = {(name, number): self._position(it, lowest.get(number, 0)) for number, it in loaded.items()}
         with blaming(name, ConfigError):
@@ -158,6 +149,21 @@ class SinkPositions:
             await self._cluster.remember(sorted(new, key=str))
         await self.commit({key: position.decision.offset for key, position in begun.items()})
         return {number: position.decision.offset for (_, number), position in begun.items()}
+
+    def _note_topic(self, name: str, topic: InputTopic) -> None:
+        sink, origin = self._sink, next(iter(topic.logs.values())).origin
+        if sink.topic_ids.get(name, topic.topic_id) != topic.topic_id and not (origin or self.is_stored):
+            text = "%s: %s was created again. Records of the old one that it had not read are lost."
+            log.warning(text, sink.connector_name, name)
+        sink.topic_ids = {**sink.topic_ids, name: topic.topic_id}
+        counts = (commit.partitions for commit in topic.commits.values() if commit.partitions)
+        self.first_counts[name] = min([topic.partitions, *counts])
+
+    def _facts(self, name: str, topic: InputTopic, number: int) -> Facts:
+        partition = topic.logs[number]._replace(is_added=number >= self.first_counts[name])
+        own = Checkpoint(name, number, 0, topic.topic_id, legacy.history_of(partition.origin), *self._owner)
+        own = replace(own, drill_fork=partition.ancestry.current.fork(number)) if partition.is_in_drill else own
+        return Facts(self._traits, own, partition, topic.commits.get(number, Commit()))
 
     def _report(self, begun: Collection[_Position]) -> None:
         for warning in dict.fromkeys(each for position in begun for each in position.warnings):
@@ -173,17 +179,14 @@ class SinkPositions:
 
     async def _with_checkpoint(self, facts: Facts, found: Sequence[Checkpoint], known: Sequence[Checkpoint]) -> _Loaded:
         """Complete the facts from the checkpoints of the destination (``found``) and the offsets topic (``known``)."""
-        _, own, partition, commit, _ = facts
-        stored = loaded = choose(facts, found)
-        if loaded is not None:
-            stored = legacy.with_path(facts, loaded if loaded.topic_id else legacy.with_topic_id(facts, loaded, known))
+        own, commit = facts.own, facts.commit
+        loaded = choose(facts, found)
+        stored = loaded and legacy.with_path(facts, legacy.with_topic_id(facts, loaded, known))
         noted = legacy.checkpoint_of_ids(facts, known) if self._has_ids else None
         if (earlier := stored or noted) is not None and earlier.topic_id != own.topic_id:
             with blaming(own.topic, ConfigError):
                 await self._cluster.check_is_final(own.topic)
-        if max(commit.offset or 0, stored.offset if stored else 0) > partition.end:  # an old task may still write
-            end = await self._cluster.log_end((own.topic, own.partition))
-            partition = partition._replace(end=max(partition.end, end))
+        partition = await self._with_end(facts._replace(stored=stored))
         truncation = await self._truncation(facts._replace(log=partition, stored=stored))
         if loaded is None and commit.is_released and any(each.owner for each in found):
             commit = replace(commit, written=None, partitions=1)  # two sinks shared a position, and the other has it
@@ -194,6 +197,13 @@ class SinkPositions:
         facts = Facts(facts.traits, own, partition._replace(truncation=truncation), commit, stored)
         return _Loaded(facts, loaded, noted, free_slot(found))
 
+    async def _with_end(self, facts: Facts) -> Log:
+        """Fetch the log's end again if the sink is beyond it, since an old task may have written meanwhile."""
+        _, own, partition, commit, stored = facts
+        if max(commit.offset or 0, stored.offset if stored else 0) <= partition.end:
+            return partition
+        return partition._replace(end=max(partition.end, await self._cluster.log_end((own.topic, own.partition))))
+
     async def _truncation(self, facts: Facts) -> int | None:
         """Return ``Log.truncation``.
 
@@ -201,13 +211,15 @@ class SinkPositions:
         older commit too, and may use its epochs again. So a checkpoint that the commit lacks is compared with the log.
         """
         _, own, partition, commit, stored = facts
-        committed, position = commit.offset or 0, stored and stored.position
+        committed, position = commit.offset or 0, stored.position if stored else None
         if partition.epoch_end is not None and partition.epoch_end < committed:
             return partition.epoch_end
         is_committed = partition.epoch_end is not None and commit.checkpoint and commit.checkpoint.position == position
         if position is None or position.timestamp_ms is None or is_committed:
             return None
         end, key = min(position.offset, facts.valid_until(stored) or 0), (own.topic, own.partition)
+        if end < position.offset and end <= committed:  # the commit was copied with the records below the fork
+            return None
         if end > partition.end or (end > partition.start and await self._cluster.is_replaced(key, position, end)):
             return 0 if commit.is_seek or committed >= end else committed
         return None

@@ -76,8 +76,10 @@ class OutputTopics:
         lost = await self._review(list(self._outputs))
         former = (each for it in self._outputs.values() for each in it.former_ids)
         self._source.inherited_topic_ids = {Timeline(each).topic_id for each in former}
-        if not lost:
-            return []
+        return self._recover(lost, positions) if lost else []
+
+    def _recover(self, lost: Mapping[str, tuple[Action, str]], positions: Mapping[bytes, Any]) -> list[Any]:
+        """Return the units that read again what these topics lack. Raises PositionStop."""
         if unconfirmed := {topic: cause for topic, (action, cause) in lost.items() if action is Action.CONFIRM}:
             effect = "The source can continue at its position, so that lost records stay lost, and later ones repeat."
             forgotten = [(annotation_unit((Output, topic)), None) for topic in unconfirmed]

@@ -59,6 +59,7 @@ FOUND_IN_SOURCES = {
         "send run mirror backup promote send run fail_back restore_topic backup restore_cluster run",
     ),
     "copied_twice": ("sqlite", "send run mirror promote mirror promote backup restore_cluster send run"),
+    "stopped_without_position": ("outbox", "send run switch send run new_cluster send run"),
     "killed_after_warning": ("singer poll", "send run replace_origin send kill send kill run"),
 }
 """Histories in which sources or their judge have been wrong."""

@@ -62,6 +62,7 @@ CASES = [
     (Rule.FORKED, 30, facts(at(50, FIRST, ("sibling/1", 30)), **copied(60))),
     (Rule.CHECKPOINT, 30, facts(at(30, FIRST, ("sibling/1", 30)), **copied(60))),
     (Rule.FORKED, 40, facts(at(50, topic_id="first"), **copied(40, 70, 90))),
+    (Rule.FORKED, 30, facts(at(30, FIRST, ("sibling/1", 30), epoch=1), committed(50, 50), **copied(60))),
     (Rule.RECREATED, 10, facts(at(50, ("old", 0)), traits=FOLLOWS, **copied(60, kind="switch"))),
     (Rule.OTHER_TOPIC, 10, facts(at(50, ("stand-in", 0)), traits=FOLLOWS, **copied(60))),
     (Rule.OTHER_TOPIC, 20, facts(at(50, ("stand-in", 0), epoch=1), committed(20, 20), **copied(60))),
