@@ -23,6 +23,7 @@ from ..registry.reader import WorkerRegistry
 from ..state.changelog import SAVED, TIMES
 from ..state.store import JOIN
 from ..steps.step import time_keys
+from .divergence import divergence, timeline_digest
 from .history import History
 from .lineage import AUXILIARY, Lineage
 from .owners import Ownership
@@ -100,12 +101,13 @@ class Deployment:
         self.client, self.graph, self.registry = client, graph, registry
         self.lineage = Lineage(graph)
         self.history = History(client)
-        self.release = Release(self.lineage, {}, last_names(graph.app, registry))
+        self.release = Release(self.lineage, {}, last_names(graph.app, registry), {})
         self.ownership = Ownership(graph.app, {}, registry)
         self.present: dict[str, int] = {}
         self.configs: dict[str, Mapping[str, str]] = {}
         self.commits: dict[TopicPartitionKey, Commit] = {}
         self.positions: dict[TopicPartitionKey, InputPositions] = {}
+        self.diverged: dict[str, ConfigError] = {}  # by the names that positions have
         self.absent_fields: dict[str, list[str]] = {}  # that no entry has, of stores without a recorded lineage
         self.absent_key_fields: dict[str, list[str]] = {}
         self._newer: set[str] = set()
@@ -146,37 +148,43 @@ class Deployment:
 
     async def identify_stores(self) -> None:
         """Find the ids of the internal topics, and with them ``positions``. Call it again after creating any."""
-        ids, identities = await self._list_topics(), {}
-        for name, topic in self.lineage.topics.items():
-            ancestry = await fetch_ancestry(self.client.cluster, ids[topic]) if topic in ids else None
-            is_copy = ancestry is not None and len(ancestry.timelines) > 1
-            if ancestry is not None and is_copy:
-                await self._check_copy(name, topic, ancestry, ids)
+        ids, lineage, identities = await self._list_topics(), self.lineage, {}
+        sources = [topic for topic in self.graph.topics if lineage.fed[topic] and topic in ids]
+        topics = sorted(ids.keys() & {*sources, *lineage.topics.values()})
+        ancestries = {topic: await fetch_ancestry(self.client.cluster, ids[topic]) for topic in topics}
+        for name, topic in lineage.topics.items():
+            is_copy = topic in ids and len(ancestries[topic].timelines) > 1
             identities[name] = StoreIdentity(digest(ids[topic]) if topic in ids else None, is_copy, name in self._newer)
-        self.release = self.release._replace(identities=identities)
+        timelines = {topic: timeline_digest(ancestries[topic].current) for topic in sources}
+        self.release = self.release._replace(identities=identities, timelines=timelines)
         partitions = (each for topic in self.graph.topics for each in self.partitions_of(topic))
         self.positions = {each: self.release.positions(each[0], self.commits.get(each)) for each in partitions}
+        self.diverged = dict(self._divergences(ancestries))
 
-    async def _check_copy(self, name: str, topic: str, ancestry: Ancestry, ids: Mapping[str, str]) -> None:
-        """Raise ConfigError if a copied changelog lacks changes that the committed offsets count on."""
-        stored = ((key[0], positions_at(commit, {}).stores.get(name)) for key, commit in self.commits.items())
-        timelines = {digest(each.topic_id): each.id for each in ancestry.timelines}
-        for source, known in sorted({(source, it.topic_id) for source, it in stored if it and it.topic_id}):
-            later = ancestry.after(timelines.get(known, ""))
-            if later is None and ancestry.current.kind == "undelete":
-                raise ConfigError(
-                    f"{topic} was undeleted, but {self.graph.app} has since run with another topic of that name.",
-                    hint=f"Remove it, then undelete the newer one or rebuild the store: ottla topic rm {topic}",
-                )
-            if cuts_ms := {each.cut_ms for each in later or () if not each.is_lossless and each.kind != "mirror"}:
-                # A commit is copied with its topic.
-                cuts_ms -= {each.cut_ms for each in (await fetch_ancestry(self.client.cluster, ids[source])).timelines}
-            if cuts_ms:
-                raise ConfigError(
-                    f"{topic} was restored or promoted without {source}, so the store {name} may lack records that "
-                    f"{self.graph.app} has committed.",
-                    hint=f"Restore both from one backup. Or remove it, and rebuild the store: ottla topic rm {topic}",
-                )
+    def _divergences(self, ancestries: Mapping[str, Ancestry]) -> Iterator[tuple[str, ConfigError]]:
+        """Yield the stores and repartition topics whose records are not those that the committed offsets count on."""
+        for (source, _), commit in self.commits.items():
+            stored = positions_at(commit, {}).stores if source in ancestries else {}
+            for name in sorted(stored.keys() & {*self.lineage.fed[source]}):
+                position, topic = stored[name], self.lineage.topics[name]
+                if position.is_partial:  # that has its own refusal
+                    continue
+                if topic in ancestries:
+                    if cause := divergence(position, source, ancestries[source], topic, ancestries[topic]):
+                        text = f"{cause}, so stores of {self.graph.app} could lack records, or get them twice."
+                        yield name, ConfigError(text, hint=f"{REBUILD} {self._restore_hint()}")
+                # A reset leaves no topic id, and the state of a store that a release has dropped may be deleted.
+                elif position.topic_id and name in self.lineage.stores and name in self.release.earlier:
+                    text = f"the changelog {topic} was deleted, so the store {name} would lack its earlier records."
+                    yield name, ConfigError(text, hint=f"{REBUILD} Or bring it back: ottla topic undelete {topic}")
+
+    def _restore_hint(self) -> str:
+        topics = sorted({*filter(self.lineage.fed.get, self.graph.topics), *self.graph.changelogs} & {*self.present})
+        pattern = "|".join(topics).replace(".", r"\.")
+        return (
+            "Or take all these topics from one backup, which loses their later records: "
+            f"ottla topic rm {' '.join(topics)} && ottla backup restore LOCATION --topic '{pattern}'"
+        )
 
     def partitions_of(self, topic: str) -> list[TopicPartitionKey]:
         return [(topic, number) for number in range(self.present.get(topic, 0))]
@@ -217,7 +225,11 @@ class Deployment:
         return any(position.offset < found.offset for _, found, position in self.of(name))
 
     def is_ahead(self, name: str) -> bool:
-        return any(position.offset > found.offset for _, found, position in self.of(name))
+        """Whether a store has, or may have, records from beyond the group's offsets."""
+        return self.has_other_history(name) or any(own.offset > found.offset for _, found, own in self.of(name))
+
+    def has_other_history(self, name: str) -> bool:
+        return name in self.diverged and self.exists(name)
 
     def catches_up(self, name: str) -> bool:
         return any(self.release.catches_up(topic, name, found) for (topic, _), found, _ in self.of(name))
@@ -297,6 +309,10 @@ class Deployment:
 
     def refusal(self, name: str) -> ConfigError | None:
         """Return the error if workers must not start before a store is rebuilt."""
+        queues = [topic for topic in self.graph.repartition_topics if name in self.lineage.stores_with(topic)]
+        for each in (name, *map(self.lineage.name_of, queues)):
+            if each in self.diverged:
+                return self.diverged[each]
         known, fields = self.registry.lineage.get(name, StoreEntry()).key_fields, self.graph.fields[name][0]
         if known and known != fields and self.exists(name):
             text = f"the store {name} has keys with the fields {', '.join(known)}, which this release would not find."

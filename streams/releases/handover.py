@@ -216,6 +216,7 @@ class Handover:
         changelogs += [deployment.changelog_of(other) for store in stores for other in self._earlier(store)]
         found = [await self._times_in(topic) for topic in changelogs if deployment.present[topic] == count]
         rewound = {it[0] for name in self._stores for it, at, own in deployment.of(name) if own.offset > at.offset}
+        rewound.update(*map(deployment.lineage.inputs_of, filter(deployment.has_other_history, self._stores)))
         for number in range(count):
             times = merged_times(each[number] for each in found)
             stale = times_of(deployment.graph, {*self._replaced, *rewound}, times)

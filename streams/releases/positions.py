@@ -49,6 +49,7 @@ class StorePosition(msgspec.Struct, frozen=True, omit_defaults=True):
     is_partial: bool = False  # a rebuild is replacing the changelog
     is_passed: bool = False  # a table catches up with records that it has had, or that a seek may have skipped
     no_ttl: bool = False  # its last release kept no write times, so any that exist are outdated
+    timeline: str = ""  # a digest of the timeline of the partition's topic, since a restore brings back old commits
 
     def skipped_to(self, offset: int) -> "StorePosition":
         """Return the position of a store that continues at ``offset`` without the records that it lacks."""

@@ -33,16 +33,21 @@ BATCHES_AHEAD = 4
 
 
 class Release(NamedTuple):
-    """The stores of a program as a cluster has them. ``earlier`` names the stores of the program that ran last."""
+    """The stores of a program as a cluster has them.
+
+    ``earlier`` names the stores of the program that ran last. ``timelines`` has a digest for each topic that feeds any.
+    """
 
     lineage: Lineage
     identities: Mapping[str, StoreIdentity]
     earlier: Sequence[str]
+    timelines: Mapping[str, str]
 
     def positions(self, topic: str, commit: Commit | None) -> InputPositions:
         stores = {name: self.identities[name] for name in self.lineage.fed[topic]}
         earlier = [name for name in self.earlier if name not in self.identities]
-        return positions_at(commit or (0, ""), stores, earlier)
+        found, timeline = positions_at(commit or (0, ""), stores, earlier), self.timelines.get(topic, "")
+        return found.updated({name: replace(found.stores[name], timeline=timeline) for name in stores})
 
     def catches_up(self, topic: str, name: str, positions: InputPositions) -> bool:
         """Whether a table must read an input before its task handles new records."""

@@ -32,7 +32,7 @@ from ..registry.entries import StoreEntry
 from ..releases.deployment import Deployment, times_of
 from ..releases.handover import Handover
 from ..releases.history import History
-from ..releases.positions import StorePosition
+from ..releases.positions import StorePosition, positions_at
 from ..releases.replay import Replay
 from ..releases.replay_file import Checkpoint, read_checkpoint
 from ..runtime.app_definition import AppDefinition
@@ -245,12 +245,15 @@ class Rebuild:
         for (topic, number), found in deployment.positions.items():
             stores = {name: found.stores[name] for name in lineage.fed[topic] if lineage.topics[name] in replaced}
             for name, old in stores.items():
-                new = StorePosition(old.topic_id, 0, layout=lineage.layout_of(name))
+                new = StorePosition(old.topic_id, 0, layout=lineage.layout_of(name), timeline=old.timeline)
                 new = replace(new.skipped_to((starts or {}).get(f"{topic} {number}", 0)), offset=found.offset)
                 stores[name] = replace(old, is_partial=True) if starts is None else new
             # An offset of 0 would be out of range in an input that has never been read, and has lost records.
             if stores and ((topic, number) in deployment.commits or topic in replaced):
-                commits[topic, number] = found.updated(stores).commit(cluster.time.now_ms())
+                # Other stores that have diverged keep the positions by which they are refused.
+                stored = positions_at(deployment.commits.get((topic, number), (0, "")), {}).stores
+                refused = {name: stored[name] for name in stored.keys() & deployment.diverged.keys()}
+                commits[topic, number] = found.updated(refused | stores).commit(cluster.time.now_ms())
         counts = {topic: deployment.present.get(topic, 0) for topic in deployment.graph.topics}
         if await commits_of(cluster, self._app.name, counts) != deployment.commits or await self._has_workers():
             text = f"workers of {self._app.name} have started during the rebuild."

@@ -118,6 +118,7 @@ async def _tables_to_keep(deployment: Deployment, inputs: Collection[str]) -> li
     """Return the tables that may have rows which their inputs no longer have."""
     lineage, logs = deployment.lineage, await deployment.log_offsets(inputs)
     names = {name for (topic, _), log in logs.items() if log.start for name in lineage.fed[topic]}
+    names -= deployment.diverged.keys()
     return sorted(name for name in names if lineage.is_table(name) and deployment.exists(name))
 
 

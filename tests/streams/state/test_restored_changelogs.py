@@ -1,15 +1,23 @@
 """The stores of an application after a restore, a promotion or a failback."""
 
 import asyncio
+import re
+from contextlib import suppress
 
 import pytest
 
-from ottla.client import ConfigError
+from ottla.backup.locations import DirectoryLocation
+from ottla.backup.restore import RestoreSelection, restore
+from ottla.client import ConfigError, TopicNotFound
 from ottla.protocol.mirrors import TopicOrigin
 from ottla.streams import App
+from ottla.streams.registry.reader import read_snapshot
 from ottla.streams.runtime.worker import ApplicationWorker
 from ottla.streams.state.changelog import ClusterChangelogs
 from ottla.streams.state.task_file import TaskFile
+from ottla.streams.tools.plan import plan
+from ottla.streams.tools.rebuild import rebuild
+from ottla.streams.tools.reset import reset
 from tests.client.time_limit import limited
 from tests.connect.tasks.harness import client, name, send, servers, stored
 from tests.connect.tasks.restores import back_up, bring_back, id_of, set_origin
@@ -60,26 +68,103 @@ async def test_a_count_is_exact_and_only_a_store_beyond_the_fork_is_rebuilt(
     assert bool(positions[0]) != bool(lost)
 
 
+class Counter:
+    """An application that counts the records of one input, behind a repartition topic."""
+
+    def __init__(self, client, servers, name, directory):
+        self.client, self.servers, self.directory = client, ",".join(servers), directory
+        self.app, self.input, self.output = App(name), f"{name}-in", f"{name}-out"
+        self.changelog = f"{name}-n-changelog"
+        self.app.stream(self.input, value=str).key_by(lambda _: "all", key=str).count("n").to(self.output)
+
+    def worker(self):
+        return ApplicationWorker(self.app, self.servers, None, str(self.directory / "stores"))
+
+    async def count(self, new, unread=0):
+        """Write records, run a worker until it has handled them, and return the count."""
+        results = len(await stored(self.client, self.output)) + new + unread
+        await send(self.client, self.input, *[b"1"] * new)
+        running = asyncio.create_task(self.worker().run())
+        try:
+            await polling.until(lambda: stored(self.client, self.output), accept=lambda found: len(found) >= results)
+        finally:
+            await stopped(running)
+        return int.from_bytes((await stored(self.client, self.output))[-1].value)
+
+    async def refusal(self, cause):
+        (row,) = (row for row in await plan(self.client, self.app) if row.what == "store")
+        assert (row.change, cause in row.advice) == ("refused", True)
+        with pytest.raises(ConfigError, match=cause) as raised:
+            await self.worker().run()
+        assert "ottla streams rebuild" in raised.value.hint
+        return raised.value
+
+    async def rebuild(self):
+        await rebuild(self.client, self.app, data=self.directory / "rebuild")
+
+
+async def backed_up_counter(client, servers, name, directory):
+    """Return a counter with a backup in which it has read two of three records."""
+    counter = Counter(client, servers, name, directory)
+    await client.admin.create_topic(counter.output, partitions=1)
+    assert await counter.count(2) == 2
+    await send(client, counter.input, b"1")
+    await back_up(client, directory, f"{name}-(in|n-.*)")
+    return counter
+
+
+async def restore_only(client, directory, *topics):
+    for topic in topics:
+        with suppress(TopicNotFound):
+            await client.admin.delete_topic(topic)
+    await restore(client, DirectoryLocation(directory / "backup"), RestoreSelection(pattern="|".join(topics)))
+
+
 @pytest.mark.slow
+@pytest.mark.parametrize("remedy", ["rebuild", "reset", "restore"])
+@pytest.mark.parametrize("topic", ["in", "n-changelog"])
 @limited
-async def test_a_changelog_that_was_restored_without_its_input_is_refused(client, servers, name, tmp_path):
-    app, output = App(name), f"{name}-out"
-    app.stream(f"{name}-in", key=str).count("counts").to(output)
-    await client.admin.create_topic(output, partitions=1)
+async def test_a_topic_that_was_restored_alone_is_refused(client, servers, name, tmp_path, topic, remedy):
+    counter = await backed_up_counter(client, servers, name, tmp_path)
+    assert await counter.count(1, unread=1) == 4
+    await restore_only(client, tmp_path, f"{name}-{topic}")
+    error = await counter.refusal(f"{name}-{topic} was restored or promoted without")
+    records = 3 if topic == "in" or remedy == "restore" else 4
+    if remedy == "rebuild":
+        await counter.rebuild()
+    elif remedy == "reset":
+        await reset(client, counter.app, "earliest")
+    else:
+        await restore_only(client, tmp_path, *re.findall(r"ottla topic rm (.*) &&", error.hint)[0].split())
+    assert await counter.count(1, unread=records if remedy == "reset" else 4 - records) == records + 1
 
-    def worker():
-        return ApplicationWorker(app, ",".join(servers), None, str(tmp_path / "stores"))
 
-    await send(client, f"{name}-in", b"1", key=b"a")
-    running = asyncio.create_task(worker().run())
-    try:
-        await polling.until(lambda: stored(client, output))
-    finally:
-        await stopped(running)
-    await back_up(client, tmp_path, changelog := f"{name}-counts-changelog")
-    await bring_back(client, tmp_path, changelog)
-    with pytest.raises(ConfigError, match=f"restored or promoted without {name}-in"):
-        await worker().run()
+@pytest.mark.slow
+@pytest.mark.parametrize("has_run", [False, True])
+@limited
+async def test_a_changelog_from_before_a_reset_is_refused(client, servers, name, tmp_path, has_run):
+    counter = await backed_up_counter(client, servers, name, tmp_path)
+    await reset(client, counter.app, "earliest")
+    if has_run:
+        assert await counter.count(1, unread=3) == 4
+    await restore_only(client, tmp_path, counter.changelog)
+    await counter.refusal("is a copy of another topic" if has_run else "was restored or promoted without")
+    await counter.rebuild()
+    assert await counter.count(1, unread=0 if has_run else 3) == 4 + has_run
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("remedy", ["rebuild", "undelete"])
+@limited
+async def test_a_deleted_changelog_is_refused_and_not_created_again(client, servers, name, tmp_path, remedy):
+    counter = await backed_up_counter(client, servers, name, tmp_path)
+    await polling.until(lambda: read_snapshot(client, name), accept=lambda registry: registry.program)
+    await client.admin.delete_topic(counter.changelog)
+    error = await counter.refusal("was deleted")
+    assert error.hint.endswith(f"ottla topic undelete {counter.changelog}")
+    assert counter.changelog not in [topic.name for topic in await client.admin.list_topics(current=True)]
+    await (counter.rebuild() if remedy == "rebuild" else client.admin.undelete_topic(counter.changelog))
+    assert await counter.count(1, unread=1) == 4
 
 
 @limited

@@ -1,0 +1,41 @@
+"""Which copies of an input and of a changelog belong together."""
+
+import pytest
+
+from ottla.protocol.ancestry import Ancestry, Timeline
+from ottla.streams.releases.divergence import divergence, timeline_digest
+from ottla.streams.releases.positions import StorePosition, digest
+
+POSITION = StorePosition(digest("log"), 5, written_ms=50, timeline=timeline_digest(Timeline("in")))
+OF_0_5 = StorePosition(digest("log"), 5, written_ms=50)
+IN_MIRROR = StorePosition(digest("log"), 5, written_ms=50, timeline=timeline_digest(Timeline("new/1", "mirror")))
+
+
+def copy(parent, cut_ms=None, kind="restore", *, is_lossless=False):
+    later = [] if cut_ms is None else [Timeline("new/1.stamp", kind, cut_ms=cut_ms, is_lossless=is_lossless)]
+    return Ancestry((Timeline(parent), *later))
+
+
+@pytest.mark.parametrize(
+    ("position", "source", "changelog", "cause"),
+    [
+        (POSITION, copy("in"), copy("log"), ""),
+        (POSITION, copy("in", 60), copy("log", 60), ""),
+        (POSITION, copy("in", 60, "undelete", is_lossless=True), copy("log"), ""),
+        (POSITION, copy("in", 40), copy("log"), "in was restored"),  # whatever the clocks say
+        (POSITION, copy("in", 60), copy("rebuilt"), "in was restored"),
+        (POSITION, copy("in", 60), copy("log", 70), "log was restored"),
+        (POSITION, copy("in"), copy("older", 60), "log is a copy of another"),
+        (POSITION, copy("in", 60), copy("older", 60), "log is a copy of another"),
+        (POSITION, copy("forgetful/1", 60, "copy"), copy("forgetful/1", 60, "copy"), ""),
+        (POSITION, copy("in"), copy("forgetful/1", 60, "copy"), "log was restored"),
+        (IN_MIRROR, copy("in", 60, "promotion"), copy("log"), ""),
+        (OF_0_5, copy("in", 40), copy("log"), ""),
+        (OF_0_5, copy("in", 60), copy("log"), "in was restored"),
+        (StorePosition("", 0), copy("in"), copy("log"), ""),  # after a reset
+        (StorePosition("", 0), copy("in"), copy("log", 60, "undelete", is_lossless=True), "log is a copy of another"),
+    ],
+)
+def test_a_copy_that_may_have_lost_records_must_have_both_topics(position, source, changelog, cause):
+    found = divergence(position, "in", source, "log", changelog)
+    assert found.startswith(cause) if cause else not found
