@@ -12,6 +12,7 @@ from ottla.client.spi.cluster import set_commits
 from ottla.common.tasks import cancel_and_wait
 from ottla.streams import App
 from ottla.streams.runtime.worker import ApplicationWorker
+from ottla.streams.tools.reset import reset
 from tests.streams.releases.sites import on_a_site
 
 from .signals import as_client
@@ -235,8 +236,9 @@ async def test_an_outdated_changelog_is_refused(site):
     await site.topics("in")
     for _ in range(2):
         await site.send("in", ("a", 1, None))
+        await reset(site.client, app, "earliest")
         await site.run(app)
-        await site.admin.delete_topic(topic := await topic_like(site, "changelog"))
+    await site.admin.delete_topic(topic := await topic_like(site, "changelog"))
     await site.admin.undelete_topic((await site.admin.list_trash(topic))[-1].topic_id)
-    with pytest.raises(OttlaError, match="has since run with another topic"):
+    with pytest.raises(OttlaError, match="is a copy of another topic"):
         await site.run(app)
