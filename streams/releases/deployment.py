@@ -180,10 +180,11 @@ class Deployment:
 
     def _restore_hint(self) -> str:
         topics = sorted({*filter(self.lineage.fed.get, self.graph.topics), *self.graph.changelogs} & {*self.present})
+        removals = "".join(f"ottla topic rm {topic} && " for topic in topics)
         pattern = "|".join(topics).replace(".", r"\.")
         return (
             "Or take all these topics from one backup, which loses their later records: "
-            f"ottla topic rm {' '.join(topics)} && ottla backup restore LOCATION --topic '{pattern}'"
+            f"{removals}ottla backup restore LOCATION --topic '{pattern}'"
         )
 
     def partitions_of(self, topic: str) -> list[TopicPartitionKey]:

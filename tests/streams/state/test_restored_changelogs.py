@@ -1,13 +1,14 @@
 """The stores of an application after a restore, a promotion or a failback."""
 
 import asyncio
-import re
+import shlex
 from contextlib import suppress
 
 import pytest
 
 from ottla.backup.locations import DirectoryLocation
 from ottla.backup.restore import RestoreSelection, restore
+from ottla.cli.main import run
 from ottla.client import ConfigError, TopicNotFound
 from ottla.protocol.mirrors import TopicOrigin
 from ottla.streams import App
@@ -135,7 +136,10 @@ async def test_a_topic_that_was_restored_alone_is_refused(client, servers, name,
     elif remedy == "reset":
         await reset(client, counter.app, "earliest")
     else:
-        await restore_only(client, tmp_path, *re.findall(r"ottla topic rm (.*) &&", error.hint)[0].split())
+        for command in error.hint.partition(": ")[2].replace("LOCATION", str(tmp_path / "backup")).split(" && "):
+            words = shlex.split(command)[1:] + ["-y"] * (" rm " in command)
+            assert await asyncio.to_thread(run, [*words, "--servers", counter.servers]) == 0
+        assert "refused" not in [row.change for row in await plan(client, counter.app)]
     assert await counter.count(1, unread=records if remedy == "reset" else 4 - records) == records + 1
 
 
