@@ -1,11 +1,11 @@
 # The image of a node. docs/guides/compose.md shows how to build and run it.
-FROM python:3.13 AS build
+FROM python:3.15 AS build
 COPY . /src
 RUN python -m venv /opt/ottla
 # Without the variable, a failed compilation would leave the slower, interpreted data path.
 RUN OTTLA_REQUIRE_COMPILED=1 /opt/ottla/bin/pip install --no-cache-dir '/src[jwt,objects]'
 
-FROM python:3.13-slim
+FROM python:3.15-slim
 COPY --from=build /opt/ottla /opt/ottla
 RUN useradd --uid 1000 --user-group --no-create-home --home-dir /tmp ottla && install -d -o ottla -g ottla /data
 ENV PATH=/opt/ottla/bin:$PATH OTTLA_DATA=/data

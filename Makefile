@@ -1,15 +1,14 @@
-# Two commands on a fresh machine: `make demo` and `make test`. Both need Python 3.11 or later, nothing else.
+# Two commands on a fresh machine: `make demo` and `make test`. Both need Python 3.15 or later, nothing else.
 # docs/internals/contributing.md describes `make check`, `make test-systems`, `make soak` and `make test-all`.
 # `make compile` compiles the data path in the working tree, for an editable installation.
 # `make docs` builds the manual into site/.
-# `make upgrade-tools` raises the exact versions that the tests run with (tools/constraints.txt, tools/constraints-lowest.txt).
+# `make upgrade-tools` raises the exact versions that the tests run with (tools/constraints.txt).
 PYTHON ?= python3
 MINUTES ?= 30
 VENV := .venv
 BIN := $(VENV)/bin
 SEAWEEDFS := .tox/seaweedfs
 ICEBERG_JARS := .tox/iceberg-jars
-COVERAGE_PYTHON := .tox/python3.13
 # For the targets that should not wait for the C compiler.
 INTERPRETED := OTTLA_INTERPRETED=1 OTTLA_REQUIRE_COMPILED=0
 # uv installs no bytecode, so each process would compile all that it imports.
@@ -23,7 +22,7 @@ export UV_DEFAULT_INDEX ?= $(PIP_INDEX)
 endif
 
 # The parts of test-all. .github/workflows/nightly.yml has a job for each.
-PARTS := test-nightly test-covered test-lowest test-delayed test-clients test-bugs test-faults
+PARTS := test-nightly test-covered test-delayed test-clients test-bugs test-faults
 
 .PHONY: build-cache check ci ci-background clients compile demo docs soak test test-systems test-all $(PARTS) upgrade-tools clean
 
@@ -76,16 +75,15 @@ soak: $(BIN)/tox
 test-all:
 	$(MAKE) --keep-going check docs $(PARTS)
 
-test-nightly test-covered: export PATH := $(PATH):$(abspath $(SEAWEEDFS))/bin:$(abspath $(COVERAGE_PYTHON))/bin
+test-nightly test-covered: export PATH := $(PATH):$(abspath $(SEAWEEDFS))/bin
 
 test-nightly: $(BIN)/tox $(SEAWEEDFS)/bin/weed $(ICEBERG_JARS)
 	OTTLA_ICEBERG_JARS="$(abspath $(ICEBERG_JARS))" $(BIN)/tox run -e nightly
 
-test-covered: $(BIN)/tox $(SEAWEEDFS)/bin/weed $(COVERAGE_PYTHON)/bin/python
-	TESTS_COVERAGE_PYTHON="$$(command -v "$(abspath $(COVERAGE_PYTHON))/bin/python" || echo "$(abspath $(BIN))/python")" \
-		$(BIN)/tox run -e covered
+test-covered: $(BIN)/tox $(SEAWEEDFS)/bin/weed
+	$(BIN)/tox run -e covered
 
-test-lowest test-bugs test-faults: test-%: $(BIN)/tox
+test-bugs test-faults: test-%: $(BIN)/tox
 	$(BIN)/tox run -e $*
 
 test-delayed: $(BIN)/tox
@@ -104,10 +102,6 @@ $(ICEBERG_JARS): tests/connect/spark/pom.xml
 	rm -rf $@ $@.new
 	-mvn -q -f $< dependency:copy-dependencies -DoutputDirectory="$(abspath $@).new" && mv $@.new $@
 
-# A Python on which coverage costs little. Without micromamba, the tests are covered with the default one.
-$(COVERAGE_PYTHON)/bin/python:
-	-micromamba create --yes --quiet --prefix "$(abspath $(COVERAGE_PYTHON))" --channel conda-forge python=3.13
-
 $(BIN)/python:
 	$(PYTHON) -m venv $(VENV)
 
@@ -117,12 +111,11 @@ $(BIN)/tox: | $(BIN)/uv
 $(BIN)/uv: | $(BIN)/python
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --constraint tools/constraints.txt uv
 
-COMPILE := $(BIN)/uv pip compile --quiet --universal --python-version 3.11 --no-header --no-annotate --upgrade setup.cfg
+COMPILE := $(BIN)/uv pip compile --quiet --universal --python-version 3.15 --no-header --no-annotate --upgrade setup.cfg
 upgrade-tools: | $(BIN)/python
 	$(BIN)/python -m pip install --quiet --disable-pip-version-check --upgrade uv
 	$(COMPILE) --extra test --extra dev --output-file tools/constraints.txt
-	$(COMPILE) --extra test --resolution lowest-direct --output-file tools/constraints-lowest.txt
-	git diff --stat tools/constraints.txt tools/constraints-lowest.txt
+	git diff --stat tools/constraints.txt
 
 # Installed again whenever a source file is newer than the last installation.
 SOURCES := setup.py setup.cfg pyproject.toml $(shell find common log wire protocol raft broker backup client cli streams connect mirror schemas -name '*.py')

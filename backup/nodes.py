@@ -38,11 +38,10 @@ LEADER_REPORT_S = 3.0
 PAUSE_S = 0.1
 TRANSACTIONS = "__transaction_state"
 
-T = TypeVar("T")
 ResponseT = TypeVar("ResponseT", bound=BackupResponse | MirrorResponse | ListGroupsResponse)
 
 
-def within_limits(items: Iterable[T], *limits: tuple[Callable[[T], int], int]) -> Iterator[list[T]]:
+def within_limits[T](items: Iterable[T], *limits: tuple[Callable[[T], int], int]) -> Iterator[list[T]]:
     """Split items into consecutive lists that stay within all ``limits``.
 
     Each limit pairs a function that measures an item with the highest sum per list. An oversized item is yielded alone.

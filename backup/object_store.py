@@ -100,7 +100,7 @@ class BucketLocation:
             raise BackupDamaged(f"{self}/{name} is missing.") from error
 
 
-async def retried(url: str, call: Callable[[], Awaitable[T]], expected: type[StoreError]) -> T:
+async def retried[T](url: str, call: Callable[[], Awaitable[T]], expected: type[StoreError]) -> T:
     """Await a call to the store, with up to ATTEMPTS attempts. Raises OttlaError if all fail or access is denied.
 
     An error of the type ``expected`` is passed on unchanged, without a retry.

@@ -2,7 +2,7 @@
 
 from collections.abc import AsyncGenerator, Awaitable, Callable
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ottla.log.batch.checksum import crc32c
 from ottla.log.model import Offset
@@ -19,8 +19,6 @@ from ottla.log.remote.part import (
 from ottla.log.remote.reader import list_parts
 from ottla.log.remote.store import ObjectMissing, RemoteStore
 from ottla.log.remote_pointer import RemotePart, RemotePointer
-
-T = TypeVar("T")
 
 READ_BYTES = 4 << 20
 READS = 3
@@ -73,7 +71,7 @@ class PartitionParts:
         restored = self.pointer.origins[-1].end_number if self.pointer.origins else 0
         self.sizes |= await list_parts(self._store, self.folder, max(restored, self.pointer.kept_number))
 
-    async def walk(self, newest: RemotePart, start: Offset) -> AsyncGenerator[IndexedPart, None]:
+    async def walk(self, newest: RemotePart, start: Offset) -> AsyncGenerator[IndexedPart]:
         """Yield the parts from ``newest`` back to the offset ``start``. The index saves reading most footers."""
         entries = [newest]
         while entries:
@@ -129,7 +127,7 @@ class PartitionParts:
         return b"".join([await self._store.read(self.name_of(name), at, min(READ_BYTES, end - at)) for at in positions])
 
 
-async def _reread(read: Callable[[], Awaitable[T]]) -> T:
+async def _reread[T](read: Callable[[], Awaitable[T]]) -> T:
     """Return the result of ``read``, which is tried up to READS times if it finds damage. Raises UnusablePart."""
     attempt = 0
     while True:

@@ -3,7 +3,6 @@
 from collections import defaultdict
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
-from typing import TypeVar
 
 from msgspec.structs import replace
 
@@ -150,9 +149,6 @@ def warn_of_sizes(topics: Collection[RestoreTarget], effective: Mapping[str, Map
 # --- Settings of groups and of the cluster ----------------------------------------------------------------------------
 
 
-ResponseT = TypeVar("ResponseT", bound=Response)
-
-
 async def groups_without_progress(
     client: Client, nodes: Nodes, image: MetadataImage, groups: Collection[str], prefix: str
 ) -> set[str]:
@@ -269,7 +265,7 @@ async def configure(client: Client, configs: Mapping[str, str], *, group: str | 
     await send_change(client, request, ConfigsAltered)
 
 
-async def send_change(client: Client, request: Request, reply: type[ResponseT]) -> ResponseT:
+async def send_change[ResponseT: Response](client: Client, request: Request, reply: type[ResponseT]) -> ResponseT:
     """Send a change of the metadata, and return the response. Raises OttlaError."""
     response, _ = await client.cluster.ask_any(request, attempt_s=CHANGE_TIMEOUT_S)
     if not isinstance(response, reply):

@@ -58,7 +58,7 @@ def run(arguments: Sequence[str]) -> int:
         if isinstance(ended.__context__, BrokenPipeError):
             return _after_broken_pipe(arguments)
         raise
-    except (KeyboardInterrupt, EOFError):
+    except KeyboardInterrupt, EOFError:
         return EXIT_INTERRUPTED
     except Exception as error:
         return _end_of_typer(error)

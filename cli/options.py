@@ -6,7 +6,7 @@ import sys
 from collections.abc import Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import typer
 
@@ -17,8 +17,6 @@ from ottla.common.units import DURATION, SIZE, amount, plain_setting
 from .output import Output
 from .problems import EXIT_FAILED
 from .target import DEFAULT_SERVERS as DEFAULT_SERVERS, SERVERS_OPTION, implicit_servers, name_cluster
-
-T = TypeVar("T")
 
 
 def or_current(context: typer.Context, parameter: typer.CallbackParam, value: str) -> str:
@@ -153,7 +151,7 @@ def checked_pattern(pattern: str | None) -> str | None:
     return pattern
 
 
-def without_units(changes: Mapping[str, T]) -> dict[str, T | str]:
+def without_units[T](changes: Mapping[str, T]) -> dict[str, T | str]:
     """Convert setting values such as 7d or 1GiB to the plain numbers that Kafka expects. Raises UsageProblem."""
     try:
         return {

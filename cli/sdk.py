@@ -219,7 +219,7 @@ def _saved_login_hint(error: ConnectFailed) -> str | None:
     return None
 
 
-def run_async(main: Coroutine[Any, Any, T]) -> T:
+def run_async[T](main: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine in a new event loop, which is uvloop's if that is installed.
 
     SIGTERM and SIGHUP cancel it, as Ctrl-C does, so that a consumer commits and leaves its group. They then end the
@@ -246,7 +246,7 @@ def run_async(main: Coroutine[Any, Any, T]) -> T:
             signal.signal(number, signal.SIG_DFL)
 
 
-async def announcing_stop(worker: Awaitable[T]) -> T:
+async def announcing_stop[T](worker: Awaitable[T]) -> T:
     """Await a worker that is slow to stop. The first Ctrl-C cancels it and says so; a second ends the process."""
     loop, cancel = asyncio.get_running_loop(), signal.getsignal(signal.SIGINT)
     if not callable(cancel) or threading.current_thread() is not threading.main_thread():
@@ -270,7 +270,9 @@ async def announcing_stop(worker: Awaitable[T]) -> T:
         client_log.removeFilter(promises_no_retry)
 
 
-async def _cancelled_by_signals(main: Coroutine[Any, Any, T], handled: list[signal.Signals], received: list[int]) -> T:
+async def _cancelled_by_signals[T](
+    main: Coroutine[Any, Any, T], handled: list[signal.Signals], received: list[int]
+) -> T:
     loop, task = asyncio.get_running_loop(), asyncio.current_task()
     assert task is not None
 

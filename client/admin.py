@@ -200,7 +200,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         creation = self._creation(name, partitions, replication, config)
         try:
             await self._create(creation, ErrorCode.TOPIC_ALREADY_EXISTS)
-        except (TopicExists, NotAuthorized):
+        except TopicExists, NotAuthorized:
             with suppress(TopicNotFound, NotAuthorized):
                 if exist_ok:
                     return await matching_topic(self._cluster, name, partitions, replication, creation.configs)

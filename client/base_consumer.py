@@ -7,7 +7,7 @@ from abc import ABC, abstractmethod
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
-from typing import Any, Generic, Self, TypeVar, cast
+from typing import Any, Self, TypeVar, cast
 
 from ottla.common.durations import Duration, seconds_from_zero
 from ottla.log.model import TopicPartition
@@ -35,7 +35,7 @@ log = logging.getLogger("ottla.client")
 T = TypeVar("T")
 
 
-class BaseConsumer(ABC, Generic[K, V]):
+class BaseConsumer[K = bytes, V = bytes](ABC):
     """Reads the partitions that a subclass adds to the fetcher."""
 
     def __init__(self, cluster: Cluster, options: ConsumerOptions, decoding: Decoding | None, name: str) -> None:
@@ -155,13 +155,13 @@ class BaseConsumer(ABC, Generic[K, V]):
     def _holder(self) -> Holder | None:
         return current_holder() if self._watches_loops else None
 
-    def _loop(self, begin: Callable[[Loop], AsyncGenerator[T, None]]) -> AsyncGenerator[T, None]:
+    def _loop(self, begin: Callable[[Loop], AsyncGenerator[T]]) -> AsyncGenerator[T]:
         return Loop.over(begin, self._unfinished.note_cancellation)
 
     def __aiter__(self) -> AsyncIterator[ConsumerRecord[K, V]]:
         return self._loop(self._records)
 
-    async def _records(self, loop: Loop) -> AsyncGenerator[ConsumerRecord[K, V], None]:
+    async def _records(self, loop: Loop) -> AsyncGenerator[ConsumerRecord[K, V]]:
         """Do the same as repeated ``__anext__`` calls, but without a coroutine for each record."""
         await self._ready()
         self._guard.enter(loop)
@@ -228,7 +228,7 @@ class BaseConsumer(ABC, Generic[K, V]):
         A result is empty if a pause or a rebalance withdrew all its records while it was being collected.
         """
 
-        async def items(loop: Loop) -> AsyncGenerator[T, None]:
+        async def items(loop: Loop) -> AsyncGenerator[T]:
             await self._ready()
             self._guard.enter(loop)
             while True:

@@ -163,7 +163,7 @@ class Consumer(BaseConsumer[K, V]):
 
     async def stretches_to_end(
         self, ends: Mapping[int, int] | None = None
-    ) -> AsyncGenerator[Iterator[ConsumerRecord[K, V]], None]:
+    ) -> AsyncGenerator[Iterator[ConsumerRecord[K, V]]]:
         """Read as ``read_to_end`` does, but yield one iterator of records for each batch, which is faster."""
         check_ends(ends)
         ends = {number: min(end, (ends or {}).get(number, end)) for number, end in (await self.end_offsets()).items()}

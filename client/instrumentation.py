@@ -12,7 +12,7 @@ import inspect
 import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 from ottla.common.extras import missing_extra
 
@@ -25,7 +25,6 @@ try:
 except ImportError:
     raise missing_extra("OpenTelemetry", "otel") from None
 
-ClientT = TypeVar("ClientT")
 SYSTEM, OPERATION, TYPE = "messaging.system", "messaging.operation.name", "messaging.operation.type"
 DESTINATION = "messaging.destination.name"
 PARTITION = "messaging.destination.partition.id"
@@ -91,7 +90,7 @@ class _Operation:
 _tools = _Instruments()
 
 
-def instrument(client: ClientT) -> ClientT:
+def instrument[ClientT](client: ClientT) -> ClientT:
     """Add spans and metrics to ``send``, ``send_nowait`` and ``commit`` of what this client creates from now on."""
     created: Any = client
     for name in ("producer", "transaction"):

@@ -9,7 +9,7 @@ from dataclasses import replace
 from datetime import datetime
 from functools import partial
 from types import EllipsisType, TracebackType
-from typing import Any, Generic, NamedTuple, Self, TypeVar, cast
+from typing import Any, NamedTuple, Self, TypeVar, cast
 
 from ottla.common.durations import Duration, seconds_from_zero
 from ottla.common.tasks import wait_at_most
@@ -48,7 +48,7 @@ T = TypeVar("T")
 # --- column methods, shared with transactions -------------------------------------------------------------------------
 
 
-class SendsColumns(ABC, Generic[K, V]):
+class SendsColumns[K = bytes, V = bytes](ABC):
     """The part of producers and transactions that sends many records at once."""
 
     _cluster: Cluster

@@ -4,25 +4,17 @@ from collections import defaultdict
 from collections.abc import Iterable, Iterator, Sequence
 from datetime import UTC, datetime
 from itertools import compress
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple
+from typing import Any, NamedTuple, TypeVar
 
 from ottla.log.batch.batch_format import Header
 from ottla.log.model import TopicPartitionKey as TopicPartitionKey
 from ottla.protocol.json_text import whole_number
 
-if TYPE_CHECKING:
-    from typing_extensions import TypeVar
-
-    K = TypeVar("K", default=bytes)
-    V = TypeVar("V", default=bytes)
-else:  # only type checkers need the defaults, which the oldest supported Python does not have
-    from typing import TypeVar
-
-    K = TypeVar("K")
-    V = TypeVar("V")
+K = TypeVar("K", default=bytes)
+V = TypeVar("V", default=bytes)
 
 
-class ConsumerRecord(NamedTuple, Generic[K, V]):
+class ConsumerRecord[K = bytes, V = bytes](NamedTuple):
     """A consumed record. ``timestamp_ms`` is in milliseconds since 1970. A value of None is a tombstone.
 
     Key and value are bytes, or the types of the consumer's codecs.
@@ -37,7 +29,7 @@ class ConsumerRecord(NamedTuple, Generic[K, V]):
     headers: tuple[Header, ...]
 
 
-class RecordColumns(NamedTuple, Generic[K, V]):
+class RecordColumns[K = bytes, V = bytes](NamedTuple):
     """Consumed records of one partition, in order, as one list for each field of ConsumerRecord."""
 
     topic: str
@@ -83,7 +75,7 @@ class RecordColumns(NamedTuple, Generic[K, V]):
             yield ConsumerRecord(self.topic, self.partition, *fields)
 
 
-def filter_records(records: RecordColumns[K, V], mask: Sequence[bool]) -> RecordColumns[K, V]:
+def filter_records[K, V](records: RecordColumns[K, V], mask: Sequence[bool]) -> RecordColumns[K, V]:
     """Return the records at whose positions ``mask`` is true."""
     columns: list[Any] = [list(compress(column, mask)) for column in records[2:]]
     return RecordColumns(records.topic, records.partition, *columns)
@@ -119,7 +111,7 @@ def to_timestamp_ms(given: object) -> int:
             timestamp = datetime.fromisoformat(given)
             utc = timestamp if timestamp.tzinfo is not None else timestamp.replace(tzinfo=UTC)
             given = round(utc.timestamp() * 1000)
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             given = None
     if type(given) is not int or given < 0:
         raise ValueError('not a whole number of milliseconds since 1970 or a time like "2026-11-01T00:00:00Z"')

@@ -23,7 +23,7 @@ import uuid
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from types import UnionType
-from typing import Any, Generic, Protocol, TypeVar, cast
+from typing import Any, Protocol, TypeVar, cast
 
 import msgspec
 
@@ -68,7 +68,7 @@ class Unframed(bytes):
     framed: Callable[[], Awaitable[bytes]]
 
 
-class ClusterCodec(Generic[T]):
+class ClusterCodec[T]:
     """A codec that fetches schemas from the cluster. See ``schemas.codec``.
 
     It is no ABC, because ``isinstance`` would then cost a Python call for each record.
@@ -94,7 +94,7 @@ class ClusterCodec(Generic[T]):
         """Decode a value. Raises ValueError if that is not possible."""
 
 
-class NeedsCluster(ABC, Generic[T]):
+class NeedsCluster[T](ABC):
     """A factory for a codec that needs the schema registry, such as ``Avro(Order)``. See ``schemas.kinds``."""
 
     @abstractmethod
@@ -133,7 +133,7 @@ class UnencodableRecord(OttlaError):
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
-class FunctionCodec(Generic[T]):
+class FunctionCodec[T]:
     """A codec that consists of two functions."""
 
     encode: Callable[[T], bytes]
@@ -243,7 +243,7 @@ def _checked(what: Any, write: Write, read: Read) -> "JsonCodec[Any]":
     It decodes what it has written. That is faster than checking the fields first, and is what consumers will do.
     """
     kind = getattr(what, "__origin__", what)
-    if not isinstance(kind, type) or kind is UnionType:  # from Python 3.14 on, the origin of a union is a class
+    if not isinstance(kind, type) or kind is UnionType:  # the origin of a union is a class
         kind = object  # for example a union
     is_any = what in (dict, list)
     report = NonFiniteReporter().check

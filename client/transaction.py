@@ -179,7 +179,7 @@ class Transaction(SendsColumns[K, V]):
                 await self._id.commit(opened.ends.keys(), timeout_s=self._options.delivery_timeout_s)
             else:  # also after a send of no records, for which the coordinator has begun no transaction
                 self._id.leave_empty()
-        except (TransactionAborted, Fenced):
+        except TransactionAborted, Fenced:
             if consumed is not None:
                 consumed.rewind()
             raise

@@ -110,7 +110,7 @@ def _install_hook() -> str | None:
         try:
             if checksum_of(os.path.join(_ROOT, name)) != checksum:
                 return f"{name} has changed since it was compiled"
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return f"{name} is missing or unreadable"
     try:
         finder = _ExtensionFinder([name for _, _, name in lines])

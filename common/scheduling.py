@@ -7,7 +7,6 @@ from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequen
 from typing import Any, Protocol, TypeVar
 
 T = TypeVar("T")
-R = TypeVar("R")
 
 
 class RunBlocking(Protocol):
@@ -71,7 +70,7 @@ QUIET_S = 0.000_02
 QUIET_TURNS = 3
 
 
-async def in_turns(items: Iterable[T], at_once: int = AT_ONCE) -> AsyncIterator[Sequence[T]]:
+async def in_turns[T](items: Iterable[T], at_once: int = AT_ONCE) -> AsyncIterator[Sequence[T]]:
     """Yield a snapshot of ``items`` in lists of ``at_once``, and let other tasks run between two lists."""
     present = list(items)
     for start in range(0, len(present), at_once):
@@ -80,7 +79,7 @@ async def in_turns(items: Iterable[T], at_once: int = AT_ONCE) -> AsyncIterator[
         yield present[start : start + at_once]
 
 
-async def map_in_turns(convert: Callable[[T], R], items: Iterable[T], at_once: int = AT_ONCE) -> list[R]:
+async def map_in_turns[T, R](convert: Callable[[T], R], items: Iterable[T], at_once: int = AT_ONCE) -> list[R]:
     """Apply ``convert`` to each item and return the results, yielding to the event loop every ``at_once`` items."""
     return [convert(item) async for some in in_turns(items, at_once) for item in some]
 
@@ -130,7 +129,7 @@ class TurnLimit:
             self._begun = self._work_max  # no later task may pass those that were just woken
 
 
-async def in_slices(steps: Iterable[T]) -> AsyncIterator[list[T]]:
+async def in_slices[T](steps: Iterable[T]) -> AsyncIterator[list[T]]:
     """Run the iterator ``steps`` for SLICE_S at a time, and yield the items of each time slice as a list.
 
     Between two slices, it waits up to TIMEOUT_S for the event loop to become idle.

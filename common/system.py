@@ -33,7 +33,7 @@ PROC = Path("/proc")
 def _c_function(name: str, library: type[ctypes.CDLL] = ctypes.CDLL) -> Any:
     try:
         return library(None)[name]
-    except (OSError, AttributeError, TypeError):  # Windows raises the last one
+    except OSError, AttributeError, TypeError:  # Windows raises the last one
         return None
 
 

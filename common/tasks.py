@@ -60,7 +60,7 @@ class TaskSet:
         self._tasks.discard(task)
 
 
-async def bounded_gather(at_once: int, calls: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
+async def bounded_gather[T](at_once: int, calls: Iterable[Callable[[], Awaitable[T]]]) -> list[T]:
     """Make the calls, ``at_once`` at a time, and return their results in order. The first error cancels the others."""
     left = iter(enumerate(calls))
     results: dict[int, T] = {}

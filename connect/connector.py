@@ -163,7 +163,7 @@ def _lines_fingerprint(path: str, end: int) -> str | None:
     try:
         with open(path, "rb") as file:
             data = file.read(size) + os.pread(file.fileno(), size, end - size)
-    except (OSError, OverflowError):
+    except OSError, OverflowError:
         return None
     return str(zlib.crc32(data)) if len(data) == 2 * size and data.endswith(b"\n") and b"\0" not in data else ""
 

@@ -303,7 +303,7 @@ class _History:
             return False
         try:
             msgspec.json.decode(dead_letter.record.value or b"")
-        except (msgspec.DecodeError, UnicodeDecodeError):
+        except msgspec.DecodeError, UnicodeDecodeError:
             return False
         return True
 

@@ -91,7 +91,7 @@ async def _of_source(source: Source, transform: Transform, form: Form | None, co
     return lines or ["There is nothing to read yet."]
 
 
-async def _until_quiet(items: AsyncGenerator[Any, None]) -> AsyncGenerator[Any, None]:
+async def _until_quiet(items: AsyncGenerator[Any]) -> AsyncGenerator[Any]:
     """Yield items until none arrives for QUIET_S, since many sources wait for new data indefinitely."""
     async with aclosing(items):
         while True:

@@ -152,7 +152,7 @@ def _texts(kind: type) -> dict[str, str]:
         return {}
     try:
         tree = ast.parse(textwrap.dedent(inspect.getsource(kind)))
-    except (OSError, TypeError, SyntaxError):  # a class without a file
+    except OSError, TypeError, SyntaxError:  # a class without a file
         return {}
     body = tree.body[0].body if isinstance(tree.body[0], ast.ClassDef) else []
     return {

@@ -67,7 +67,7 @@ class Comparison:
     def fail(self, error: OttlaError) -> None:
         self.error, self.wanted = error, range(0)
 
-    def _search(self, starts: tuple[int, int], end: int, differs: bool) -> Generator[range, _Window, None]:
+    def _search(self, starts: tuple[int, int], end: int, differs: bool) -> Generator[range, _Window]:
         low, high, step, equal = max(starts), end, 1, None
         while low < high:
             offset = max(high - step, (low + high) // 2)

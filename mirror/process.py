@@ -237,7 +237,7 @@ class MirrorProcess:
                 await self._round()
                 failures = 0
                 await self._watch(next_s)
-            except (Replaced, MirrorLoop):
+            except Replaced, MirrorLoop:
                 raise
             except OttlaError as error:
                 failures += 1

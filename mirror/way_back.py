@@ -13,7 +13,7 @@ from bisect import bisect_left
 from collections.abc import AsyncIterator, Awaitable, Callable, Collection, Iterable, Mapping
 from datetime import timedelta
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from msgspec.structs import replace
 
@@ -38,8 +38,6 @@ from .promotion import NotReady
 from .removal import AbortedBatches, is_saved, read_batches
 from .source import TOPIC, Key, ResourceConfigs, SourceCluster, SourceGroup
 from .system_topics import CONNECT_TOPICS
-
-T = TypeVar("T")
 
 BATCH_BYTES = 256 << 10
 RECORD_OVERHEAD, BATCH_OVERHEAD = 32, 128
@@ -249,7 +247,7 @@ class WayBack:
         return given
 
 
-async def _with_kafka(destination: Destination, kafka: SourceCluster, attempt: Callable[[], Awaitable[T]]) -> T:
+async def _with_kafka[T](destination: Destination, kafka: SourceCluster, attempt: Callable[[], Awaitable[T]]) -> T:
     """Call ``attempt``. After a retriable error, refresh the metadata of the Kafka cluster and retry."""
 
     async def refreshing() -> T:

@@ -19,7 +19,7 @@ PACKAGES = re.compile(r"ottla\.((client|common|protocol|schemas|wire)(\..+)?|log
 LIBRARIES = ("aiohttp", "crc32c", "cronsim", "google-re2", "msgspec")
 EXTRAS = {
     "avro": ("fastavro",),
-    "compression": ("backports.zstd", "cramjam"),
+    "compression": ("cramjam",),
     "json-schema": ("jsonschema",),
     "otel": ("opentelemetry-api",),
     "postgres": ("psycopg",),

@@ -86,7 +86,7 @@ def _correlation_id(header: Buffer) -> int | None:
     """Return the correlation id of a header whose message is invalid, or None."""
     try:
         number, *_ = msgspec.msgpack.decode(header, type=list[Any])
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, ValueError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError, ValueError:
         return None
     return number if type(number) is int and number > 0 else None
 
@@ -98,7 +98,7 @@ def _invalid_field(header: Buffer, message_type: object, problem: str) -> str:
     try:
         _, (tag, *_) = msgspec.msgpack.decode(header, type=tuple[int, list[msgspec.Raw]])
         name = msgspec.msgpack.decode(tag, type=str)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError, ValueError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError, ValueError:
         return ""
     fields = next((each.__struct_fields__ for each in get_args(message_type) if each.__struct_config__.tag == name), ())
     index = int(position[1]) - 1  # the tag comes first

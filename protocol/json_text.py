@@ -44,7 +44,7 @@ def is_json(data: bytes) -> bool:
     """Return whether ``data`` is valid JSON without numbers that overflow a double, which many parsers refuse."""
     try:
         msgspec.json.decode(data)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return False
     return True
 

@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Iterator
 from itertools import islice
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 import msgspec
 
@@ -33,10 +33,8 @@ CLUSTER_PARTITIONS_MAX = 250_000
 OfCluster = msgspec.Meta(max_length=CLUSTER_PARTITIONS_MAX)
 """The bound of a list that cannot be split, such as a subscription, or that comes from a Kafka client."""
 
-T = TypeVar("T")
 
-
-def pieces(elements: Iterable[T], size: int) -> Iterator[tuple[T, ...]]:
+def pieces[T](elements: Iterable[T], size: int) -> Iterator[tuple[T, ...]]:
     """Yield ``elements`` in tuples of at most ``size``, so that a long list can be sent in several requests."""
     rest = iter(elements)
     while piece := tuple(islice(rest, size)):

@@ -1,7 +1,7 @@
 """Schema compatibility levels: which earlier versions a new schema is compared with, and in which direction."""
 
 from collections.abc import Callable, Iterable, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from .model import Break, Direction
 
@@ -16,8 +16,6 @@ LEVELS = (
 )
 DEFAULT = "BACKWARD"
 
-SchemaT = TypeVar("SchemaT")
-
 
 class CompatibilityResult(NamedTuple):
     """The incompatibilities of a new schema with one registered version.
@@ -30,7 +28,7 @@ class CompatibilityResult(NamedTuple):
     breaks: list[Break]
 
 
-def compare(
+def compare[SchemaT](
     level: str,
     new: SchemaT,
     versions: Sequence[tuple[int, SchemaT]],

@@ -5,7 +5,7 @@ import contextlib
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextvars import ContextVar
 from datetime import datetime
-from typing import TYPE_CHECKING, Any, Generic, Literal, TypedDict, TypeVar, Unpack, overload
+from typing import TYPE_CHECKING, Any, Literal, TypedDict, TypeVar, Unpack, overload
 
 from ottla.client import Codec, ConfigError
 from ottla.common.dead_letters import application_topic
@@ -50,7 +50,7 @@ class _Default(float):
 DEFAULT_IDLE = _Default(MARGIN_MS / 1000)
 
 
-class EventTimeOptions(TypedDict, Generic[V], total=False):
+class EventTimeOptions[V](TypedDict, total=False):
     """The options of ``App.stream`` for event time."""
 
     time: Callable[[V], datetime | int]

@@ -3,16 +3,13 @@
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate, chain, compress, islice
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ottla.client import ConsumerRecord
 from ottla.client.spi.records import TopicPartitionKey
 from ottla.common.durations import Duration
 
 from .arguments import duration_or_zero_ms
-
-K = TypeVar("K")
-V = TypeVar("V")
 
 Headers = tuple[tuple[str, bytes | None], ...]
 InputRecordOrigin = ConsumerRecord[bytes, bytes]
@@ -33,7 +30,7 @@ class Window(NamedTuple):
         return ((START, b"%d" % self.start_ms), (END, b"%d" % self.end_ms))
 
 
-class Record(NamedTuple, Generic[K, V]):
+class Record[K, V](NamedTuple):
     """A whole record, for functions that need more than its value.
 
     ``topic``, ``partition`` and ``offset`` identify the input record that it derives from. For the results of windows

@@ -197,7 +197,14 @@ class Resolver(ast.NodeVisitor):
         self._is_in_function = outer
 
     def visit_JoinedStr(self, node: ast.JoinedStr) -> None:
-        """Leave f-strings alone: before Python 3.12, the positions inside them are not reliable."""
+        """Leave f-strings alone, since a field such as ``{SIZE=}`` prints its own text."""
+
+    def visit_ExceptHandler(self, node: ast.ExceptHandler) -> None:
+        """Put several exceptions in parentheses, since Cython reads ``except A, B`` as Python 2 did."""
+        if isinstance(node.type, ast.Tuple) and node.type.lineno == node.type.end_lineno:
+            self._replace(node.type, ast.unparse(node.type))
+        for statement in node.body:
+            self.visit(statement)
 
     def visit_Name(self, node: ast.Name) -> None:
         if type(value := self._value(node)) in (int, float):

@@ -54,7 +54,7 @@ async def has_ipv6_address(name: str) -> bool:
     """Return whether a host name resolves to an IPv6 address that is not link-local."""
     try:
         entries = await asyncio.get_running_loop().getaddrinfo(name, None, type=socket.SOCK_STREAM)
-    except (OSError, UnicodeError):
+    except OSError, UnicodeError:
         return False
     addresses = (ipaddress.ip_address(entry[4][0]) for entry in entries)
     return any(address.version == 6 and not address.is_link_local for address in addresses)
@@ -220,7 +220,7 @@ class Port:
                 return
             try:
                 sock, _ = listening.accept()
-            except (BlockingIOError, InterruptedError, ConnectionAbortedError):
+            except BlockingIOError, InterruptedError, ConnectionAbortedError:
                 return
             except OSError:
                 self._pause(listening, RETRY_S)
@@ -301,7 +301,7 @@ class Port:
                 sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, wanted)
                 return
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVLOWAT, 1)
-        except (BlockingIOError, InterruptedError):
+        except BlockingIOError, InterruptedError:
             return
         except OSError:
             self._drop(sock)

@@ -10,7 +10,7 @@ import ssl
 from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ottla.common.system import CORK, UNSENT_LIMIT
 from ottla.log.environment.file_region import FileRegion
@@ -98,7 +98,6 @@ def server_certificate(transport: asyncio.BaseTransport) -> bytes:
 # not read stays in the kernel, and pieces of files are read only as fast as the client accepts them. So a connection
 # holds at most one record in each direction, besides the bytes that were given to ``write``.
 
-T = TypeVar("T")
 
 RECORD_BYTES = 16 << 10
 """The most data in one TLS record."""
@@ -136,7 +135,7 @@ async def linger(sock: ssl.SSLSocket, timeout_s: float) -> None:
                 await asyncio.sleep(0)
 
 
-async def _when_ready(sock: ssl.SSLSocket, call: Callable[[], T], turns: asyncio.Semaphore | None = None) -> T:
+async def _when_ready[T](sock: ssl.SSLSocket, call: Callable[[], T], turns: asyncio.Semaphore | None = None) -> T:
     """Repeat a non-blocking ``call`` whenever the socket is ready, until it succeeds, and return its result."""
     loop, descriptor = asyncio.get_running_loop(), sock.fileno()
     while True:
@@ -145,7 +144,7 @@ async def _when_ready(sock: ssl.SSLSocket, call: Callable[[], T], turns: asyncio
                 await asyncio.sleep(0)
         try:
             return call()
-        except (ssl.SSLWantReadError, BlockingIOError):
+        except ssl.SSLWantReadError, BlockingIOError:
             watch, unwatch = loop.add_reader, loop.remove_reader
         except ssl.SSLWantWriteError:
             watch, unwatch = loop.add_writer, loop.remove_writer

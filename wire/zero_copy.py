@@ -62,7 +62,7 @@ class PartWriter:
 
     def write(self, parts: Sequence[MessagePart]) -> None:
         """Send ``parts`` in their order. If a file cannot be read, the connection ends at once."""
-        # From Python 3.12 on, an empty last part never leaves the transport's buffer.
+        # An empty last part never leaves the transport's buffer.
         left: list[MessagePart] = list(filter(None, parts))
         if self._backlog:
             self._backlog += left

@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [soak, test-nightly, test-covered, test-lowest, test-delayed, test-clients, test-bugs, test-faults]
+        target: [soak, test-nightly, test-covered, test-delayed, test-clients, test-bugs, test-faults]
     runs-on: ubuntu-latest
     timeout-minutes: 180
     steps:
@@ -23,7 +23,7 @@ jobs:
           fetch-depth: 0 # some tests install earlier releases
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: ${{ runner.temp }}/bin/micromamba

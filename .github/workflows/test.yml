@@ -20,21 +20,17 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - run: make check docs
 
   test:
-    strategy:
-      fail-fast: false
-      matrix:
-        python: ["3.11", "3.14"] # the oldest and the newest that setup.cfg names
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: ${{ matrix.python }}
+          python-version: "3.15"
       - run: make test
         env:
           OTTLA_REQUIRE_ALL: "1"
@@ -49,7 +45,7 @@ jobs:
           fetch-depth: 0 # some tests install earlier releases
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.11"
+          python-version: "3.15"
       - uses: mamba-org/setup-micromamba@v2
         with:
           micromamba-binary-path: ${{ runner.temp }}/bin/micromamba

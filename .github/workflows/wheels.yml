@@ -20,7 +20,7 @@ jobs:
       - uses: actions/checkout@v4
       - uses: actions/setup-python@v5
         with:
-          python-version: "3.13"
+          python-version: "3.15"
       - run: python -m pip install cibuildwheel==4.4.0
       # pyproject.toml has the versions of Python, and the test of each wheel.
       - run: python -m cibuildwheel --output-dir dist

@@ -75,7 +75,7 @@ class ControllerClient:
                 await self.reaches(index)
                 raise ApiError(ErrorCode.named(result.code), result.message)
             await self._wait_applied(index, self._timeout_s)
-        except (ControllerUnavailable, TimeoutError):
+        except ControllerUnavailable, TimeoutError:
             raise ApiError(
                 ErrorCode.REQUEST_TIMED_OUT, "the metadata quorum did not decide in time; the change may still happen"
             ) from None

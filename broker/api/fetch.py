@@ -515,7 +515,7 @@ class LongPoll:
                 continue
             try:
                 size = entry.replica.loader.attempt(entry.replica.log.bytes_between, Offset(fetch.fetch_offset), end)
-            except (LogError, OSError, ReadPending):
+            except LogError, OSError, ReadPending:
                 return True  # the next read reports the error, or waits for the load
             if size is None or (missing := missing - max(result.size, min(size, fetch.max_bytes))) <= 0:
                 return True

@@ -172,7 +172,6 @@ _OF_MEMBERS = ConsumerGroupHeartbeatRequest | StreamsGroupHeartbeatRequest | Joi
 """The requests whose work grows with their group."""
 
 T = TypeVar("T")
-FromMemberT = TypeVar("FromMemberT", bound=JoinGroupRequest | _HEARTBEATS)
 ReportProgress = Callable[[ProgressQuery], Awaitable[tuple[tuple[Progress, ...], ProgressCoverage]]]
 
 
@@ -610,7 +609,7 @@ class GroupsApi:
             await asyncio.sleep(0)
 
 
-def _group_of_type(shard: GroupCoordinatorContext, group_id: str, kind: type[T], name: str) -> T:
+def _group_of_type[T](shard: GroupCoordinatorContext, group_id: str, kind: type[T], name: str) -> T:
     group = shard.state.groups.get(group_id)
     if not isinstance(group, kind):
         raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no {name} group {group_id}")
@@ -629,7 +628,7 @@ def _only_offsets(request: DirectRequest) -> bool:
     )
 
 
-def _with_host(request: FromMemberT) -> FromMemberT:
+def _with_host[FromMemberT: JoinGroupRequest | _HEARTBEATS](request: FromMemberT) -> FromMemberT:
     """Add the address of the sender, which the SDK does not know."""
     caller = acting.get()
     return (

@@ -7,7 +7,6 @@ clients need ``alter`` for the topic, which its owner has, or ``describe`` for t
 import asyncio
 from collections.abc import Iterable, Iterator
 from heapq import nlargest
-from typing import TypeVar
 
 from ottla.protocol.requests import Response
 from ottla.protocol.traffic import (
@@ -32,7 +31,6 @@ from ..security.access import Caller
 from .handlers import Call
 
 TOPICS_AT_ONCE, PARTITIONS_AT_ONCE = 10, 1_000
-T = TypeVar("T")
 
 
 async def topic_clients(call: Call) -> Response:
@@ -58,7 +56,7 @@ async def partition_traffic(call: Call) -> Response:
     return PartitionTrafficResponse(tuple(busiest), total, len(found), meters.cpu)
 
 
-async def _collect(steps: Iterable[T | None], at_once: int) -> list[T]:
+async def _collect[T](steps: Iterable[T | None], at_once: int) -> list[T]:
     """Return the results of lazy steps, and let other tasks run after each ``at_once`` of them."""
     found = []
     for number, each in enumerate(steps, 1):

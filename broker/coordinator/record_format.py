@@ -55,7 +55,7 @@ def compact_octets(data: bytes) -> bytes:
     return uvarint(len(data) + 1) + data
 
 
-def compact_array(items: Sequence[T], encode: Callable[[T], bytes]) -> bytes:
+def compact_array[T](items: Sequence[T], encode: Callable[[T], bytes]) -> bytes:
     """Encode a compact array: its length plus one as a varint, then each item through ``encode``."""
     return uvarint(len(items) + 1) + b"".join(map(encode, items))
 

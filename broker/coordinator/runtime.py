@@ -35,7 +35,7 @@ from contextlib import ExitStack
 from dataclasses import dataclass
 from functools import lru_cache, partial
 from math import inf
-from typing import Any, Generic, Protocol, TypeVar
+from typing import Any, Protocol, TypeVar
 
 import structlog
 
@@ -62,9 +62,7 @@ log = structlog.get_logger(__name__)
 # --- one partition in one leader epoch --------------------------------------------------------------------------------
 
 RecordT = TypeVar("RecordT")
-RequestT = TypeVar("RequestT")
 ResponseT = TypeVar("ResponseT")
-StateT = TypeVar("StateT", bound="CoordinatorShard[Any, Any]")
 
 LOAD_BYTES = 1 << 20
 """Bytes of the log that are read and decoded at once."""
@@ -158,7 +156,7 @@ class Linger:
                 calls.callback(flush)
 
 
-class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
+class CoordinatorContext[StateT: "CoordinatorShard[Any, Any]", RecordT, RequestT, ResponseT](ABC):
     """One partition's shard in one leader epoch, with its log and pending requests. Valid only after ``loaded``."""
 
     what = "the state"
@@ -242,7 +240,7 @@ class CoordinatorContext(ABC, Generic[StateT, RecordT, RequestT, ResponseT]):
                 if not data:
                     break
                 decoded, offset = await run_blocking(partial(self._decode_checked, data))
-            except (CorruptBatch, CorruptLog):
+            except CorruptBatch, CorruptLog:
                 self.replica.on_suspicion(self.replica, offset)  # so that a sound replica takes over
                 raise
             for start in range(0, len(decoded), REPLAY_RECORDS):
@@ -533,13 +531,12 @@ def _units(text: str) -> list[int]:
 
 # --- all partitions of an internal topic ------------------------------------------------------------------------------
 
-ContextT = TypeVar("ContextT", bound=CoordinatorContext[Any, Any, Any, Any])
 
 CHECK_INTERVAL_S = 1.0
 """Interval of the check for partitions whose leadership has changed. Each request checks at once."""
 
 
-class CoordinatorRuntime(ABC, Generic[ContextT]):
+class CoordinatorRuntime[ContextT: CoordinatorContext[Any, Any, Any, Any]](ABC):
     """Base class of coordinators: keeps a loaded shard for each partition of ``topic_name`` that this broker leads.
 
     ``create_topic`` creates the topic unless it exists. It raises ApiError if that is impossible now.
@@ -712,10 +709,8 @@ class CoordinatorRuntime(ABC, Generic[ContextT]):
 
 # --- reading stored records -------------------------------------------------------------------------------------------
 
-T = TypeVar("T")
 
-
-def read_records(
+def read_records[T](
     data: bytes, parse: Callable[[bytes, bytes | None], T | None], bad: str, *, skips_superseded: bool = False
 ) -> tuple[list[tuple[T, Offset, int]], Offset]:
     """Return the records of whole batches with their offsets and timestamps, and the offset of the next batch.

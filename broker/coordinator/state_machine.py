@@ -4,21 +4,18 @@ import heapq
 from collections.abc import Callable, Hashable, Iterator
 from dataclasses import dataclass, field
 from math import inf
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.batch_format import HEADER_SIZE
 from ottla.log.model import ProducerEpoch, ProducerId
-
-RecordT = TypeVar("RecordT")
-ResponseT = TypeVar("ResponseT")
 
 ResponseHandle = Any
 """A waiting request. Only the service that runs the state knows its type."""
 
 
 @dataclass(slots=True)
-class CoordinatorResult(Generic[RecordT, ResponseT]):
+class CoordinatorResult[RecordT, ResponseT]:
     """The result of a coordinator's operation: the records to write, and the responses to send.
 
     First, ``records`` are appended and replayed. Then ``accept`` changes the state that is not in the log. Last,
@@ -69,10 +66,8 @@ class CoordinatorBatch:
 # --- timers -----------------------------------------------------------------------------------------------------------
 # Timeouts by key, for state machines that do no I/O and get the time as an argument.
 
-K = TypeVar("K", bound=Hashable)
 
-
-class Timers(Generic[K]):
+class Timers[K: Hashable]:
     """One timeout for each key.
 
     Postponing a timeout, as every heartbeat does for its session, only updates a dictionary. The heap keeps the old

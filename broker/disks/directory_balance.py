@@ -8,7 +8,7 @@ import asyncio
 from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from pathlib import Path
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import structlog
 
@@ -25,8 +25,6 @@ from .disk_monitor import MEASURE_S, disk_usage
 
 log = structlog.get_logger(__name__)
 
-R = TypeVar("R")
-
 
 class DirectorySpace(NamedTuple):
     """The disk usage of a log directory's file system. ``room_bytes`` is how much replica moves may write there."""
@@ -42,7 +40,7 @@ class DirectorySpace(NamedTuple):
         return self.usage.kept_bytes / max(1, self.usage.total_bytes)
 
 
-def next_directory_move(
+def next_directory_move[R](
     spaces: Mapping[Path, DirectorySpace], sizes: Mapping[Path, Mapping[R, int]], limit: float
 ) -> tuple[R, Path] | None:
     """Choose a move out of a directory that is fuller than the fraction ``limit``. Returns (replica, target) or None.

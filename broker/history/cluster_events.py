@@ -162,7 +162,7 @@ class ClusterEvents:
             try:
                 async with asyncio.timeout(PROBE_S):
                     await self._send(node, ProbeRequest())
-            except (LinkLost, TimeoutError):
+            except LinkLost, TimeoutError:
                 return True
             return False
 

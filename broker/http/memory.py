@@ -185,7 +185,7 @@ async def read_body(request: web.Request) -> bytes:
     return b"".join(_inflated(body)) if is_compressed else body
 
 
-async def parse_body(request: web.Request, parse: Callable[[bytes], T]) -> T:
+async def parse_body[T](request: web.Request, parse: Callable[[bytes], T]) -> T:
     """Read the body and parse it. A large one is parsed in a thread, so as not to delay the quorum's heartbeats."""
     body = await read_body(request)
     if len(body) <= ON_LOOP_BYTES_MAX:

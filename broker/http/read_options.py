@@ -5,7 +5,7 @@ import binascii
 import re
 from collections.abc import AsyncIterator, Mapping
 from contextlib import asynccontextmanager
-from typing import Any, NamedTuple, TypeVar, cast, get_args
+from typing import Any, NamedTuple, cast, get_args
 
 import msgspec
 from aiohttp import web
@@ -21,8 +21,6 @@ from ottla.protocol.offsets import EARLIEST, LATEST
 from .memory import DecodedBatches
 from .record_encoding import formats_of
 from .record_json import DataType
-
-T = TypeVar("T")
 
 GROUP_MAX = 255
 READ_LIMIT_MAX = 10_000
@@ -84,7 +82,7 @@ def read_options(request: web.Request, now_ms: int) -> ReadOptions:
     )
 
 
-def typed_query(request: web.Request, kind: type[T]) -> T:
+def typed_query[T](request: web.Request, kind: type[T]) -> T:
     """Return the request's URL parameters as a struct of the type ``kind``. Raises ValueError."""
     repeated = next((name for name in request.query if len(request.query.getall(name)) > 1), None)
     if repeated is not None:

@@ -2,7 +2,7 @@
 
 import base64
 from itertools import islice
-from typing import Annotated, Any, Literal, NamedTuple, Self, TypeVar, get_args
+from typing import Annotated, Any, Literal, NamedTuple, Self, get_args
 
 import msgspec
 
@@ -24,7 +24,6 @@ from ottla.protocol.json_text import (
 
 # --- Truncation -------------------------------------------------------------------------------------------------------
 # Truncates long keys, values and headers, so that a list of large records stays small.
-T = TypeVar("T")
 
 
 class TruncatedBytes(bytes):
@@ -154,7 +153,7 @@ def read_records(body: bytes) -> list[Posted]:
     return [posted(decode_json(text, RecordBody, location), location) for text, location in located]
 
 
-def decode_json(text: bytes | str, kind: type[T], location: str = "") -> T:
+def decode_json[T](text: bytes | str, kind: type[T], location: str = "") -> T:
     """Decode JSON as a value of the type ``kind``. Raises ValueError, whose message begins with ``location``."""
     try:
         return msgspec.json.decode(text, type=kind)

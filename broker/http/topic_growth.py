@@ -76,7 +76,7 @@ async def _offsets(client: Client, topic: Topic, position: str) -> tuple[Offset,
         async with asyncio.timeout(ASK_S):
             await client.cluster.current_topic(topic.name)
             results = await list_offsets_of(client.cluster, targets, position, timeout_s=ASK_S)
-    except (OttlaError, TimeoutError):
+    except OttlaError, TimeoutError:
         return ()
     found = (results[target] for target in targets)
     offsets = tuple(each.offset for each in found if isinstance(each, OffsetResult) and each.offset is not None)
@@ -96,7 +96,7 @@ async def _is_queue_of(client: Client, topic: Topic, groups: Sequence[str]) -> b
     try:
         async with asyncio.timeout(ASK_S):
             return any(await bounded_gather(GROUPS_AT_ONCE, (partial(reads, group) for group in groups)))
-    except (OttlaError, TimeoutError):
+    except OttlaError, TimeoutError:
         problem = f"{topic.name} may be an ordered queue, and the coordinator of such a queue does not respond"
         raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, problem) from None
 

@@ -83,7 +83,7 @@ async def addresses_of(name: str) -> set[str]:
     try:
         async with asyncio.timeout(LOOK_UP_S):
             found = await asyncio.get_running_loop().getaddrinfo(name, None, type=socket.SOCK_STREAM)
-    except (OSError, TimeoutError, UnicodeError):
+    except OSError, TimeoutError, UnicodeError:
         return set()
     return {canonical(str(each[4][0])) for each in found}
 

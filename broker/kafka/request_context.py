@@ -412,7 +412,7 @@ def check_bounds(request: Request) -> None:
         raise ApiError(ErrorCode.INVALID_REQUEST, f"the request is invalid: {error}") from error
 
 
-async def call_checked(view: BrokerView, request: Request, reply: type[ResponseT]) -> ResponseT:
+async def call_checked[ResponseT: Response](view: BrokerView, request: Request, reply: type[ResponseT]) -> ResponseT:
     """Validate and execute an internal request. An ApiError is returned as a ``reply`` with its error code."""
     try:
         return await view.call(request, reply, checked=True)

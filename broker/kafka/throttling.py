@@ -9,7 +9,7 @@ import asyncio
 import math
 import time
 from collections.abc import Callable, Coroutine, Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
@@ -20,8 +20,6 @@ from ..security.quotas import CpuTime
 from .codec.frames import RequestHeader
 from .request_context import BrokerView, KafkaClient
 from .versions import ApiKey
-
-T = TypeVar("T")
 
 PAUSE_S_MAX, GROUP_PAUSE_S_MAX = 10.0, 2.0
 """The longest throttle times: of any connection, and of one that a group member uses.
@@ -83,7 +81,7 @@ def pause(caller: KafkaClient, over_s: float) -> int:
     return pause_ms
 
 
-async def timed(view: BrokerView, caller: KafkaClient, response: Callable[[], Coroutine[Any, Any, T]]) -> T:
+async def timed[T](view: BrokerView, caller: KafkaClient, response: Callable[[], Coroutine[Any, Any, T]]) -> T:
     """Handle a request, and charge its CPU time to the client."""
     charge(view, caller, REQUESTS, 0)
     work = CpuTime(response(), time.thread_time)

@@ -517,7 +517,7 @@ class KeyIndex:
         while runs := self._mergeable():
             try:
                 merged = await self._write(merged_pieces(self._context.storage, runs), merged_extent(runs))
-            except (DamagedRun, OSError):
+            except DamagedRun, OSError:
                 await self.scrub()  # it discards the run that is the cause, if one is
                 raise
             if merged is not None:

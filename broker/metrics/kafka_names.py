@@ -140,7 +140,7 @@ class PartitionGauges(NamedTuple):
     behind: int
 
 
-Steps = Generator[None, None, None]
+Steps = Generator[None]
 """Adds lines a few at a time, so that its caller can let other tasks run in between."""
 
 

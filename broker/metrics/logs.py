@@ -55,7 +55,7 @@ def draw_traceback(line: TextIO, failure: structlog.types.ExcInfo) -> None:
         drawn = io.StringIO()
         traceback = Traceback.from_exception(*failure, show_locals=True, width=None, word_wrap=True)
         Console(file=drawn, color_system="truecolor").print(traceback)
-    except (ImportError, OSError):
+    except ImportError, OSError:
         structlog.dev.plain_traceback(line, failure)
     else:
         line.write(f"\n{drawn.getvalue()}")

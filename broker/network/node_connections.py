@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import msgspec
 import structlog
@@ -37,14 +37,12 @@ log = structlog.get_logger(__name__)
 # --- base class -------------------------------------------------------------------------------------------------------
 # A stream on which another broker sends requests. They are handled concurrently, and responses may be out of order.
 
-RequestT = TypeVar("RequestT")
-
 
 class NotAllowed(Exception):
     """The other broker may not send this message."""
 
 
-class RpcServerStream(ABC, Generic[RequestT]):
+class RpcServerStream[RequestT](ABC):
     """The server side of a stream on which another broker sends concurrent requests.
 
     It runs until the other broker disconnects, sends a message that is not allowed, or reads no responses.
@@ -117,7 +115,7 @@ class RpcServerStream(ABC, Generic[RequestT]):
         try:
             async with stall_timeout(RESPONSE_TIMEOUT_S, self._stream.progress.sent_at_s):
                 await self._stream.drain()
-        except (StreamEnded, TimeoutError):
+        except StreamEnded, TimeoutError:
             self._over.set()
         else:
             self._stream.resume()

@@ -410,7 +410,7 @@ class ControllerChannel:
         try:
             async with stall_timeout(BEATS_MISSED * self._heartbeat_s, link.moved_at_s):
                 response = await self._heartbeat(link, self._make_beat(self._broker_epoch, applied_index))
-        except (LinkLost, TimeoutError):
+        except LinkLost, TimeoutError:
             self._drop(link)
             return
         self.last_response = response

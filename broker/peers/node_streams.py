@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Mapping
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import aiohttp
 import msgspec
@@ -34,14 +34,12 @@ from .coordinator_messages import CoordinatorRequest, CoordinatorResponse
 # --- RPC --------------------------------------------------------------------------------------------------------------
 # Requests are numbered, and their responses come in any order.
 
-RequestT = TypeVar("RequestT")
-ResponseT = TypeVar("ResponseT")
 
 RESPONSE_TIMEOUT_S = 6.0
 """A request fails after this long without a response or a moving transfer. No proposal takes so long."""
 
 
-class RpcChannel(Generic[RequestT, ResponseT]):
+class RpcChannel[RequestT, ResponseT]:
     """Sends requests to another node over a WebSocket stream, and matches the responses to them by number.
 
     ``encode`` and ``decode`` are the codec of the messages, and ``other`` names the peer in errors.
@@ -97,7 +95,7 @@ class RpcChannel(Generic[RequestT, ResponseT]):
     def _take(self, frame: Payload) -> None:
         try:
             number, response = self._decode(frame)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
             self._stream.abort()
             return
         future = self._waiting.get(number)
@@ -321,7 +319,7 @@ async def probe(host: str, port: int) -> bool:
             transport, _ = await asyncio.get_running_loop().create_connection(asyncio.Protocol, host, port)
     except ConnectionRefusedError:
         return False
-    except (OSError, TimeoutError):
+    except OSError, TimeoutError:
         return True
     transport.close()
     return True

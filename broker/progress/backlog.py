@@ -8,7 +8,6 @@ import asyncio
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import TypeVar
 
 from ottla.common.owners import STREAMS, has_role
 from ottla.common.scheduling import RunBlocking, in_turns
@@ -44,7 +43,6 @@ DECODE_INLINE_BYTES = 16 << 10
 SIZE_SHARE = 0.8
 """A backlog is at risk once it has this share of ``retention.bytes``."""
 
-T = TypeVar("T")
 Found = tuple[Offset, int | None]
 """The offset and the timestamp of a record."""
 
@@ -63,7 +61,7 @@ class Backlogs:
             for query in some:
                 try:
                     found.append(await self._backlog(query, until_s))
-                except (ApiError, LogError, OSError, TimeoutError):  # the coordinator reports it as unknown
+                except ApiError, LogError, OSError, TimeoutError:  # the coordinator reports it as unknown
                     found.append(None)
         return BacklogsResponse(tuple(found))
 
@@ -107,7 +105,7 @@ class Backlogs:
         return await _before(until_s, self._queues.share_partition(key).loaded)
 
 
-async def _before(until_s: float, call: Callable[[], Awaitable[T]]) -> T:
+async def _before[T](until_s: float, call: Callable[[], Awaitable[T]]) -> T:
     if asyncio.get_running_loop().time() >= until_s:
         raise TimeoutError
     async with asyncio.timeout_at(until_s):

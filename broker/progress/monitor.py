@@ -315,7 +315,7 @@ class ProgressMonitor:
                     found = await self._states.summary(
                         SharePartitionKey(group_id, position.topic_id, position.partition)
                     )
-            except (ApiError, TimeoutError):
+            except ApiError, TimeoutError:
                 found = None
             return (
                 position
@@ -383,6 +383,6 @@ class LeaderBacklogs(NamedTuple):
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 response = await self.send(leader, BacklogsRequest(tuple(queries)))
-        except (LinkLost, TimeoutError):
+        except LinkLost, TimeoutError:
             return None
         return response.backlogs if isinstance(response, BacklogsResponse) else None

@@ -413,7 +413,7 @@ class RemoteLogManager:
         try:
             size = replica.loader.attempt(local.bytes_between, offset, end) if offset < end else 0
             return (size or 0) >= self._context.part_bytes
-        except (ReadPending, LogError, OSError):
+        except ReadPending, LogError, OSError:
             return True  # the upload waits for the disk, or reports the error
 
     def _retain(self, replica: Replica, state: _Leadership, pointer: RemotePointer) -> None:
@@ -426,7 +426,7 @@ class RemoteLogManager:
         try:
             tail_bytes = replica.loader.attempt(local.bytes_from, max(pointer.uploaded_end, local.log_start_offset))
             segments = replica.loader.attempt(local.facts)
-        except (ReadPending, LogError, OSError):  # readers and the scrubber report errors
+        except ReadPending, LogError, OSError:  # readers and the scrubber report errors
             return
         retention = Retention(pointer, local.config, tail_bytes, expiry_ms(self._manager.clock))
         start = retention.start_in_tail(segments, replica.high_watermark)

@@ -291,7 +291,7 @@ class ReplicaComparison:
             return None
         try:  # not by their arrival, which may be earlier on other replicas
             segments = await replica.loader.read(lambda: [(it, it.largest_timestamp_ms) for it in stored.segments])
-        except (LogError, OSError):  # the digest reports it
+        except LogError, OSError:  # the digest reports it
             return None
         young_ms = self._manager.clock.now_ms() - config.retention_ms + CLOCK_SLACK_MS
         young = (each for each, largest_ms in segments if (largest_ms or 0) > young_ms)

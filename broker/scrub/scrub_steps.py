@@ -2,7 +2,7 @@
 
 import asyncio
 from collections.abc import Awaitable, Callable, Coroutine, Hashable, Iterable
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 import structlog
 
@@ -31,8 +31,6 @@ ABANDONED_S = 30.0
 WAIT_S = 10.0
 """Limit of each wait for replication or for the metadata."""
 
-T = TypeVar("T")
-
 
 async def wait_until(condition: Callable[[], bool]) -> bool:
     """Wait up to ``WAIT_S`` for ``condition`` to become true, and return whether it has."""
@@ -43,7 +41,7 @@ async def wait_until(condition: Callable[[], bool]) -> bool:
     return condition()
 
 
-class PolledWork(Generic[T]):
+class PolledWork[T]:
     """Runs long tasks for polling callers: the first request starts one, and a later one gets the result."""
 
     def __init__(self) -> None:
@@ -228,7 +226,7 @@ class ScrubSteps:
         """
         try:
             await reading
-        except (LogError, OSError):
+        except LogError, OSError:
             if segment in replica.log.segments:
                 raise
 

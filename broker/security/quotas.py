@@ -1,7 +1,7 @@
 """Client quotas: measures what the clients of a node use, and computes their throttle times."""
 
 from collections.abc import Callable, Coroutine, Generator
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ottla.raft.metadata.image import ANY, CONNECTIONS, MUTATIONS, NO_QUOTAS, REQUESTS, QuotaEntity, Quotas
 
@@ -189,10 +189,8 @@ class QuotaManager:
 
 # --- CPU time of a coroutine ------------------------------------------------------------------------------------------
 
-T = TypeVar("T")
 
-
-class CpuTime(Generic[T]):
+class CpuTime[T]:
     """Awaits ``work``, and adds up its CPU time in ``spent_s``. ``now_s`` is the thread's CPU clock."""
 
     def __init__(self, work: Coroutine[Any, Any, T], now_s: Callable[[], float]) -> None:

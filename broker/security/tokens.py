@@ -126,7 +126,7 @@ class SessionTokens:
             expires_at_ms, version, mac = _FIXED.unpack_from(data)
             name = data[_FIXED.size :]
             user = name.decode()
-        except (ValueError, struct.error):
+        except ValueError, struct.error:
             return None
         if not hmac.compare_digest(mac, self._mac(expires_at_ms, version, name)) or expires_at_ms <= now_ms:
             return None

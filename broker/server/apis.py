@@ -286,7 +286,7 @@ class ApiComponents:
         """Wait until this node has applied all metadata that was committed before the call. Raises ApiError."""
         try:
             await self._node.quorum.wait_applied(await self._node.channel.read_index(BARRIER_S), BARRIER_S)
-        except (ControllerUnavailable, TimeoutError):
+        except ControllerUnavailable, TimeoutError:
             problem = "the metadata quorum does not confirm that this node is still the leader"
             raise ApiError(ErrorCode.REQUEST_TIMED_OUT, problem) from None
 

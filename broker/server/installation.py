@@ -21,7 +21,7 @@ SCAN_INTERVAL_S = 60.0
 def _signature(path: str | Path) -> tuple[int, int] | None:
     try:
         status = os.stat(path)
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         return None
     return status.st_size, status.st_mtime_ns
 

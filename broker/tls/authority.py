@@ -96,7 +96,7 @@ def worker_key(pem: str) -> ec.EllipticCurvePublicKey | None:
     """Return the public key in ``pem``, or None unless it is a valid key on the curve P-256."""
     try:
         key = load_pem_public_key(pem.encode())
-    except (ValueError, UnsupportedAlgorithm):
+    except ValueError, UnsupportedAlgorithm:
         return None
     return key if isinstance(key, ec.EllipticCurvePublicKey) and isinstance(key.curve, ec.SECP256R1) else None
 

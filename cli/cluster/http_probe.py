@@ -87,7 +87,7 @@ def why_unsettled(host: str, port: int) -> str | None:
     try:
         problem = json.loads(response[1])
         return f"{problem['detail']}. {problem.get('hint', '')}".strip()
-    except (ValueError, TypeError, KeyError):  # of a proxy
+    except ValueError, TypeError, KeyError:  # of a proxy
         return f"it answers with the status {response[0]}."
 
 
@@ -169,7 +169,7 @@ def _raise_refusal(host: str, port: int, status: int, body: bytes) -> None:
     try:
         problem = json.loads(body)
         code, detail, hint = str(problem["code"]), str(problem["detail"]), str(problem.get("hint", ""))
-    except (ValueError, TypeError, KeyError):  # of a proxy
+    except ValueError, TypeError, KeyError:  # of a proxy
         raise AuthenticationFailed(f"{host}:{port} refused the request with the status {status}.") from None
     if status == 401:
         raise AuthenticationFailed(f"{host}:{port}: {detail}")

@@ -50,7 +50,7 @@ async def _problem(host: str, port: int, cluster_id: str | None, tls: "ssl.SSLCo
         return "the connection times out"
     except OSError as error:
         return f"it cannot be reached from here ({error.strerror or error})"
-    except (ValueError, struct.error, asyncio.IncompleteReadError):
+    except ValueError, struct.error, asyncio.IncompleteReadError:
         return "the server there does not speak Kafka's protocol"
     return None if found == cluster_id else f"another cluster answers there ({found})"
 

@@ -3,7 +3,7 @@
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ottla.client.cluster.reachability import CODE, REMEDY
 from ottla.client.errors import OttlaError
@@ -24,7 +24,6 @@ if TYPE_CHECKING:
     from ottla.protocol.balance import ReplacedNode
     from ottla.protocol.metadata import PartitionMetadata, TopicMetadata
 
-T = TypeVar("T")
 NODE_COLUMNS: tuple[str, ...] = (
     "node",
     "address",
@@ -44,7 +43,7 @@ REDRAW_S = 1.0
 CLEAR = "\x1b[H\x1b[2J"
 
 
-def updates(fetch: Callable[[], T], watch: bool) -> Iterator[T]:
+def updates[T](fetch: Callable[[], T], watch: bool) -> Iterator[T]:
     """Yield the result of ``fetch`` once. With ``watch``, yield a new one every second, after clearing a terminal."""
     while True:
         result = fetch()

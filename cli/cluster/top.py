@@ -382,7 +382,6 @@ AT_ONCE = 8
 SCRAPE_TIMEOUT_S = 2.0
 OFFSETS_TIMEOUT_S = 2.0
 
-T = TypeVar("T")
 R = TypeVar("R")
 
 
@@ -429,7 +428,7 @@ def _show_at_once(document: dict[str, Any], output: Output) -> None:
     sys.stdout.flush()
 
 
-async def _documents(client: "Client", interval_s: float, *, at_once: bool) -> AsyncGenerator[dict[str, Any], None]:
+async def _documents(client: "Client", interval_s: float, *, at_once: bool) -> AsyncGenerator[dict[str, Any]]:
     """Yield an update for `ottla top` every ``interval_s``. With ``at_once``, first yield one without rates."""
     import aiohttp
 
@@ -544,7 +543,7 @@ async def _scrape(session: "aiohttp.ClientSession", url: str, headers: dict[str,
     try:
         async with session.get(url, headers=headers) as response:
             return await response.text() if response.status == 200 else None
-    except (aiohttp.ClientError, TimeoutError, UnicodeDecodeError):
+    except aiohttp.ClientError, TimeoutError, UnicodeDecodeError:
         return None
 
 
@@ -593,7 +592,7 @@ async def _groups(
     return {group.group_id: each for group, each in zip(sampled, found, strict=True)}, len(listed) - len(sampled)
 
 
-async def _few_at_once(of: Iterable[T], ask: "Callable[[T], Awaitable[R]]") -> list[R]:
+async def _few_at_once[T](of: Iterable[T], ask: "Callable[[T], Awaitable[R]]") -> list[R]:
     turn = asyncio.Semaphore(AT_ONCE)
 
     async def one(each: T) -> R:

@@ -1,7 +1,7 @@
 """The tables of clients, groups and busy partitions, as `ottla top` and `ottla topic show` print them."""
 
 from collections.abc import Awaitable, Iterable, Mapping
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ottla.client.errors import OttlaError
 from ottla.common.messages import show_bytes
@@ -11,13 +11,12 @@ from ..progress import lag_text, state_text
 if TYPE_CHECKING:
     from ottla.protocol.progress import Progress
 
-T = TypeVar("T")
 Row = Mapping[str, Any]
 SUMS = {"hidden": "(clients of other users)", "unlisted": "(clients beyond the limit)"}
 NAME_MAX = 40
 
 
-async def unless_unknown(what: str, work: Awaitable[T], unknown: list[str]) -> T | None:
+async def unless_unknown[T](what: str, work: Awaitable[T], unknown: list[str]) -> T | None:
     """Return the result of ``work``. If it fails, add a sentence about ``what`` to ``unknown``, and return None."""
     try:
         return await work

@@ -51,7 +51,7 @@ def create(
 
         try:
             created = await client.admin.create_topic(name, partitions, replication, config)
-        except (TopicExists, NotAuthorized):
+        except TopicExists, NotAuthorized:
             with suppress(TopicNotFound):
                 if exist_ok:
                     topic = await matching_topic(client.cluster, name, partitions, replication, config)

@@ -5,7 +5,7 @@ import struct
 from collections import deque
 from collections.abc import AsyncIterator
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.client.administration.group_admin import group_if_any
 from ottla.client.cluster.grants import to_consume, to_produce
@@ -173,7 +173,6 @@ class _Run:
 #
 # They measure how fast records are read, and the time from sending a record to receiving it.
 
-T = TypeVar("T")
 
 BATCH_RECORDS = 5_000
 IDLE_S = 10.0
@@ -277,7 +276,7 @@ def _ended_early(topic: str, count: int, wanted: int) -> None:
     eprint(f"{reason} Read {count:,} of {wanted:,}.")
 
 
-async def next_within(iterator: AsyncIterator[T], seconds: float) -> T | None:
+async def next_within[T](iterator: AsyncIterator[T], seconds: float) -> T | None:
     """Return the next item, or None if it takes longer than ``seconds``.
 
     This does not use ``asyncio.wait_for``, which loses a cancellation (Ctrl-C) that comes together with the result.

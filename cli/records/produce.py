@@ -9,7 +9,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, nullcontext
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 from ottla.client.cluster.grants import Need, to_produce
 from ottla.client.errors import BufferFull, OttlaError, RecordTooLarge, RequestFailed
@@ -48,7 +48,6 @@ if TYPE_CHECKING:
 # --- Sending ----------------------------------------------------------------------------------------------------------
 # Sends the records of the input of `ottla produce`, through a producer or in a transaction.
 
-TargetT = TypeVar("TargetT", bound="Producer | Transaction")
 PROGRESS_S = 0.2
 
 
@@ -72,7 +71,7 @@ def _add_location(error: OttlaError, reader: RecordParser, first: int, last: int
         error.args = (f"{location}: {error.args[0]}", *error.args[1:])
 
 
-class _Sender(Generic[TargetT]):
+class _Sender[TargetT: "Producer | Transaction"]:
     """Reads the input and sends its records, through a producer or in a transaction."""
 
     sends_parts = True  # whether the records before a bad one are sent

@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from ottla.client.errors import NotAuthorized, RequestFailed
 from ottla.common.command_errors import NotFound
@@ -15,11 +15,10 @@ if TYPE_CHECKING:
     from ottla.client.admin import Admin
     from ottla.client.client import Client
 
-T = TypeVar("T")
 NOT_CHECKED = "This cluster does not check permissions: every client may do everything. To change that: ottla secure"
 
 
-def with_admin(
+def with_admin[T](
     servers: str,
     work: "Callable[[Admin], Awaitable[T]]",
     show: Callable[[T], None],

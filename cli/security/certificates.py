@@ -121,7 +121,7 @@ def _id_of_user(servers: str, user: str, secret_file: Path) -> int:
     except (AuthenticationFailed, ConnectFailed) as of_secret:
         try:
             return ask(None)  # while the secret is being changed, the nodes take no login with the new one
-        except (AuthenticationFailed, ConnectFailed, NotAuthorized):
+        except AuthenticationFailed, ConnectFailed, NotAuthorized:
             raise of_secret from None
 
 

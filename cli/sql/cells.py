@@ -152,6 +152,6 @@ def _embedded(text: str) -> str:
     """Return the text of a JSON column for embedding in JSON output. Invalid JSON, such as NaN, becomes a string."""
     try:
         msgspec.json.decode(text, type=msgspec.Raw)
-    except (msgspec.MsgspecError, RecursionError):
+    except msgspec.MsgspecError, RecursionError:
         return json_string(text)
     return text.translate(_ONE_LINE)

@@ -156,7 +156,7 @@ class ResultWriter:
         return "".join(f"{line}\n" for line in (*lines, *notes))
 
 
-def _batches(result: duckdb.DuckDBPyRelation, check: Callable[[], None]) -> Generator[Rows, None, None]:
+def _batches(result: duckdb.DuckDBPyRelation, check: Callable[[], None]) -> Generator[Rows]:
     with result.to_arrow_reader(FETCH_ROWS) as reader:
         while True:
             try:

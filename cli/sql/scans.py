@@ -24,11 +24,11 @@ class ScannedTable:
     ``error`` keeps the first exception of a scan, because DuckDB passes on only its text.
     """
 
-    def __init__(self, schema: pa.Schema, batches: Callable[[], Generator[pa.RecordBatch, None, None]]) -> None:
+    def __init__(self, schema: pa.Schema, batches: Callable[[], Generator[pa.RecordBatch]]) -> None:
         self.error: Exception | None = None
         self._schema, self._batches = schema, batches
         self._lock = threading.Lock()  # the scans of a self-join run in several threads, and share the table's counts
-        self._scans: list[Generator[pa.RecordBatch, None, None]] = []
+        self._scans: list[Generator[pa.RecordBatch]] = []
 
     def __arrow_c_schema__(self) -> object:
         return self._schema.__arrow_c_schema__()
@@ -36,7 +36,7 @@ class ScannedTable:
     def __arrow_c_stream__(self, requested_schema: object = None) -> object:
         return self.reader(self._schema, self._batches()).__arrow_c_stream__(requested_schema)
 
-    def reader(self, schema: pa.Schema, scan: Generator[pa.RecordBatch, None, None]) -> pa.RecordBatchReader:
+    def reader(self, schema: pa.Schema, scan: Generator[pa.RecordBatch]) -> pa.RecordBatchReader:
         """Wrap ``scan`` in an Arrow reader. If the scan fails, its exception is kept in ``self.error``."""
         self._scans.append(scan)
         return pa.RecordBatchReader.from_batches(schema, iter(lambda: self._next(scan), None))
@@ -78,7 +78,7 @@ class ScannedTopic(ScannedTable):
         self.done, self.total = done, total
         self._on_progress()
 
-    def _scan(self) -> Generator[pa.RecordBatch, None, None]:
+    def _scan(self) -> Generator[pa.RecordBatch]:
         check = HistoryCheck()
         for batch in self._table.batches():
             if not self._is_latest and not self._has_history:

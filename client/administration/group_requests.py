@@ -1,7 +1,6 @@
 """The admin client's requests to group coordinators, with retries."""
 
 import asyncio
-from typing import TypeVar
 
 from ottla.log.model import TopicPartitionKey
 from ottla.protocol.backups import QueueRestored
@@ -33,7 +32,6 @@ _TRY_AGAIN = frozenset(
     {ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_NOT_AVAILABLE, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS}
 )
 
-R = TypeVar("R", bound=GroupResponse | QueueRestored | UndoDescribed)
 CoordinatorRequest = GroupRequest | MirrorQueueRequest | DescribeUndoRequest | UndoOffsetsRequest
 
 
@@ -44,7 +42,9 @@ def check_group(group: object) -> None:
     check_name("group", group, GROUP_MAX)
 
 
-async def send_to_coordinator(cluster: Cluster, group: str, request: CoordinatorRequest, kind: type[R]) -> R:
+async def send_to_coordinator[R: GroupResponse | QueueRestored | UndoDescribed](
+    cluster: Cluster, group: str, request: CoordinatorRequest, kind: type[R]
+) -> R:
     """Send a request to the group's coordinator, and return the response.
 
     Retries for TIMEOUT_S if the coordinator is moving, loading or unreachable. Raises OttlaError.

@@ -5,7 +5,7 @@ import os
 from collections.abc import Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
-from typing import Literal, TypeVar
+from typing import Literal
 
 from ottla.common.randomness import new_id
 from ottla.log.model import BrokerId, Offset, TopicId
@@ -215,7 +215,6 @@ def failure_of(failure: PartitionFailure) -> RequestFailed:
 
 # --- log directories --------------------------------------------------------------------------------------------------
 
-ResponseT = TypeVar("ResponseT")
 TargetDirectories = Mapping[tuple[str, int], str | os.PathLike[str] | None]
 
 
@@ -248,7 +247,7 @@ def _checked(topic: str, partition: int, directory: object) -> ReplicaDirectory:
     raise ConfigError(f"the directory is {directory!r:.100}.", hint="Give a path of the node's log.dirs, or None.")
 
 
-async def _send(
+async def _send[ResponseT](
     cluster: Cluster, node: BrokerId, request: Request, reply: type[ResponseT], timeout_s: float
 ) -> ResponseT:
     if node not in cluster.brokers:

@@ -3,7 +3,6 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable
 from contextlib import suppress
-from typing import TypeVar
 
 from ottla.common.randomness import new_id
 from ottla.log.model import BrokerId, TopicId
@@ -29,7 +28,6 @@ TIMEOUT_S = 30.0
 CHANGE_TIMEOUT_S = 12.0
 APPLY_TIMEOUT_S = 3.0
 
-T = TypeVar("T")
 
 _COPIED = (
     AlterUsersRequest
@@ -42,12 +40,12 @@ _COPIED = (
 )
 
 
-async def ask(cluster: Cluster, request: Request, kind: type[T], timeout_s: float = TIMEOUT_S) -> T:
+async def ask[T](cluster: Cluster, request: Request, kind: type[T], timeout_s: float = TIMEOUT_S) -> T:
     """Send a request to any node, and return the response, which must be of type ``kind``. Raises OttlaError."""
     return expected(kind, (await cluster.ask_any(request, timeout_s=timeout_s)).response)
 
 
-async def change(
+async def change[T](
     cluster: Cluster, request: Request, kind: type[T], timeout_s: float = TIMEOUT_S, attempt_s: float = CHANGE_TIMEOUT_S
 ) -> T:
     """Send a metadata change, and return the response. This client's later requests will see the change."""
@@ -79,7 +77,7 @@ async def ask_broker(cluster: Cluster, broker: BrokerId, request: Request, timeo
     return (await connection.request(request, timeout_s=timeout_s)).message
 
 
-async def on_live_brokers(cluster: Cluster, call: Callable[[BrokerId], Awaitable[T]]) -> dict[BrokerId, T]:
+async def on_live_brokers[T](cluster: Cluster, call: Callable[[BrokerId], Awaitable[T]]) -> dict[BrokerId, T]:
     """Return the result of ``call`` for each broker that is not fenced. The calls run concurrently."""
     await cluster.refresh_brokers()
     brokers = [broker.broker_id for broker in cluster.brokers.values() if not broker.fenced]
@@ -114,7 +112,7 @@ async def topic_id_with(cluster: Cluster, topic: str, partitions: Iterable[int])
     return known.topic_id
 
 
-def expected(kind: type[T], response: object) -> T:
+def expected[T](kind: type[T], response: object) -> T:
     """Return ``response`` if it is an instance of ``kind``, and otherwise raise it as an SDK error."""
     if not isinstance(response, kind):
         raise refusal(response)

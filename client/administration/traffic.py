@@ -6,7 +6,7 @@ A node knows only what it has served itself. So every result names the nodes who
 import asyncio
 from collections import defaultdict
 from collections.abc import Iterable, Mapping, Sequence
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import msgspec
 
@@ -34,7 +34,6 @@ from ..errors import NotAuthorized, OttlaError, error_for
 TIMEOUT_S = 2.0
 DOWN = "it is down"
 TOPICS_AT_ONCE = 20
-ResponseT = TypeVar("ResponseT")
 
 
 class ClientTraffic(msgspec.Struct, kw_only=True):
@@ -216,7 +215,7 @@ def _nodes_of(cluster: Cluster, topics: Iterable[TopicMetadata]) -> list[BrokerI
     return sorted(with_replicas | {node for node, endpoint in cluster.brokers.items() if not endpoint.fenced})
 
 
-async def _ask(
+async def _ask[ResponseT](
     cluster: Cluster, request: Request, kind: type[ResponseT], nodes: Sequence[BrokerId]
 ) -> tuple[dict[BrokerId, ResponseT], dict[BrokerId, str]]:
     """Send a request to these nodes. Returns the responses, and the problem of each other node."""

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
 from functools import partial
 from types import TracebackType
-from typing import Any, Generic, Self, TypeVar
+from typing import Any, Self, TypeVar
 
 from ottla.common.durations import Duration, seconds_from_zero
 from ottla.common.tasks import is_async
@@ -33,7 +33,7 @@ from .wrapper import BlockingWrapper
 T = TypeVar("T")
 
 
-class _BaseConsumer(BlockingWrapper, Generic[K, V]):
+class _BaseConsumer[K = bytes, V = bytes](BlockingWrapper):
     def __init__(
         self,
         inner: BaseConsumer[K, V],

@@ -17,7 +17,7 @@ from typing import Any
 
 from ..runtime.native_threads import is_under_gevent
 
-NEWEST_PYTHON = (3, 14)
+NEWEST_PYTHON = (3, 15)
 WAIT_S_MAX = 3600.0
 EVENTS_MAX = 32
 

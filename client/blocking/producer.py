@@ -7,7 +7,7 @@ from datetime import datetime
 from functools import partial
 from operator import length_hint
 from types import EllipsisType, TracebackType
-from typing import Any, Generic, Self
+from typing import Any, Self
 
 from ottla.common.durations import Duration
 from ottla.log.batch.batch_format import Header
@@ -28,7 +28,7 @@ _ENTERED: ContextVar[tuple[_transaction.Transaction[Any, Any], ...]] = ContextVa
 """The transactions that the caller has entered. This is not thread-local, since a pool's thread serves many callers."""
 
 
-class BlockingSender(BlockingWrapper, Generic[K, V]):
+class BlockingSender[K = bytes, V = bytes](BlockingWrapper):
     """Sends records through a producer or a transaction of the asyncio SDK."""
 
     def __init__(self, inner: Any, background: LoopThread) -> None:

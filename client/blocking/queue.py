@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Generic, Self
+from typing import TYPE_CHECKING, Any, Self
 
 from ottla.common.durations import Duration
 
@@ -49,7 +49,7 @@ class Job(_job.JobFields[K, V]):
         return self._background.run(lambda: self._inner.__aexit__(kind, error, trace))
 
 
-class Queue(BlockingWrapper, Generic[K, V]):
+class Queue[K = bytes, V = bytes](BlockingWrapper):
     """The blocking version of ``ottla.client.Queue``. Locks are renewed in the client's thread."""
 
     def __init__(self, inner: _queue.Queue[K, V], background: LoopThread) -> None:

@@ -313,7 +313,7 @@ class _LoopCall(CallFuture[T]):
                 self.loop.call_soon_threadsafe(lambda: self._task and self._task.cancel())
 
 
-async def _on_behalf_of(caller: threading.Thread, make: Callable[[], Awaitable[T]]) -> T:
+async def _on_behalf_of[T](caller: threading.Thread, make: Callable[[], Awaitable[T]]) -> T:
     calling_thread.set(caller)
     return await make()
 
@@ -508,7 +508,7 @@ def _warn_of_blocking(function: str, file: str) -> None:
     )
 
 
-def blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
+def blocking[**P, T](method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Concatenate[Any, P], T]:
     """Make the blocking version of an async method, for a subclass of BlockingWrapper."""
     name = method.__name__
 
@@ -523,7 +523,7 @@ def blocking(method: Callable[Concatenate[Any, P], Awaitable[T]]) -> Callable[Co
     return cast("Callable[Concatenate[Any, P], T]", functools.wraps(method)(call))
 
 
-def forwarded(method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
+def forwarded[**P, T](method: Callable[Concatenate[Any, P], T]) -> Callable[Concatenate[Any, P], T]:
     """Wrap a synchronous method so that it runs in the event loop's thread, for a subclass of BlockingWrapper."""
     name = method.__name__
 

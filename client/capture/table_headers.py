@@ -94,7 +94,7 @@ def table_of(headers: tuple[Header, ...]) -> TableHeader | None:
     described = header(headers, TABLE)
     try:
         return None if described is None else parse_table(described)
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         return None
 
 

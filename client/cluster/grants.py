@@ -5,14 +5,12 @@ import shlex
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
-from typing import NamedTuple, TypeVar, cast
+from typing import NamedTuple, cast
 
 from ottla.protocol.security.refusals import DENIED, OTHER_HOSTS, resource_text
 from ottla.protocol.security.requests import Operation, ResourceType
 
 from ..errors import NotAuthorized
-
-E = TypeVar("E", bound=BaseException)
 
 _USER = re.compile(r"User:(.+?) may not ")
 _CONSUME, _PRODUCE = frozenset({"read"}), frozenset({"write", "create"})
@@ -51,7 +49,7 @@ def refused_need(error: NotAuthorized) -> Need:
     return Need(cast(Operation, error.operation), cast(ResourceType, resource_type), name)
 
 
-def advise_grants(error: E, needs: Iterable[Need]) -> E:
+def advise_grants[E: BaseException](error: E, needs: Iterable[Need]) -> E:
     """Return the error. If it is a NotAuthorized without a hint, first add the commands that grant ``needs``.
 
     The hint also grants the permission that was refused. That one alone may not be enough: a node names only the first

@@ -7,9 +7,7 @@ of Ottla that start nothing, and a producer needs none of these parts.
 import os
 from _thread import RLock  # gevent replaces that of ``threading``, and the event loop's thread is a native one
 from collections.abc import Callable
-from typing import Any, Generic, Self, TypeVar, overload
-
-T = TypeVar("T")
+from typing import Any, Self, overload
 
 late_import = RLock()
 """Is held during such an import. A fork waits for it: the child would wait forever for a half-imported module."""
@@ -19,11 +17,8 @@ if hasattr(os, "register_at_fork"):
     )
 
 
-class LateAttribute(Generic[T]):
-    """A ``functools.cached_property`` whose function runs once, under ``late_import``.
-
-    Python 3.11's ``cached_property`` has a lock of its own, which a forked process could inherit in the locked state.
-    """
+class LateAttribute[T]:
+    """A ``functools.cached_property`` whose function runs once, under ``late_import``."""
 
     def __init__(self, create: Callable[[Any], T]) -> None:
         self._create = create

@@ -3,12 +3,8 @@
 import functools
 import inspect
 from collections.abc import Callable, Iterable, Mapping
-from typing import ParamSpec, TypeVar
 
 from ..errors import ConfigError
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 _OF_PRODUCERS = {
     "key_serializer": "key",
@@ -89,7 +85,7 @@ def check_names(options_types: Iterable[type], options: Mapping[str, object], ar
             raise ConfigError(f"there is no option {name!r}.", hint=_hint_for(name, names))
 
 
-def only_known_arguments(function: Callable[P, T]) -> Callable[P, T]:
+def only_known_arguments[**P, T](function: Callable[P, T]) -> Callable[P, T]:
     """Make a function refuse unknown keyword arguments with ConfigError and a hint, in place of a bare TypeError."""
     names = list(inspect.signature(function).parameters)
 

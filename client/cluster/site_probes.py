@@ -3,7 +3,7 @@
 import asyncio
 from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from ottla.common.tasks import cancel_and_wait
 from ottla.log.model import TopicId
@@ -19,8 +19,6 @@ from .connection import Connection, ConnectionLost, ConnectionPool
 TIMEOUT_S = 2.5
 OTHER_SITES_S = 1.0
 """Once a primary has responded, a new client waits this long for one with a higher term."""
-
-T = TypeVar("T")
 
 
 def is_primary(site: Site) -> bool:
@@ -44,7 +42,7 @@ def preference(cluster: MetadataResponse) -> tuple[bool, bool, bool, int]:
     return is_primary(site), site.role == "primary", site.role != "drill", site.term
 
 
-async def ask(connection: Connection, request: Request, response_type: type[T]) -> T:
+async def ask[T](connection: Connection, request: Request, response_type: type[T]) -> T:
     """Send a request. Raises ConnectionLost, also if the node refuses it."""
     response = (await connection.request(request, timeout_s=TIMEOUT_S)).message
     if not isinstance(response, response_type):

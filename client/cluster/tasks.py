@@ -6,7 +6,7 @@ import inspect
 import logging
 from collections.abc import Awaitable, Callable, Coroutine
 from contextlib import ExitStack, suppress
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from ottla.common.tasks import cancel_and_wait
 
@@ -15,8 +15,6 @@ from .backoff import LONGEST_S
 
 log = logging.getLogger("ottla.client")
 
-P = ParamSpec("P")
-T = TypeVar("T")
 TaskCoroutine = Coroutine[Any, Any, None]
 
 
@@ -71,7 +69,7 @@ CLEANUP_S = 10.0
 """How long a cleanup may continue after its caller was cancelled."""
 
 
-async def despite_cancellation(cleanup: Coroutine[Any, Any, T], grace_s: float = CLEANUP_S) -> T:
+async def despite_cancellation[T](cleanup: Coroutine[Any, Any, T], grace_s: float = CLEANUP_S) -> T:
     """Await a cleanup to its end, however often the caller is cancelled. The cancellation is raised afterwards.
 
     anyio, and so Starlette, cancels a task again at each ``await``, so the cleanup runs in a task of its own. That task
@@ -113,7 +111,7 @@ def failed(what: str, error: Exception) -> CallbackFailed:
     return CallbackFailed(f"{what} raised {type(error).__name__}: {error}".rstrip(".") + ".")
 
 
-def awaited(what: str, function: Callable[P, Any]) -> Callable[P, Awaitable[Any]]:
+def awaited[**P](what: str, function: Callable[P, Any]) -> Callable[P, Awaitable[Any]]:
     """Wrap a sync or async callback as an async function. Its errors become CallbackFailed, which names it ``what``."""
 
     async def call(*args: P.args, **kwargs: P.kwargs) -> Any:
@@ -126,7 +124,7 @@ def awaited(what: str, function: Callable[P, Any]) -> Callable[P, Awaitable[Any]
     return call
 
 
-def named(what: str, function: Callable[P, T]) -> Callable[P, T]:
+def named[**P, T](what: str, function: Callable[P, T]) -> Callable[P, T]:
     """Wrap a callback so that its errors, except OttlaErrors, become CallbackFailed, which names it ``what``."""
 
     @functools.wraps(function)

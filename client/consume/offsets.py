@@ -222,7 +222,7 @@ def _first_of(*responses: OffsetResult | OttlaError) -> int:
     raise AssertionError("a partition has an end")
 
 
-async def send_to_leaders(
+async def send_to_leaders[Result](
     cluster: Cluster,
     topic_id: TopicId,
     partitions: Iterable[int],
@@ -244,7 +244,7 @@ async def send_to_leaders(
     return {target.partition: result for target, result in responses.items()}
 
 
-async def _send_with_retries(
+async def _send_with_retries[Result](
     cluster: Cluster,
     targets: Iterable[TopicIdPartition],
     send: Send[Result],
@@ -277,7 +277,9 @@ def _may_pass(response: object) -> bool:
     return isinstance(response, OttlaError) and response.retriable
 
 
-async def _send_once(cluster: Cluster, targets: Iterable[TopicIdPartition], send: Send[Result]) -> Results[Result]:
+async def _send_once[Result](
+    cluster: Cluster, targets: Iterable[TopicIdPartition], send: Send[Result]
+) -> Results[Result]:
     responses: Results[Result] = {}
     by_leader: dict[BrokerId, list[TopicIdPartition]] = {}
     for target in targets:

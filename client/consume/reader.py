@@ -249,7 +249,7 @@ class RecordReader:
             await self.open_next()
         return found
 
-    async def more_columns(self, max_records: int, max_wait: float) -> AsyncGenerator[RecordColumns[Any, Any], None]:
+    async def more_columns(self, max_records: int, max_wait: float) -> AsyncGenerator[RecordColumns[Any, Any]]:
         """Yield the columns of further batches, up to ``max_records`` in total or for ``max_wait`` seconds."""
         deadline_s = self._clock.monotonic() + max_wait
         while max_records > 0:

@@ -31,7 +31,7 @@ def parse_time(text: str, now_ms: int) -> int:
         parsed = datetime.fromisoformat(timestamp)
         parsed = parsed if parsed.tzinfo is not None else parsed.replace(tzinfo=UTC)
         return max(0, int(parsed.timestamp() * 1000))
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise ValueError(
             f"{text[:50]!r} is no time; write @2026-11-01T00:00Z, @-1h (ms, s, m, h, d, w) or milliseconds since 1970"
         ) from None

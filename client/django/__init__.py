@@ -8,14 +8,11 @@ Only this package imports Django.
 
 from collections.abc import Iterator
 from contextlib import contextmanager
-from typing import TypeVar
 from uuid import UUID
 
 from django.db import close_old_connections, reset_queries
 
 __all__ = ["fresh_connections", "with_key"]
-
-T = TypeVar("T")
 
 
 @contextmanager
@@ -32,7 +29,7 @@ def fresh_connections(job: object = None) -> Iterator[None]:
         close_old_connections()
 
 
-def with_key(task: T, key: str | int | UUID) -> T:
+def with_key[T](task: T, key: str | int | UUID) -> T:
     """Return the task with a key: ``with_key(send_receipt, customer.pk).enqueue(2)``.
 
     The tasks of a queue that have equal keys run one at a time, in the order of ``enqueue``. The backend needs the

@@ -302,7 +302,7 @@ class OttlaBackend(BaseTaskBackend):
             queue_name = None
         try:
             return self._task(path, queue_name)
-        except (ImportError, NoTask):
+        except ImportError, NoTask:
             return MissingTask(
                 path=path,
                 func=_missing_function,

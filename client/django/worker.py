@@ -160,7 +160,7 @@ class TaskWorker:
             await self._results.started(job, call, self._id)
             try:
                 attempt = await self._attempt(job)
-            except (asyncio.CancelledError, WorkerFailed):
+            except asyncio.CancelledError, WorkerFailed:
                 self._results.released(job, call)
                 raise
             await self._results.ended(job, call, attempt)

@@ -4,7 +4,7 @@ import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
 from datetime import datetime
-from typing import Any, Generic
+from typing import Any
 
 from ottla.common.clock import SystemClock
 from ottla.common.durations import Duration
@@ -26,7 +26,7 @@ Statements = Iterator[tuple[str, Sequence[Any]]]
 """Statements with their parameters. Each is executed before the next one is requested."""
 
 
-class Outbox(Generic[K, V]):
+class Outbox[K = bytes, V = bytes]:
     """Sends records if and only if a transaction of PostgreSQL or SQLite commits.
 
     The records are written to a table, from which the connector ``outbox-source`` relays them to their topics. An

@@ -392,7 +392,7 @@ class Appender:
     def _checked_loop(self) -> asyncio.AbstractEventLoop:
         """Return the producer's event loop, and raise if the caller does not run in it.
 
-        The check is cached, because ``get_running_loop`` makes a system call in Python 3.11.
+        The check is cached, because it runs for each record.
         """
         loop = self._loop
         if loop is None or _thread_id() != self._thread or self._forks != _forks[0] or not loop.is_running():

@@ -148,7 +148,7 @@ def _record_sizes(values: list[Any], keys: list[Any] | None, fields: list[Any] |
     return sizes
 
 
-def _same_length(what: str, column: Iterable[T], values: list[Any]) -> list[T]:
+def _same_length[T](what: str, column: Iterable[T], values: list[Any]) -> list[T]:
     found = list(column)
     if len(found) != len(values):
         raise ValueError(f"{what} has {len(found)} items, but values has {len(values)}.")

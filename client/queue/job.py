@@ -4,7 +4,7 @@ import inspect
 import logging
 from collections.abc import Coroutine, Iterator
 from types import TracebackType
-from typing import Any, Generic, NamedTuple, Protocol, Self, cast
+from typing import Any, NamedTuple, Protocol, Self, cast
 
 from ottla.common.durations import Duration, seconds_from_zero
 from ottla.log.batch.batch_format import Header
@@ -86,7 +86,7 @@ class Acknowledger(Protocol):
         """Record that ``async with job`` was cancelled, so that the job is released."""
 
 
-class JobFields(Generic[K, V]):
+class JobFields[K = bytes, V = bytes]:
     """The fields of a job: those of its record, and of this attempt."""
 
     __slots__ = ("attempt", "last_attempt", "locked", "record")

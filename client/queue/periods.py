@@ -107,7 +107,7 @@ def _zone(timezone: str | tzinfo | None) -> tzinfo:
     try:
         # By its name, because a zone of pytz has a wrong offset unless it is used with pytz's own methods.
         return UTC if timezone is None or str(timezone) == "UTC" else ZoneInfo(str(timezone))
-    except (KeyError, ValueError, OSError):
+    except KeyError, ValueError, OSError:
         hint = 'Give a name such as "Europe/Berlin". On a system without time zones: pip install tzdata'
         raise ConfigError(f"timezone is {timezone!r:.100}.", hint=hint) from None
 

@@ -9,7 +9,7 @@ from contextlib import suppress
 from functools import partial
 from math import inf
 from types import TracebackType
-from typing import Any, Generic, Self
+from typing import Any, Self
 
 from ottla.common.durations import Duration
 from ottla.common.tasks import TaskSet
@@ -63,7 +63,7 @@ class OpenTimeout(OttlaError, TimeoutError):
     retriable = True
 
 
-class Queue(Generic[K, V]):
+class Queue[K = bytes, V = bytes]:
     """The jobs of a topic for one group, created by ``Client.queue``. Use it as a context manager.
 
     Each job goes to one worker, however many there are. While a worker has a job, the SDK renews its lock. If the

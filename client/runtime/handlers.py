@@ -64,7 +64,7 @@ async def completed(result: Any) -> Any:
     return result
 
 
-def with_hook(handler: Callable[[T], object], around: Around[T] | None) -> Callable[[T], object]:
+def with_hook[T](handler: Callable[[T], object], around: Around[T] | None) -> Callable[[T], object]:
     """Wrap a handler in the context manager ``around(item)``, in the handler's thread or task. Raises ConfigError."""
     check_handler(handler)
     if around is None:
@@ -94,7 +94,7 @@ def with_hook(handler: Callable[[T], object], around: Around[T] | None) -> Calla
     return call
 
 
-def _async_with_hook(handler: Callable[[T], object], around: Around[T]) -> Callable[[T], object]:
+def _async_with_hook[T](handler: Callable[[T], object], around: Around[T]) -> Callable[[T], object]:
     async def call(item: T) -> None:
         async with AsyncExitStack() as block:
             if isinstance(hook := around(item), AbstractAsyncContextManager):

@@ -36,9 +36,7 @@ class Loop:
         self.task: asyncio.Task[Any] | None = None
 
     @classmethod
-    def over(
-        cls, begin: "Callable[[Loop], AsyncGenerator[T, None]]", on_left: Callable[[], object]
-    ) -> AsyncGenerator[T, None]:
+    def over(cls, begin: "Callable[[Loop], AsyncGenerator[T]]", on_left: Callable[[], object]) -> AsyncGenerator[T]:
         """Create a Loop that tracks an ``async for``, and return the generator that ``begin`` makes for it.
 
         ``on_left`` is called when the generator is released. That happens as the ``async for`` ends, before its task
@@ -77,7 +75,7 @@ class Holder(ABC):
     def _ending(self) -> BaseException | None:
         """Return the exception with which the task or thread has ended, or None."""
 
-    def note_cancellation(self) -> None:  # noqa: B027
+    def note_cancellation(self) -> None:
         """Count a cancellation that is in progress as an interruption, even if the task will catch it."""
 
     def interrupt(self, error: BaseException) -> None:
@@ -166,7 +164,7 @@ class _ThreadHolder(Holder):
     def has_ended(self) -> bool:
         try:
             return not (self._is_pooled or self._thread.is_alive())
-        except (AssertionError, RuntimeError):  # Python does not know the end of a thread that it has not started
+        except AssertionError, RuntimeError:  # Python does not know the end of a thread that it has not started
             return False
 
     def is_caller(self) -> bool:

@@ -95,7 +95,7 @@ class SerialCalls:
         if self._running.acquire(blocking=False):
             try:
                 start_bare_thread(self._run)
-            except RuntimeError:  # at exit, Python 3.12 starts no thread
+            except RuntimeError:  # at exit, Python starts no thread
                 self._run()
 
     def _run(self) -> None:
@@ -108,7 +108,7 @@ class SerialCalls:
                 return
 
 
-def in_callers_thread(finish: Callable[[T], object]) -> Callable[[T], object]:
+def in_callers_thread[T](finish: Callable[[T], object]) -> Callable[[T], object]:
     """Return a wrapper of ``finish`` that another thread can call, once, to wake a waiter in this thread.
 
     Without gevent, this is ``finish`` itself. Under gevent the waiter is a greenlet, which only its own thread can

@@ -10,7 +10,7 @@ import copy
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
-from typing import Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Any, Literal, NamedTuple, TypeVar
 
 from ottla.log.batch.varints import decode_varint
 from ottla.protocol.schemas import PREFIX_SIZE, context_of, id_in, in_context, prefix_of
@@ -200,7 +200,7 @@ def read_message_indexes(data: bytes, position: int) -> tuple[tuple[int, ...], i
     return tuple(indexes) or (0,), position
 
 
-class RecordFormatCodec(ABC, Generic[T]):
+class RecordFormatCodec[T](ABC):
     """The base of the Avro, JSON and Protobuf formats, which encode values without the schema id in front.
 
     ``name`` is the record's name. ``schema`` is None if no class was given, and the subject's newest one applies.
@@ -258,7 +258,7 @@ class SchemaKind(NeedsCluster[T]):
         )
 
 
-def record_format(kind: NeedsCluster[T]) -> RecordFormatCodec[T] | None:
+def record_format[T](kind: NeedsCluster[T]) -> RecordFormatCodec[T] | None:
     """Return the format of ``Avro``, ``Json`` or ``Protobuf``, or None for another codec."""
     return kind._form if isinstance(kind, SchemaKind) else None
 
@@ -342,7 +342,7 @@ def _copied(value: Any) -> Any:
         return value
 
 
-class SchemaTopicCodec(Generic[T]):
+class SchemaTopicCodec[T]:
     """Encodes the keys or values of one topic, and prefixes each with the registry's id of its schema."""
 
     def __init__(self, registry: SchemaCache, form: RecordFormatCodec[T], subject: str, register: bool) -> None:

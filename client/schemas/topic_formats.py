@@ -408,7 +408,7 @@ class TopicFormats:
                             await consumer.seek(topic.name, number, offsets.start)
                         async for record in consumer.read_to_end({number: it.stop for number, it in ranges.items()}):
                             sample.add(record, len(topic.partitions))
-        except (OttlaError, TimeoutError):
+        except OttlaError, TimeoutError:
             sample.has_failed = True
 
     async def _ranges(self, topic: TopicMetadata, sample: _Sample, end: str, timeout_s: float) -> dict[int, range]:

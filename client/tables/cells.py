@@ -182,7 +182,7 @@ def by_type(parsers: dict[type, Convert]) -> Convert:
         convert = parsers.get(type(value))
         try:
             return value if convert is None else convert(value)
-        except (ValueError, ArithmeticError, KeyError):
+        except ValueError, ArithmeticError, KeyError:
             return value
 
     return parse
@@ -284,7 +284,7 @@ def _fitter(kind: FieldType, form: str) -> Convert:
     def fit(value: Any) -> Any:
         try:
             return fitters[type(value)](value)
-        except (KeyError, ValueError, ArithmeticError):
+        except KeyError, ValueError, ArithmeticError:
             raise Unfit from None
 
     return fit

@@ -122,7 +122,7 @@ class RowConverter:
             arrays = [_joined(each) for each in table.columns]
             for array in arrays:
                 array.validate(full=True)
-        except (msgspec.MsgspecError, pa.ArrowException, ValueError, RecursionError):
+        except msgspec.MsgspecError, pa.ArrowException, ValueError, RecursionError:
             return None
         if table.num_rows != len(values) or any(map(_may_be_rounded, arrays, self._types)):
             return None

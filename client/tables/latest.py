@@ -98,7 +98,7 @@ class NewestRecords:
             return later
         try:
             return _merged(earlier, later, table)
-        except (msgspec.MsgspecError, ValueError):  # it has a schema and so all fields, or the conversion reports it
+        except msgspec.MsgspecError, ValueError:  # it has a schema and so all fields, or the conversion reports it
             return later
 
     def chunks(self) -> Iterator[RecordColumns[bytes, bytes]]:
@@ -149,7 +149,7 @@ def _with_available_values(earlier: _Record, later: _Record) -> _Record:
         events = [parse_json(each.value or b"") for each in (earlier, later)]
         old, new = (each.get("payload", each)["after"] for each in events)
         available = {name: old[name] for name, value in new.items() if value in ALL_PLACEHOLDERS and name in old}
-    except (ValueError, AttributeError, KeyError, TypeError):  # they are no events with rows
+    except ValueError, AttributeError, KeyError, TypeError:  # they are no events with rows
         return later
     new.update(available)
     return later._replace(value=json_text(events[1]).encode()) if available else later

@@ -150,7 +150,7 @@ async def read_range(
     chunk_records: int = CHUNK_RECORDS,
     *,
     is_sample: bool = False,
-) -> AsyncGenerator[RecordColumns[bytes, bytes], None]:
+) -> AsyncGenerator[RecordColumns[bytes, bytes]]:
     """Iterate over the committed records of a partition at these offsets. Raises OttlaError.
 
     A sample has only the first ``chunk_records`` records, and those of as many last offsets.

@@ -86,13 +86,13 @@ async def send_frame(
     return sending.rows_sent
 
 
-async def _table_batches(table: Table) -> AsyncGenerator[Sequence[Column], None]:
+async def _table_batches(table: Table) -> AsyncGenerator[Sequence[Column]]:
     async with aclosing(table.batches()) as batches:
         async for batch in batches:
             yield batch.columns
 
 
-async def _in_thread(items: Iterator[Any]) -> AsyncGenerator[Any, None]:
+async def _in_thread(items: Iterator[Any]) -> AsyncGenerator[Any]:
     while (item := await asyncio.to_thread(next, items, None)) is not None:
         yield item
 

@@ -138,7 +138,7 @@ class Table:
 
     # --- reading ------------------------------------------------------------------------------------------------------
 
-    async def batches(self) -> AsyncGenerator[pa.RecordBatch, None]:
+    async def batches(self) -> AsyncGenerator[pa.RecordBatch]:
         """Iterate over Arrow record batches, each with rows of one partition."""
         async with aclosing(self._batches("extension")) as batches:
             async for batch in batches:
@@ -160,7 +160,7 @@ class Table:
         batches = [batch async for batch in self._batches(form)]
         return pa.Table.from_batches(batches, self.converter(form).schema)
 
-    async def _batches(self, form: str) -> AsyncGenerator[pa.RecordBatch, None]:
+    async def _batches(self, form: str) -> AsyncGenerator[pa.RecordBatch]:
         converter = (await self).converter(form)
         try:
             async with aclosing(self.chunks()) as chunks:
@@ -175,7 +175,7 @@ class Table:
     def converter(self, form: str = "extension") -> RowConverter:
         return RowConverter(self._fixed()[1], self._registry.schema, self._selected, form)
 
-    async def chunks(self) -> AsyncGenerator[Chunk, None]:
+    async def chunks(self) -> AsyncGenerator[Chunk]:
         """Iterate over all records of the table in chunks. A chunk's schemas are fetched before it is yielded."""
         ranges, layout = self._fixed()
         for chunk in self._newest or ():
@@ -195,7 +195,7 @@ class Table:
         """Warn about the records that a read has skipped, and about values that did not fit their columns."""
         self._report.log_warnings(has_rest=self._selected is None or "_rest" in self._selected)
 
-    async def _scan(self, ranges: TopicRanges) -> AsyncGenerator[Chunk, None]:
+    async def _scan(self, ranges: TopicRanges) -> AsyncGenerator[Chunk]:
         done, total = 0, ranges.size
         for partition, offsets in ranges.ranges.items():
             async with aclosing(read_range(self._cluster, ranges, partition, offsets)) as chunks:
@@ -239,18 +239,18 @@ class Table:
         """For a topic with no values to sample, take the columns from its schema, or else a CDC table definition."""
         try:
             inference.declare(schema_format((await self._registry.newest(f"{self.topic}-value"))[1]).declared)
-        except (SchemaNotFound, NotAuthorized):
+        except SchemaNotFound, NotAuthorized:
             for table in await self._captured(ranges):
                 if not table.has_envelope:
                     inference.declare(database_format(table.header, (), (), ())[0])
 
-    async def _observe(self, chunks: AsyncGenerator[Chunk, None], inference: LayoutInference) -> None:
+    async def _observe(self, chunks: AsyncGenerator[Chunk], inference: LayoutInference) -> None:
         async with aclosing(chunks):
             async for chunk in chunks:
                 await self._learn(chunk, *self._kinds)
                 inference.observe(chunk)
 
-    async def _all(self, ranges: TopicRanges) -> AsyncGenerator[Chunk, None]:
+    async def _all(self, ranges: TopicRanges) -> AsyncGenerator[Chunk]:
         keys = self._kinds[1]
         schemas = self._registry.schema if keys is None else lambda _: None
         newest = NewestRecords(schemas, merges=self._latest == "merge") if self._latest else None
@@ -288,7 +288,7 @@ class Table:
         ids = await inherited_ids(self._cluster, newest.values(), ranges.topic_id)
         return list({it.origin: it for it in newest.values() if it.topic_id and it.topic_id in ids}.values())
 
-    async def _descriptions(self) -> AsyncGenerator[Sequence[bytes | None], None]:
+    async def _descriptions(self) -> AsyncGenerator[Sequence[bytes | None]]:
         """Yield pages of the records in ``connect-tables``. A node supplies them if the user may not read the topic."""
         access = await connect_access(self._cluster)
         if not access.reads_tables:
@@ -300,7 +300,7 @@ class Table:
                 async for chunk in chunks:
                     yield chunk.values
 
-    async def _sampled(self, ranges: TopicRanges) -> AsyncGenerator[Chunk, None]:
+    async def _sampled(self, ranges: TopicRanges) -> AsyncGenerator[Chunk]:
         """Iterate over a sample of each partition: its first records and its last records."""
         sample = self._sample or SAMPLE
         for partition, offsets in ranges.ranges.items():
@@ -399,7 +399,7 @@ def _selected(columns: Any) -> list[str] | None:
 
 
 @contextmanager
-def _advising(package: str) -> Generator[None, None, None]:
+def _advising(package: str) -> Generator[None]:
     try:
         yield
     except ModuleNotFoundError as error:

@@ -71,7 +71,7 @@ def parse_json(data: bytes | str) -> Any:
     try:
         try:
             return _decode(data)
-        except (msgspec.MsgspecError, UnicodeError):
+        except msgspec.MsgspecError, UnicodeError:
             text = data if isinstance(data, str) else data.decode("utf-8-sig", "surrogatepass")
             return json.loads(text, parse_float=JsonFraction)
     except RecursionError:
@@ -133,7 +133,7 @@ def _timestamp_text(nanos: int, zone: str) -> str:
 def _date_text(days: int) -> str:
     try:
         return f'"{date.fromordinal(EPOCH.toordinal() + days)}"'
-    except (OverflowError, ValueError):
+    except OverflowError, ValueError:
         return f'"{int(days)} days since 1970-01-01"'
 
 

@@ -85,7 +85,6 @@ class SeverableLoop(asyncio.SelectorEventLoop):
     def _took(self, link: "_FreezableTransport") -> None:
         self._accepted.add(link)
         self._freeze_client(link)
-        self.call_soon(link.stay_paused)
 
     def _freeze_client(self, link: "_FreezableTransport") -> None:
         if self._clients_severed and link.port not in self._nodes_own:
@@ -130,12 +129,6 @@ class _FreezableTransport(asyncio.Transport, asyncio.Protocol):
                 self.protocol.resume_writing()
         if not self._wants_pause:
             self._transport.resume_reading()
-
-    def stay_paused(self) -> None:
-        """Pause a new connection again. Until 3.11.3, Python begins to read even if ``connection_made`` paused it."""
-        if (self._frozen or self._wants_pause) and not self._transport.is_closing():
-            self._transport.resume_reading()
-            self._transport.pause_reading()
 
     # --- from the network --------------------------------------------------------------------------------------------
 

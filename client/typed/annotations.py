@@ -82,7 +82,7 @@ def field_types(kind: Any) -> dict[str, Any]:
         return {name: field.annotation for name, field in kind.model_fields.items()}
     try:
         hints = get_type_hints(kind)
-    except (NameError, TypeError):  # names that only a type checker knows
+    except NameError, TypeError:  # names that only a type checker knows
         hints = {}
     is_struct = issubclass(kind, msgspec.Struct)
     names = kind.__struct_fields__ if is_struct else [each.name for each in dataclasses.fields(kind)]

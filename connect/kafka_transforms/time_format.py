@@ -101,7 +101,7 @@ class TimeFormat:
             elif self._suffix:
                 texts = [text + self._suffix for text in texts]
             return [round(time.timestamp() * 1000) for time in map(datetime.fromisoformat, texts)]
-        except (TypeError, ValueError):  # no text, no match, or no such day
+        except TypeError, ValueError:  # no text, no match, or no such day
             return None
 
     def read(self, text: str) -> int:

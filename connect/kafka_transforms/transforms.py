@@ -80,7 +80,7 @@ def _decoded(given: Any) -> Any:
         return given.decode("utf-8", "replace")
     try:
         return _JSON.decode(given)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return given.decode("utf-8", "replace") if isinstance(given, bytes) else given
 
 

@@ -52,7 +52,7 @@ async def call(method: Callable[..., Any], *arguments: Any) -> Any:
 
 async def iterate(
     method: Callable[..., Any], threads: ThreadPoolExecutor, *arguments: Any, slots: asyncio.Semaphore | None = None
-) -> AsyncGenerator[Any, None]:
+) -> AsyncGenerator[Any]:
     """Yield the items of ``method(*arguments)``. A plain generator runs in ``threads``, an async one in the loop.
 
     A call in ``threads`` takes one of ``slots``. Each is polled for items, which thousands of queued ones must not be.

@@ -113,7 +113,7 @@ def _text(given: Any) -> str | None:
 def _bytes(given: Any) -> bytes | None:
     try:
         return encoded(given)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return repr(given).encode()
 
 

@@ -71,7 +71,7 @@ def json_fields(data: bytes | None) -> dict[str, Any]:
     """Decode a JSON object. Returns an empty dict if ``data`` is anything else."""
     try:
         return msgspec.json.decode(data or b"", type=dict[str, Any])
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return {}
 
 
@@ -107,7 +107,7 @@ def size_of(item: Any) -> int:
         try:
             for _, text in item.headers:
                 size += len(text or b"")
-        except (TypeError, ValueError):  # the record is refused when it is written
+        except TypeError, ValueError:  # the record is refused when it is written
             pass
         return size
     if isinstance(item, Records):
@@ -122,7 +122,7 @@ def size_of(item: Any) -> int:
 def _encoded_size(given: Any) -> int:
     try:
         return len(encoded(given) or b"")
-    except (TypeError, ValueError):  # a transform may still make it serializable
+    except TypeError, ValueError:  # a transform may still make it serializable
         return 0
 
 

@@ -108,5 +108,5 @@ def _masked(record: Record, rest: Sequence[Any], failure: Failure) -> Record | N
 def _content(record: Record) -> tuple[object, ...]:
     try:
         return encoded(record.key), encoded(record.value), record.headers
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return record.key, record.value, record.headers

@@ -4,12 +4,9 @@ from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Sequence
 from itertools import chain, compress, dropwhile, groupby
 from operator import attrgetter, eq, itemgetter
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from ..model import Headers, Record
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 CHUNK_RECORDS = 500
 """Tasks transform about this many records at once, which limits the memory of their decoded values."""
@@ -63,7 +60,7 @@ def is_uniform(items: Sequence[Any]) -> bool:
     return bool(items) and items[0] == items[-1] and items.count(items[0]) == len(items)
 
 
-def map_runs(function: Callable[[T], R], items: Sequence[T]) -> list[R]:
+def map_runs[T, R](function: Callable[[T], R], items: Sequence[T]) -> list[R]:
     """Like ``map``, for a pure function: items that repeat may share one call and its result."""
     if is_uniform(items):
         return [function(items[0])] * len(items)
@@ -98,7 +95,7 @@ def equal_rows(columns: Sequence[Sequence[Any]], indexes: Sequence[int]) -> dict
     return dict(groups)
 
 
-def taken(items: Sequence[T], indexes: Sequence[int]) -> Sequence[T]:
+def taken[T](items: Sequence[T], indexes: Sequence[int]) -> Sequence[T]:
     """Return the items at these indexes."""
     if isinstance(indexes, range):
         return items[indexes.start : indexes.stop]

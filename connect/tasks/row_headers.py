@@ -126,7 +126,7 @@ class HeaderCorrector:
                     signatures.append((common, row))
                     for index in indexes:
                         numbers[index] = number
-        except (msgspec.MsgspecError, ValueError, TypeError, ArithmeticError, RecursionError):
+        except msgspec.MsgspecError, ValueError, TypeError, ArithmeticError, RecursionError:
             # A value or a header is malformed, so each record gets a signature of its own.
             return [index if given else -1 for index, given in enumerate(rows.given)], [object() for _ in numbers]
         return numbers, signatures

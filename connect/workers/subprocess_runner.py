@@ -3,19 +3,16 @@
 import asyncio
 from collections.abc import Callable
 from multiprocessing.connection import Connection
-from typing import Any, ParamSpec, TypeVar
+from typing import Any
 
 from ottla.client import ConfigError
 
 from .task_process import PROCESSES
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 TIMEOUT_S = 60.0
 
 
-async def separately(function: Callable[P, T], *arguments: P.args, **named: P.kwargs) -> T:
+async def separately[**P, T](function: Callable[P, T], *arguments: P.args, **named: P.kwargs) -> T:
     """Call a function in a new process, and return its result. Raises ConfigError if it fails or hangs."""
     ours, theirs = PROCESSES.Pipe(duplex=False)
     process = PROCESSES.Process(target=_call, args=(theirs, function, arguments, named))

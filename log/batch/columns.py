@@ -226,7 +226,7 @@ def _layout_at(data: bytes, position: int, offset_bytes: int) -> _Layout | None:
         key_size, cursor = decode_varint(data, key_at)
         value_length_at = cursor + max(key_size, 0)
         value_size, value_at = decode_varint(data, value_length_at)
-    except (IndexError, CorruptBatch):
+    except IndexError, CorruptBatch:
         return None
     if value_at + max(value_size, 0) + 1 != end or min(key_size, value_size) < -1 or end > len(data) or data[end - 1]:
         return None

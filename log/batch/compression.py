@@ -117,7 +117,7 @@ def decompressed_size_bound(codec: Compression, data: memoryview) -> int:
     """
     try:
         return _SIZE_BOUND[codec](data)
-    except (IndexError, struct.error):
+    except IndexError, struct.error:
         raise CorruptBatch(f"{codec.name.lower()} data ends early") from None
 
 
@@ -318,14 +318,14 @@ def _decompress_lz4(data: Buffer, max_bytes: int) -> bytes:
 
 
 def _compress_zstd(data: Buffer, level: int | None) -> bytes:
-    from ottla.common.zstd import zstd
+    from compression import zstd
 
     return zstd.compress(data, level)
 
 
 def _decompress_zstd(data: Buffer, max_bytes: int) -> bytes:
     """Decompress all frames. The output grows with the data, not with the size that a frame claims."""
-    from ottla.common.zstd import zstd
+    from compression import zstd
 
     options: dict[int, int] = {zstd.DecompressionParameter.window_log_max: ZSTD_WINDOW_LOG_MAX}
     restored: list[bytes] = []

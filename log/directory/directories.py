@@ -113,7 +113,7 @@ def read_known(storage: Storage, data: Path) -> KnownDirectories:
     """Return the log directories of the node's last run; empty if the file is missing or damaged. Blocks."""
     try:
         return msgspec.json.decode(storage.read_bytes(data / KNOWN_FILE), type=KnownDirectories)
-    except (FileNotFoundError, msgspec.MsgspecError, UnicodeDecodeError):
+    except FileNotFoundError, msgspec.MsgspecError, UnicodeDecodeError:
         return KnownDirectories({})
 
 

@@ -86,7 +86,7 @@ def read_note(storage: Storage, directory: Path) -> MoveNote | None:
     """Return the directory's ``move.json``, or None if missing. Raises ValueError if it is damaged, and OSError."""
     try:
         return msgspec.json.decode(storage.read_bytes(directory / NOTE_FILE), type=MoveNote)
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         return None
     except (msgspec.MsgspecError, UnicodeDecodeError) as error:
         raise ValueError(str(error)) from error

@@ -102,7 +102,7 @@ class FileRegion:
                     raise _too_short()
                 self._position += sent
                 self._left -= sent
-        except (BlockingIOError, ConnectionError, TimeoutError):
+        except BlockingIOError, ConnectionError, TimeoutError:
             raise  # errors of the socket
         except OSError:
             self._file.has_failed = True

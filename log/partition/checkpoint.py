@@ -201,7 +201,7 @@ def read_clean_shutdown(storage: Storage, data_directory: Path) -> CleanShutdown
         return None
     try:
         marker = msgspec.json.decode(data, type=CleanShutdown)
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         return None
     return marker if marker.version == 0 else None
 

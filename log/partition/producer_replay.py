@@ -64,7 +64,7 @@ class PreparedReplay:
         ):  # the files may be gone
             self.producers = replayed(self._snapshots, segments, self.end, now_ms)
 
-    def _segments(self) -> Generator[Segment, None, None]:
+    def _segments(self) -> Generator[Segment]:
         for path, base_offset, next_offset in self._extents:
             opened = Segment(self._storage, path.parent, base_offset, index_interval_bytes=SCAN_BYTES, create=False)
             with closing(opened):

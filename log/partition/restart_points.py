@@ -78,7 +78,7 @@ class RestartPoint(NamedTuple):
             segment.index.file.truncate(self.index_bytes // OFFSET_ENTRY.size)
             segment.time_index.truncate(self.time_index_bytes // TIME_ENTRY.size)
             segment.resume_at(self.log_bytes)
-        except (OSError, CorruptBatch):
+        except OSError, CorruptBatch:
             return False
         return segment.next_offset == self.offset
 

@@ -75,7 +75,7 @@ def _read(file: Path) -> dict[str, str]:
         section = parser["default"]
     except KeyError:
         raise BadAccess(f"{file} has no section [default]. Other profiles are not read.") from None
-    except (configparser.Error, NotText):  # the message may have a key
+    except configparser.Error, NotText:  # the message may have a key
         raise BadAccess(f"{file} is not a file with lines such as aws_access_key_id = ...") from None
     return {name: section.get(name.lower(), "") for name in KEYS}
 

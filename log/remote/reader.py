@@ -239,7 +239,7 @@ class RemoteLog:
                     break
         raise RemotePartLost(problem)
 
-    async def _objects_below(self, end: int) -> AsyncGenerator[tuple[str, list[StoredObject]], None]:
+    async def _objects_below(self, end: int) -> AsyncGenerator[tuple[str, list[StoredObject]]]:
         """Yield the folder and the objects of each kept part number below ``end`` that has any, the highest first."""
         while end > self.pointer.kept_number:
             folder = folder_of(end - 1, self.folder, self.pointer)

@@ -78,7 +78,7 @@ def check_folder(folder: str) -> None:
         raise StoreError(f"{folder!r} cannot be the name of a folder")
 
 
-async def list_all(store: RemoteStore, folder: str, after: str = "") -> AsyncGenerator[StoredObject, None]:
+async def list_all(store: RemoteStore, folder: str, after: str = "") -> AsyncGenerator[StoredObject]:
     """Yield all objects of a folder whose names sort after ``after``. The name of a folder ends with ``/``."""
     while True:
         page = await store.list(folder, after, PAGE)

@@ -188,7 +188,7 @@ class ProducerSnapshots:
     def _read(self, offset: Offset) -> Iterator[SnapshotEntry] | None:
         try:
             return snapshot_entries(self._storage.read_bytes(self._path(offset)))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def _path(self, offset: Offset) -> Path:

@@ -695,7 +695,7 @@ class Segment:
                 for _, batch in self.scan(position):
                     if batch.max_timestamp > self._largest_ms:
                         self._largest_ms, self._largest_offset = batch.max_timestamp, batch.last_offset
-            except (ReadPending, OSError):
+            except ReadPending, OSError:
                 self._largest_is_known = False
                 raise
             except CorruptBatch as error:

@@ -97,7 +97,7 @@ class TxnIndex:
             crc = self._crc()
             self.lacks_crc = not self._storage.exists(self.crc_path)
             return len(self) > 0 if self.lacks_crc else self._storage.read_bytes(self.crc_path) == crc
-        except (CorruptLog, OSError):
+        except CorruptLog, OSError:
             return False
 
     def write_crc(self) -> None:

@@ -37,7 +37,7 @@ def network_of(host: str) -> Network | None:
         return None
     try:
         packed = inet_pton(AF_INET6 if ":" in text else AF_INET, text)  # several times as fast as ``ipaddress``
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     address, bits = int.from_bytes(packed), 8 * len(packed)
     length = int(digits) if slash else bits

@@ -201,7 +201,7 @@ class SnapshotStore:
         self._storage.sync_directory(self._directory)
         self._prune()
 
-    def _write(self, path: Path, data: bytes) -> Generator[None, None, None]:
+    def _write(self, path: Path, data: bytes) -> Generator[None]:
         self._storage.remove(path)
         file = self._storage.open(path, create=True)
         try:

@@ -324,7 +324,7 @@ class RaftTransport(BarrierTransport):
                 self._note(refused)
                 self._try_elsewhere(node_id, peer)  # another node may have this one's former address
                 backoff.pause_s = BACKOFF_MAX_S
-            except (aiohttp.ClientError, OSError, TimeoutError):
+            except aiohttp.ClientError, OSError, TimeoutError:
                 self._try_elsewhere(node_id, peer)
             except Exception:  # a bug; without this, the peer would never be dialed again
                 log.exception(f"node {node_id} at {at.host}:{at.port}: the connection failed")

@@ -2,15 +2,13 @@
 
 from collections import Counter, deque
 from collections.abc import Callable, Iterator, Mapping
-from typing import Annotated, NamedTuple, TypeVar
+from typing import Annotated, NamedTuple
 
 import msgspec
 
 from ottla.log.model import BrokerId
 
 from ..metadata.image import Broker
-
-T = TypeVar("T")
 
 PART_SAMPLES, PARTS = 5, 3
 WINDOW_SAMPLES = PART_SAMPLES * PARTS
@@ -81,7 +79,7 @@ class HealthReport(msgspec.Struct, frozen=True, omit_defaults=True):
     full_share: float = 0.0  # of its log directories, those whose disks are full
 
 
-def to_report(
+def to_report[T](
     brokers: Mapping[BrokerId, Broker], results: dict[BrokerId, T], delay_s: Callable[[T], float]
 ) -> dict[BrokerId, T]:
     """Return up to PEERS_MAX results: the worst of each machine in turn, and a few of the best as a reference."""

@@ -138,7 +138,7 @@ class BootstrapHandler:
             return web.json_response({"code": "OTTLA-WRONG-SECRET"}, status=403)
         try:
             query = msgspec.json.decode(body, type=_Ask)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
             return web.json_response({"code": "OTTLA-BAD-REQUEST"}, status=400)
         self._note(query.asker)
         self.known.learn([query])
@@ -269,9 +269,9 @@ async def query_node(
             if not _proved(handler.secret, response.headers.get(PROOF_HEADER, ""), b"answer", nonce.encode(), data):
                 return OTHER_SECRET
             return msgspec.json.decode(data, type=BootstrapResponse)
-    except (aiohttp.ClientError, OSError, TimeoutError):
+    except aiohttp.ClientError, OSError, TimeoutError:
         return ""
-    except (BodyTooLarge, msgspec.MsgspecError, UnicodeDecodeError):
+    except BodyTooLarge, msgspec.MsgspecError, UnicodeDecodeError:
         return "it did not answer like an Ottla node"
 
 

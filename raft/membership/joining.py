@@ -65,7 +65,7 @@ class JoinHandler:
             return web.json_response({"code": "OTTLA-WRONG-SECRET"}, status=403)
         try:
             join_request = msgspec.json.decode(body, type=_Ask)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
             return web.json_response({"code": "OTTLA-BAD-REQUEST"}, status=400)
         if self.assign is None:
             return self._proved(503, join_request, b"it is still starting")

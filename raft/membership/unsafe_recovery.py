@@ -243,7 +243,7 @@ class RecoveryHandler:
             return web.json_response({"code": "OTTLA-WRONG-SECRET"}, status=403)
         try:
             query = msgspec.json.decode(body, type=_Ask)
-        except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+        except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
             return web.json_response({"code": "OTTLA-BAD-REQUEST"}, status=400)
         if self.look is None or self.begin is None:
             return self._proved(503, query, b"it is not in a cluster yet")

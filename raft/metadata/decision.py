@@ -3,7 +3,7 @@
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from functools import partial
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
@@ -15,8 +15,6 @@ from .events import Event, PartitionChanged
 from .image import Broker, MetadataImage, Partition, Rules, Topic
 from .replica_index import ReplicaIndex
 from .results import CommandResult, Refused
-
-TraitT = TypeVar("TraitT")
 
 _Change = tuple[Partition | None, ElectedFrom | None]
 """A partition's next state, or None if it does not change, and where its new leader was elected from."""
@@ -61,7 +59,7 @@ def moved(
     return moved_each(context, broker_id, None, None, lambda _, partition, rules: step(partition, rules))
 
 
-def moved_each(
+def moved_each[TraitT](
     context: DecisionContext,
     broker_id: BrokerId,
     default: TraitT,

@@ -7,7 +7,6 @@ then every node decides and writes exactly what the release that introduced this
 """
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 from ..peers.feature_levels import KNOWN
 from .commands import (
@@ -23,8 +22,6 @@ from .commands import (
 from .image import MetadataImage
 from .legacy import COMMAND_LEVELS, EarlyGrowth
 from .security.commands import AlterUsers2, RemoveUser2
-
-T = TypeVar("T")
 
 NEWEST = KNOWN.newest
 
@@ -61,7 +58,7 @@ _COMMANDS: Mapping[type, int] = {
 }
 
 
-def at_level(by_first_level: Mapping[int, T], level: int) -> T:
+def at_level[T](by_first_level: Mapping[int, T], level: int) -> T:
     """Return the entry that applies at a feature level: the one with the highest key that is not above it."""
     return by_first_level[max(first for first in by_first_level if first <= level)]
 

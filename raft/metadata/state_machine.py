@@ -187,7 +187,7 @@ class MetadataStateMachine:
             return refuse("INVALID_REQUEST", f"a command has at most {MAX_COMMAND_BYTES} bytes")
         try:
             stored = decode_stored(data)
-        except (msgspec.DecodeError, UnicodeDecodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeDecodeError, RecursionError:
             # Without the decoder's message: results are part of the state, and that message may differ between
             # versions.
             return refuse("INVALID_REQUEST", UNKNOWN_COMMAND)

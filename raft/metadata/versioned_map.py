@@ -109,7 +109,7 @@ class VersionedMap(Mapping[K, V]):
         return None
 
 
-def updated(mapping: Mapping[K, V], changes: Mapping[K, V | None]) -> Mapping[K, V]:
+def updated[K, V](mapping: Mapping[K, V], changes: Mapping[K, V | None]) -> Mapping[K, V]:
     """Return a version of ``mapping`` with ``changes`` applied, or itself if there are none. None deletes a key."""
     if not changes:
         return mapping
@@ -118,7 +118,7 @@ def updated(mapping: Mapping[K, V], changes: Mapping[K, V | None]) -> Mapping[K,
     return mapping._next(changes)
 
 
-def changed_keys(before: Mapping[K, V], now: Mapping[K, V]) -> list[K]:
+def changed_keys[K, V](before: Mapping[K, V], now: Mapping[K, V]) -> list[K]:
     """Return the keys that were added or removed, or whose value is another object."""
     if before is now:
         return []

@@ -23,7 +23,7 @@ import hashlib
 import hmac
 from collections.abc import AsyncIterator, Callable, Container, Mapping
 from contextlib import asynccontextmanager, suppress
-from typing import Annotated, Literal, Protocol, TypeAlias, TypeVar
+from typing import Annotated, Literal, Protocol, TypeAlias
 
 import msgspec
 
@@ -128,12 +128,11 @@ class _Refused(msgspec.Struct, frozen=True, tag="refused"):
 
 
 _Frame: TypeAlias = _Hello | _Answer | _Proof | _Welcome | _Refused
-_T = TypeVar("_T", bound=_Frame)
 _ENCODE = msgspec.msgpack.Encoder().encode
 _DECODER: msgspec.msgpack.Decoder[_Frame] = msgspec.msgpack.Decoder(_Frame)
 
 
-def _decode(data: bytes, wanted: type[_T]) -> _T:
+def _decode[T: _Frame](data: bytes, wanted: type[T]) -> T:
     if len(data) > MAX_FRAME_BYTES:
         raise HandshakeRefused(BAD_HANDSHAKE, f"a frame of {len(data)} bytes is too large")
     try:
@@ -432,7 +431,7 @@ async def introduce(
 async def _receive(ws: WebSocket) -> bytes:
     try:
         return bytes(await ws.receive_bytes())
-    except (ConnectionError, TypeError):
+    except ConnectionError, TypeError:
         raise HandshakeRefused(BAD_HANDSHAKE, "the connection ended before the handshake did") from None
 
 

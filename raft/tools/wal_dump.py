@@ -43,5 +43,5 @@ def _command(data: bytes) -> Any:
     """Return a command as JSON values without credentials, or as hex if the bytes cannot be decoded."""
     try:
         return without_secrets(msgspec.to_builtins(decode_stored((data and regular_command(data)) or b"")))
-    except (msgspec.MsgspecError, UnicodeDecodeError):
+    except msgspec.MsgspecError, UnicodeDecodeError:
         return HIDDEN if may_have_secrets(data) else data.hex()

@@ -188,7 +188,7 @@ def compiled(pattern: str) -> Any:
     options.max_mem = PATTERN_BYTES_MAX
     try:
         return re2.compile(pattern, options)
-    except (re2.error, UnicodeEncodeError):
+    except re2.error, UnicodeEncodeError:
         return None
 
 

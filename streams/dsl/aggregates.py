@@ -84,7 +84,7 @@ def _size(value: Any) -> int | None:
         return len(str(value)) + 1
     try:
         return len(Tagged().encode(value)) + 1
-    except (TypeError, ValueError):  # the store raises it, with its name
+    except TypeError, ValueError:  # the store raises it, with its name
         return None
 
 

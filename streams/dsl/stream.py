@@ -7,7 +7,7 @@ modules of their own, which import Stream only for annotations.
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, Generic, NamedTuple, TypeVar, Unpack, overload
+from typing import Any, NamedTuple, TypeVar, Unpack, overload
 
 from ottla.client import Codec, ConfigError
 from ottla.common.durations import Duration
@@ -37,20 +37,18 @@ from .windows import Results, Windowed, with_one_key
 
 __all__ = ["GroupedTable", "Results", "StoreOf", "Stream", "Table", "Windowed", "read_global_table", "read_topic"]
 
-K = TypeVar("K")
-V = TypeVar("V")
 W = TypeVar("W")
 L = TypeVar("L")
 U = TypeVar("U")
 
 
-class StoreOf(NamedTuple, Generic[K, V]):
+class StoreOf[K, V](NamedTuple):
     """A typed reference to a store of the topology. A function of ``process`` gets a Store with the same types."""
 
     spec: StoreSpec
 
 
-class Stream(Generic[K, V]):
+class Stream[K, V]:
     """A stream of records, as a KStream. Most methods add a step, and return the stream of its results.
 
     Functions get the value. Except in joins and steps with stores, they may be asynchronous; records keep their order.

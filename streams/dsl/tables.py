@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack
 
 from ottla.client import Codec, ConfigError
 from ottla.common.durations import Duration
@@ -45,14 +45,12 @@ from .topology import Topology, TopologyNode
 if TYPE_CHECKING:
     from .stream import Stream
 
-K = TypeVar("K")
-V = TypeVar("V")
 W = TypeVar("W")
 L = TypeVar("L")
 U = TypeVar("U")
 
 
-class Table(Generic[K, V]):
+class Table[K, V]:
     """The latest value of each key of a topic, or a table derived from others, as a KTable. Streams can join it.
 
     ``view`` creates a task's view of it. ``node`` is the step that forwards its changes; a global table has none, and
@@ -302,7 +300,7 @@ def check_partner(graph: Topology, other: object, on: object) -> None:
         )
 
 
-class GroupedTable(Generic[K, V]):
+class GroupedTable[K, V]:
     """A table grouped by ``group_by``, as a KGroupedTable.
 
     Each method returns a table with one aggregate for each group, which queries find in ``store``.

@@ -8,7 +8,7 @@ from collections.abc import Callable, Iterable, Iterator
 from contextlib import AbstractAsyncContextManager, AsyncExitStack
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from ottla.client import Codec, ConfigError, OttlaError
 from ottla.client.spi.records import codec_for
@@ -330,10 +330,8 @@ def _lines(nodes: Iterable[TopologyNode], indent: str) -> Iterator[str]:
 
 # --- resources --------------------------------------------------------------------------------------------------------
 
-T = TypeVar("T")
 
-
-class Resource(Generic[T]):
+class Resource[T]:
     """An object that an application's functions share, such as an HTTP session. Each worker opens and closes its own.
 
     Calling it returns the open object.

@@ -2,7 +2,7 @@
 
 from collections.abc import Callable
 from functools import partial
-from typing import TYPE_CHECKING, Any, Generic, TypeVar, Unpack
+from typing import TYPE_CHECKING, Any, TypeVar, Unpack
 
 from ottla.client import Codec, ConfigError
 from ottla.client.spi.records import codec_for
@@ -38,8 +38,6 @@ if TYPE_CHECKING:
     from .stream import Stream
 
 
-K = TypeVar("K")
-V = TypeVar("V")
 W = TypeVar("W")
 
 
@@ -57,7 +55,7 @@ ALL = "all"
 """The key of windows over all keys."""
 
 
-class Results(Generic[K, V, W]):
+class Results[K, V, W]:
     """The results of a windowed aggregation. Its methods choose when to emit. ``Record.window`` has their window."""
 
     def __init__(
@@ -151,7 +149,7 @@ class Results(Generic[K, V, W]):
         return source._at(node, source._types._replace(value=value))
 
 
-class Windowed(Generic[K, V]):
+class Windowed[K, V]:
     """A windowed stream. Its methods choose how the values of each key and window are aggregated."""
 
     def __init__(self, stream: "Stream[K, V]", kind: WindowKind) -> None:

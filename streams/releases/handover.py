@@ -63,7 +63,7 @@ async def count_in_flight(deployment: Deployment, topic: str) -> str:
     """Return the number of a repartition topic's unprocessed records, for a message. Raises OttlaError."""
     try:
         return str(len(await in_flight(deployment, topic)))
-    except (ConfigError, NotAuthorized):
+    except ConfigError, NotAuthorized:
         return "an unknown number"
 
 

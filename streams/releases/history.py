@@ -32,7 +32,7 @@ class History:
         topic_id = str((await cluster.topic(topic)).topic_id)
         return await partition_offset(cluster, topic_id, number, position, committed=True)
 
-    async def read(self, topic: str, number: int, begin: int, end: int) -> AsyncGenerator[InputBatch, None]:
+    async def read(self, topic: str, number: int, begin: int, end: int) -> AsyncGenerator[InputBatch]:
         """Yield the records from ``begin`` up to, but not including, ``end``. No batch is empty."""
         if begin >= end:
             return

@@ -147,7 +147,7 @@ class Replay:
         self._failed_before = checkpoint.failed
         self._moved = asyncio.Event()
         self._inboxes: dict[StatefulTask, Inbox] = {}
-        self._readers: dict[TopicPartitionKey, AsyncGenerator[InputBatch, None]] = {}  # those that have more
+        self._readers: dict[TopicPartitionKey, AsyncGenerator[InputBatch]] = {}  # those that have more
         self._read: dict[TopicPartitionKey, int] = {}  # the offset after what is in the inbox
         self._ends: Mapping[TopicPartitionKey, int] = {}
         self._lagging: set[TopicPartitionKey] = set()  # running workers will move their ends

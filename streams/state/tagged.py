@@ -318,7 +318,7 @@ def _annotations(kind: Any) -> Mapping[str, Any]:
         return {name: field.annotation for name, field in kind.model_fields.items()}
     try:
         hints = typing.get_type_hints(kind)
-    except (NameError, TypeError):  # names that only a type checker knows
+    except NameError, TypeError:  # names that only a type checker knows
         return {}
     return {name: hints[name] for name in field_names(kind) or () if name in hints}
 

@@ -205,7 +205,7 @@ def _listed(headers: Any) -> Any:
     """Convert headers to (name, value) pairs. Invalid ones are passed on, so that ``_checked`` fails their record."""
     try:
         return header_list(headers)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return (headers,)
 
 

@@ -198,7 +198,7 @@ class Step(ABC):
             self.on_time()
         self.pass_time(time_ms)
 
-    def on_time(self) -> None:  # noqa: B027 - most steps do not depend on time
+    def on_time(self) -> None:
         """React to the new watermark ``self.time_ms``, for example by forwarding the results of closed windows."""
 
     @property
@@ -222,7 +222,7 @@ class Step(ABC):
         """
         return time_ms + 1
 
-    def tick(self) -> None:  # noqa: B027 - most steps do not depend on the wall clock
+    def tick(self) -> None:
         """Run the work that is due by the wall clock. Called periodically, and at the latest at ``due_ms``."""
 
     @property
@@ -269,7 +269,7 @@ class Step(ABC):
         """Whether the step should get no more rows until it has forwarded some."""
         return False
 
-    def drop(self) -> None:  # noqa: B027 - most steps have nothing to forget
+    def drop(self) -> None:
         """Discard the records that this step still holds, because the task ends. Another worker may process them."""
 
 

@@ -101,7 +101,7 @@ class RecordLimits(NamedTuple):
             if type(sum(times)) is not int or min(times) < max(first_ms, TEN_DIGITS.stop) or max(times) > last_ms:
                 return False
             size = _largest(keys) + _largest(values) + (_headers_bound(headers) if any(headers) else 0)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             return False
         is_small = smallest_batch_bytes(size + 2 * SCHEMA_ID_BYTES) <= self.max_message_bytes
         return is_small and not (self.is_compacted and None in keys)

@@ -105,7 +105,7 @@ class FixedWindows(_KnownEnds):
             return False
         try:
             begun = self._context.journal.call(self._count_all, zip(starts, rows.keys, strict=True), starts[0])
-        except (TypeError, ValueError):  # a key is refused or too large; the slow path finds its record
+        except TypeError, ValueError:  # a key is refused or too large; the slow path finds its record
             return False
         for window in begun:
             self._note(*window)

@@ -53,7 +53,7 @@ async def answers(port: int, ca: Path) -> bool:
         return False
     try:
         _, writer = await asyncio.open_connection("127.0.0.1", port, ssl=ssl.create_default_context(cafile=ca))
-    except (OSError, ssl.SSLError):
+    except OSError, ssl.SSLError:
         return False
     writer.close()
     return True

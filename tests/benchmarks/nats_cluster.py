@@ -76,7 +76,7 @@ class NatsServers:
             try:
                 client = await NatsClient.connect(self.ports[0])
                 leader = await client.ensure_stream()
-            except (OSError, TimeoutError, RuntimeError):
+            except OSError, TimeoutError, RuntimeError:
                 await asyncio.sleep(0.2)
                 continue
             if leader == "n0":

@@ -135,7 +135,7 @@ def _retyped(rng: random.Random, data: bytes) -> bytes:
     """Change the type in one place, and keep the shape."""
     try:
         value = msgspec.msgpack.decode(data)
-    except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError):
+    except msgspec.MsgspecError, UnicodeDecodeError, RecursionError:
         return data[::-1]
     if isinstance(value, dict) and value:
         value[rng.choice(list(value))] = rng.choice((*ABSURD, None, float("nan"), b"", "", [], {}))

@@ -25,7 +25,7 @@ OF_CLIENTS = {
     )
 }
 OF_OBSERVERS = {"ottla.raft.membership.observer"}
-OF_COMPRESSION = {"ottla.common.zstd"}
+OF_COMPRESSION = {"compression.zstd"}
 
 FIRST_CLUSTER = """
 import sys

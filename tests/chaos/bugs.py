@@ -11,7 +11,7 @@ from collections.abc import Callable, Iterable, Iterator
 from functools import partial
 from pathlib import Path
 from statistics import median
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 from tests.simulation.planted import BUGS
 from tests.simulation.processes import process_pool
@@ -21,9 +21,6 @@ from .bug_table import list_of
 from .directed import mistakes_of
 from .seed_searches import SEARCHES
 from .story import ENDS_ONLY, Lived, run_seed
-
-T = TypeVar("T")
-R = TypeVar("R")
 
 SEEDS_MAX = 200
 OFFSETS = (0, 1000, 2000)
@@ -192,7 +189,7 @@ def _search_all(names: list[str], arguments: argparse.Namespace) -> int:
     return len(names) - caught
 
 
-def _over(work: Callable[[T], R], over: list[T], jobs: int) -> Iterator[R]:
+def _over[T, R](work: Callable[[T], R], over: list[T], jobs: int) -> Iterator[R]:
     if jobs == 1:
         yield from map(work, over)
         return

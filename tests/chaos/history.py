@@ -22,12 +22,11 @@ Those of groups: checkers/group.py; of users and permissions: checkers/access.py
 
 from collections.abc import Callable, Iterable
 from pathlib import Path
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 import msgspec
 
 OpType = Literal["invoke", "ok", "info", "fail"]
-T = TypeVar("T")
 
 OPS_FILE = "history.jsonl"
 FAULTS_FILE = "nemesis.jsonl"
@@ -141,7 +140,7 @@ def write_lines(path: Path, records: Iterable[msgspec.Struct]) -> None:
         file.writelines(encoder.encode(record) + b"\n" for record in records)
 
 
-def read_lines(path: Path, kind: type[T]) -> list[T]:
+def read_lines[T](path: Path, kind: type[T]) -> list[T]:
     """Return the records that ``write_lines`` wrote.
 
     Raises msgspec.ValidationError for a line that is not a ``kind``.

@@ -71,7 +71,7 @@ with ottla.connect({list(ottla_cluster)}) as client:
 @pytest.mark.parametrize(
     ("call", "advice"),
     [
-        ("ProducerOptions(compression='zstd').check()", "backports.zstd>="),
+        ("ProducerOptions(compression='lz4').check()", "cramjam>="),
         ("Avro()", "pip install 'fastavro>="),
         ("Protobuf(object)", "the extra `protobuf`"),
         ("testing.cluster().__enter__()", "the full package"),

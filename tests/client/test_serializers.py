@@ -4,7 +4,7 @@ import contextlib
 import json
 import uuid
 from dataclasses import dataclass
-from typing import Any, Generic, TypeVar, Union
+from typing import Any, Union
 
 import msgspec
 import pytest
@@ -19,8 +19,6 @@ from ottla.client.records import ConsumerRecord
 from ottla.client.serializers import UndecodableRecord, UnencodableRecord, codec_for
 from ottla.client.tracing import trace_context, trace_headers
 from tests.client.fake_broker import FakeCluster
-
-T = TypeVar("T")
 
 
 class Order(msgspec.Struct):
@@ -78,7 +76,7 @@ def test_what_has_no_codec_is_refused(kind: Any) -> None:
         codec_for(kind)
 
 
-class Sized(msgspec.Struct, Generic[T]):
+class Sized[T](msgspec.Struct):
     """A generic type."""
 
     of: T

@@ -3,14 +3,11 @@
 import asyncio
 import functools
 from collections.abc import Awaitable, Callable
-from typing import ParamSpec
-
-P = ParamSpec("P")
 
 SECONDS_MAX = 120
 
 
-def limited(test: Callable[P, Awaitable[None]]) -> Callable[P, Awaitable[None]]:
+def limited[**P](test: Callable[P, Awaitable[None]]) -> Callable[P, Awaitable[None]]:
     """Make a test fail after SECONDS_MAX."""
 
     @functools.wraps(test)

@@ -2,18 +2,17 @@
 
 import functools
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
 from .worker import NotOffered, Sent
 
 CODECS = ("none", "gzip", "snappy", "lz4", "zstd")
-T = TypeVar("T")
 TRIES = 300
 
 
-def not_offered_is_a_skip(case: Callable[..., T]) -> Callable[..., T]:
+def not_offered_is_a_skip[T](case: Callable[..., T]) -> Callable[..., T]:
     """Skip a case if the client cannot do it."""
 
     @functools.wraps(case)

@@ -2,7 +2,6 @@
 
 from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
-from typing import TypeVar
 
 import pytest
 from playwright.sync_api import Browser, Page
@@ -12,12 +11,11 @@ from ottla.client.testing import LocalCluster, cluster
 
 from .browser import chromium, open_page
 
-T = TypeVar("T")
 EXACT = '{"id": 9007199254740993, "state": "paid", "total": 1.10}'
 MARKUP = '<img src=x onerror="document.title=1">\u202etxt'
 
 
-def by_sdk(servers: LocalCluster, work: Callable[[sync.Client], T], **login: str) -> T:
+def by_sdk[T](servers: LocalCluster, work: Callable[[sync.Client], T], **login: str) -> T:
     """Return what ``work`` returns. It runs in another thread, since playwright's event loop runs in this one."""
 
     def run() -> T:

@@ -109,7 +109,7 @@ def freeze(pid: int) -> None:
     def has_stopped(thread: str) -> bool:
         try:
             return Path(f"/proc/{pid}/task/{thread}/stat").read_text().rpartition(") ")[2][0] in "TZX"
-        except (FileNotFoundError, ProcessLookupError):  # it has ended
+        except FileNotFoundError, ProcessLookupError:  # it has ended
             return True
 
     os.kill(pid, signal.SIGSTOP)
@@ -139,5 +139,5 @@ def _failure(
 def _source(condition: Callable[[], Any]) -> str:
     try:
         return inspect.getsource(condition).strip()
-    except (OSError, TypeError):
+    except OSError, TypeError:
         return repr(condition)

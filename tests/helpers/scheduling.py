@@ -17,7 +17,7 @@ LONGEST = (
 
 
 @pytest.hookimpl(wrapper=True)  # after all selections
-def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> Generator[None, None, None]:
+def pytest_collection_modifyitems(config: pytest.Config, items: list[pytest.Function]) -> Generator[None]:
     """With ``--dist worksteal``, each worker begins with an equal, consecutive part of the tests."""
     yield
     if (workers := getattr(config, "workerinput", {}).get("workercount", 1)) == 1:

@@ -1,7 +1,7 @@
 """Runs the housekeeping of a log to its end at once, over a storage that crashes."""
 
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from ottla.broker.cleaning.log_cleaner import LogCleaner, LogCleanerSettings, RunBlocking
 from ottla.common.randomness import RandomSource
@@ -13,14 +13,12 @@ from ottla.log.partition.partition_log import PartitionLog
 from tests.log.builders import DATA, HandClock
 from tests.simulation.crashing_storage import CrashingStorage, SeededRandomSource
 
-T = TypeVar("T")
 
-
-async def inline(call: Callable[[], T]) -> T:
+async def inline[T](call: Callable[[], T]) -> T:
     return call()
 
 
-def drive(coroutine: Coroutine[Any, Any, T]) -> T:
+def drive[T](coroutine: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine that waits for nothing except its turn."""
     while True:
         try:

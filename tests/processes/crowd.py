@@ -180,7 +180,7 @@ class Crowd:
                 async with self._connection(kind, is_slow, has_tls) as (reader, writer):
                     self.begun, is_first = self.begun + is_first, False
                     await (self._stall if is_slow else self._work)(kind, reader, writer)
-            except (OSError, EOFError):
+            except OSError, EOFError:
                 self.results[kind, "slow, disconnected" if is_slow else "disconnected"] += 1
             await asyncio.sleep(2)  # as the backoff of a client
 

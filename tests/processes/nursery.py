@@ -55,7 +55,7 @@ def install() -> None:
 
 
 def _start(process: Any, *arguments: Any) -> None:
-    """Replace the method of ``Popen`` that creates the process. It is the same in Python 3.11 to 3.14."""
+    """Replace the method of ``Popen`` that creates the process."""
     options = _signature.bind(process, *arguments).arguments
     if (request := _request_for(options)) is None:
         return _execute_child(process, *arguments)

@@ -7,7 +7,7 @@ import asyncio
 import contextlib
 import io
 from collections.abc import Coroutine, Iterator, Sequence
-from typing import Any, TypeVar
+from typing import Any
 
 from ottla.backup.create import BackupSelection, make_backup
 from ottla.backup.restore import RestoreSelection, restore
@@ -30,7 +30,6 @@ from tests.simulation.world import (
     simulate,
 )
 
-T = TypeVar("T")
 CHECK_EVERY_S = 0.05
 FORGOTTEN_S = 8.0
 """After so long all nodes must have noticed that another one has gone from an address."""
@@ -53,7 +52,7 @@ def _running(cluster: SimulatedCluster) -> Iterator[tuple[Member, Components]]:
             yield member, member.node.components
 
 
-async def _as(host: str, cluster: SimulatedCluster, work: Coroutine[Any, Any, T]) -> T:
+async def _as[T](host: str, cluster: SimulatedCluster, work: Coroutine[Any, Any, T]) -> T:
     return await asyncio.wait_for(cluster.loop.spawn(host, work), 120)
 
 

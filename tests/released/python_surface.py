@@ -225,7 +225,7 @@ def _set_in_init(kind: type) -> set[str]:
         return set()
     try:
         tree = ast.parse(textwrap.dedent(inspect.getsource(vars(kind)["__init__"])))
-    except (OSError, TypeError):  # made by a library, not written
+    except OSError, TypeError:  # made by a library, not written
         return set()
     stored = [node for node in ast.walk(tree) if isinstance(node, ast.Attribute) and isinstance(node.ctx, ast.Store)]
     return {node.attr for node in stored if isinstance(node.value, ast.Name) and node.value.id == "self"}
@@ -254,7 +254,7 @@ def _member(path: str, kind: type, name: str) -> Iterator[tuple[str, Entry]]:
 def _hints(of: Any) -> dict[str, Any]:
     try:
         return typing.get_type_hints(of)
-    except (NameError, TypeError):  # names that only a type checker loads
+    except NameError, TypeError:  # names that only a type checker loads
         return {}
 
 

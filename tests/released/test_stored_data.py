@@ -110,7 +110,6 @@ def test_released_data_and_a_released_program_still_work(
 ) -> None:
     released, data = HERE / commit, tmp_path / "g"
     with tarfile.open(released / f"{stopped}.tgz") as stored:
-        stored.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian's Python 3.11.2 has none
         stored.extractall(tmp_path)
     ports = ("--base-http", HTTP_PORT, "--base-kafka", KAFKA_PORT)
     flags = (released / "flags").read_text().split() if (released / "flags").exists() else []

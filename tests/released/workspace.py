@@ -198,6 +198,5 @@ def opened(commit, recording) -> Iterator[Workspace]:
     """Yield what a release has recorded, for this tree to continue."""
     with reserved(recording) as workspace:
         with tarfile.open(archive_of(commit, recording)) as stored:
-            stored.extraction_filter = getattr(tarfile, "data_filter", None)  # Debian's Python 3.11.2 has none
             stored.extractall(workspace.directory)
         yield workspace

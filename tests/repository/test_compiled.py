@@ -64,7 +64,7 @@ def test_continuous_integration_tests_compiled_nodes() -> None:
 
 
 def test_the_build_and_the_tests_use_one_version_of_cython() -> None:
-    for name in ("pyproject.toml", "setup.cfg", "tools/constraints.txt", "tools/constraints-lowest.txt"):
+    for name in ("pyproject.toml", "setup.cfg", "tools/constraints.txt"):
         assert f"cython=={importlib.metadata.version('Cython')}" in (ROOT / name).read_text().lower()
 
 

@@ -3,7 +3,7 @@
 import asyncio
 import json
 from collections.abc import Callable
-from typing import Any, TypeVar
+from typing import Any
 from urllib.parse import parse_qsl, unquote, urlsplit
 
 from ottla.broker.coordinator.schemas.preparation import Preparation
@@ -12,10 +12,8 @@ from ottla.broker.coordinator.schemas.requests import parse_request
 from ottla.broker.coordinator.schemas.table import SchemaTable
 from ottla.protocol.schemas import SchemasRequest
 
-T = TypeVar("T")
 
-
-async def _at_once(work: Callable[[], T]) -> T:
+async def _at_once[T](work: Callable[[], T]) -> T:
     return work()
 
 

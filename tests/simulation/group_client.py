@@ -86,7 +86,7 @@ class GroupClient:
                 (found,) = response.message.coordinators
                 if found.error is ErrorCode.NONE:
                     return f"{found.host}:{found.port}"
-            except (ConnectionLost, AttributeError):
+            except ConnectionLost, AttributeError:
                 self._connections.pop(address, None)
             await asyncio.sleep(RETRY_S)
 

@@ -63,7 +63,7 @@ class Load:
                 connection.request(method, path, body, {"Content-Type": "application/json", "Connection": "close"})
                 with connection.getresponse() as response:
                     response.read()
-        except (ConnectionError, http.client.HTTPException):  # the server is down, or its worker was killed
+        except ConnectionError, http.client.HTTPException:  # the server is down, or its worker was killed
             return False
         if response.status != expected:
             self.wrong_responses.append(f"{method} {path} {body}: {response.status}")

@@ -5,7 +5,7 @@ its metadata, its target assignment and its current assignment.
 """
 
 from collections.abc import Callable
-from typing import Any, ClassVar, Generic, Self, TypeVar
+from typing import Any, ClassVar, Self, TypeVar
 
 from ottla.protocol.consumer_groups import ConsumerGroupHeartbeatRequest
 from ottla.protocol.error_codes import ErrorCode
@@ -18,10 +18,9 @@ from .share.records import ShareCurrentValue
 from .streams.records import StreamsCurrentValue
 
 MemberT = TypeVar("MemberT")
-TargetT = TypeVar("TargetT")
 
 
-class ModernGroup(Generic[MemberT, TargetT]):
+class ModernGroup[MemberT, TargetT]:
     """A group whose coordinator computes the assignment, as its records define it (Kafka's ModernGroup).
 
     ``target`` has each member's target assignment, and ``target_epoch`` the group epoch for which it was computed.
@@ -83,10 +82,7 @@ class ModernGroup(Generic[MemberT, TargetT]):
             self.instances[now] = member_id
 
 
-GroupT = TypeVar("GroupT", bound=ModernGroup[Any, Any])
-
-
-class DecisionBuilder(Generic[GroupT]):
+class DecisionBuilder[GroupT: ModernGroup[Any, Any]]:
     """Collects the records of one decision, without changing the real group.
 
     ``group`` shows the state with these records applied. The first write replaces it with a copy.

@@ -407,7 +407,7 @@ def _names_in(prefix: bytes) -> tuple[str, str] | None:
         if version != OFFSET_COMMIT or size < 0 or INT16.unpack_from(prefix, end)[0] != len(prefix) - end - 2:
             return None
         return prefix[_OFFSET_KEY_START.size : end].decode(), prefix[end + 2 :].decode()
-    except (struct.error, UnicodeDecodeError):
+    except struct.error, UnicodeDecodeError:
         return None
 
 

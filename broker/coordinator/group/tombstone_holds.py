@@ -72,7 +72,7 @@ class TombstoneHolds:
         try:
             async with asyncio.timeout(TIMEOUT_S):
                 response = await self._send(broker, request)
-        except (LinkLost, TimeoutError):
+        except LinkLost, TimeoutError:
             return None
         return response.readers if isinstance(response, ReadersResponse) else None
 

@@ -2,13 +2,13 @@
 
 from collections import defaultdict
 from collections.abc import Iterable
+from compression import zstd
 from dataclasses import dataclass, field
 from sys import intern
 
 import msgspec
 from msgspec import structs
 
-from ottla.common.zstd import zstd
 from ottla.protocol.schemas import DEFAULT_CONTEXT, SchemaOwner, context_of, in_context
 from ottla.schemas.compatibility import DEFAULT
 from ottla.schemas.model import ReferencedSchema

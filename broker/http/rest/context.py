@@ -7,7 +7,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import repeat
 from operator import itemgetter
-from typing import Any, Generic, NamedTuple, TypeVar
+from typing import Any, NamedTuple, TypeVar
 
 import msgspec
 
@@ -38,7 +38,7 @@ READING: dict[str, Any] = {"max_wait_ms": 20}
 StateT = TypeVar("StateT")
 
 
-class _Seen(Generic[StateT]):
+class _Seen[StateT]:
     """The state built from a topic's records so far. ``ends`` has the next offset to read in each partition."""
 
     def __init__(self, topic_id: TopicId | None, state: StateT) -> None:
@@ -157,10 +157,9 @@ def not_found(message: str, list_path: str) -> RequestFailed:
 # Sends one request to all nodes in the caller's name, since a browser can only reach the node that serves its page.
 
 TIMEOUT_S = 2.0
-ResponseT = TypeVar("ResponseT", bound=Response)
 
 
-async def query_all_nodes(
+async def query_all_nodes[ResponseT: Response](
     context: RestContext, request: Request, response: type[ResponseT], only: BrokerId | None = None
 ) -> tuple[dict[BrokerId, ResponseT], list[Unanswered]]:
     """Send a request to each unfenced node, or just to ``only``. Returns the responses, and the nodes that failed.
@@ -205,7 +204,6 @@ async def _query_node(cluster: Cluster, broker: BrokerId, request: Request) -> R
 # Lists in pages: sorted, filtered, and continued after the last row.
 
 LIMIT_MAX = 1_000
-RowT = TypeVar("RowT")
 
 
 class PartQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
@@ -227,7 +225,7 @@ class ListQuery(PartQuery, kw_only=True, forbid_unknown_fields=True):
     internal: bool = False
 
 
-def part_of(
+def part_of[RowT](
     rows: Sequence[RowT],
     query: PartQuery,
     name: Callable[[RowT], str],

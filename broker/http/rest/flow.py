@@ -144,7 +144,7 @@ async def _traffic(context: RestContext, own: TopicMetadata, others: Collection[
     for name in others:
         try:
             topics.append(await cluster.topic(name))
-        except (TopicNotFound, NotAuthorized):  # an output that was not created yet
+        except TopicNotFound, NotAuthorized:  # an output that was not created yet
             continue
     return await traffic.topic_clients(cluster, topics, only_active=True)
 

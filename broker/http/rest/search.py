@@ -152,7 +152,7 @@ def _has_field(path: list[str], wanted: str, record: ConsumerRecord) -> bool:
         return False
     try:
         found: Any = json.loads(value, parse_int=str, parse_float=str)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False
     for name in path:
         if isinstance(found, list) and name.isdecimal() and int(name) < len(found):

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Mapping
 from itertools import product, starmap
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 from uuid import UUID
 
 from ottla.common.owners import OWNER
@@ -33,9 +33,6 @@ from .describe_cluster import METADATA_TOPIC
 
 if TYPE_CHECKING:
     from ..codec import requests, responses
-
-
-T = TypeVar("T")
 
 
 class _DryRun:
@@ -80,7 +77,7 @@ async def create_topics(
     return {"topics": _once(results, twice)}
 
 
-async def _each(
+async def _each[T](
     view: BrokerView, change: Callable[[T], Awaitable[ResponseFields]], topics: Iterable[T], *, validate_only: bool
 ) -> list[ResponseFields]:
     """Run ``change`` for each topic: concurrently, except in a dry run or under a controller mutation quota."""

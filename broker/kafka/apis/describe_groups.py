@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ottla.common.scheduling import AT_ONCE, in_turns, map_in_turns
 from ottla.protocol.consumer_groups import TopicPartitions
@@ -38,10 +38,9 @@ if TYPE_CHECKING:
 
 GROUP_ID_NOT_FOUND_SINCE = 6
 ALL_GROUP_OPERATIONS = sum(1 << operation for operation in (3, 6, 8))
-T = TypeVar("T")
 
 
-async def call_for_groups(
+async def call_for_groups[T](
     view: BrokerView, ids: Sequence[str], request: Callable[..., Request], reply: type[Any], result: Callable[..., T]
 ) -> list[T]:
     """Send an internal request about the groups ``ids``, in chunks, and return one result for each group.

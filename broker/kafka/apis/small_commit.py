@@ -49,7 +49,7 @@ def begin_commit(
     try:
         commit, topics = decode_commit(image, frame, header.body_at, header.version)
         check_bounds(commit)
-    except (Malformed, ApiError):
+    except Malformed, ApiError:
         return None
     needs: list[tuple[ResourceType, str]] = []
     if image.security.mode != "open":

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TYPE_CHECKING, Any, TypeVar
+from typing import TYPE_CHECKING, Any
 
 from ottla.broker.errors import ApiError
 from ottla.protocol.error_codes import ErrorCode
@@ -40,8 +40,6 @@ OPERATIONS: dict[int, Operation] = {
 PERMISSIONS: dict[int, Permission] = {2: "deny", 3: "allow"}
 _ANY = 1
 _MATCH = 2
-
-_NumberedT = TypeVar("_NumberedT")
 
 
 def entry_of(creation: requests.AclCreation) -> AclEntry:
@@ -88,11 +86,11 @@ _NUMBERS = {name: number for names in (RESOURCE_TYPES, PATTERN_TYPES, PERMISSION
 _NUMBERS_OF_OPERATIONS = {name: number for number, name in OPERATIONS.items()}
 
 
-def _named(names: Mapping[int, _NumberedT], number: int, what: str) -> _NumberedT:
+def _named[NumberedT](names: Mapping[int, NumberedT], number: int, what: str) -> NumberedT:
     if number not in names:
         raise ApiError(ErrorCode.INVALID_REQUEST, f"{number} is no {what} of an ACL entry")
     return names[number]
 
 
-def _named_or_any(names: Mapping[int, _NumberedT], number: int, what: str) -> _NumberedT | None:
+def _named_or_any[NumberedT](names: Mapping[int, NumberedT], number: int, what: str) -> NumberedT | None:
     return None if number == _ANY else _named(names, number, what)

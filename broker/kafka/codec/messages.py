@@ -429,12 +429,12 @@ def id_of(uuid: UUID | None) -> TopicId | None:
     return None if uuid is None or uuid.bytes == NO_TOPIC_ID else topic_id_of(uuid.bytes)
 
 
-def repeated(names: Iterable[T]) -> set[T]:
+def repeated[T](names: Iterable[T]) -> set[T]:
     """Return the names that occur more than once. Kafka refuses such duplicates with INVALID_REQUEST."""
     return {name for name, times in Counter(names).items() if times > 1}
 
 
-async def in_turns(elements: Iterable[T]) -> AsyncIterator[T]:
+async def in_turns[T](elements: Iterable[T]) -> AsyncIterator[T]:
     """Yield the elements, and let other tasks run after every TURN of them. For loops that never suspend."""
     for number, element in enumerate(elements, 1):
         yield element

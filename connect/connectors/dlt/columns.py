@@ -186,6 +186,6 @@ def _converts(column: DltColumn, value: Any) -> bool:
     """Whether dlt converts a value to this column's type, instead of putting it into an additional variant column."""
     try:
         coerce_value(column["data_type"], py_type_to_sc_type(type(value)), value)
-    except (ValueError, SyntaxError):
+    except ValueError, SyntaxError:
         return False
     return True

@@ -17,6 +17,7 @@ import tempfile
 import threading
 import zlib
 from collections.abc import Callable, Container, Iterable, Iterator
+from compression import zstd
 from contextlib import contextmanager, suppress
 from functools import cache
 from glob import escape, glob, has_magic
@@ -28,7 +29,6 @@ from typing import Any, BinaryIO, NamedTuple
 from ottla.common.clock import Clock
 from ottla.common.system import IS_LINUX
 from ottla.common.text_files import MAGIC_BYTES, binary_format, binary_refusal
-from ottla.common.zstd import zstd
 
 from .positions import FilePositions, StoredPosition
 from .text import CHUNK_BYTES, Unreadable

@@ -340,6 +340,6 @@ _EXACT = msgspec.json.Decoder(float_hook=exact_fraction)
 def _is_json(text: str) -> bool:
     try:
         msgspec.json.decode(text, type=msgspec.Raw)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return False
     return True

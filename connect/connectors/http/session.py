@@ -171,7 +171,7 @@ def retry_after_s(headers: Mapping[str, str]) -> float:
 def _time_s(text: str) -> float | None:
     try:
         found = parsedate_to_datetime(text)
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         return None
     return found.replace(tzinfo=found.tzinfo or UTC).timestamp()
 

@@ -78,7 +78,7 @@ def open_catalog(access: CatalogAccess, *, create: bool = False) -> Catalog:
         properties["uri"] = _database_url(access.catalog, location, create=create)
         try:
             catalog = SqlCatalog(name, **{"pool_pre_ping": "true", "init_catalog_tables": str(create), **properties})
-        except (ArgumentError, ValueError):  # the message may have the password
+        except ArgumentError, ValueError:  # the message may have the password
             hint = "Give a URL that begins with https://, postgresql:// or sqlite:///."
             raise ConfigError("catalog is no URL of a REST or SQL catalog.", hint=hint) from None
         except ImportError as error:

@@ -524,5 +524,5 @@ def _field_names(value: bytes | None) -> tuple[str, ...] | None:
         return None
     try:
         return tuple(decode_row(value))
-    except (msgspec.MsgspecError, UnicodeError):  # such as NaN, which Python writes
+    except msgspec.MsgspecError, UnicodeError:  # such as NaN, which Python writes
         return tuple(parse_json(value))

@@ -93,7 +93,7 @@ class TableSnapshot:
 
     def batches(
         self, columns: Sequence[str] | None = None, condition: pc.Expression | None = None
-    ) -> Generator[pa.RecordBatch, None, None]:
+    ) -> Generator[pa.RecordBatch]:
         """Yield Arrow batches with the given ``columns`` of the rows that meet ``condition``."""
         wanted = self.schema.names if columns is None else list(columns)
         tested = [] if condition is None else self._columns_in(condition)
@@ -113,7 +113,7 @@ class TableSnapshot:
 
     def _rows(
         self, scan: ArrowScan, file: DataFile, deleted: pa.ChunkedArray, condition: pc.Expression | None
-    ) -> Generator[pa.RecordBatch, None, None]:
+    ) -> Generator[pa.RecordBatch]:
         for rows in rows_of(scan, file, deleted):
             rows = rows.cast(pa.schema(map(self.schema.field, rows.schema.names)))
             if len(rows := rows if condition is None else rows.filter(condition)):

@@ -160,7 +160,7 @@ class KafkaSource(Source):
         await asyncio.to_thread(self.reader().close)  # checks the options
         self._admin = await self.admin()
 
-    async def read(self, unit: Any, position: Any) -> AsyncGenerator[Items, None]:
+    async def read(self, unit: Any, position: Any) -> AsyncGenerator[Items]:
         """Yield the records of all selected topics. Ends if a deletion of topics or records requires a new consumer."""
         consumer = self.reader()
         try:
@@ -239,7 +239,7 @@ class _Reading:
         self._ends_s = -math.inf
         self._waits_for = ""
 
-    async def items(self) -> AsyncGenerator[Items, None]:
+    async def items(self) -> AsyncGenerator[Items]:
         """Yield records and positions until the assignment is stale."""
         loop = asyncio.get_running_loop()
         refresh_s, ping_s, note_s, yielded, state = 0.0, 0.0, 0.0, self._positions, None

@@ -188,7 +188,7 @@ class ObjectSink(Sink):
             return msgspec.json.encode(fields | {"value": None})
         try:
             fields["value"] = msgspec.Raw(msgspec.json.format(record.value.decode(), indent=-1))
-        except (UnicodeDecodeError, msgspec.DecodeError, RecursionError):
+        except UnicodeDecodeError, msgspec.DecodeError, RecursionError:
             fields |= _text("value_text", record.value)
         return msgspec.json.encode(fields)
 

@@ -158,7 +158,7 @@ class TopicConverter:
             return "schema"
         try:
             await self._registry.newest(f"{topic}-key")
-        except (SchemaNotFound, NotAuthorized):
+        except SchemaNotFound, NotAuthorized:
             return "text" if 2 * sum(map(_is_text, keys)) >= len(keys) else "bytes"
         return "schema"
 

@@ -95,7 +95,7 @@ class BulkCopy:
                 if _has_key_of_several_rows(table, fields, keys, given):
                     return None
                 values = _present(list(dict(zip(keys, given, strict=True)).values()))
-        except (msgspec.MsgspecError, ValueError):
+        except msgspec.MsgspecError, ValueError:
             return None
         return CopyBatch(gone, values, fields, frozenset(fields).intersection(*(each.types for each in shapes)))
 

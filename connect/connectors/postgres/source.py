@@ -125,7 +125,7 @@ class PostgresSource(Source):
             raise ConfigError("an item of exclude_columns has no table.", hint="Write TABLE.COLUMN, or *.*.COLUMN.")
         try:
             self.topic.format(schema="", table="")
-        except (LookupError, ValueError):
+        except LookupError, ValueError:
             raise ConfigError(f"topic is {self.topic!r:.100}.", hint="It may have {schema} and {table}.") from None
         self._at = None if self._client is None else await TaskSite.of(self._client)
         session = self._session = await self._connect()
@@ -672,7 +672,7 @@ async def _topic_ids(client: Client | None, names: Collection[str]) -> dict[str,
     try:
         async with asyncio.timeout(METADATA_S):
             await client.cluster.refresh(valid)
-    except (OttlaError, TimeoutError):  # then writing fails, too, and reports the cause
+    except OttlaError, TimeoutError:  # then writing fails, too, and reports the cause
         return {}
     found = {name: client.cluster.known_topic(name) for name in valid}
     absent = {name: "" for name, it in found.items() if it is None or it.error.name == "UNKNOWN_TOPIC_OR_PARTITION"}

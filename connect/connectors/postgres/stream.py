@@ -195,7 +195,7 @@ class ChangeStream:
         # The LSN and the time of the last position that was yielded. See ADVANCE_BYTES.
         self._stored = changes.committed, time.monotonic()
 
-    async def items(self) -> AsyncGenerator[Items, None]:
+    async def items(self) -> AsyncGenerator[Items]:
         changes = self._changes
         watching = asyncio.create_task(self._watch_for_shutdown())
         try:

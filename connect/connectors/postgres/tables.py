@@ -389,7 +389,7 @@ class PostgresTables:
                 return True
             except ConflictError:
                 self.copied.exist()
-            except (NotCopyable, RefusedError, TableError, psycopg.Error):
+            except NotCopyable, RefusedError, TableError, psycopg.Error:
                 break  # the general path explains the error, or can write the rows
         self.copied.fail()
         return False

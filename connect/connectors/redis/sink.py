@@ -105,7 +105,7 @@ class RedisSink(Sink):
             text = "%s takes its position from the last ids. Allow it WATCH, UNWATCH, HGETALL and HSET on *%s."
             log.warning(text, self.connector_name, SUFFIX)
             return False
-        except (WatchError, ResponseError):  # which the first write reports, if it lasts
+        except WatchError, ResponseError:  # which the first write reports, if it lasts
             pass
         return True
 

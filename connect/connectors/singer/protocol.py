@@ -166,7 +166,7 @@ def stream_declarer(source: Source, settings: Sequence[str], topic: str, *, may_
 
 async def read_tap(
     command: Sequence[str], files: dict[str, Any], state: Any, topic: str, silence_s: float, declare: DeclareStream
-) -> AsyncGenerator[Record | Bad | Position, None]:
+) -> AsyncGenerator[Record | Bad | Position]:
     """Run a Singer tap, resuming at ``state``, and yield its records and new states.
 
     ``{stream}`` in ``topic`` is replaced. Changes that the tap makes to its settings are kept in ``files``.
@@ -183,7 +183,7 @@ async def read_tap(
 
 async def _items(
     program: Running, name: str, state: Any, topic: str, silence_s: float, declare: DeclareStream
-) -> AsyncGenerator[Record | Bad | Position, None]:
+) -> AsyncGenerator[Record | Bad | Position]:
     # Complexity: a flat table with one case for each type of Singer message.
     keys: dict[str, list[str]] = {}
     unknown: set[str] = set()

@@ -8,7 +8,7 @@ from contextlib import asynccontextmanager, contextmanager
 from functools import cache
 from itertools import product
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 from ottla.client.capture.captured_tables import CapturedTable
 
@@ -489,8 +489,6 @@ def _forms(cell: Cell, kind: str) -> list[Cell]:
 
 # --- sink -------------------------------------------------------------------------------------------------------------
 
-T = TypeVar("T")
-
 
 class SqliteSink(TableSink):
     """Writes keyed JSON objects into tables. A record without a value deletes its row.
@@ -543,7 +541,7 @@ class SqliteSink(TableSink):
         _finished(self._writer.publish(copy, dead))
 
 
-def _finished(work: Coroutine[Any, Any, T]) -> T:
+def _finished[T](work: Coroutine[Any, Any, T]) -> T:
     """Run a coroutine of the table writer without an event loop. That works because SqliteTables never suspends."""
     try:
         work.send(None)

@@ -90,7 +90,7 @@ class Applier:
                     if failed:
                         raise ConflictError
                 return {identity: change for identity, change in changes.items() if identity not in cycle}
-            except (ConflictError, RefusedError):
+            except ConflictError, RefusedError:
                 cycle = {identity: change for identity, change in cycle.items() if failed and identity not in failed}
         return changes
 

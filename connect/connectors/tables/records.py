@@ -141,7 +141,7 @@ def long_runs_of(records: Columns) -> Iterator[RecordRun]:
     numbers = map_runs(lambda headers: kinds.setdefault(headers, len(kinds)), described)
     try:
         shapes = list(map(_shape, kinds))
-    except (msgspec.MsgspecError, ValueError):
+    except msgspec.MsgspecError, ValueError:
         shapes = []
     if not differ_only_in_types(shapes):
         yield from _runs(records, described)
@@ -226,7 +226,7 @@ def is_envelope(run: RecordRun) -> bool:
         row = decode_row(next(filter(None, run.records.values), b"{}"))
         if row.keys() == {"schema", "payload"}:
             row = decode_row(row["payload"])
-    except (msgspec.MsgspecError, UnicodeError):
+    except msgspec.MsgspecError, UnicodeError:
         return False
     is_declared = "op" in run.shape.types and "source" in run.shape.types
     has_fields = row.keys() >= {"op", "source"} and ("after" in row or bytes(row["op"]) == b'"t"')
@@ -286,7 +286,7 @@ def listed_key(key: bytes | None, count: int) -> list[str] | None:
     try:
         found = msgspec.json.decode(key or b"", type=list[msgspec.Raw])
         return [text_of(each) for each in found] if len(found) == count else None
-    except (msgspec.MsgspecError, UnicodeError):
+    except msgspec.MsgspecError, UnicodeError:
         return None
 
 

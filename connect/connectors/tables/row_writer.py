@@ -128,7 +128,7 @@ class RowWriter:
         try:
             runs = [decoder.with_key_fields(run) for run in runs]
             return await self._database.copy(table, runs, lambda keys: [decoder.tombstone(key)[1] for key in keys])
-        except (ValueError, msgspec.MsgspecError, UnknownOrderError):  # which the general path explains
+        except ValueError, msgspec.MsgspecError, UnknownOrderError:  # which the general path explains
             return False
 
     async def _decode(self, run: RecordRun, keying: Keying, changes: TableChanges, is_empty: bool) -> None:

@@ -279,7 +279,7 @@ def _fields(record: Record) -> frozenset[str | None]:
         return frozenset()
     try:
         value = record.json
-    except (msgspec.DecodeError, UnicodeDecodeError):
+    except msgspec.DecodeError, UnicodeDecodeError:
         value = None
     return frozenset((None, *value)) if isinstance(value, dict) else frozenset((None,))
 

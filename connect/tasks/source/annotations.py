@@ -11,7 +11,7 @@ offsets topic.
 
 import zlib
 from collections.abc import Mapping
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -63,7 +63,6 @@ class Stop(msgspec.Struct, frozen=True):
 
 
 Annotation = Output | UnitOrigin | Recopies | Stop
-A = TypeVar("A", bound=Annotation)
 AnnotationKey = tuple[type[Annotation], str]
 Annotations = dict[AnnotationKey, Annotation]
 AnnotationChanges = dict[AnnotationKey, Annotation | None]
@@ -92,7 +91,7 @@ def annotations_in(entries: Mapping[bytes, bytes]) -> Annotations:
     return found
 
 
-def of_kind(annotations: Annotations, kind: type[A]) -> dict[str, A]:
+def of_kind[A: Annotation](annotations: Annotations, kind: type[A]) -> dict[str, A]:
     """Return the annotations of one kind by their subjects."""
     return {subject: each for (_, subject), each in annotations.items() if isinstance(each, kind)}
 

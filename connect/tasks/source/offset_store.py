@@ -546,7 +546,7 @@ async def write_positions(
 def _as_text(values: dict[bytes, bytes]) -> dict[str, str]:
     try:
         return {position_text(unit): position_text(position) for unit, position in positions_in(values)}
-    except (ValueError, msgspec.DecodeError):  # a reset must be able to remove damaged positions
+    except ValueError, msgspec.DecodeError:  # a reset must be able to remove damaged positions
         return {"positions": "unreadable"}
 
 

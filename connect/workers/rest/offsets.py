@@ -153,7 +153,7 @@ def _sink_offset(change: Mapping[str, Any]) -> tuple[tuple[str, int], int | None
     try:
         topic_partition = str(partition["kafka_topic"]), int(partition["kafka_partition"])
         return topic_partition, None if offset is None else int(offset["kafka_offset"])
-    except (KeyError, TypeError, ValueError):
+    except KeyError, TypeError, ValueError:
         raise RestError(
             400, "A sink's partition has kafka_topic and kafka_partition, and its offset kafka_offset"
         ) from None

@@ -6,14 +6,12 @@ import time
 from collections import deque
 from collections.abc import Awaitable, Iterable
 from datetime import timedelta
-from typing import Any, Self, TypeVar
+from typing import Any, Self
 
 from ottla.broker.kafka.versions import ApiKey
 from ottla.log.batch.batch_builder import BatchBuilder
 from tests.broker.kafka.kio_bytes import frame_of, on_the_wire, read_response, split_header
 from tests.simulation.kafka_load.requests import request
-
-T = TypeVar("T")
 
 LONG = timedelta(minutes=10)
 RETRY_S = 0.1
@@ -38,7 +36,7 @@ class KafkaConnection:
             while True:
                 frame = await reader.readexactly(int.from_bytes(await reader.readexactly(4)))
                 self._waiting.popleft().set_result(frame)
-        except (OSError, asyncio.IncompleteReadError):
+        except OSError, asyncio.IncompleteReadError:
             for response in self._waiting:
                 response.set_exception(ConnectionError("the node has closed the connection"))
 
@@ -103,7 +101,7 @@ def batch_of(keys: Iterable[bytes | None], *producer: Any, transactional: bool =
     return builder.build(*producer, transactional=transactional)
 
 
-async def pipelined(calls: Iterable[Awaitable[T]], in_flight: int = IN_FLIGHT) -> list[T]:
+async def pipelined[T](calls: Iterable[Awaitable[T]], in_flight: int = IN_FLIGHT) -> list[T]:
     """Return the results of all calls, of which only so many run at a time."""
     running: deque[asyncio.Future[T]] = deque()
     results = []

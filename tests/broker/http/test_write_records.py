@@ -1,7 +1,6 @@
 """Records in the body of a request: Confluent's form, several at once, and files of any form."""
 
 import json
-import sys
 import urllib.error
 
 import pytest
@@ -58,7 +57,7 @@ def test_confluents_client_may_send_several_records_and_times_as_text(topic: Loc
             b'{"value": {"data": 1}, "headers": [{"name": "src", "value": "web"}]}',
             """header 'src': 'web' is not base64; for text, write {"type":"STRING","data":"web"}""",
         ),
-        (b'{"value": {"data": 1},}', "at column 23: '}'" if sys.version_info < (3, 13) else "at column 22: ',}'"),
+        (b'{"value": {"data": 1},}', "at column 22: ',}'"),
     ],
 )
 def test_a_body_with_a_mistake_is_refused_as_a_whole(topic: LocalCluster, body: bytes, message: str) -> None:

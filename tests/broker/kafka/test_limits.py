@@ -73,7 +73,7 @@ def _until_served(small: LocalCluster) -> None:
             with Raw(small.kafka_servers[0]) as late:
                 ask(late)
                 return
-        except (AssertionError, ConnectionError):
+        except AssertionError, ConnectionError:
             continue
     raise AssertionError("nobody is served any more")
 

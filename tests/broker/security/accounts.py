@@ -63,7 +63,7 @@ class ScramClient:
 async def checked_at_once(hashing, checks):
     """Return the results or errors of these checks, which all begin before the first one ends.
 
-    The thread is blocked meanwhile: from Python 3.13 on, a task does not yield for a call that has already returned.
+    The thread is blocked meanwhile: a task does not yield for a call that has already returned.
     """
     have_begun = threading.Event()
     hashing._thread.submit(have_begun.wait)

@@ -102,7 +102,7 @@ def test_a_reader_with_the_sdk_ends(
 def rest_of(stream: Any) -> bytes:
     try:
         data: bytes = stream.read()
-    except (OSError, http.client.HTTPException):  # it was cut
+    except OSError, http.client.HTTPException:  # it was cut
         return b""
     return data
 

@@ -36,7 +36,7 @@ def shakes_hands(server: str, ca: Path) -> bool:
                 return True
         except ssl.SSLCertVerificationError:
             raise
-        except (ssl.SSLError, ConnectionError):
+        except ssl.SSLError, ConnectionError:
             return False
 
 

@@ -234,7 +234,7 @@ class Host:
             process.stdin.write(msgspec.json.encode(order) + b"\n")
             async with asyncio.timeout(OBEYED_S_MAX):
                 await obeyed.wait()
-        except (TimeoutError, ConnectionError):
+        except TimeoutError, ConnectionError:
             return False
         finally:
             del self._obeyed[number]

@@ -38,7 +38,7 @@ class View:
             timeout = aiohttp.ClientTimeout(total=ANSWER_S_MAX)
             async with self._session.get(f"http://{address}/health/ready", timeout=timeout) as response:
                 return response.status == 200
-        except (aiohttp.ClientError, OSError, TimeoutError):
+        except aiohttp.ClientError, OSError, TimeoutError:
             return False
 
     async def metadata(self, address: str, *, current: bool = False) -> MetadataResponse | None:

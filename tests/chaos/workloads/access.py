@@ -111,7 +111,7 @@ class AccessWorkload:
             try:
                 async with asyncio.timeout(ATTEMPT_S):
                     await self._set(client, name, rights)
-            except (OttlaError, TimeoutError):
+            except OttlaError, TimeoutError:
                 await asyncio.sleep(RETRY_S)
             else:
                 break

@@ -51,7 +51,7 @@ class CompactTxnWorkload(CompactWorkload):
                 if aborts:
                     raise ChangedMind
             kind = "ok"
-        except (ChangedMind, TransactionAborted):
+        except ChangedMind, TransactionAborted:
             kind = "fail"
         finally:
             for put, content in zip(puts, contents, strict=True):

@@ -94,9 +94,7 @@ def opened(database: Database, kind: str, *, autocommit: bool = False) -> Iterat
     if kind == "sqlite3":
         made = sqlite3.connect(database.location, isolation_level=None if autocommit else "DEFERRED")
         made.row_factory = sqlite3.Row
-    elif kind == "sqlite3-3.12":
-        if sys.version_info < (3, 12):
-            pytest.skip("not offered: sqlite3 has autocommit from Python 3.12")
+    elif kind == "sqlite3-autocommit":
         made = sqlite3.connect(database.location, autocommit=autocommit)
     elif kind == "psycopg2":
         made = pytest.importorskip("psycopg2").connect(database.location)
@@ -111,7 +109,7 @@ def opened(database: Database, kind: str, *, autocommit: bool = False) -> Iterat
 
 
 BLOCKING = cases(
-    ["sqlite3", "sqlite3-3.12", "connection+pysqlite", "session+pysqlite", "scoped+pysqlite"],
+    ["sqlite3", "sqlite3-autocommit", "connection+pysqlite", "session+pysqlite", "scoped+pysqlite"],
     ["psycopg", "psycopg-raw", "psycopg2", "connection+psycopg", "session+psycopg", "session+psycopg2"],
 )
 
@@ -142,7 +140,7 @@ def test_autocommit_is_refused_outside_a_transaction(database: Database, kind: s
     assert database.numbers() == [2]
 
 
-@cases(["sqlite3", "sqlite3-3.12"], ["psycopg"])
+@cases(["sqlite3", "sqlite3-autocommit"], ["psycopg"])
 def test_an_explicit_transaction_counts_in_autocommit_mode(database: Database, kind: str) -> None:
     database.query(OUTBOX.ddl(database.dialect))
     with opened(database, kind, autocommit=True) as connection:
@@ -160,7 +158,7 @@ def test_a_missing_table_names_the_remedy_which_works(database: Database, kind: 
             OUTBOX.send(connection, "orders", Order(1))
         connection.rollback()
         OUTBOX.create_table(connection)
-        if kind == "sqlite3-3.12":  # which is always in a transaction
+        if kind == "sqlite3-autocommit":  # which is always in a transaction
             connection.commit()
         assert database.numbers() == []
         OUTBOX.send(connection, "orders", Order(2))

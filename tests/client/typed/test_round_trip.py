@@ -8,7 +8,7 @@ from dataclasses import dataclass, field
 from datetime import UTC, date, datetime
 from decimal import Decimal
 from enum import Enum
-from typing import Annotated, Any, Generic, Literal, NamedTuple, TypeVar
+from typing import Annotated, Any, Literal, NamedTuple
 from uuid import UUID
 from zoneinfo import ZoneInfo
 
@@ -21,7 +21,6 @@ from ottla.client.serializers import codec_for
 from tests.client.typed.formats import JSON, TOPICS, plain, with_avro
 from tests.released.typed_records import CAMEL, Camel, Mixed, Point, Swapped, Validated
 
-T = TypeVar("T")
 NOON = datetime(2026, 1, 2, 12, 0, 0, 5, tzinfo=UTC)
 
 
@@ -56,7 +55,7 @@ class Tree(BaseModel):
     sub_trees: list["Tree"] = Field([], alias="subTrees")
 
 
-class Box(BaseModel, Generic[T]):
+class Box[T](BaseModel):
     content: T = Field(alias="Content")
 
 

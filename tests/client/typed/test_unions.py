@@ -1,12 +1,11 @@
 """A union of event classes returns the class that was sent, and never another one."""
 
 from dataclasses import dataclass
-from typing import Annotated, Literal, Union
+from typing import Annotated, Literal, TypeAliasType, Union
 
 import msgspec
 import pytest
 from pydantic import BaseModel, Field
-from typing_extensions import TypeAliasType
 
 import ottla.client as ottla
 from ottla.client.schemas.avro import AvroFormat

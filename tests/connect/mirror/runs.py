@@ -249,7 +249,7 @@ class Run:
         texts = ", ".join(_text(quoted(name)) if name in present else "NULL" for name in columns)
         try:
             return await self._rows("copy", f"SELECT {texts} FROM {table}") if present else []
-        except (psycopg.errors.UndefinedColumn, psycopg.errors.DeadlockDetected):  # the sink is changing the table
+        except psycopg.errors.UndefinedColumn, psycopg.errors.DeadlockDetected:  # the sink is changing the table
             return []
 
     def _of_sqlite(self, table, columns):

@@ -134,7 +134,7 @@ def test_any_bytes(codec: Compression, data: bytes) -> None:
 def test_codecs_load_only_when_used() -> None:
     """The command line's --help imports the record format, and should not load the compression libraries."""
     program = (
-        "import sys, ottla.log.batch.records; print({'ottla.common.zstd', 'cramjam', 'asyncio'} & set(sys.modules))"
+        "import sys, ottla.log.batch.records; print({'compression.zstd', 'cramjam', 'asyncio'} & set(sys.modules))"
     )
     result = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True)
     assert result.stdout.strip() == "set()"

@@ -3,7 +3,6 @@
 import asyncio
 import errno
 from collections.abc import Callable
-from typing import TypeVar
 
 import pytest
 
@@ -15,8 +14,6 @@ from tests.log.builders import OTHER_TOPIC_ID, PARTITION, TOPIC_ID, whole
 from tests.log.cleaning.keyed_batches import CONFIG, EPOCH, keyed
 from tests.log.housekeeping import drive, inline, log_cleaner_of, manager_of, records_of
 from tests.simulation.crashing_storage import CrashingStorage, PowerCut
-
-T = TypeVar("T")
 
 
 def filled(storage: CrashingStorage, *, flush: bool = True, twice: bool = False) -> tuple[LogManager, PartitionLog]:
@@ -38,7 +35,7 @@ def clean(manager: LogManager, storage: CrashingStorage, end: Offset) -> None:
     drive(log_cleaner_of(manager, storage, lambda log: end).clean())
 
 
-async def in_turn(call: Callable[[], T]) -> T:
+async def in_turn[T](call: Callable[[], T]) -> T:
     """Call it as an executor would, after others have had a turn."""
     await asyncio.sleep(0)
     return call()

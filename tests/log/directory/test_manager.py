@@ -30,7 +30,7 @@ E0 = LeaderEpoch(0)
 T = TypeVar("T")
 
 
-async def inline(call: Callable[[], T]) -> T:
+async def inline[T](call: Callable[[], T]) -> T:
     return call()
 
 

@@ -3,7 +3,7 @@
 import errno
 from collections.abc import Callable, Coroutine
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 
@@ -15,12 +15,11 @@ from ottla.log.partition.partition_log import LogConfig, PartitionLog
 from tests.log.builders import DATA, DIRECTORY, PARTITION, TOPIC_ID, HandClock, batch, end_of, open_log, whole
 from tests.simulation.crashing_storage import CrashingFile, CrashingStorage, PowerCut, SeededRandomSource
 
-T = TypeVar("T")
 ONE_SEGMENT = LogConfig(segment_bytes=1 << 20, index_interval_bytes=200)
 MANY_SEGMENTS = LogConfig(segment_bytes=400, index_interval_bytes=100)
 
 
-async def inline(call: Callable[[], T]) -> T:
+async def inline[T](call: Callable[[], T]) -> T:
     return call()
 
 

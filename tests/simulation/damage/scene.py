@@ -6,7 +6,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cache
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 from unittest import mock
 
 from ottla.broker.server.components import Components
@@ -23,7 +23,6 @@ from ..small_key_indexes import small_key_indexes
 from ..world import CLIENT, SimulatedCluster, Violation, simulate
 from .files import KEY_RUN, choose, read_files
 
-T = TypeVar("T")
 ReadRecord = tuple[int, bytes | None, bytes | None, int | None]
 
 VICTIM = "b3"
@@ -96,7 +95,7 @@ def parts_of(cluster: SimulatedCluster, host: str = VICTIM) -> Components:
     return node.components
 
 
-async def as_client(cluster: SimulatedCluster, work: Callable[[Client], Awaitable[T]]) -> T:
+async def as_client[T](cluster: SimulatedCluster, work: Callable[[Client], Awaitable[T]]) -> T:
     async def connected() -> T:
         async with asyncio.timeout(120), connect([each.address for each in cluster.running()]) as client:
             return await work(client)
@@ -104,7 +103,7 @@ async def as_client(cluster: SimulatedCluster, work: Callable[[Client], Awaitabl
     return await cluster.loop.spawn(CLIENT, connected())
 
 
-async def on_node(cluster: SimulatedCluster, host: str, work: Callable[[Components], Awaitable[T]]) -> T:
+async def on_node[T](cluster: SimulatedCluster, host: str, work: Callable[[Components], Awaitable[T]]) -> T:
     return await cluster.loop.spawn(cluster.members[host].process, work(parts_of(cluster, host)))
 
 

@@ -190,6 +190,6 @@ async def _read(quorum: MetadataQuorum, voter: Voter, key: int) -> tuple[int | N
     try:
         index = await quorum.read_barrier()
         await quorum.wait_applied(index, APPLIED_TIMEOUT_S)
-    except (QuorumUnavailable, TimeoutError):
+    except QuorumUnavailable, TimeoutError:
         return None
     return voter.machine.get(key), quorum.applied_index

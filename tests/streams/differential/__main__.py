@@ -17,7 +17,7 @@ def check(seed: int) -> str | None:
     signal.setitimer(signal.ITIMER_PROF, CPU_S_MAX)
     try:
         return difference(seed)
-    except (Exception, KeyboardInterrupt):
+    except Exception, KeyboardInterrupt:
         return f"seed {seed}: {traceback.format_exc()}"
 
 

@@ -3,7 +3,7 @@
 from collections.abc import Callable, Mapping, Sequence
 from functools import lru_cache
 from types import MappingProxyType
-from typing import TypeAlias, TypeVar
+from typing import TypeAlias
 
 import msgspec
 
@@ -104,7 +104,6 @@ ShareValue: TypeAlias = ShareMemberValue | ShareGroupValue | ShareCurrentValue |
 # 1000 has the state epochs (compact array of i32), and 1001 where the partitions begin (compact array of i64; -1
 # latest, -2 earliest, and -3 - T the first record from the time T on, in ms).
 
-T = TypeVar("T")
 
 _EPOCHS, _STARTS = 1000, 1001
 _NAMED_STARTS = {"latest": -1, "earliest": -2}
@@ -224,7 +223,7 @@ def _tagged(more: dict[int, bytes], tag: int, read: Callable[[RecordCursor], int
     return reader.compact_array(lambda: read(reader))
 
 
-def _pairs(numbers: list[int], values: list[T]) -> list[tuple[int, T]]:
+def _pairs[T](numbers: list[int], values: list[T]) -> list[tuple[int, T]]:
     if len(numbers) != len(values):
         raise Malformed(f"there are {len(numbers)} partitions, but {len(values)} values for them")
     return list(zip(numbers, values, strict=True))

@@ -13,6 +13,7 @@ import shutil
 import time
 import zipfile
 from collections import Counter
+from compression import zstd
 from contextlib import asynccontextmanager
 from copy import deepcopy
 from itertools import pairwise
@@ -22,7 +23,6 @@ from typing import Any
 import pytest
 
 from ottla.client import ConfigError
-from ottla.common.zstd import zstd
 from ottla.connect import Bad, Waiting
 from ottla.connect.connectors.files import source as source_module, text as text_module
 from ottla.connect.tasks.encoding import position_value, unit_key

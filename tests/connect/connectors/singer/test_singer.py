@@ -98,7 +98,7 @@ async def test_nothing_is_left_of_a_tap_that_hangs(
     def has_ended() -> bool:
         try:
             return "(zombie)" in Path(f"/proc/{int(file.read_text())}/status").read_text()
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return True
 
     monkeypatch.setattr(protocol, "running", running_with_its_child)
