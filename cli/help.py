@@ -87,7 +87,7 @@ def _row(parameter: Any, context: Any) -> tuple[str, str]:
 
 
 def _default_metavar(parameter: Any) -> str:
-    if choices := getattr(parameter.type, "choices", None):
+    if choices := parameter.type_descriptor.choices:
         return "|".join(str(getattr(choice, "value", choice)) for choice in choices)
     name: str = next((option for option in parameter.opts if option.startswith("--")), parameter.name)
     return name.lstrip("-").upper()
