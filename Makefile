@@ -9,6 +9,7 @@ VENV := .venv
 BIN := $(VENV)/bin
 SEAWEEDFS := .tox/seaweedfs
 ICEBERG_JARS := .tox/iceberg-jars
+SPARK_JAVA := .tox/spark-java
 # For the targets that should not wait for the C compiler.
 INTERPRETED := OTTLA_INTERPRETED=1 OTTLA_REQUIRE_COMPILED=0
 # uv installs no bytecode, so each process would compile all that it imports.
@@ -78,7 +79,7 @@ test-all:
 test-nightly test-covered: export PATH := $(PATH):$(abspath $(SEAWEEDFS))/bin
 
 test-nightly: $(BIN)/tox $(SEAWEEDFS)/bin/weed $(ICEBERG_JARS)
-	OTTLA_ICEBERG_JARS="$(abspath $(ICEBERG_JARS))" $(BIN)/tox run -e nightly
+	OTTLA_ICEBERG_JARS="$(abspath $(ICEBERG_JARS))" JAVA_HOME="$(abspath $(SPARK_JAVA))/lib/jvm" $(BIN)/tox run -e nightly
 
 test-covered: $(BIN)/tox $(SEAWEEDFS)/bin/weed
 	$(BIN)/tox run -e covered
@@ -97,10 +98,12 @@ test-clients: $(BIN)/tox
 $(SEAWEEDFS)/bin/weed:
 	-micromamba create --yes --quiet --prefix "$(abspath $(SEAWEEDFS))" --channel conda-forge seaweedfs=4.18
 
-# Iceberg's Java REST catalog, and its runtime for Spark. Without Maven, their tests are skipped.
+# Iceberg's Java REST catalog, and its runtime for Spark. Without Maven or micromamba, their tests are skipped.
+# That runtime is for Spark 4.1, which does not run on Java 25. Only Spark reads JAVA_HOME; the other tests use the PATH.
 $(ICEBERG_JARS): tests/connect/spark/pom.xml
-	rm -rf $@ $@.new
-	-mvn -q -f $< dependency:copy-dependencies -DoutputDirectory="$(abspath $@).new" && mv $@.new $@
+	rm -rf $@ $@.new $(SPARK_JAVA)
+	-micromamba create --yes --quiet --prefix "$(abspath $(SPARK_JAVA))" --channel conda-forge openjdk=21 \
+		&& mvn -q -f $< -DoutputDirectory="$(abspath $@).new" && mv $@.new $@
 
 $(BIN)/python:
 	$(PYTHON) -m venv $(VENV)

@@ -18,17 +18,12 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 180
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # some tests install earlier releases
-      - uses: actions/setup-python@v5
-        with:
-          python-version: "3.15"
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
+      - uses: ./.github/actions/toolchains
       # Root installs the real systems, and creates the network namespaces of the fault tests.
-      - run: sudo -H env "PATH=$RUNNER_TEMP/bin:$PATH" .ci/run ${{ matrix.target }}
+      - run: sudo -H env "PATH=$PATH" .ci/run ${{ matrix.target }}
       - uses: actions/upload-artifact@v4
         if: always() && matrix.target == 'test-covered'
         with:

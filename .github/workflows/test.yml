@@ -17,8 +17,8 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.15"
       - run: make check docs
@@ -27,8 +27,8 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 20
     steps:
-      - uses: actions/checkout@v4
-      - uses: actions/setup-python@v5
+      - uses: actions/checkout@v5
+      - uses: actions/setup-python@v6
         with:
           python-version: "3.15"
       - run: make test
@@ -40,14 +40,9 @@ jobs:
     runs-on: ubuntu-latest
     timeout-minutes: 90
     steps:
-      - uses: actions/checkout@v4
+      - uses: actions/checkout@v5
         with:
           fetch-depth: 0 # some tests install earlier releases
-      - uses: actions/setup-python@v5
-        with:
-          python-version: "3.15"
-      - uses: mamba-org/setup-micromamba@v2
-        with:
-          micromamba-binary-path: ${{ runner.temp }}/bin/micromamba
+      - uses: ./.github/actions/toolchains
       # Root installs the real systems, and creates the network namespaces of the fault tests.
-      - run: sudo -H env "PATH=$RUNNER_TEMP/bin:$PATH" .ci/run test-systems
+      - run: sudo -H env "PATH=$PATH" .ci/run test-systems

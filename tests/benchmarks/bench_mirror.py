@@ -11,7 +11,7 @@ memory   The greatest RSS of the mirror's process, which first copies a backlog 
 Each cluster has one node. Except for ``cpu``, the source is Ottla or, with ``--source kafka``, Apache Kafka.
 ``python -m tests.compatibility`` installs Kafka's jars. Those of MirrorMaker come from:
 
-    mvn -f tests/benchmarks/mirror_maker/pom.xml dependency:copy-dependencies -DoutputDirectory=DIR
+    mvn -f tests/benchmarks/mirror_maker/pom.xml -DoutputDirectory=DIR
 
 Each figure is printed with its target, and is not asserted.
 """

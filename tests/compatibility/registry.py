@@ -18,6 +18,8 @@ EVERYTHING = CACHE is not None
 
 MIDDLE_CONFLUENT = "2.8.0"
 """A release with a librdkafka before 2.11, which derives its features from the broker's ApiVersions."""
+OLD_RUNTIMES = "runtimes-2023"
+"""The directory in CACHE with the Python and the Java that run the old releases."""
 
 
 class Known(NamedTuple):
@@ -52,22 +54,22 @@ def _go(name: str, program: str) -> Known:
     return Known(name, (str(path),) if path is not None and path.exists() else None)
 
 
-def _java(name: str, directory: str, program: str = "Worker") -> Known:
-    if CACHE is None or shutil.which("java") is None:
+def _java(name: str, directory: str, program: str = "Worker", *, old: bool = False) -> Known:
+    if CACHE is None:
         return Known(name, None)
-    home = CACHE / directory
-    if not (home / "classes" / f"{program}.class").exists():
+    home, java = CACHE / directory, str(CACHE / OLD_RUNTIMES / "bin" / "java") if old else "java"
+    if shutil.which(java) is None or not (home / "classes" / f"{program}.class").exists():
         return Known(name, None)
     where = f"{home / 'classes'}{os.pathsep}{home / 'jars'}/*"
     quiet = "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn"
-    return Known(name, ("java", "-Xmx256m", "-XX:TieredStopAtLevel=1", quiet, "-cp", where, program))
+    return Known(name, (java, "-Xmx256m", "-XX:TieredStopAtLevel=1", quiet, "-cp", where, program))
 
 
 # A name with a version is an old release: that of December 2023, except for MIDDLE_CONFLUENT. kafkajs and kcat have had
 # no release since then.
 CLIENTS = (
     _java("java", "java"),
-    _java("java 3.6.1", "java-2023"),
+    _java("java 3.6.1", "java-2023", old=True),
     _python("confluent-kafka", "confluent_kafka", "confluent.py"),
     _old_python(f"confluent-kafka {MIDDLE_CONFLUENT}", "confluent.py", "confluent-old"),
     _old_python("confluent-kafka 2.3.0", "confluent.py"),

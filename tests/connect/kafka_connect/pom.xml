@@ -1,9 +1,13 @@
-<!-- Apache Kafka Connect with its connectors for files, for record.py. -->
+<!-- Apache Kafka Connect with its connectors for files, for record.py, in the release that answers.json is from. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>ottla</groupId>
+  <parent>
+    <groupId>ottla</groupId>
+    <artifactId>tests</artifactId>
+    <version>1</version>
+    <relativePath>../../pom.xml</relativePath>
+  </parent>
   <artifactId>kafka-connect</artifactId>
-  <version>1</version>
   <packaging>pom</packaging>
   <dependencies>
     <dependency>

@@ -1,11 +1,10 @@
 """Records the answers of Apache Kafka Connect: ``python -m tests.connect.kafka_connect.record DIRECTORY``.
 
-Maven fills the directory with Kafka's jars. One Ottla node on loopback is the cluster. It needs Java 17 and Maven.
+Maven fills the directory with Kafka's jars. One Ottla node on loopback is the cluster. It needs Java and Maven.
 """
 
 import json
 import re
-import shutil
 import subprocess
 import sys
 import tempfile
@@ -43,10 +42,8 @@ status.storage.replication.factor=1
 def install(directory: Path) -> None:
     """Let Maven put Kafka's jars into the directory, unless they are there."""
     if not (directory / "jars").exists():
-        directory.mkdir(parents=True, exist_ok=True)
-        shutil.copy(HERE / "pom.xml", directory)
-        command = ["mvn", "-q", "dependency:copy-dependencies", "-DoutputDirectory=jars"]
-        subprocess.run(command, cwd=directory, check=True)
+        command = ["mvn", "-q", "-f", str(HERE / "pom.xml"), f"-DoutputDirectory={directory.absolute() / 'jars'}"]
+        subprocess.run(command, check=True)
 
 
 def records(servers: list[str]) -> dict[str, list[list[Any]]]:

@@ -1,6 +1,6 @@
 """Spark and Iceberg's Java REST catalog, on loopback.
 
-Needs java, pyspark, and the directory of the jars of pom.xml in OTTLA_ICEBERG_JARS.
+Needs java, pyspark, Java 21 for Spark in JAVA_HOME, and the directory of the jars of pom.xml in OTTLA_ICEBERG_JARS.
 """
 
 import multiprocessing

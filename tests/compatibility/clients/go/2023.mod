@@ -1,7 +1,7 @@
 // The releases of December 2023: go build -modfile=2023.mod
 module compatibility
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/IBM/sarama v1.42.1

@@ -1,4 +1,3 @@
-import com.fasterxml.jackson.databind.JsonNode;
 import java.time.Duration;
 import java.util.Base64;
 import java.util.HashMap;
@@ -11,6 +10,7 @@ import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
+import tools.jackson.databind.JsonNode;
 
 /** The transactions of Kafka's Java client. */
 class Transactions {
@@ -41,30 +41,30 @@ class Transactions {
 
     Object transact(JsonNode asked) throws Exception {
         KafkaProducer<byte[], byte[]> producer =
-            producers.computeIfAbsent(asked.get("keep").asText(), name -> open(asked.get("id").asText()));
+            producers.computeIfAbsent(asked.get("keep").asString(), name -> open(asked.get("id").asString()));
         producer.beginTransaction();
         for (JsonNode value : asked.get("values")) {
             producer.send(new ProducerRecord<>(
-                asked.get("topic").asText(), 0, null, Base64.getDecoder().decode(value.asText()))).get();
+                asked.get("topic").asString(), 0, null, Base64.getDecoder().decode(value.asString()))).get();
         }
         end(producer, asked);
         return Map.of();
     }
 
     Object copy(JsonNode asked, Map<String, Object> settings) throws Exception {
-        settings.put("group.id", asked.get("group").asText());
+        settings.put("group.id", asked.get("group").asString());
         settings.put("isolation.level", "read_committed");
         int copied = 0;
         int count = asked.get("count").asInt();
         long deadline = System.nanoTime() + 60_000_000_000L;
         try (KafkaConsumer<byte[], byte[]> consumer = new KafkaConsumer<>(settings);
-                KafkaProducer<byte[], byte[]> producer = open(asked.get("id").asText())) {
-            consumer.subscribe(List.of(asked.get("topic").asText()));
+                KafkaProducer<byte[], byte[]> producer = open(asked.get("id").asString())) {
+            consumer.subscribe(List.of(asked.get("topic").asString()));
             producer.beginTransaction();
             Map<TopicPartition, OffsetAndMetadata> next = new HashMap<>();
             while (copied < count && System.nanoTime() < deadline) {
                 for (ConsumerRecord<byte[], byte[]> each : consumer.poll(Duration.ofMillis(200))) {
-                    producer.send(new ProducerRecord<>(asked.get("to").asText(), 0, null, each.value())).get();
+                    producer.send(new ProducerRecord<>(asked.get("to").asString(), 0, null, each.value())).get();
                     next.put(new TopicPartition(each.topic(), each.partition()), new OffsetAndMetadata(each.offset() + 1));
                     copied++;
                 }

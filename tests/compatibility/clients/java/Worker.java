@@ -1,5 +1,3 @@
-import com.fasterxml.jackson.databind.JsonNode;
-import com.fasterxml.jackson.databind.ObjectMapper;
 import java.io.BufferedReader;
 import java.io.InputStreamReader;
 import java.io.PrintStream;
@@ -40,6 +38,8 @@ import org.apache.kafka.common.header.internals.RecordHeader;
 import org.apache.kafka.common.protocol.Errors;
 import org.apache.kafka.common.serialization.ByteArrayDeserializer;
 import org.apache.kafka.common.serialization.ByteArraySerializer;
+import tools.jackson.databind.JsonNode;
+import tools.jackson.databind.ObjectMapper;
 
 /** Kafka's Java client as a worker: a line of JSON in, a line out (README.md). */
 public class Worker {
@@ -92,8 +92,8 @@ public class Worker {
 
     Object act(JsonNode asked) throws Exception {
         String member = text(asked, "member", null);
-        return switch (asked.get("do").asText()) {
-            case "hello" -> hello(asked.get("servers").asText(), asked.get("login"));
+        return switch (asked.get("do").asString()) {
+            case "hello" -> hello(asked.get("servers").asString(), asked.get("login"));
             case "produce" -> produce(asked);
             case "consume" -> consume(asked);
             case "join" -> join(asked);
@@ -101,12 +101,12 @@ public class Worker {
             case "assignment" -> members.get(member).assignment().stream()
                 .map(each -> List.of(each.topic(), each.partition())).toList();
             case "commit" -> commit(members.get(member));
-            case "committed" -> committed(members.get(member), asked.get("topic").asText());
+            case "committed" -> committed(members.get(member), asked.get("topic").asString());
             case "transact" -> transactions.transact(asked);
             case "copy" -> transactions.copy(asked, consumerSettings());
             case "leave" -> leave(member, asked.path("silent").asBoolean(false));
-            case "admin" -> admin(asked.get("call").asText(), asked);
-            default -> throw new Unsupported(asked.get("do").asText());
+            case "admin" -> admin(asked.get("call").asString(), asked);
+            default -> throw new Unsupported(asked.get("do").asString());
         };
     }
 
@@ -115,10 +115,10 @@ public class Worker {
         if (login != null) {
             common.put("security.protocol", "SASL_SSL");
             common.put("ssl.truststore.type", "PEM");
-            common.put("ssl.truststore.location", login.get("ca").asText());
+            common.put("ssl.truststore.location", login.get("ca").asString());
             common.put("sasl.mechanism", "SCRAM-SHA-512");
             common.put("sasl.jaas.config", "org.apache.kafka.common.security.scram.ScramLoginModule required username=\""
-                + login.get("user").asText() + "\" password=\"" + login.get("password").asText() + "\";");
+                + login.get("user").asString() + "\" password=\"" + login.get("password").asString() + "\";");
         }
         transactions = new Transactions(common);
         admin = Admin.create(common);
@@ -141,7 +141,7 @@ public class Worker {
         try {
             List<Future<RecordMetadata>> sent = new ArrayList<>();
             for (JsonNode each : asked.get("records")) {
-                sent.add(producer.send(toSend(asked.get("topic").asText(), each)));
+                sent.add(producer.send(toSend(asked.get("topic").asString(), each)));
             }
             producer.flush();
             List<List<Long>> places = new ArrayList<>();
@@ -179,7 +179,7 @@ public class Worker {
     static ProducerRecord<byte[], byte[]> toSend(String topic, JsonNode each) {
         List<Header> headers = new ArrayList<>();
         for (JsonNode header : each.get("headers")) {
-            headers.add(new RecordHeader(header.get(0).asText(), bytes(header.get(1))));
+            headers.add(new RecordHeader(header.get(0).asString(), bytes(header.get(1))));
         }
         JsonNode partition = each.get("partition");
         JsonNode timestamp = each.get("timestamp");
@@ -201,7 +201,7 @@ public class Worker {
         settings.put("isolation.level", text(asked, "isolation", "read_uncommitted"));
         settings.put("client.rack", text(asked, "rack", ""));
         try (KafkaConsumer<byte[], byte[]> consumer = new KafkaConsumer<>(settings)) {
-            List<TopicPartition> partitions = consumer.partitionsFor(asked.get("topic").asText()).stream()
+            List<TopicPartition> partitions = consumer.partitionsFor(asked.get("topic").asString()).stream()
                 .map(each -> new TopicPartition(each.topic(), each.partition())).toList();
             consumer.assign(partitions);
             consumer.seekToBeginning(partitions);
@@ -249,7 +249,7 @@ public class Worker {
         }
         String assignor = text(asked, "assignor", protocol.equals("classic") ? "range" : "uniform");
         int sessionMs = asked.path("session_ms").asInt(10_000);
-        settings.put("group.id", asked.get("group").asText());
+        settings.put("group.id", asked.get("group").asString());
         settings.put("group.protocol", protocol);
         settings.put("enable.auto.commit", asked.path("auto_commit").asBoolean(false));
         if (asked.path("defaults").asBoolean(false)) {
@@ -263,18 +263,18 @@ public class Worker {
             settings.put("group.remote.assignor", assignor);
         }
         if (text(asked, "instance", null) != null) {
-            settings.put("group.instance.id", asked.get("instance").asText());
+            settings.put("group.instance.id", asked.get("instance").asString());
         }
         String pattern = text(asked, "pattern", null);
         KafkaConsumer<byte[], byte[]> consumer = new KafkaConsumer<>(settings);
-        members.put(asked.get("member").asText(), consumer);
+        members.put(asked.get("member").asString(), consumer);
         if (pattern != null && protocol.equals("consumer")) {
             Release.subscribeOnBroker(consumer, pattern);
         } else if (pattern != null) {
             consumer.subscribe(java.util.regex.Pattern.compile(pattern));
         } else {
             List<String> topics = new ArrayList<>();
-            asked.get("topics").forEach(each -> topics.add(each.asText()));
+            asked.get("topics").forEach(each -> topics.add(each.asString()));
             if (asked.path("alone").asBoolean(false)) {
                 consumer.assign(topics.stream().flatMap(topic -> consumer.partitionsFor(topic).stream())
                     .map(each -> new TopicPartition(each.topic(), each.partition())).toList());
@@ -330,7 +330,7 @@ public class Worker {
         switch (call) {
             case "create_topic" -> {
                 Map<String, String> configs = new HashMap<>();
-                asked.get("configs").fields().forEachRemaining(e -> configs.put(e.getKey(), e.getValue().asText()));
+                asked.get("configs").properties().forEach(e -> configs.put(e.getKey(), e.getValue().asString()));
                 NewTopic made = new NewTopic(topic, asked.get("partitions").asInt(), (short) asked.get("replicas").asInt());
                 admin.createTopics(List.of(made.configs(configs))).all().get(WAIT_S, TimeUnit.SECONDS);
                 return Map.of();
@@ -360,7 +360,7 @@ public class Worker {
                 return values;
             }
             case "set_config" -> {
-                ConfigEntry entry = new ConfigEntry(asked.get("name").asText(), asked.get("value").asText());
+                ConfigEntry entry = new ConfigEntry(asked.get("name").asString(), asked.get("value").asString());
                 AlterConfigOp change = new AlterConfigOp(entry, AlterConfigOp.OpType.SET);
                 admin.incrementalAlterConfigs(Map.of(resource, (Collection<AlterConfigOp>) List.of(change)))
                     .all().get(WAIT_S, TimeUnit.SECONDS);
@@ -421,11 +421,11 @@ public class Worker {
     }
 
     static String text(JsonNode asked, String name, String otherwise) {
-        return asked.hasNonNull(name) ? asked.get(name).asText() : otherwise;
+        return asked.hasNonNull(name) ? asked.get(name).asString() : otherwise;
     }
 
     static byte[] bytes(JsonNode text) {
-        return text.isNull() ? null : Base64.getDecoder().decode(text.asText());
+        return text.isNull() ? null : Base64.getDecoder().decode(text.asString());
     }
 
     static String encode(byte[] data) {

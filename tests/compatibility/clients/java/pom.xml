@@ -1,9 +1,13 @@
-<!-- What the Java worker needs: `mvn dependency:copy-dependencies` takes it into the cache of clients (install.py). -->
+<!-- What the Java worker needs. install.py takes it into the cache of clients. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>ottla</groupId>
+  <parent>
+    <groupId>ottla</groupId>
+    <artifactId>tests</artifactId>
+    <version>1</version>
+    <relativePath>../../../pom.xml</relativePath>
+  </parent>
   <artifactId>compatibility-java</artifactId>
-  <version>1</version>
   <packaging>pom</packaging>
   <dependencies>
     <dependency>
@@ -12,14 +16,19 @@
       <version>4.4.0</version>
     </dependency>
     <dependency>
-      <groupId>com.fasterxml.jackson.core</groupId>
+      <groupId>tools.jackson.core</groupId>
       <artifactId>jackson-databind</artifactId>
-      <version>2.17.2</version>
+      <version>3.3.0</version>
     </dependency>
     <dependency>
       <groupId>org.slf4j</groupId>
       <artifactId>slf4j-simple</artifactId>
-      <version>1.7.36</version>
+      <version>2.0.20</version>
+    </dependency>
+    <dependency>
+      <groupId>org.slf4j</groupId>
+      <artifactId>slf4j-api</artifactId>
+      <version>2.0.20</version>
     </dependency>
   </dependencies>
 </project>

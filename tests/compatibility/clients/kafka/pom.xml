@@ -1,9 +1,13 @@
 <!-- Apache Kafka itself: the broker that is the oracle (oracle.py), and its command line tools. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
-  <groupId>ottla</groupId>
+  <parent>
+    <groupId>ottla</groupId>
+    <artifactId>tests</artifactId>
+    <version>1</version>
+    <relativePath>../../../pom.xml</relativePath>
+  </parent>
   <artifactId>compatibility-kafka</artifactId>
-  <version>1</version>
   <packaging>pom</packaging>
   <dependencies>
     <dependency>
