@@ -65,14 +65,15 @@ def test_every_test_runs_somewhere_and_make_test_has_a_case_of_each_package(tmp_
     assert set(" ".join(END_TO_END).split()) == {path.parent.name for path in TESTS.parent.glob("*/py.typed")}
 
 
-def test_the_workflows_run_each_part_of_test_all_and_the_newest_python() -> None:
+def test_the_workflows_run_each_part_of_test_all_and_the_supported_python() -> None:
     def found(pattern: str, file: str) -> list[str]:
         return re.findall(pattern, (TESTS.parent / file).read_text())
 
     [parts], [jobs] = found(r"PARTS := (.*)", "Makefile"), found(r"target: \[(.*)]", ".github/workflows/nightly.yml")
     assert jobs.split(", ") == ["soak", *parts.split()]
-    oldest, *_, newest = found(r"Python :: (3\.\d+)", "setup.cfg")
-    assert found(r"python: (\[.*])", ".github/workflows/test.yml") == [json.dumps([oldest, newest])]
+    [supported] = found(r"Python :: (3\.\d+)", "setup.cfg")
+    for file in ("workflows/test.yml", "workflows/wheels.yml", "actions/toolchains/action.yml"):
+        assert set(found(r'python-version: "(.*)"', f".github/{file}")) == {supported}
 
 
 def test_this_test_has_a_timeout(request: pytest.FixtureRequest) -> None:
