@@ -19,7 +19,7 @@ from .cluster.dev_commands import dev_app
 from .cluster.upgrade_commands import upgrade_app
 from .connect.commands import connect_app
 from .generate.commands import COMPLETE_VARIABLE, generate_app
-from .help import use_help_layout
+from .help import use_own_classes
 from .logins import add_login_options
 from .manage.config_commands import config_app
 from .manage.group_commands import group_app
@@ -73,7 +73,7 @@ def make_app(arguments: Sequence[str] = ()) -> typer.Typer:
     _add_records(app)
     _keep_only(app, arguments)
     add_login_options(app)
-    use_help_layout(app)
+    use_own_classes(app)
     if COMPLETE_VARIABLE in os.environ:  # ``add_completion`` would do this too, but would add two options
         from typer.completion import completion_init  # type: ignore[attr-defined]
 
@@ -424,11 +424,7 @@ OPTIONS = {
 
 _REWORDINGS = (
     (r"\s+", " "),
-    (r"Got unexpected extra arguments? ?\(?s?\)? \((.*)\)", r"There are too many arguments: \1"),
-    (r"is not a valid int(eger)?( range)?", "is not a whole number"),
-    (r"is not a valid float( range)?", "is not a number"),
-    (r"is not in the range x>=(\S+?)(?=\.|$)", r"is below \1"),
-    (r"is not in the range (\S+)<=x<=(\S+?)(?=\.|$)", r"is not from \1 to \2"),
+    (r"Got unexpected extra argument\(s\) \((.*)\)", r"There are too many arguments: \1"),
 )
 
 

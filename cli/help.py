@@ -1,6 +1,6 @@
 """The layout of `--help`: commands grouped by task, whole summaries, and a metavar for each option.
 
-Releases of typer differ in where click's classes are, so contexts, formatters and parameters are ``Any`` here.
+typer does not export the classes of contexts, formatters and parameters, so they are ``Any`` here.
 """
 
 import re
@@ -8,6 +8,8 @@ from typing import Any
 
 import typer
 from typer.core import TyperCommand, TyperGroup
+
+from .values import with_own_conversion
 
 TASKS = {
     "Get started": ("dev", "topic", "produce", "consume", "get", "sql"),
@@ -20,7 +22,6 @@ TASKS = {
 """The sections of `ottla --help`, with all commands in the order in which they are shown."""
 
 _REWORDINGS = (
-    (r"\\\[", "["),  # older releases of typer escape brackets for rich, even if it is not used
     (r"([\d.]+)<=x<=([\d.]+)", r"from \1 to \2"),
     (r"\s*\[x>=[\d.]+\]|x>=[\d.]+; |; x>=[\d.]+", ""),  # the minimum of a count or an index needs no mention
 )
@@ -31,14 +32,14 @@ def command_group(summary: str, epilog: str) -> typer.Typer:
     return typer.Typer(help=summary, epilog=epilog, no_args_is_help=True, rich_markup_mode=None)
 
 
-def use_help_layout(app: typer.Typer) -> None:
-    """Make ``app`` and all commands below it print their help in this module's layout."""
+def use_own_classes(app: typer.Typer) -> None:
+    """Give ``app`` and all commands below it this module's layout, and Ottla's conversion of values."""
     app.info.cls = _Group
     for command in app.registered_commands:
         command.cls = _Command
     for group in app.registered_groups:
         if group.typer_instance is not None:
-            use_help_layout(group.typer_instance)
+            use_own_classes(group.typer_instance)
 
 
 def first_sentence(text: str | None) -> str:
@@ -47,15 +48,21 @@ def first_sentence(text: str | None) -> str:
 
 
 class _Command(TyperCommand):
+    def get_params(self, ctx: Any) -> list[Any]:
+        return with_own_conversion(super().get_params(ctx))
+
     def collect_usage_pieces(self, ctx: Any) -> list[str]:
-        # Newer releases of typer put required arguments in braces, which look like a set of choices.
-        return [piece.strip("{}") for piece in super().collect_usage_pieces(ctx)]
+        # typer would put required arguments in braces, which look like a set of choices.
+        return ["[OPTIONS]", *(_usage(each) for each in self.params if each.param_type_name == "argument")]
 
     def format_options(self, ctx: Any, formatter: Any) -> None:
         _write_parameters(self, ctx, formatter)
 
 
 class _Group(TyperGroup):
+    def get_params(self, ctx: Any) -> list[Any]:
+        return with_own_conversion(super().get_params(ctx))
+
     def format_options(self, ctx: Any, formatter: Any) -> None:
         sections = TASKS if ctx.parent is None else {"Commands": tuple(self.commands)}
         shown = {name: command for name, command in self.commands.items() if not command.hidden}
@@ -64,6 +71,11 @@ class _Group(TyperGroup):
             rows = [(name.ljust(width), f"{first_sentence(shown[name].help)}.") for name in names if name in shown]
             _write_section(formatter, title, rows)
         _write_parameters(self, ctx, formatter)
+
+
+def _usage(argument: Any) -> str:
+    metavar: str = argument.metavar
+    return metavar if argument.required or metavar.startswith("[") else f"[{metavar}]"
 
 
 def _write_parameters(command: Any, context: Any, formatter: Any) -> None:
@@ -83,7 +95,7 @@ def _row(parameter: Any, context: Any) -> tuple[str, str]:
     names, text = parameter.get_help_record(context)
     for pattern, replacement in _REWORDINGS:
         text = re.sub(pattern, replacement, text)
-    return names, text
+    return parameter.metavar if parameter.param_type_name == "argument" else names, text  # without typer's <type>
 
 
 def _default_metavar(parameter: Any) -> str:

@@ -93,27 +93,24 @@ def _run_command(arguments: Sequence[str]) -> int:
 
 
 def _end_of_typer(error: Exception) -> int:
-    """Return the exit code for an exception of typer or click, after printing its message.
+    """Return the exit code for an exception of typer, after printing its message. Any other is raised again."""
+    import typer
+    from typer._click.exceptions import NoArgsIsHelpError
 
-    The exceptions are recognised by their attributes, because releases of typer differ in where the classes are.
-    """
     from ottla.common.command_errors import UsageProblem
 
     from .problems import EXIT_INTERRUPTED, show_problem
 
-    if type(error).__name__ == "Abort":
-        return EXIT_INTERRUPTED
-    code = getattr(error, "exit_code", None)
-    if not isinstance(code, int):
-        raise error
-    if type(error).__name__ == "NoArgsIsHelpError":
-        print(getattr(error, "ctx").get_help())  # noqa: B009 - not an attribute of Exception
-        return 0
-    describe = getattr(error, "format_message", None)
-    if describe is None:
-        return code  # typer.Exit
-    message, hint = _explained(str(describe()), getattr(error, "ctx", None))
-    return _fail(show_problem(UsageProblem(message, hint=hint)), code)
+    match error:
+        case typer.Abort():
+            return EXIT_INTERRUPTED
+        case NoArgsIsHelpError():
+            print(error.ctx.get_help())
+            return 0
+        case typer.TyperException():
+            message, hint = _explained(error.format_message(), getattr(error, "ctx", None))
+            return _fail(show_problem(UsageProblem(message, hint=hint)), error.exit_code)
+    raise error
 
 
 def _explained(message: str, context: Any) -> tuple[str, str]:
@@ -128,7 +125,7 @@ def _explained(message: str, context: Any) -> tuple[str, str]:
     ours = None
     if unknown := re.match(r"No such command '([^']+)'\.?", message):
         ours = ours_for(unknown[1], context.command)
-    elif unknown := re.match(r"No such option:? '?(--?[\w-]+)", message):
+    elif unknown := re.match(r"No such option: (--?[\w-]+)", message):
         ours = our_option_for(unknown[1], context.command)
     if unknown and ours:
         message = unknown[0]  # without click's guess

@@ -31,7 +31,7 @@ def or_current(context: typer.Context, parameter: typer.CallbackParam, value: st
 def node_number(text: str | int) -> int:
     """Parse the number of a node, written as ``2`` or, as tables show it, ``n2``."""
     digits = str(text).strip().removeprefix("n")
-    if not digits.isascii() or not digits.isdigit() or not 1 <= int(digits[:10]) < 1 << 31:
+    if not digits.isascii() or not digits.isdigit() or len(digits) > 10 or not 1 <= int(digits) < 1 << 31:
         raise typer.BadParameter(f"{text!r} is not the number of a node, such as 2 or n2")
     return int(digits)
 
@@ -71,10 +71,6 @@ def size_in_bytes(text: str | int) -> int:
         raise typer.BadParameter(f"{text!r} is below 0")
     return size
 
-
-node_number.__name__ = size_in_bytes.__name__ = "integer"  # the types that typer shows
-seconds.__name__ = interval.__name__ = "float"
-node_or_machine.__name__ = "text"
 
 Rack = Annotated[
     str, typer.Option("--rack", envvar="OTTLA_CLIENT_RACK", help="Your rack. Records are read from a replica there.")
@@ -168,6 +164,14 @@ def is_terminal() -> bool:
     with suppress(OSError):
         return os.tcgetpgrp(sys.stdin.fileno()) == os.getpgrp()
     return True
+
+
+def ask(question: str, *, hide_input: bool = False, confirmation_prompt: bool = False) -> str:
+    """Ask for a line of text. Without ``value_proc``, typer would validate the response with pydantic."""
+    response: str = typer.prompt(
+        question, hide_input=hide_input, confirmation_prompt=confirmation_prompt, err=True, value_proc=str
+    )
+    return response
 
 
 def confirm(question: str, yes: bool, facts: Iterable[str] = ()) -> None:

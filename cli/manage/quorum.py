@@ -13,6 +13,7 @@ from ottla.common.messages import counted, eprint
 
 from ..cluster.status import idle_voters, spare_voters, voters_of
 from ..cluster.upgrade import responses_of
+from ..options import ask
 from ..output import Output, show_rows
 from ..problems import EXIT_FAILED
 from ..sdk import describe_cluster, read_secret, run_async, with_client
@@ -170,7 +171,7 @@ def _confirm(node: "Survivor", survivors: "Mapping[str, Survivor]", cluster_id: 
             f"even if they return. The cluster's id is {node.cluster_id}"
         )
         try:
-            cluster_id = typer.prompt("Type it to continue", err=True)
+            cluster_id = ask("Type it to continue")
         except (EOFError, typer.Abort) as error:
             if isinstance(error.__context__, KeyboardInterrupt):
                 raise

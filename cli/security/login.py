@@ -27,7 +27,7 @@ from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.security.refusals import CERTIFICATE_HINT
 
-from ..options import DEFAULT_SERVERS, confirm, is_terminal
+from ..options import DEFAULT_SERVERS, ask, confirm, is_terminal
 from ..sdk import advised, run_async
 from .certificates import fingerprints, shown_by
 from .users import read_password
@@ -175,5 +175,4 @@ def _prompt(question: str, *, hidden: bool = False) -> str:
     if not sys.stdin.isatty():
         hint = "Use --user and --password-file."
         raise OttlaError("there is no terminal to ask for the login.", code="OTTLA-USAGE", hint=hint)
-    response: str = typer.prompt(question, hide_input=hidden, err=True)
-    return response
+    return ask(question, hide_input=hidden)

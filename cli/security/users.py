@@ -5,15 +5,13 @@ from pathlib import Path
 from shlex import quote
 from typing import TYPE_CHECKING, Any
 
-import typer
-
 from ottla.client.errors import NotAuthorized, OttlaError, RequestFailed
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import counted, eprint
 from ottla.common.text_files import NotText, read_text
 from ottla.protocol.error_codes import ErrorCode
 
-from ..options import confirm
+from ..options import ask, confirm
 from ..output import Output, show_document, show_rows
 from .acls import COLUMNS as ACL_COLUMNS, row_of
 from .admin import with_admin
@@ -101,7 +99,7 @@ def change_password(
         if not sys.stdin.isatty():
             error.hint = "To change your own password, give the old one: --old-password-file FILE"
             raise
-        change(typer.prompt(f"Old password of {name}", hide_input=True, err=True))
+        change(ask(f"Old password of {name}", hide_input=True))
 
 
 def drop_old_password(servers: str, name: str, secret_file: Path | None) -> None:
@@ -148,8 +146,7 @@ def read_password(file: Path) -> str:
 def _prompt_password(name: str) -> str:
     if not sys.stdin.isatty():
         raise UsageProblem("there is no terminal to ask for the password", hint="Use --password-file or --generate.")
-    response: str = typer.prompt(f"Password for {name}", hide_input=True, confirmation_prompt=True, err=True)
-    return response
+    return ask(f"Password for {name}", hide_input=True, confirmation_prompt=True)
 
 
 def list_users(servers: str, output: Output) -> None:

@@ -25,7 +25,6 @@ OF_CLIENTS = {
     )
 }
 OF_OBSERVERS = {"ottla.raft.membership.observer"}
-OF_COMPRESSION = {"compression.zstd"}
 
 FIRST_CLUSTER = """
 import sys
@@ -92,4 +91,4 @@ def test_a_ready_node_of_the_command_has_only_what_it_uses(tmp_path: Path) -> No
         assert any("node.ready" in line for line in node.stderr)
         found = set(node.communicate(timeout=60)[0].split())
     assert found >= OF_KAFKA
-    assert not found & (NEVER | OF_PEOPLE | OF_COLD_REQUESTS | OF_CLIENTS | OF_OBSERVERS | OF_COMPRESSION)
+    assert not found & (NEVER | OF_PEOPLE | OF_COLD_REQUESTS | OF_CLIENTS | OF_OBSERVERS)

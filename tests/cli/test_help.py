@@ -53,7 +53,7 @@ def test_each_value_has_a_metavar_of_its_kind(context: Any) -> None:
     for parameter in context.command.params:
         if not getattr(parameter, "is_flag", False) and not parameter.hidden:
             assert re.search(r"[A-Z]|\|", parameter.metavar), parameter.name
-            parser = getattr(getattr(parameter.type, "func", None), "__qualname__", None)
+            parser = getattr(parameter.type_descriptor.parameter_info.parser, "__name__", None)
             assert parameter.metavar == kinds.get(parser, parameter.metavar), parameter.name
 
 
@@ -61,6 +61,9 @@ def test_each_value_has_a_metavar_of_its_kind(context: Any) -> None:
     ("command", "shown"),
     [
         ("topic create", "Usage: ottla topic create [OPTIONS] TOPIC "),
+        ("consume", "Usage: ottla consume [OPTIONS] [TOPIC...] "),
+        ("mirror resend", "Usage: ottla mirror resend [OPTIONS] TOPIC... "),
+        ("logout", "Usage: ottla logout [OPTIONS] [HOST:PORT] "),
         ("topic create", "-p, --partitions PARTITIONS Number of partitions. -r,"),
         ("dev", "-n NODES Number of nodes. Default: 3 [from 1 to 7]"),
         ("status", "-o, --output table|json|yaml Format of the output. [default: table]"),

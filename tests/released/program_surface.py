@@ -37,7 +37,7 @@ def _command(path: str, command: Any) -> Iterator[tuple[str, Entry]]:
 
 def _position(argument: Any) -> str:
     default = _default(argument)
-    written = _type_name(argument.type) + ("..." if argument.nargs == -1 else "")
+    written = _type_name(argument) + ("..." if argument.nargs == -1 else "")
     return written if argument.required else f"[{written}{'' if default is None else f'={default}'}]"
 
 
@@ -48,14 +48,14 @@ def _option(option: Any) -> Entry:
     entry = {
         "is": "flag with a value",
         "flags": flags,
-        "takes": _type_name(option.type),
-        "choices": [text_of(one).strip("'") for one in getattr(option.type, "choices", None) or ()],
+        "takes": _type_name(option),
+        "choices": [text_of(one).strip("'") for one in option.type_descriptor.choices or ()],
         "variable": option.envvar,
         "default": _default(option),
         "required": bool(option.required),
         "repeatable": bool(option.multiple),
-        "low": getattr(option.type, "min", None),
-        "high": getattr(option.type, "max", None),
+        "low": option.min,
+        "high": option.max,
     }
     return _without_absent(entry)
 
@@ -67,15 +67,14 @@ def _without_absent(entry: Entry) -> Entry:
 def _default(parameter: Any) -> str | None:
     """Return the default as text. typer has several values that mean that there is none."""
     default = parameter.default
-    if default is None or default is False or default in ((), []) or "UNSET" in repr(default):
+    if default is None or default is False or default in ((), []):
         return None
     return str(default.value if isinstance(default, enum.Enum) else default)
 
 
-def _type_name(kind: Any) -> str:
-    """Return the name of a type. Releases of typer name the same type differently."""
-    name = str(kind.name).removesuffix(" range")
-    return {"text": "str", "integer": "int", "boolean": "bool"}.get(name, name)
+def _type_name(parameter: Any) -> str:
+    described = parameter.type_descriptor
+    return "choice" if described.is_choice else described.item_type.__name__.lower()
 
 
 # --- settings --------------------------------------------------------------------------------------------------------

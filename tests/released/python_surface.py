@@ -238,10 +238,10 @@ def _member(path: str, kind: type, name: str) -> Iterator[tuple[str, Entry]]:
     elif isinstance(found, classmethod | staticmethod) or inspect.isroutine(found):
         function = getattr(kind, name)
         yield path, _function(function, skip=0 if isinstance(found, classmethod | staticmethod) else 1)
-        yield from _results(f"{path}()", _hints(function).get("return"), (kind,))
+        yield from _results(f"{path}()", _hints(function, kind).get("return"), (kind,))
     elif isinstance(found, property):
         yield path, {"is": "attribute"}
-        yield from _results(path, _hints(found.fget).get("return"), (kind,))
+        yield from _results(path, _hints(found.fget, kind).get("return"), (kind,))
     elif issubclass(kind, enum.Enum) or (issubclass(kind, BaseException) and _is_plain(found)):
         yield path, {"is": "attribute", "value": text_of(found)}
     else:
@@ -251,9 +251,11 @@ def _member(path: str, kind: type, name: str) -> Iterator[tuple[str, Entry]]:
 # --- results of calls ------------------------------------------------------------------------------------------------
 
 
-def _hints(of: Any) -> dict[str, Any]:
+def _hints(of: Any, owner: type | None = None) -> dict[str, Any]:
+    """Return the annotations. Those of a method may name the type parameters of its class, the ``owner``."""
+    names = {each.__name__: each for base in owner.__mro__ for each in base.__type_params__} if owner else None
     try:
-        return typing.get_type_hints(of)
+        return typing.get_type_hints(of, localns=names)
     except NameError, TypeError:  # names that only a type checker loads
         return {}
 
