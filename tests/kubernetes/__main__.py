@@ -13,7 +13,7 @@ import threading
 import traceback
 from pathlib import Path
 
-from tests.upgrade.releases import Release
+from tests.upgrade.releases import Release, older_libraries
 
 from .container import PATH
 from .control_plane import MISSING, PREFIX, PROGRAMS, ROOT, ControlPlane
@@ -32,11 +32,15 @@ def fail(failure: threading.ExceptHookArgs) -> None:
     os._exit(1)
 
 
+def needs_old_image(steps: list[str]) -> bool:
+    return not steps or bool({"all", "upgrade", "manifest"} & {*steps})
+
+
 def run_isolated(directory: Path, steps: list[str]) -> int:
     threading.excepthook = fail
     os.umask(0o022)
     images = {NEW_IMAGE: os.environ.get("PYTHONPATH", "")}
-    if not steps or {"upgrade", "manifest"} & {*steps}:
+    if needs_old_image(steps):
         images[OLD_IMAGE] = str(Release(OLD_COMMIT, directory / "released").path)
     home = directory / "home"
     home.mkdir(parents=True)
@@ -75,6 +79,8 @@ def main() -> int:
         parser.error(MISSING)
     if options.isolated and os.getpid() == 1:
         return run_isolated(options.directory.absolute(), [*STEPS] if "all" in options.steps else options.steps)
+    if needs_old_image(options.steps):
+        older_libraries(OLD_COMMIT)  # while the package index can be reached
     with tempfile.TemporaryDirectory() as temporary:
         arguments = ["--isolated", f"--directory={options.directory or temporary}", *options.steps]
         return subprocess.call([*ISOLATED, sys.executable, "-u", "-m", __package__, *arguments])
