@@ -328,7 +328,7 @@ async def txn_offset_commit(
     view: BrokerView, caller: KafkaClient, header: RequestHeader, request: requests.TxnOffsetCommit
 ) -> responses.TxnOffsetCommit:
     """Handle TxnOffsetCommit. Before version 3, the request has no member id and generation."""
-    generation = field(request, "generation_id", -1)
+    generation = field(request, "generation_id_or_member_epoch", -1)
     commit = OffsetCommitRequest(
         group_id=request.group_id,
         generation_id_or_member_epoch=None if generation < 0 else generation,

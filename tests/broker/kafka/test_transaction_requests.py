@@ -39,7 +39,7 @@ def commit(version: int, **fields: Any) -> Any:
 async def test_a_commit_names_its_transaction_and_since_version_3_its_member() -> None:
     view = FakeView(OffsetCommitResponse(ErrorCode.NONE))
     await handled(view, commit(2))
-    await handled(view, commit(3, generation_id=4, member_id="m", group_instance_id="i"))
+    await handled(view, commit(3, generation_id_or_member_epoch=4, member_id="m", group_instance_id="i"))
     for asked, member in zip(view.asked, [(None, "", None), (4, "m", "i")], strict=True):
         assert isinstance(asked, OffsetCommitRequest)
         assert asked.transaction == TransactionOf("bill", 5, 2)
