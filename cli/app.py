@@ -61,7 +61,7 @@ def make_app(arguments: Sequence[str] = ()) -> typer.Typer:
     Typer inspects the options of every registered command before it runs one, which takes longer than many commands.
     """
     app = typer.Typer(
-        help="Ottla is a replicated log, with one process per node and built-in consensus.",
+        description="Ottla is a replicated log, with one process per node and built-in consensus.",
         epilog=examples("ottla dev -n 3", "ottla topic ls"),
         no_args_is_help=True,
         **_PLAIN,  # type: ignore[arg-type]
@@ -95,28 +95,28 @@ def _keep_only(app: typer.Typer, words: Sequence[str]) -> None:
 def _add_nodes(app: typer.Typer) -> None:
     app.command(
         "start",
-        help="Run one node until SIGTERM or Ctrl-C.",
+        description="Run one node until SIGTERM or Ctrl-C.",
         epilog=examples("ottla start", "ottla start --data node1 --set num.partitions=12"),
     )(_start)
     app.add_typer(dev_app(), name="dev")
     app.command(
         "health",
-        help="Check that every node is settled and the quorum has a leader. The exit code is 0 if so.",
+        description="Check that every node is settled and the quorum has a leader. The exit code is 0 if so.",
         epilog=examples("ottla health", "ottla health -w --exit-when-healthy --timeout 30"),
     )(_health)
     app.command(
         "status",
-        help="Show nodes, quorum, disk space and unhealthy partitions.",
+        description="Show nodes, quorum, disk space and unhealthy partitions.",
         epilog=examples("ottla status", "ottla status -o json"),
     )(_status)
     app.command(
         "top",
-        help="Show the load of nodes, topics and groups until Ctrl-C.",
+        description="Show the load of nodes, topics and groups until Ctrl-C.",
         epilog=examples("ottla top", "ottla top -n 1 -o json"),
     )(_top)
     app.command(
         "doctor",
-        help="Report problems of the cluster, and how to solve them. The exit code is 1 if one is an error.",
+        description="Report problems of the cluster, and how to solve them. The exit code is 1 if one is an error.",
         epilog=examples("ottla doctor", "ottla doctor --strict"),
     )(_doctor)
     app.add_typer(upgrade_app(), name="upgrade")
@@ -136,12 +136,12 @@ def _add_topics(app: typer.Typer) -> None:
     app.add_typer(config_app(), name="config")
     app.command(
         "apply",
-        help="Make topics, queues, schemas and access match a file.",
+        description="Make topics, queues, schemas and access match a file.",
         epilog=examples("ottla apply cluster.toml --dry-run", "ottla apply pay.toml --prune pay."),
     )(apply_command)
     app.command(
         "export",
-        help="Print the cluster's setup as a file for `ottla apply`.",
+        description="Print the cluster's setup as a file for `ottla apply`.",
         epilog=examples("ottla export", "ottla export --prefix pay. --schemas schemas"),
     )(export_command)
 
@@ -155,22 +155,24 @@ def _add_security(app: typer.Typer) -> None:
     app.add_typer(cert_app(), name="cert")
     app.command(
         "login",
-        help="Log in once, for all your commands and programs on this machine.",
+        description="Log in once, for all your commands and programs on this machine.",
         epilog=examples("ottla login a:7080 --use", "ottla login a:7080 --user ci --password-file ci.password -y"),
     )(login_command)
     app.command(
         "logout",
-        help="Remove a saved login from this machine.",
+        description="Remove a saved login from this machine.",
         epilog=examples("ottla logout", "ottla logout a:7080"),
     )(logout_command)
     app.command(
         "use",
-        help="Choose or show the current cluster. Your commands and programs act on it, unless they name another.",
+        description=(
+            "Choose or show the current cluster. Your commands and programs act on it, unless they name another."
+        ),
         epilog=examples("ottla use a:7080", "ottla use --none"),
     )(use_command)
     app.command(
         "audit",
-        help="Show refused requests, failed logins and administrative changes. Those are changes of users, "
+        description="Show refused requests, failed logins and administrative changes. Those are changes of users, "
         "permissions, quotas, topics and settings.",
         epilog=examples("ottla audit -f", "ottla audit --from @-1h -o json"),
     )(audit_command)
@@ -180,28 +182,28 @@ def _add_records(app: typer.Typer) -> None:
     app.add_typer(partition_app(), name="partition")
     app.command(
         "rebalance",
-        help="Spread replicas and leaders evenly over nodes and racks.",
+        description="Spread replicas and leaders evenly over nodes and racks.",
         epilog=examples("ottla rebalance --dry-run", "ottla rebalance --watch"),
     )(rebalance_command)
     app.add_typer(log_app(), name="log")
     app.command(
         "produce",
-        help="Send each line of standard input as a record. On a terminal, Ctrl-D ends the input.",
+        description="Send each line of standard input as a record. On a terminal, Ctrl-D ends the input.",
         epilog=examples("ottla produce greetings", "echo hello | ottla produce greetings"),
     )(produce_command)
     app.command(
         "consume",
-        help="Print the records of topics up to their current end. With -f, also wait for more.",
+        description="Print the records of topics up to their current end. With -f, also wait for more.",
         epilog=examples("ottla consume greetings -f", "ottla consume greetings --from @-1h -o '%T %k %v'"),
     )(consume_command)
     app.command(
         "get",
-        help="Print the newest record of a key, or its history. The topic needs key.index.",
+        description="Print the newest record of a key, or its history. The topic needs key.index.",
         epilog=examples("ottla get ledger ann", "ottla get ledger ann --history -o json"),
     )(get_command)
     app.command(
         "sql",
-        help="Query topics with DuckDB's SQL. DESCRIBE TOPIC shows the columns. This needs the extra `tables`.",
+        description="Query topics with DuckDB's SQL. DESCRIBE TOPIC shows the columns. This needs the extra `tables`.",
         epilog=examples(
             "ottla sql 'select city, count(*) from orders group by city'", "ottla sql 'from orders' --since -1d -o csv"
         ),
@@ -223,7 +225,8 @@ def _print_version(requested: bool) -> None:
 
 def _root(
     version: Annotated[
-        bool, typer.Option("--version", help="Show the version and exit.", callback=_print_version, is_eager=True)
+        bool,
+        typer.Option("--version", description="Show the version and exit.", callback=_print_version, is_eager=True),
     ] = False,
 ) -> None:
     pass
@@ -231,71 +234,84 @@ def _root(
 
 def _start(
     data: Annotated[
-        str | None, typer.Option(metavar="DIR", help="Directory of the node's data. Default: ./ottla-data")
+        str | None, typer.Option(metavar="DIR", description="Directory of the node's data. Default: ./ottla-data")
     ] = None,
     http: Annotated[
-        str | None, typer.Option(metavar="HOST:PORT", help="Address of the HTTP port. Default: 127.0.0.1:7080")
+        str | None, typer.Option(metavar="HOST:PORT", description="Address of the HTTP port. Default: 127.0.0.1:7080")
     ] = None,
     kafka: Annotated[
         str | None,
-        typer.Option(metavar="HOST:PORT|off", help="Address of the port for Kafka clients. Default: 127.0.0.1:9092"),
+        typer.Option(
+            metavar="HOST:PORT|off", description="Address of the port for Kafka clients. Default: 127.0.0.1:9092"
+        ),
     ] = None,
     join: Annotated[
         str | None,
         typer.Option(
             metavar="HOST:PORT,...",
-            help="All voters of a new cluster, or some nodes of a cluster to join. Default: a new cluster of one node",
+            description=(
+                "All voters of a new cluster, or some nodes of a cluster to join. Default: a new cluster of one node"
+            ),
         ),
     ] = None,
     advertise: Annotated[
-        str | None, typer.Option(metavar="HOST", help="Host name at which clients and other nodes reach this node.")
+        str | None,
+        typer.Option(metavar="HOST", description="Host name at which clients and other nodes reach this node."),
     ] = None,
     rack: Annotated[
-        str | None, typer.Option(help="Rack of this node. Replicas of a partition are spread over racks.")
+        str | None, typer.Option(description="Rack of this node. Replicas of a partition are spread over racks.")
     ] = None,
     processes: Annotated[
         int | None,
         typer.Option(
-            metavar="N", min=1, help="Number of node processes, to use that many cores. Ports are consecutive."
+            metavar="N", ge=1, description="Number of node processes, to use that many cores. Ports are consecutive."
         ),
     ] = None,
     remote: Annotated[
         str | None,
         typer.Option(
-            metavar="URL", help="Keep old records in s3://BUCKET/PREFIX, or in a directory that all nodes share."
+            metavar="URL", description="Keep old records in s3://BUCKET/PREFIX, or in a directory that all nodes share."
         ),
     ] = None,
     secret_file: Annotated[
         str | None,
         typer.Option(
-            metavar="FILE", help="File with the cluster's secret. Nodes prove to each other that they know it."
+            metavar="FILE", description="File with the cluster's secret. Nodes prove to each other that they know it."
         ),
     ] = None,
     admin_password_file: Annotated[
         str | None,
         typer.Option(
-            metavar="FILE", help="Found a new cluster with TLS and logins. The user admin gets this password."
+            metavar="FILE", description="Found a new cluster with TLS and logins. The user admin gets this password."
         ),
     ] = None,
-    insecure: Annotated[bool, typer.Option("--insecure", help="Serve the network without logins or a secret.")] = False,
+    insecure: Annotated[
+        bool, typer.Option("--insecure", description="Serve the network without logins or a secret.")
+    ] = False,
     tls_cert: Annotated[
         str | None,
-        typer.Option(metavar="FILE", help="PEM file with a certificate for TLS. Default: one of the cluster's own CA"),
+        typer.Option(
+            metavar="FILE", description="PEM file with a certificate for TLS. Default: one of the cluster's own CA"
+        ),
     ] = None,
     tls_key: Annotated[
-        str | None, typer.Option(metavar="FILE", help="PEM file with its key, if that is in another file.")
+        str | None, typer.Option(metavar="FILE", description="PEM file with its key, if that is in another file.")
     ] = None,
     tls_ca: Annotated[
         str | None,
-        typer.Option(metavar="FILE", help="PEM file with the CAs of all nodes' certificates. Default: this machine's"),
+        typer.Option(
+            metavar="FILE", description="PEM file with the CAs of all nodes' certificates. Default: this machine's"
+        ),
     ] = None,
     config: ConfigFile = None,
     pairs: Annotated[
-        list[str] | None, typer.Option("--set", metavar="KEY=VALUE", help="Change any setting; may be repeated.")
+        list[str] | None, typer.Option("--set", metavar="KEY=VALUE", description="Change any setting; may be repeated.")
     ] = None,
     log_level: Annotated[
         str | None,
-        typer.Option(metavar="LEVEL", help="Lowest level that is logged: debug, info, warning, error or critical."),
+        typer.Option(
+            metavar="LEVEL", description="Lowest level that is logged: debug, info, warning, error or critical."
+        ),
     ] = None,
 ) -> int:
     from .cluster.start import start_node
@@ -324,11 +340,11 @@ def _health(
     servers: Servers = DEFAULT_SERVERS,
     watch: Watch = False,
     exit_when_healthy: Annotated[
-        bool, typer.Option("--exit-when-healthy", help="With -w: exit as soon as the cluster is healthy.")
+        bool, typer.Option("--exit-when-healthy", description="With -w: exit as soon as the cluster is healthy.")
     ] = False,
     timeout: Annotated[
         float | None,
-        typer.Option(metavar="DURATION", parser=seconds, help="With -w: timeout, such as 30s or 5m."),
+        typer.Option(metavar="DURATION", parser=seconds, description="With -w: timeout, such as 30s or 5m."),
     ] = None,
     output: OutputOption = Output.table,
 ) -> int:
@@ -340,7 +356,7 @@ def _health(
 def _doctor(
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
-    strict: Annotated[bool, typer.Option("--strict", help="Also exit with code 1 after a warning.")] = False,
+    strict: Annotated[bool, typer.Option("--strict", description="Also exit with code 1 after a warning.")] = False,
 ) -> int:
     from .cluster.doctor import show_doctor
 
@@ -362,11 +378,11 @@ def _top(
             "--interval",
             metavar="DURATION",
             parser=interval,
-            help="Refresh interval, such as 5s or 1m.",
+            description="Refresh interval, such as 5s or 1m.",
         ),
     ] = 2.0,
     iterations: Annotated[
-        int | None, typer.Option("-n", "--iterations", min=1, metavar="N", help="Exit after N updates.")
+        int | None, typer.Option("-n", "--iterations", ge=1, metavar="N", description="Exit after N updates.")
     ] = None,
     output: OutputOption = Output.table,
 ) -> None:

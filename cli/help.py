@@ -29,7 +29,7 @@ _REWORDINGS = (
 
 def command_group(summary: str, epilog: str) -> typer.Typer:
     """Return an empty group of commands, which prints its help if no command follows its name."""
-    return typer.Typer(help=summary, epilog=epilog, no_args_is_help=True, rich_markup_mode=None)
+    return typer.Typer(description=summary, epilog=epilog, no_args_is_help=True, rich_markup_mode=None)
 
 
 def use_own_classes(app: typer.Typer) -> None:

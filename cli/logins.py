@@ -21,33 +21,38 @@ from .target import acting_on
 OPTIONS: Mapping[str, tuple[str, Any]] = {
     "login_user": (
         "OTTLA_USER",
-        Annotated[str | None, typer.Option("--user", metavar="NAME", help="Log in as this user.")],
+        Annotated[str | None, typer.Option("--user", metavar="NAME", description="Log in as this user.")],
     ),
     "login_password_file": (
         "OTTLA_PASSWORD_FILE",
-        Annotated[Path | None, typer.Option("--password-file", metavar="FILE", help="File with the user's password.")],
+        Annotated[
+            Path | None, typer.Option("--password-file", metavar="FILE", description="File with the user's password.")
+        ],
     ),
     "login_token_file": (
         "OTTLA_TOKEN_FILE",
         Annotated[
-            Path | None, typer.Option("--token-file", metavar="FILE", help="Log in with the token in this file.")
+            Path | None, typer.Option("--token-file", metavar="FILE", description="Log in with the token in this file.")
         ],
     ),
     "login_ca": (
         "OTTLA_CA",
         Annotated[
             str | None,
-            typer.Option("--ca", metavar="FILE", help="Use TLS. The file has the certificate of the cluster's CA."),
+            typer.Option(
+                "--ca", metavar="FILE", description="Use TLS. The file has the certificate of the cluster's CA."
+            ),
         ],
     ),
     "login_cert": (
         "OTTLA_CERT",
-        Annotated[Path | None, typer.Option("--cert", metavar="FILE", help="File with a client certificate.")],
+        Annotated[Path | None, typer.Option("--cert", metavar="FILE", description="File with a client certificate.")],
     ),
     "login_cert_key": (
         "OTTLA_CERT_KEY",
         Annotated[
-            Path | None, typer.Option("--cert-key", metavar="FILE", help="File with its key, if it is in another one.")
+            Path | None,
+            typer.Option("--cert-key", metavar="FILE", description="File with its key, if it is in another one."),
         ],
     ),
 }

@@ -73,7 +73,8 @@ def size_in_bytes(text: str | int) -> int:
 
 
 Rack = Annotated[
-    str, typer.Option("--rack", envvar="OTTLA_CLIENT_RACK", help="Your rack. Records are read from a replica there.")
+    str,
+    typer.Option("--rack", envvar="OTTLA_CLIENT_RACK", description="Your rack. Records are read from a replica there."),
 ]
 Servers = Annotated[
     str,
@@ -82,45 +83,54 @@ Servers = Annotated[
         envvar="OTTLA_SERVERS",
         metavar="HOST:PORT,...",
         callback=or_current,
-        help="HTTP addresses of one or more nodes of the cluster. `ottla use` changes the default.",
+        description="HTTP addresses of one or more nodes of the cluster. `ottla use` changes the default.",
     ),
 ]
-OutputOption = Annotated[Output, typer.Option("-o", "--output", help="Format of the output.")]
-Yes = Annotated[bool, typer.Option("-y", "--yes", help="Do not ask for confirmation.")]
-DryRun = Annotated[bool, typer.Option("--dry-run", help="Show what would change, and change nothing.")]
-IfNotExists = Annotated[bool, typer.Option("--if-not-exists", help="Succeed if it exists with the given settings.")]
-Topic = Annotated[str, typer.Argument(metavar="TOPIC", help="Name of the topic.")]
-TlsCert = Annotated[
-    str | None, typer.Option(metavar="FILE", help="Certificate of the port. Default: one that the cluster issues")
+OutputOption = Annotated[Output, typer.Option("-o", "--output", description="Format of the output.")]
+Yes = Annotated[bool, typer.Option("-y", "--yes", description="Do not ask for confirmation.")]
+DryRun = Annotated[bool, typer.Option("--dry-run", description="Show what would change, and change nothing.")]
+IfNotExists = Annotated[
+    bool, typer.Option("--if-not-exists", description="Succeed if it exists with the given settings.")
 ]
-TlsKey = Annotated[str | None, typer.Option(metavar="FILE", help="Its key, unless that is in the same file.")]
+Topic = Annotated[str, typer.Argument(metavar="TOPIC", description="Name of the topic.")]
+TlsCert = Annotated[
+    str | None,
+    typer.Option(metavar="FILE", description="Certificate of the port. Default: one that the cluster issues"),
+]
+TlsKey = Annotated[str | None, typer.Option(metavar="FILE", description="Its key, unless that is in the same file.")]
 TlsNames = Annotated[
-    str | None, typer.Option(metavar="NAME,...", help="More names for the certificate that the cluster issues.")
+    str | None, typer.Option(metavar="NAME,...", description="More names for the certificate that the cluster issues.")
 ]
 SecretFile = Annotated[
     Path | None,
-    typer.Option("--secret-file", metavar="FILE", help="The cluster's secret, instead of a login as a super user."),
+    typer.Option(
+        "--secret-file", metavar="FILE", description="The cluster's secret, instead of a login as a super user."
+    ),
 ]
-Watch = Annotated[bool, typer.Option("-w", "--watch", help="Repeat every second until Ctrl-C.")]
-WatchMoves = Annotated[bool, typer.Option("-w", "--watch", help="Wait until all replicas are moved.")]
-ValidateOnly = Annotated[bool, typer.Option("--dry-run", help="Validate the change, but do not apply it.")]
+Watch = Annotated[bool, typer.Option("-w", "--watch", description="Repeat every second until Ctrl-C.")]
+WatchMoves = Annotated[bool, typer.Option("-w", "--watch", description="Wait until all replicas are moved.")]
+ValidateOnly = Annotated[bool, typer.Option("--dry-run", description="Validate the change, but do not apply it.")]
 ConfigFile = Annotated[
     Path | None,
-    typer.Option("--config", metavar="FILE", help="TOML file of settings. Default: ./ottla.toml, if it exists"),
+    typer.Option("--config", metavar="FILE", description="TOML file of settings. Default: ./ottla.toml, if it exists"),
 ]
 TopicPattern = Annotated[
-    str | None, typer.Option("--topic", metavar="RE", help="Only topics whose whole name matches. Default: all")
+    str | None, typer.Option("--topic", metavar="RE", description="Only topics whose whole name matches. Default: all")
 ]
 PartitionNumbers = Annotated[
     list[int] | None,
-    typer.Option("-p", "--partition", min=0, help="Change only this partition; may be repeated. Default: all"),
+    typer.Option("-p", "--partition", ge=0, description="Change only this partition; may be repeated. Default: all"),
 ]
-Partitions = Annotated[int | None, typer.Option("-p", "--partitions", min=1, help="Number of partitions.")]
+Partitions = Annotated[int | None, typer.Option("-p", "--partitions", ge=1, description="Number of partitions.")]
 DevDirectory = Annotated[
     Path | None,
-    typer.Option("--data", metavar="DIR", help="Directory of the cluster. Default: ./ottla-dev", show_default=False),
+    typer.Option(
+        "--data", metavar="DIR", description="Directory of the cluster. Default: ./ottla-dev", show_default=False
+    ),
 ]
-NodeNumber = Annotated[int, typer.Argument(metavar="NODE", parser=node_number, help="Number of the node: 2 or n2.")]
+NodeNumber = Annotated[
+    int, typer.Argument(metavar="NODE", parser=node_number, description="Number of the node: 2 or n2.")
+]
 
 
 def export_rack(rack: str) -> None:

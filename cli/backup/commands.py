@@ -31,20 +31,24 @@ if TYPE_CHECKING:
     from ottla.client.client import Client
 
 Where = Annotated[
-    str, typer.Argument(metavar="DIR", help="Directory with the backups, or s3://BUCKET/PREFIX of an object store.")
+    str,
+    typer.Argument(metavar="DIR", description="Directory with the backups, or s3://BUCKET/PREFIX of an object store."),
 ]
-Endpoint = Annotated[str, typer.Option(metavar="URL", help="Endpoint of the object store. Default: Amazon S3")]
-Region = Annotated[str, typer.Option(metavar="NAME", help="Region of the bucket.")]
+Endpoint = Annotated[str, typer.Option(metavar="URL", description="Endpoint of the object store. Default: Amazon S3")]
+Region = Annotated[str, typer.Option(metavar="NAME", description="Region of the bucket.")]
 KeyFile = Annotated[
     Path | None,
     typer.Option(
         metavar="FILE",
-        help="File with aws_access_key_id and aws_secret_access_key. Default: the variables of these names",
+        description="File with aws_access_key_id and aws_secret_access_key. Default: the variables of these names",
     ),
 ]
-Name = Annotated[str | None, typer.Option("--backup", metavar="NAME", help="Name of a backup, as `ls` shows it.")]
+Name = Annotated[
+    str | None, typer.Option("--backup", metavar="NAME", description="Name of a backup, as `ls` shows it.")
+]
 ClusterId = Annotated[
-    str | None, typer.Option("--cluster", metavar="ID", help="In a remote store: the cluster whose backups are meant.")
+    str | None,
+    typer.Option("--cluster", metavar="ID", description="In a remote store: the cluster whose backups are meant."),
 ]
 
 
@@ -56,25 +60,29 @@ def backup_app() -> typer.Typer:
     )
     app.command(
         "create",
-        help="Back up topics, group offsets, queue state, settings and users. Data in DIR is not copied again.",
+        description="Back up topics, group offsets, queue state, settings and users. Data in DIR is not copied again.",
         epilog=examples("ottla backup create /backups/ottla", "ottla backup create /backups/ottla --rate 20MB"),
     )(_create)
-    app.command("ls", help="List the backups in a directory.", epilog=examples("ottla backup ls /backups/ottla"))(_ls)
+    app.command(
+        "ls", description="List the backups in a directory.", epilog=examples("ottla backup ls /backups/ottla")
+    )(_ls)
     app.command(
         "verify",
-        help="Read all files, and report damaged, missing or unexpected ones. The exit code is then 1.",
+        description="Read all files, and report damaged, missing or unexpected ones. The exit code is then 1.",
         epilog=examples("ottla backup verify /backups/ottla"),
     )(_verify)
     app.command(
         "restore",
-        help="Restore a backup into a new cluster, or beside existing topics. If interrupted, run it again.",
+        description="Restore a backup into a new cluster, or beside existing topics. If interrupted, run it again.",
         epilog=examples(
             "ottla backup restore /backups/ottla", "ottla backup restore /backups/ottla --topic orders --as old."
         ),
     )(_restore)
     app.command(
         "rm",
-        help="Delete old backups for good, and files that no other one uses. Do not create a backup there meanwhile.",
+        description=(
+            "Delete old backups for good, and files that no other one uses. Do not create a backup there meanwhile."
+        ),
         epilog=examples("ottla backup rm /backups/ottla --keep 30"),
     )(_rm)
     return app
@@ -112,12 +120,12 @@ def _create(
     where: Where,
     topic: TopicPattern = None,
     metadata: Annotated[
-        bool, typer.Option("--metadata", help="Only settings, users and permissions, without any record.")
+        bool, typer.Option("--metadata", description="Only settings, users and permissions, without any record.")
     ] = False,
     rate: Annotated[
         int | None,
         typer.Option(
-            metavar="SIZE", parser=size_in_bytes, help="Limit reads to this many bytes per second, such as 20MB."
+            metavar="SIZE", parser=size_in_bytes, description="Limit reads to this many bytes per second, such as 20MB."
         ),
     ] = None,
     endpoint: Endpoint = "",
@@ -145,32 +153,36 @@ def _restore(
     where: Where,
     topic: TopicPattern = None,
     prefix: Annotated[
-        str, typer.Option("--as", metavar="PREFIX.", help="Prefix for the names of restored topics and groups.")
+        str, typer.Option("--as", metavar="PREFIX.", description="Prefix for the names of restored topics and groups.")
     ] = "",
     name: Name = None,
     configs: Annotated[
         list[str] | None,
-        typer.Option("-c", "--config", metavar="KEY=VALUE", help="Override a setting of all topics; may be repeated."),
+        typer.Option(
+            "-c", "--config", metavar="KEY=VALUE", description="Override a setting of all topics; may be repeated."
+        ),
     ] = None,
     cluster: ClusterId = None,
     latest: Annotated[
         bool,
         typer.Option(
             "--latest",
-            help="From a remote store: also the records uploaded after the backup. Works after a restore, too.",
+            description="From a remote store: also the records uploaded after the backup. Works after a restore, too.",
         ),
     ] = False,
     take_over: Annotated[
         bool,
         typer.Option(
-            "--take-over", help="From a remote store: this cluster owns the old parts, and deletes them as its own."
+            "--take-over",
+            description="From a remote store: this cluster owns the old parts, and deletes them as its own.",
         ),
     ] = False,
     skip_missing: Annotated[
-        bool, typer.Option("--skip-missing", help="From a remote store: begin each log after its last lost part.")
+        bool,
+        typer.Option("--skip-missing", description="From a remote store: begin each log after its last lost part."),
     ] = False,
     insecure: Annotated[
-        bool, typer.Option("--insecure", help="Restore the backup of a secured cluster into an open one.")
+        bool, typer.Option("--insecure", description="Restore the backup of a secured cluster into an open one.")
     ] = False,
     endpoint: Endpoint = "",
     region: Region = "",
@@ -178,7 +190,8 @@ def _restore(
     secret_file: SecretFile = None,
     servers: Servers = DEFAULT_SERVERS,
     yes: Annotated[
-        bool, typer.Option("-y", "--yes", help="Accepted for scripts. A restore replaces no topic, so it never asks.")
+        bool,
+        typer.Option("-y", "--yes", description="Accepted for scripts. A restore replaces no topic, so it never asks."),
     ] = False,
 ) -> None:
     from ottla.backup.restore import RestoreSelection, restore
@@ -238,10 +251,14 @@ def _verify(
 
 def _rm(
     where: Where,
-    names: Annotated[list[str] | None, typer.Argument(metavar="[NAME...]", help="Names that `ls` shows.")] = None,
+    names: Annotated[
+        list[str] | None, typer.Argument(metavar="[NAME...]", description="Names that `ls` shows.")
+    ] = None,
     keep: Annotated[
         int | None,
-        typer.Option(min=0, metavar="N", help="Keep the newest N and the newest full backup. 0 deletes every backup."),
+        typer.Option(
+            ge=0, metavar="N", description="Keep the newest N and the newest full backup. 0 deletes every backup."
+        ),
     ] = None,
     cluster: ClusterId = None,
     endpoint: Endpoint = "",

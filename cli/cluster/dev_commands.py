@@ -14,22 +14,22 @@ from ..options import DevDirectory, NodeNumber, Yes, confirm, examples
 def dev_app() -> typer.Typer:
     """Build the command group `ottla dev`, which starts the cluster if no other command follows."""
     app = typer.Typer(
-        help="Run a cluster on this machine for development. Each node is a process.",
+        description="Run a cluster on this machine for development. Each node is a process.",
         epilog=examples("ottla dev -n 3", "ottla dev --ephemeral --base-http 0"),
         invoke_without_command=True,
         rich_markup_mode=None,
     )
     app.callback()(_dev)
-    app.command("stop", help="Stop all nodes gracefully.", epilog=examples("ottla dev stop"))(_stop)
-    app.command("wipe", help="Stop all nodes and delete their data.", epilog=examples("ottla dev wipe"))(_wipe)
-    app.command("kill", help="Kill a node at once, as kill -9 does.", epilog=examples("ottla dev kill 2"))(_kill)
+    app.command("stop", description="Stop all nodes gracefully.", epilog=examples("ottla dev stop"))(_stop)
+    app.command("wipe", description="Stop all nodes and delete their data.", epilog=examples("ottla dev wipe"))(_wipe)
+    app.command("kill", description="Kill a node at once, as kill -9 does.", epilog=examples("ottla dev kill 2"))(_kill)
     app.command(
-        "pause", help="Freeze a node (SIGSTOP), so that it seems to hang.", epilog=examples("ottla dev pause 2")
+        "pause", description="Freeze a node (SIGSTOP), so that it seems to hang.", epilog=examples("ottla dev pause 2")
     )(_pause)
-    app.command("resume", help="Resume a paused node.", epilog=examples("ottla dev resume 2"))(_resume)
+    app.command("resume", description="Resume a paused node.", epilog=examples("ottla dev resume 2"))(_resume)
     app.command(
         "restart",
-        help="Restart a node. If it runs, it is stopped first.",
+        description="Restart a node. If it runs, it is stopped first.",
         epilog=examples("ottla dev restart 2"),
     )(_restart)
     return app
@@ -37,29 +37,34 @@ def dev_app() -> typer.Typer:
 
 def _dev(
     context: typer.Context,
-    nodes: Annotated[int | None, typer.Option("-n", min=1, max=7, help="Number of nodes. Default: 3")] = None,
+    nodes: Annotated[int | None, typer.Option("-n", ge=1, le=7, description="Number of nodes. Default: 3")] = None,
     data: DevDirectory = None,
     base_http: Annotated[
         int | None,
-        typer.Option(metavar="PORT", min=0, max=65_000, help="First HTTP port, or 0 for free ports. Default: 7080"),
+        typer.Option(
+            metavar="PORT", ge=0, le=65_000, description="First HTTP port, or 0 for free ports. Default: 7080"
+        ),
     ] = None,
     base_kafka: Annotated[
         int | None,
-        typer.Option(metavar="PORT", min=0, max=65_000, help="First Kafka port, or 0 for free ports. Default: 9092"),
+        typer.Option(
+            metavar="PORT", ge=0, le=65_000, description="First Kafka port, or 0 for free ports. Default: 9092"
+        ),
     ] = None,
     ephemeral: Annotated[
-        bool, typer.Option("--ephemeral", help="Keep the data in a temporary directory, and delete it at the end.")
+        bool,
+        typer.Option("--ephemeral", description="Keep the data in a temporary directory, and delete it at the end."),
     ] = False,
     detach: Annotated[
-        bool, typer.Option("--detach", help="Leave the cluster running in the background, until ottla dev stop.")
+        bool, typer.Option("--detach", description="Leave the cluster running in the background, until ottla dev stop.")
     ] = False,
-    logs: Annotated[bool, typer.Option("--logs", help="Also print the logs of the nodes.")] = False,
-    connect: Annotated[bool, typer.Option("--connect", help="Also run a worker for connectors.")] = False,
+    logs: Annotated[bool, typer.Option("--logs", description="Also print the logs of the nodes.")] = False,
+    connect: Annotated[bool, typer.Option("--connect", description="Also run a worker for connectors.")] = False,
     secure: Annotated[
-        bool, typer.Option("--secure", help="Require logins, and accept TLS. Creates the user admin.")
+        bool, typer.Option("--secure", description="Require logins, and accept TLS. Creates the user admin.")
     ] = False,
     remote: Annotated[
-        Path | None, typer.Option(metavar="DIR", help="Keep old records in this directory, as in a bucket.")
+        Path | None, typer.Option(metavar="DIR", description="Keep old records in this directory, as in a bucket.")
     ] = None,
 ) -> int | None:
     if context.invoked_subcommand is not None:

@@ -16,17 +16,17 @@ def upgrade_app() -> typer.Typer:
     )
     app.command(
         "check",
-        help="With the new release: check that the nodes can be upgraded, and show in which order.",
+        description="With the new release: check that the nodes can be upgraded, and show in which order.",
         epilog=examples("ottla upgrade check", "ottla upgrade check --config /etc/ottla.toml"),
     )(_check)
     app.command(
         "status",
-        help="Show the release of each node, and what is missing to finish an upgrade.",
+        description="Show the release of each node, and what is missing to finish an upgrade.",
         epilog=examples("ottla upgrade status"),
     )(_status)
     app.command(
         "finalize",
-        help="Finish an upgrade: raise the feature level. The cluster cannot be downgraded afterwards.",
+        description="Finish an upgrade: raise the feature level. The cluster cannot be downgraded afterwards.",
         epilog=examples("ottla upgrade finalize", "ottla upgrade finalize --without 4,5"),
     )(_finalize)
     return app
@@ -35,7 +35,7 @@ def upgrade_app() -> typer.Typer:
 def _finalize(
     without: Annotated[
         str | None,
-        typer.Option(metavar="NODE,...", help="Nodes that never come back. They are removed from the cluster."),
+        typer.Option(metavar="NODE,...", description="Nodes that never come back. They are removed from the cluster."),
     ] = None,
     yes: Yes = False,
     servers: Servers = DEFAULT_SERVERS,

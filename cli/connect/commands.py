@@ -30,11 +30,11 @@ Group = Annotated[
         "--group",
         envvar="OTTLA_CONNECT_GROUP",
         metavar="GROUP",
-        help="The group of workers. With GROUP=CONFIGS,OFFSETS,STATUS it uses topics of these names.",
+        description="The group of workers. With GROUP=CONFIGS,OFFSETS,STATUS it uses topics of these names.",
     ),
 ]
-Name = Annotated[str, typer.Argument(metavar="NAME", help="The name of the connector.")]
-File = Annotated[str, typer.Argument(metavar="FILE", help="The TOML file with the connectors.")]
+Name = Annotated[str, typer.Argument(metavar="NAME", description="The name of the connector.")]
+File = Annotated[str, typer.Argument(metavar="FILE", description="The TOML file with the connectors.")]
 DEFAULT_GROUP = "connect"
 
 
@@ -59,23 +59,25 @@ def add_worker_commands(app: typer.Typer) -> None:
     }
     for function, (name, text, arguments) in commands.items():
         example = " ".join(("ottla connect", name, *arguments))
-        app.command(name, help=text, epilog=examples(example))(function)
+        app.command(name, description=text, epilog=examples(example))(function)
 
 
 def _start(
     group: Group = DEFAULT_GROUP,
     http: Annotated[
         str | None,
-        typer.Option(metavar="HOST:PORT", help="Address of the REST port. Default: 127.0.0.1:8083, or any free port"),
+        typer.Option(
+            metavar="HOST:PORT", description="Address of the REST port. Default: 127.0.0.1:8083, or any free port"
+        ),
     ] = None,
     secret_file: Annotated[
-        str | None, typer.Option(metavar="FILE", help="File with the password for the REST port.")
+        str | None, typer.Option(metavar="FILE", description="File with the password for the REST port.")
     ] = None,
     allow: Annotated[
         list[str] | None,
         typer.Option(
             metavar="WHAT",
-            help="Beyond loopback: a directory, env:NAME, MODULE:NAME or command:TEXT that connectors may use; "
+            description="Beyond loopback: a directory, env:NAME, MODULE:NAME or command:TEXT that connectors may use; "
             "may be repeated.",
         ),
     ] = None,
@@ -155,9 +157,10 @@ def _rm(name: Name, group: Group = DEFAULT_GROUP, servers: Servers = DEFAULT_SER
 
 def _dead(
     name: Name,
-    retry: Annotated[bool, typer.Option("--retry", help="Write them into their topics again.")] = False,
+    retry: Annotated[bool, typer.Option("--retry", description="Write them into their topics again.")] = False,
     file: Annotated[
-        str | None, typer.Option("--file", metavar="FILE", help="The file of a source with transforms or use_schema.")
+        str | None,
+        typer.Option("--file", metavar="FILE", description="The file of a source with transforms or use_schema."),
     ] = None,
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
@@ -172,8 +175,8 @@ def _dead(
 
 
 def _new(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="Its module: a Python name.")],
-    sink: Annotated[bool, typer.Option("--sink", help="Write a sink instead of a source.")] = False,
+    name: Annotated[str, typer.Argument(metavar="NAME", description="Its module: a Python name.")],
+    sink: Annotated[bool, typer.Option("--sink", description="Write a sink instead of a source.")] = False,
 ) -> None:
     from .new import write_connector
 
@@ -191,35 +194,39 @@ def connect_app() -> typer.Typer:
     )
     app.command(
         "run",
-        help="Run the connectors of a file until Ctrl-C.",
+        description="Run the connectors of a file until Ctrl-C.",
         epilog=examples("ottla connect run shop.toml"),
     )(_run)
     app.command(
         "try",
-        help="Show the first records of each connector as they would be written, but write none.",
+        description="Show the first records of each connector as they would be written, but write none.",
         epilog=examples("ottla connect try shop.toml", "ottla connect try shop.toml -n 20"),
     )(_try)
     app.command(
         "settings",
-        help="List the settings of connectors, also of your own.",
+        description="List the settings of connectors, also of your own.",
         epilog=examples("ottla connect settings", "ottla connect settings files-source"),
     )(_settings)
     app.command(
         "offsets",
-        help="Show the offsets of a source, reset them, or move them to another group.",
+        description="Show the offsets of a source, reset them, or move them to another group.",
         epilog=examples("ottla connect offsets logs", "ottla connect offsets logs --reset"),
     )(_offsets)
     app.command(
         "resolve",
-        help="Let a connector continue that has stopped because of its position, or move a sink. Shows first what "
-        "will be repeated or skipped.",
+        description=(
+            "Let a connector continue that has stopped because of its position, or move a sink. Shows first what "
+            "will be repeated or skipped."
+        ),
         epilog=examples("ottla connect resolve archive --dry-run", "ottla connect resolve archive --to start"),
     )(_resolve)
     app.command(
         "cutover",
-        help="Move consumer groups from a Kafka cluster, so that they resume here. A kafka-source has copied the "
-        "topics before, and producers and consumers there have stopped. To keep offsets, schemas and ACLs, use "
-        "`ottla mirror run` instead.",
+        description=(
+            "Move consumer groups from a Kafka cluster, so that they resume here. A kafka-source has copied the "
+            "topics before, and producers and consumers there have stopped. To keep offsets, schemas and ACLs, use "
+            "`ottla mirror run` instead."
+        ),
         epilog=examples("ottla connect cutover mirror.toml", "ottla connect cutover mirror.toml --group billing"),
     )(_cutover)
     add_worker_commands(app)
@@ -230,13 +237,14 @@ def _run(
     file: File,
     servers: Servers = DEFAULT_SERVERS,
     metrics: Annotated[
-        str | None, typer.Option("--metrics", metavar="HOST:PORT", help="Serve /metrics there, without a login")
+        str | None, typer.Option("--metrics", metavar="HOST:PORT", description="Serve /metrics there, without a login")
     ] = None,
     insecure: Annotated[
-        bool, typer.Option("--insecure", help="Allow an address of --metrics beyond loopback.")
+        bool, typer.Option("--insecure", description="Allow an address of --metrics beyond loopback.")
     ] = False,
     group: Annotated[  # without the variable of the other commands, which would change where positions are looked for
-        str, typer.Option("--group", metavar="GROUP", help="The group of workers with which positions are shared.")
+        str,
+        typer.Option("--group", metavar="GROUP", description="The group of workers with which positions are shared."),
     ] = DEFAULT_GROUP,
     rack: Rack = "",
 ) -> None:
@@ -249,12 +257,15 @@ def _run(
 def _cutover(
     file: File,
     groups: Annotated[
-        list[str] | None, typer.Option("--group", metavar="NAME", help="A group; may be repeated. Default: all")
+        list[str] | None, typer.Option("--group", metavar="NAME", description="A group; may be repeated. Default: all")
     ] = None,
     workers: Annotated[
         str,
         typer.Option(
-            "--workers", envvar="OTTLA_CONNECT_GROUP", metavar="GROUP", help="The group of workers that run the source."
+            "--workers",
+            envvar="OTTLA_CONNECT_GROUP",
+            metavar="GROUP",
+            description="The group of workers that run the source.",
         ),
     ] = DEFAULT_GROUP,
     servers: Servers = DEFAULT_SERVERS,
@@ -267,7 +278,9 @@ def _cutover(
 
 def _try(
     file: File,
-    count: Annotated[int, typer.Option("-n", metavar="N", min=1, help="Number of records for each connector.")] = 5,
+    count: Annotated[
+        int, typer.Option("-n", metavar="N", ge=1, description="Number of records for each connector.")
+    ] = 5,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from .run import show_first
@@ -278,7 +291,7 @@ def _try(
 def _settings(
     use: Annotated[
         str | None,
-        typer.Argument(metavar="[CONNECTOR]", help="A name, or MODULE:CLASS. Default: all that are installed."),
+        typer.Argument(metavar="[CONNECTOR]", description="A name, or MODULE:CLASS. Default: all that are installed."),
     ] = None,
     output: OutputOption = Output.table,
 ) -> None:
@@ -294,14 +307,15 @@ def _resolve(
         typer.Option(
             "--to",
             metavar="start|end|@TIME|TOPIC:PARTITION:OFFSET",
-            help="Move a sink to this record. TOPIC:PARTITION:OFFSET may be repeated.",
+            description="Move a sink to this record. TOPIC:PARTITION:OFFSET may be repeated.",
         ),
     ] = None,
     topics: Annotated[
-        list[str] | None, typer.Option("-t", "--topic", help="Only this topic of a sink; may be repeated.")
+        list[str] | None, typer.Option("-t", "--topic", description="Only this topic of a sink; may be repeated.")
     ] = None,
     adopt: Annotated[
-        bool, typer.Option("--adopt", help="Continue at the destination's position, which a renamed sink has left.")
+        bool,
+        typer.Option("--adopt", description="Continue at the destination's position, which a renamed sink has left."),
     ] = False,
     dry_run: DryRun = False,
     group: Group = DEFAULT_GROUP,
@@ -314,14 +328,14 @@ def _resolve(
 
 
 def _offsets(
-    name: Annotated[str, typer.Argument(metavar="NAME", help="The source's name: [NAME] in its file.")],
+    name: Annotated[str, typer.Argument(metavar="NAME", description="The source's name: [NAME] in its file.")],
     reset: Annotated[
-        bool, typer.Option("--reset", help="Delete the offsets, so that everything is read again.")
+        bool, typer.Option("--reset", description="Delete the offsets, so that everything is read again.")
     ] = False,
     move_from: Annotated[
         str | None,
         typer.Option(
-            "--move-from", metavar="GROUP", help="Move the offsets from this group, and stop the source there."
+            "--move-from", metavar="GROUP", description="Move the offsets from this group, and stop the source there."
         ),
     ] = None,
     group: Group = DEFAULT_GROUP,

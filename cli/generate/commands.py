@@ -25,7 +25,7 @@ class Shell(StrEnum):
 
 Nodes = Annotated[
     str,
-    typer.Option(metavar="NAME,...", help="The nodes of the cluster: up to 7 names, or their number."),
+    typer.Option(metavar="NAME,...", description="The nodes of the cluster: up to 7 names, or their number."),
 ]
 
 
@@ -37,41 +37,43 @@ def generate_app() -> typer.Typer:
     )
     app.command(
         "completion",
-        help="Print a shell completion script for commands, options and their values. "
+        description="Print a shell completion script for commands, options and their values. "
         "For bash and zsh, add to ~/.bashrc or ~/.zshrc: source <(ottla generate completion bash). "
         "For fish, write it to ~/.config/fish/completions/ottla.fish.",
         epilog=examples("ottla generate completion bash", "ottla generate completion fish"),
     )(_completion)
     app.command(
         "systemd",
-        help="Print the settings of nodes on these machines, and a systemd unit that runs them.",
+        description="Print the settings of nodes on these machines, and a systemd unit that runs them.",
         epilog=examples("ottla generate systemd --nodes a,b,c", "ottla generate systemd --nodes a,b,c --to deploy"),
     )(_systemd)
     app.command(
         "compose",
-        help="Print a Docker Compose file that runs a cluster on one machine.",
+        description="Print a Docker Compose file that runs a cluster on one machine.",
         epilog=examples("ottla generate compose", "ottla generate compose --nodes 5"),
     )(_compose)
     app.command(
         "k8s",
-        help="Print a Kubernetes manifest that runs a cluster.",
+        description="Print a Kubernetes manifest that runs a cluster.",
         epilog=examples("ottla generate k8s", "ottla generate k8s --image registry.example/ottla:1"),
     )(_k8s)
     app.command(
         "prometheus",
-        help="Print a Prometheus scrape configuration and alerting rules for a cluster.",
+        description="Print a Prometheus scrape configuration and alerting rules for a cluster.",
         epilog=examples("ottla generate prometheus --nodes a,b,c", "ottla generate prometheus --nodes a --to DIR"),
     )(_prometheus)
     app.command(
         "grafana",
-        help="Print a Grafana dashboard. It uses the metrics in Prometheus.",
+        description="Print a Grafana dashboard. It uses the metrics in Prometheus.",
         epilog=examples("ottla generate grafana"),
     )(_grafana)
     return app
 
 
 def _completion(
-    shell: Annotated[Shell, typer.Argument(metavar="bash|zsh|fish", help="The shell that will read the script.")],
+    shell: Annotated[
+        Shell, typer.Argument(metavar="bash|zsh|fish", description="The shell that will read the script.")
+    ],
 ) -> None:
     from typer.completion import get_completion_script  # type: ignore[attr-defined]
 
@@ -82,17 +84,18 @@ def _completion(
 
 def _systemd(
     nodes: Annotated[
-        str, typer.Option(metavar="NAME,...", help="The machines, with the names by which they reach each other.")
+        str,
+        typer.Option(metavar="NAME,...", description="The machines, with the names by which they reach each other."),
     ],
     join: Annotated[
         str | None,
         typer.Option(
-            metavar="NAME,...", help="Machines of a running cluster that these nodes join. Default: a new one"
+            metavar="NAME,...", description="Machines of a running cluster that these nodes join. Default: a new one"
         ),
     ] = None,
     to: Annotated[
         Path | None,
-        typer.Option(metavar="DIR", help="Write the files there instead, into a directory for each machine."),
+        typer.Option(metavar="DIR", description="Write the files there instead, into a directory for each machine."),
     ] = None,
 ) -> None:
     from .nodes import node_names
@@ -115,11 +118,13 @@ def _compose(nodes: Nodes = "3") -> None:
 def _k8s(
     nodes: Annotated[
         str,
-        typer.Option(metavar="N", help="Number of nodes. Of a list of names only the length counts: pods have others."),
+        typer.Option(
+            metavar="N", description="Number of nodes. Of a list of names only the length counts: pods have others."
+        ),
     ] = "3",
     image: Annotated[
         str | None,
-        typer.Option(help="The image in your registry. The file of `ottla generate compose` builds one."),
+        typer.Option(description="The image in your registry. The file of `ottla generate compose` builds one."),
     ] = None,
 ) -> None:
     from .kubernetes import manifest
@@ -130,16 +135,20 @@ def _k8s(
 
 def _prometheus(
     nodes: Nodes,
-    to: Annotated[Path | None, typer.Option(metavar="DIR", help="Write the files into this directory instead.")] = None,
+    to: Annotated[
+        Path | None, typer.Option(metavar="DIR", description="Write the files into this directory instead.")
+    ] = None,
     processes: Annotated[
         int,
         typer.Option(
-            metavar="N", min=1, max=64, help="Number of nodes on each machine, as in `ottla start --processes`."
+            metavar="N", ge=1, le=64, description="Number of nodes on each machine, as in `ottla start --processes`."
         ),
     ] = 1,
-    ca: Annotated[str | None, typer.Option(metavar="FILE", help="For a secured cluster: its CA's certificate.")] = None,
+    ca: Annotated[
+        str | None, typer.Option(metavar="FILE", description="For a secured cluster: its CA's certificate.")
+    ] = None,
     token_file: Annotated[
-        str | None, typer.Option(metavar="FILE", help="For a secured cluster: the token that Prometheus sends.")
+        str | None, typer.Option(metavar="FILE", description="For a secured cluster: the token that Prometheus sends.")
     ] = None,
 ) -> None:
     from .monitoring import ScrapeLogin, print_files, write_files

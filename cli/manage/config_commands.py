@@ -11,7 +11,9 @@ from ..output import Output
 
 Node = Annotated[
     int | None,
-    typer.Option("--node", metavar="NODE", parser=node_number, help="Only this node. Default: the whole cluster"),
+    typer.Option(
+        "--node", metavar="NODE", parser=node_number, description="Only this node. Default: the whole cluster"
+    ),
 ]
 
 
@@ -23,27 +25,27 @@ def config_app() -> typer.Typer:
     )
     app.command(
         "ls",
-        help="List the settings of the running cluster, or of a node, and where each was set.",
+        description="List the settings of the running cluster, or of a node, and where each was set.",
         epilog=examples("ottla config ls", "ottla config ls --all --node 2"),
     )(_ls)
     app.command(
         "set",
-        help="Change settings of the running cluster, or of a node.",
+        description="Change settings of the running cluster, or of a node.",
         epilog=examples("ottla config set log.retention.ms=7d"),
     )(_set)
     app.command(
         "unset",
-        help="Reset settings of the running cluster, or of a node, to their defaults.",
+        description="Reset settings of the running cluster, or of a node, to their defaults.",
         epilog=examples("ottla config unset log.retention.ms"),
     )(_unset)
     app.command(
         "show",
-        help="Show the settings that a node started here would use.",
+        description="Show the settings that a node started here would use.",
         epilog=examples("ottla config show --origin"),
     )(_show)
     app.command(
         "lint",
-        help="Check a file of settings for errors.",
+        description="Check a file of settings for errors.",
         epilog=examples("ottla config lint ottla.toml"),
     )(_lint)
     return app
@@ -51,7 +53,7 @@ def config_app() -> typer.Typer:
 
 def _ls(
     node: Node = None,
-    everything: Annotated[bool, typer.Option("-a", "--all", help="Also list defaults.")] = False,
+    everything: Annotated[bool, typer.Option("-a", "--all", description="Also list defaults.")] = False,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
 ) -> None:
@@ -61,7 +63,9 @@ def _ls(
 
 
 def _set(
-    pairs: Annotated[list[str], typer.Argument(metavar="KEY=VALUE...", help="Names and new values of settings.")],
+    pairs: Annotated[
+        list[str], typer.Argument(metavar="KEY=VALUE...", description="Names and new values of settings.")
+    ],
     node: Node = None,
     dry_run: ValidateOnly = False,
     yes: Yes = False,
@@ -74,7 +78,7 @@ def _set(
 
 
 def _unset(
-    keys: Annotated[list[str], typer.Argument(metavar="KEY...", help="Names of settings.")],
+    keys: Annotated[list[str], typer.Argument(metavar="KEY...", description="Names of settings.")],
     node: Node = None,
     dry_run: ValidateOnly = False,
     yes: Yes = False,
@@ -87,7 +91,7 @@ def _unset(
 
 def _show(
     config: ConfigFile = None,
-    origin: Annotated[bool, typer.Option("--origin", help="Also show where each setting comes from.")] = False,
+    origin: Annotated[bool, typer.Option("--origin", description="Also show where each setting comes from.")] = False,
     output: OutputOption = Output.table,
 ) -> None:
     from .configs import show_settings
@@ -96,11 +100,12 @@ def _show(
 
 
 def _lint(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="TOML file of settings.")] = Path("ottla.toml"),
+    file: Annotated[Path, typer.Argument(metavar="FILE", description="TOML file of settings.")] = Path("ottla.toml"),
     secret_file: Annotated[
-        Path | None, typer.Option(metavar="FILE", help="The node is started with this option. The file is not read.")
+        Path | None,
+        typer.Option(metavar="FILE", description="The node is started with this option. The file is not read."),
     ] = None,
-    insecure: Annotated[bool, typer.Option("--insecure", help="The node is started with this option.")] = False,
+    insecure: Annotated[bool, typer.Option("--insecure", description="The node is started with this option.")] = False,
 ) -> None:
     from .configs import lint
 

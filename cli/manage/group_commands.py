@@ -10,7 +10,7 @@ from ..help import command_group
 from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, Watch, Yes, examples
 from ..output import Output
 
-Group = Annotated[str, typer.Argument(metavar="GROUP", help="Name of the consumer group.")]
+Group = Annotated[str, typer.Argument(metavar="GROUP", description="Name of the consumer group.")]
 
 
 def group_app() -> typer.Typer:
@@ -18,15 +18,15 @@ def group_app() -> typer.Typer:
     app = command_group(
         "Show consumer groups, and change their offsets.", examples("ottla group ls", "ottla group show billing")
     )
-    app.command("ls", help="List all consumer groups.", epilog=examples("ottla group ls"))(_ls)
+    app.command("ls", description="List all consumer groups.", epilog=examples("ottla group ls"))(_ls)
     app.command(
         "show",
-        help="Show the members, committed offsets and lag of a group.",
+        description="Show the members, committed offsets and lag of a group.",
         epilog=examples("ottla group show billing", "ottla group show billing --watch"),
     )(_show)
     app.command(
         "seek",
-        help="Change the committed offsets of a group without members.",
+        description="Change the committed offsets of a group without members.",
         epilog=examples(
             "ottla group seek billing --to @-1h --dry-run",
             "ottla group seek billing --to orders:0:5 --to orders:1:7",
@@ -34,12 +34,12 @@ def group_app() -> typer.Typer:
     )(_seek)
     app.command(
         "forget",
-        help="Delete the committed offsets of a group for topics that it does not read any more.",
+        description="Delete the committed offsets of a group for topics that it does not read any more.",
         epilog=examples("ottla group forget billing orders", "ottla group forget billing orders:0"),
     )(_forget)
     app.command(
         "rm",
-        help="Delete a group without members, and its committed offsets.",
+        description="Delete a group without members, and its committed offsets.",
         epilog=examples("ottla group rm billing"),
     )(_rm)
     return app
@@ -66,16 +66,16 @@ def _seek(
         typer.Option(
             "--to",
             metavar="start|end|@TIME|TOPIC:PARTITION:OFFSET",
-            help="Next record to read. TOPIC:PARTITION:OFFSET may be repeated.",
+            description="Next record to read. TOPIC:PARTITION:OFFSET may be repeated.",
         ),
     ] = None,
     undo: Annotated[
-        bool, typer.Option("--undo", help="Return to the offsets before the last reset or removal.")
+        bool, typer.Option("--undo", description="Return to the offsets before the last reset or removal.")
     ] = False,
     topics: Annotated[
         list[str] | None,
         typer.Option(
-            "-t", "--topic", help="Change only this topic; may be repeated. Default: all with committed offsets"
+            "-t", "--topic", description="Change only this topic; may be repeated. Default: all with committed offsets"
         ),
     ] = None,
     dry_run: DryRun = False,
@@ -99,7 +99,9 @@ def _forget(
     name: Group,
     what: Annotated[
         list[str],
-        typer.Argument(metavar="TOPIC[:PARTITION]...", help="Topics or partitions that no member reads any more."),
+        typer.Argument(
+            metavar="TOPIC[:PARTITION]...", description="Topics or partitions that no member reads any more."
+        ),
     ],
     dry_run: DryRun = False,
     servers: Servers = DEFAULT_SERVERS,

@@ -18,20 +18,22 @@ def log_app() -> typer.Typer:
     )
     app.command(
         "dump",
-        help="Print the content of segments, indexes, snapshots, checkpoints and Raft log files.",
+        description="Print the content of segments, indexes, snapshots, checkpoints and Raft log files.",
         epilog=examples(dump),
     )(_dump)
     app.command(
         "verify",
-        help="Check all batches and index entries of a stopped node's partitions.",
+        description="Check all batches and index entries of a stopped node's partitions.",
         epilog=examples("ottla log verify ottla-data"),
     )(_verify)
     return app
 
 
 def _dump(
-    files: Annotated[list[Path], typer.Argument(metavar="FILE...", help="Files to print.")],
-    records: Annotated[bool, typer.Option("-r", "--records", help="Also print each record of a segment.")] = False,
+    files: Annotated[list[Path], typer.Argument(metavar="FILE...", description="Files to print.")],
+    records: Annotated[
+        bool, typer.Option("-r", "--records", description="Also print each record of a segment.")
+    ] = False,
     output: OutputOption = Output.table,
 ) -> int:
     from .log_files import dump_files
@@ -41,7 +43,7 @@ def _dump(
 
 def _verify(
     directory: Annotated[
-        Path, typer.Argument(metavar="DIR", help="Directory of a partition, a node or an ottla dev cluster.")
+        Path, typer.Argument(metavar="DIR", description="Directory of a partition, a node or an ottla dev cluster.")
     ],
     output: OutputOption = Output.table,
 ) -> int:

@@ -24,7 +24,7 @@ Nodes = Annotated[
     typer.Argument(
         metavar="NODE|MACHINE",
         parser=node_or_machine,
-        help="Number of the node, 2 or n2, its host or pod name, or name of a machine with several nodes.",
+        description="Number of the node, 2 or n2, its host or pod name, or name of a machine with several nodes.",
     ),
 ]
 
@@ -32,25 +32,29 @@ Nodes = Annotated[
 def node_app() -> typer.Typer:
     """Build the command group `ottla node`."""
     app = command_group("List nodes, and take them out of service.", examples("ottla node ls", "ottla node drain 2"))
-    app.command("ls", help="List all nodes.", epilog=examples("ottla node ls"))(_ls)
+    app.command("ls", description="List all nodes.", epilog=examples("ottla node ls"))(_ls)
     app.command(
         "drain",
-        help="Move partition leadership off a node until undrain, also across restarts.",
+        description="Move partition leadership off a node until undrain, also across restarts.",
         epilog=examples("ottla node drain 2"),
     )(_drain)
     app.command(
         "undrain",
-        help="Let a drained node lead partitions again.",
+        description="Let a drained node lead partitions again.",
         epilog=examples("ottla node undrain 2"),
     )(_undrain)
     app.command(
         "decommission",
-        help="Drain a node and move all its replicas to other nodes. If it is stopped, remove it from the cluster.",
+        description=(
+            "Drain a node and move all its replicas to other nodes. If it is stopped, remove it from the cluster."
+        ),
         epilog=examples("ottla node decommission 3 --dry-run", "ottla node decommission 3 --watch"),
     )(_decommission)
     app.command(
         "replace",
-        help="Move all replicas of a node to another one. If the old node is stopped, remove it from the cluster.",
+        description=(
+            "Move all replicas of a node to another one. If the old node is stopped, remove it from the cluster."
+        ),
         epilog=examples("ottla node replace 2 --by 5 --watch"),
     )(_replace)
     return app
@@ -89,7 +93,7 @@ def _decommission(
 
 def _replace(
     node: NodeNumber,
-    by: Annotated[int, typer.Option(metavar="NODE", parser=node_number, help="The node that takes over.")],
+    by: Annotated[int, typer.Option(metavar="NODE", parser=node_number, description="The node that takes over.")],
     watch: WatchMoves = False,
     dry_run: DryRun = False,
     yes: Yes = False,

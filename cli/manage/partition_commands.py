@@ -31,17 +31,19 @@ def partition_app() -> typer.Typer:
     )
     app.command(
         "ls",
-        help="List partitions with their leaders, replicas and moves.",
+        description="List partitions with their leaders, replicas and moves.",
         epilog=examples("ottla partition ls", "ottla partition ls --reassigning --watch"),
     )(_ls)
     app.command(
         "show",
-        help="Show the replicas of a partition, and how far behind each is.",
+        description="Show the replicas of a partition, and how far behind each is.",
         epilog=examples("ottla partition show orders -p 0"),
     )(_show)
     app.command(
         "move",
-        help="Move partitions to other nodes or to another disk of a node, add replicas, cancel a move, or unpin.",
+        description=(
+            "Move partitions to other nodes or to another disk of a node, add replicas, cancel a move, or unpin."
+        ),
         epilog=examples(
             "ottla partition move orders -p 0 --to 2,3,1",
             "ottla partition move orders --replicas 3",
@@ -49,16 +51,16 @@ def partition_app() -> typer.Typer:
     )(_move)
     app.command(
         "elect",
-        help="Run a preferred leader election.",
+        description="Run a preferred leader election.",
         epilog=examples("ottla partition elect orders"),
     )(_elect)
     return app
 
 
 def _ls(
-    topic: Annotated[str | None, typer.Argument(metavar="[TOPIC]", help="List only this topic.")] = None,
+    topic: Annotated[str | None, typer.Argument(metavar="[TOPIC]", description="List only this topic.")] = None,
     reassigning: Annotated[
-        bool, typer.Option("--reassigning", help="List only partitions that are being moved.")
+        bool, typer.Option("--reassigning", description="List only partitions that are being moved.")
     ] = False,
     watch: Watch = False,
     servers: Servers = DEFAULT_SERVERS,
@@ -71,7 +73,7 @@ def _ls(
 
 def _show(
     topic: Topic,
-    partition: Annotated[int, typer.Option("-p", "--partition", min=0, help="Number of the partition.")] = 0,
+    partition: Annotated[int, typer.Option("-p", "--partition", ge=0, description="Number of the partition.")] = 0,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
 ) -> None:
@@ -88,30 +90,33 @@ def _move(
         typer.Option(
             "--to",
             metavar="NODE,...",
-            help="Nodes of the new replicas, the preferred leader first. Pins the partitions.",
+            description="Nodes of the new replicas, the preferred leader first. Pins the partitions.",
         ),
     ] = None,
     replicas: Annotated[
         int | None,
         typer.Option(
-            "--replicas", metavar="COUNT", min=1, help="Add replicas on evenly chosen nodes, up to this number."
+            "--replicas", metavar="COUNT", ge=1, description="Add replicas on evenly chosen nodes, up to this number."
         ),
     ] = None,
     unpin: Annotated[
-        bool, typer.Option("--unpin", help="Let the cluster move the partitions by itself again.")
+        bool, typer.Option("--unpin", description="Let the cluster move the partitions by itself again.")
     ] = False,
     node: Annotated[
         int | None,
-        typer.Option("--node", metavar="NODE", parser=node_number, help="With --dir or --cancel: the replica's node."),
+        typer.Option(
+            "--node", metavar="NODE", parser=node_number, description="With --dir or --cancel: the replica's node."
+        ),
     ] = None,
     directory: Annotated[
         str | None,
-        typer.Option("--dir", metavar="PATH", help="New directory of the replica, one of the node's log.dirs."),
+        typer.Option("--dir", metavar="PATH", description="New directory of the replica, one of the node's log.dirs."),
     ] = None,
     cancel: Annotated[
-        bool, typer.Option("--cancel", help="Cancel the move to other nodes; with --node, that to another directory.")
+        bool,
+        typer.Option("--cancel", description="Cancel the move to other nodes; with --node, that to another directory."),
     ] = False,
-    watch: Annotated[bool, typer.Option("-w", "--watch", help="Wait until the move is done.")] = False,
+    watch: Annotated[bool, typer.Option("-w", "--watch", description="Wait until the move is done.")] = False,
     dry_run: DryRun = False,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
@@ -143,12 +148,16 @@ def _elect(
         bool,
         typer.Option(
             "--unclean",
-            help="Unclean election: any live replica may lead an offline partition. ACKNOWLEDGED RECORDS MAY BE LOST.",
+            description=(
+                "Unclean election: any live replica may lead an offline partition. ACKNOWLEDGED RECORDS MAY BE LOST."
+            ),
         ),
     ] = False,
     leader: Annotated[
         int | None,
-        typer.Option("--to", metavar="NODE", parser=node_number, help="With --unclean: the node that is to lead."),
+        typer.Option(
+            "--to", metavar="NODE", parser=node_number, description="With --unclean: the node that is to lead."
+        ),
     ] = None,
     dry_run: DryRun = False,
     yes: Yes = False,
@@ -162,7 +171,7 @@ def _elect(
 def rebalance_command(
     watch: WatchMoves = False,
     include_pinned: Annotated[
-        bool, typer.Option("--include-pinned", help="Also move pinned partitions. They stay pinned.")
+        bool, typer.Option("--include-pinned", description="Also move pinned partitions. They stay pinned.")
     ] = False,
     dry_run: DryRun = False,
     yes: Yes = False,

@@ -9,7 +9,7 @@ from ..options import DEFAULT_SERVERS, OutputOption, Servers, Topic, Watch, Yes,
 from ..output import Output
 from ..records.commands import RawInputOption
 
-Group = Annotated[str, typer.Option("-g", "--group", help="Name of the group that consumes the queue.")]
+Group = Annotated[str, typer.Option("-g", "--group", description="Name of the group that consumes the queue.")]
 
 
 def queue_app() -> typer.Typer:
@@ -19,22 +19,26 @@ def queue_app() -> typer.Typer:
         examples("ottla queue work jobs -g workers -- ./resize.sh", "ottla queue show jobs -g workers"),
     )
     app.command(
-        "ls", help="List the queues: groups with the topics that they consume.", epilog=examples("ottla queue ls")
+        "ls",
+        description="List the queues: groups with the topics that they consume.",
+        epilog=examples("ottla queue ls"),
     )(_ls)
     app.command(
         "show",
-        help="Show the workers and the jobs of a queue: waiting, held, delayed, dead.",
+        description="Show the workers and the jobs of a queue: waiting, held, delayed, dead.",
         epilog=examples("ottla queue show jobs -g workers -w"),
     )(_show)
     app.command(
         "put",
-        help="Send each line of standard input as a job.",
+        description="Send each line of standard input as a job.",
         epilog=examples("ottla queue put jobs", "ottla queue put jobs --delay 10m"),
     )(_put)
     app.command(
         "work",
-        help="Run a Python function or a program for each job. A program has the value as its standard input. Exit "
-        "code 0: done. 65: rejected, with the last line of stderr as the reason. Others: retried later.",
+        description=(
+            "Run a Python function or a program for each job. A program has the value as its standard input. Exit "
+            "code 0: done. 65: rejected, with the last line of stderr as the reason. Others: retried later."
+        ),
         epilog=examples(
             "ottla queue work jobs -g workers -c 8 -- ./resize.sh",
             "ottla queue work jobs -g workers --processes 4 --timeout 5m tasks:resize",
@@ -42,12 +46,12 @@ def queue_app() -> typer.Typer:
     )(_work)
     app.command(
         "dead",
-        help="List the dead letters of a queue: jobs that failed permanently. --retry redelivers them.",
+        description="List the dead letters of a queue: jobs that failed permanently. --retry redelivers them.",
         epilog=examples("ottla queue dead jobs -g workers --retry"),
     )(_dead)
     app.command(
         "set",
-        help="Change how jobs are delivered.",
+        description="Change how jobs are delivered.",
         epilog=examples(
             "ottla queue set -g workers --attempts 3 --lock 2m --retry 5s,10m",
             "ottla queue set -g workers --ordered --rate 20",
@@ -55,10 +59,12 @@ def queue_app() -> typer.Typer:
     )(_set)
     app.command(
         "pause",
-        help="Pause delivery. Workers finish their running jobs.",
+        description="Pause delivery. Workers finish their running jobs.",
         epilog=examples("ottla queue pause jobs -g workers"),
     )(_pause)
-    app.command("resume", help="Resume delivery.", epilog=examples("ottla queue resume jobs -g workers"))(_resume)
+    app.command("resume", description="Resume delivery.", epilog=examples("ottla queue resume jobs -g workers"))(
+        _resume
+    )
     return app
 
 
@@ -84,10 +90,11 @@ def _put(
     topic: Topic,
     delay: Annotated[
         float | None,
-        typer.Option("--delay", metavar="DURATION", parser=seconds, help="Delay delivery, such as 30s or 10m."),
+        typer.Option("--delay", metavar="DURATION", parser=seconds, description="Delay delivery, such as 30s or 10m."),
     ] = None,
     separator: Annotated[
-        str | None, typer.Option("-k", "--key-separator", metavar="TEXT", help="Each line is KEY, TEXT and the value.")
+        str | None,
+        typer.Option("-k", "--key-separator", metavar="TEXT", description="Each line is KEY, TEXT and the value."),
     ] = None,
     raw: RawInputOption = False,
     servers: Servers = DEFAULT_SERVERS,
@@ -101,33 +108,41 @@ def _work(
     topic: Topic,
     program: Annotated[
         list[str],
-        typer.Argument(metavar="-- PROGRAM [ARG]... | MODULE:FUNCTION", help="The program or function for each job."),
+        typer.Argument(
+            metavar="-- PROGRAM [ARG]... | MODULE:FUNCTION", description="The program or function for each job."
+        ),
     ],
     group: Group,
     concurrency: Annotated[
-        int, typer.Option("-c", "--concurrency", min=1, max=1000, metavar="N", help="Run up to N jobs at a time.")
+        int, typer.Option("-c", "--concurrency", ge=1, le=1000, metavar="N", description="Run up to N jobs at a time.")
     ] = 1,
     processes: Annotated[
-        int | None, typer.Option(min=1, max=1000, metavar="N", help="Run the function in N processes, a job in each.")
+        int | None,
+        typer.Option(ge=1, le=1000, metavar="N", description="Run the function in N processes, a job in each."),
     ] = None,
     timeout: Annotated[
         float | None,
         typer.Option(
             metavar="DURATION",
             parser=seconds,
-            help="Timeout of a job, such as 30s or 5m. Its process is killed.",
+            description="Timeout of a job, such as 30s or 5m. Its process is killed.",
         ),
     ] = None,
     rate: Annotated[
-        float | None, typer.Option(metavar="N", help="Start at most N jobs per second in this worker.")
+        float | None, typer.Option(metavar="N", description="Start at most N jobs per second in this worker.")
     ] = None,
     grace: Annotated[
         float | None,
-        typer.Option(metavar="DURATION", parser=seconds, help="Time for running jobs after SIGTERM. Default: 25s"),
+        typer.Option(
+            metavar="DURATION", parser=seconds, description="Time for running jobs after SIGTERM. Default: 25s"
+        ),
     ] = None,
-    limit: Annotated[int | None, typer.Option("-n", "--limit", min=1, metavar="N", help="Exit after N jobs.")] = None,
+    limit: Annotated[
+        int | None, typer.Option("-n", "--limit", ge=1, metavar="N", description="Exit after N jobs.")
+    ] = None,
     around: Annotated[
-        str, typer.Option(metavar="MODULE:FUNCTION", help="Run each job in the context manager that this returns.")
+        str,
+        typer.Option(metavar="MODULE:FUNCTION", description="Run each job in the context manager that this returns."),
     ] = "",
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
@@ -142,7 +157,7 @@ def _dead(
     topic: Topic,
     group: Group,
     retry: Annotated[
-        bool, typer.Option("--retry", help="Redeliver the jobs to this group, with their attempts reset.")
+        bool, typer.Option("--retry", description="Redeliver the jobs to this group, with their attempts reset.")
     ] = False,
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
@@ -159,38 +174,40 @@ def _dead(
 def _set(
     group: Group,
     attempts: Annotated[
-        int | None, typer.Option(min=1, max=1000, metavar="N", help="Dead-letter a job after N attempts.")
+        int | None, typer.Option(ge=1, le=1000, metavar="N", description="Dead-letter a job after N attempts.")
     ] = None,
     lock: Annotated[
         float | None,
         typer.Option(
             metavar="DURATION",
             parser=seconds,
-            help="Lock duration, such as 2m: a worker that is silent this long loses its job.",
+            description="Lock duration, such as 2m: a worker that is silent this long loses its job.",
         ),
     ] = None,
     retry: Annotated[
         str | None,
-        typer.Option(metavar="DURATION,DURATION", help="Initial and maximum retry backoff, such as 1s,10m."),
+        typer.Option(metavar="DURATION,DURATION", description="Initial and maximum retry backoff, such as 1s,10m."),
     ] = None,
     dead_letters: Annotated[
         str | None,
         typer.Option(
-            metavar="TOPIC", help="Dead-letter topic, whose name begins with dlq. 'dlq.*': one for each topic."
+            metavar="TOPIC", description="Dead-letter topic, whose name begins with dlq. 'dlq.*': one for each topic."
         ),
     ] = None,
     start: Annotated[
         str | None,
         typer.Option(
             metavar="PLACE",
-            help="Begin new topics at earliest, latest, or by_duration:PT1H, the jobs of the last hour.",
+            description="Begin new topics at earliest, latest, or by_duration:PT1H, the jobs of the last hour.",
         ),
     ] = None,
     ordered: Annotated[
-        bool | None, typer.Option("--ordered/--unordered", help="Run jobs with equal keys one at a time, in order.")
+        bool | None,
+        typer.Option("--ordered/--unordered", description="Run jobs with equal keys one at a time, in order."),
     ] = None,
     rate: Annotated[
-        float | None, typer.Option(metavar="N", help="Deliver at most N jobs per second to all workers. 0: no limit.")
+        float | None,
+        typer.Option(metavar="N", description="Deliver at most N jobs per second to all workers. 0: no limit."),
     ] = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:

@@ -13,10 +13,12 @@ from ..output import Output
 def quorum_app() -> typer.Typer:
     """Build the command group `ottla quorum`."""
     app = command_group("Show the metadata quorum, or recover it from a lost majority.", examples("ottla quorum ls"))
-    app.command("ls", help="List the voters, and show how many may fail.", epilog=examples("ottla quorum ls"))(_ls)
+    app.command("ls", description="List the voters, and show how many may fail.", epilog=examples("ottla quorum ls"))(
+        _ls
+    )
     app.command(
         "recover",
-        help="Show the surviving nodes after a permanent loss of the majority. With --from, start a new quorum.",
+        description="Show the surviving nodes after a permanent loss of the majority. With --from, start a new quorum.",
         epilog=examples("ottla quorum recover", "ottla quorum recover --from 2 --secret-file cluster.key"),
     )(_recover)
     return app
@@ -33,15 +35,19 @@ def _recover(
     chosen: Annotated[
         int | None,
         typer.Option(
-            "--from", metavar="NODE", parser=node_number, help="Node that becomes the only voter, with its metadata."
+            "--from",
+            metavar="NODE",
+            parser=node_number,
+            description="Node that becomes the only voter, with its metadata.",
         ),
     ] = None,
     cluster_id: Annotated[
-        str | None, typer.Option("--cluster-id", metavar="ID", help="The cluster's id, for scripts: do not ask for it.")
+        str | None,
+        typer.Option("--cluster-id", metavar="ID", description="The cluster's id, for scripts: do not ask for it."),
     ] = None,
     secret_file: Annotated[
         Path | None,
-        typer.Option("--secret-file", metavar="FILE", help="File with the cluster's secret."),
+        typer.Option("--secret-file", metavar="FILE", description="File with the cluster's secret."),
     ] = None,
     output: OutputOption = Output.table,
 ) -> None:

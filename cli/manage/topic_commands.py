@@ -22,8 +22,10 @@ from ..options import (
 )
 from ..output import Output
 
-ForGood = Annotated[bool, typer.Option("--for-good", help="Bypass the trash, so that nothing can be undeleted.")]
-InTrash = Annotated[str, typer.Argument(metavar="TOPIC", help="A name or an id from `ottla topic ls --deleted`.")]
+ForGood = Annotated[bool, typer.Option("--for-good", description="Bypass the trash, so that nothing can be undeleted.")]
+InTrash = Annotated[
+    str, typer.Argument(metavar="TOPIC", description="A name or an id from `ottla topic ls --deleted`.")
+]
 
 
 def topic_app() -> typer.Typer:
@@ -33,45 +35,49 @@ def topic_app() -> typer.Typer:
     )
     app.command(
         "create",
-        help="Create a topic.",
+        description="Create a topic.",
         epilog=examples("ottla topic create orders", "ottla topic create orders -p 12 -c retention.ms=7d"),
     )(_create)
-    app.command("ls", help="List all topics.", epilog=examples("ottla topic ls"))(_ls)
+    app.command("ls", description="List all topics.", epilog=examples("ottla topic ls"))(_ls)
     app.command(
         "show",
-        help="Show a topic's settings, its partitions with their rates, and who writes and reads it.",
+        description="Show a topic's settings, its partitions with their rates, and who writes and reads it.",
         epilog=examples("ottla topic show orders", "ottla topic show orders --keys 3"),
     )(_show)
     app.command(
         "set",
-        help="Change settings of a topic.",
+        description="Change settings of a topic.",
         epilog=examples(
             "ottla topic set orders retention.ms=7d segment.bytes=256MiB", "ottla topic set orders retention.ms="
         ),
     )(_set)
     app.command(
         "grow",
-        help="Add partitions to a topic. Keys then move, so a compacted topic or an ordered queue must be empty.",
+        description=(
+            "Add partitions to a topic. Keys then move, so a compacted topic or an ordered queue must be empty."
+        ),
         epilog=examples("ottla topic grow orders -p 24"),
     )(_grow)
     app.command(
         "trim",
-        help="Delete the records before an offset or a time.",
+        description="Delete the records before an offset or a time.",
         epilog=examples("ottla topic trim orders --to @-7d --dry-run", "ottla topic trim orders -p 0 --to 1700"),
     )(_trim)
     app.command(
         "scrub",
-        help="Check all replicas of a topic now, and compare them. The exit code is 0 only if all are sound.",
+        description="Check all replicas of a topic now, and compare them. The exit code is 0 only if all are sound.",
         epilog=examples("ottla topic scrub orders", "ottla topic scrub orders -o json"),
     )(_scrub)
-    app.command("rm", help="Delete a topic with its records.", epilog=examples("ottla topic rm orders"))(_rm)
+    app.command("rm", description="Delete a topic with its records.", epilog=examples("ottla topic rm orders"))(_rm)
     app.command(
         "undelete",
-        help="Bring back a deleted topic, or the records that a trim or a lowered retention has removed.",
+        description="Bring back a deleted topic, or the records that a trim or a lowered retention has removed.",
         epilog=examples("ottla topic undelete orders", "ottla topic undelete orders --as orders-old"),
     )(_undelete)
     app.command(
-        "purge", help="Delete a topic's records from the trash for good.", epilog=examples("ottla topic purge orders")
+        "purge",
+        description="Delete a topic's records from the trash for good.",
+        epilog=examples("ottla topic purge orders"),
     )(_purge)
     return app
 
@@ -80,11 +86,11 @@ def _create(
     name: Topic,
     partitions: Partitions = None,
     replication: Annotated[
-        int | None, typer.Option("-r", "--replication", min=1, help="Number of replicas of each partition.")
+        int | None, typer.Option("-r", "--replication", ge=1, description="Number of replicas of each partition.")
     ] = None,
     configs: Annotated[
         list[str] | None,
-        typer.Option("-c", "--config", metavar="KEY=VALUE", help="Set a setting of the topic; may be repeated."),
+        typer.Option("-c", "--config", metavar="KEY=VALUE", description="Set a setting of the topic; may be repeated."),
     ] = None,
     if_not_exists: IfNotExists = False,
     servers: Servers = DEFAULT_SERVERS,
@@ -95,8 +101,8 @@ def _create(
 
 
 def _ls(
-    everything: Annotated[bool, typer.Option("-a", "--all", help="Also list the cluster's own topics.")] = False,
-    deleted: Annotated[bool, typer.Option("--deleted", help="List the trash instead.")] = False,
+    everything: Annotated[bool, typer.Option("-a", "--all", description="Also list the cluster's own topics.")] = False,
+    deleted: Annotated[bool, typer.Option("--deleted", description="List the trash instead.")] = False,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
 ) -> None:
@@ -112,14 +118,16 @@ def _ls(
 def _show(
     name: Topic,
     everything: Annotated[
-        bool, typer.Option("-a", "--all", help="Also list all settings, with their meaning.")
+        bool, typer.Option("-a", "--all", description="Also list all settings, with their meaning.")
     ] = False,
     flow: Annotated[
-        bool, typer.Option("--flow", help="Instead, show the flow through applications and connectors.")
+        bool, typer.Option("--flow", description="Instead, show the flow through applications and connectors.")
     ] = False,
     keys: Annotated[
         int | None,
-        typer.Option("--keys", metavar="PARTITION", min=0, help="Instead, sample a partition's most frequent keys."),
+        typer.Option(
+            "--keys", metavar="PARTITION", ge=0, description="Instead, sample a partition's most frequent keys."
+        ),
     ] = None,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
@@ -140,7 +148,7 @@ def _show(
 def _set(
     name: Topic,
     pairs: Annotated[
-        list[str], typer.Argument(metavar="KEY=VALUE...", help="New values. KEY= returns to the default.")
+        list[str], typer.Argument(metavar="KEY=VALUE...", description="New values. KEY= returns to the default.")
     ],
     dry_run: ValidateOnly = False,
     yes: Yes = False,
@@ -156,7 +164,7 @@ def _set(
 
 def _grow(
     name: Topic,
-    partitions: Annotated[int, typer.Option("-p", "--partitions", min=1, help="New total number of partitions.")],
+    partitions: Annotated[int, typer.Option("-p", "--partitions", ge=1, description="New total number of partitions.")],
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from .topics import grow
@@ -166,7 +174,7 @@ def _grow(
 
 def _trim(
     name: Topic,
-    to: Annotated[str, typer.Option("--to", metavar="end|OFFSET|@TIME", help="First record to keep.")],
+    to: Annotated[str, typer.Option("--to", metavar="end|OFFSET|@TIME", description="First record to keep.")],
     partitions: PartitionNumbers = None,
     for_good: ForGood = False,
     dry_run: DryRun = False,
@@ -210,12 +218,14 @@ def _rm(
 
 def _undelete(
     name: InTrash,
-    new_name: Annotated[str | None, typer.Option("--as", metavar="NEW", help="The name of the new topic.")] = None,
+    new_name: Annotated[
+        str | None, typer.Option("--as", metavar="NEW", description="The name of the new topic.")
+    ] = None,
     trimmed: Annotated[
-        bool, typer.Option("--trimmed", help="Take the trimmed records of a topic that was also deleted.")
+        bool, typer.Option("--trimmed", description="Take the trimmed records of a topic that was also deleted.")
     ] = False,
     skip_missing: Annotated[
-        bool, typer.Option("--skip-missing", help="Go on if the trash lacks some records.")
+        bool, typer.Option("--skip-missing", description="Go on if the trash lacks some records.")
     ] = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:

@@ -14,27 +14,31 @@ def transaction_app() -> typer.Typer:
     app = command_group("Show and abort transactions.", examples("ottla txn ls", "ottla txn show bill-1"))
     app.command(
         "ls",
-        help="List the transactional ids with their current or last transactions.",
+        description="List the transactional ids with their current or last transactions.",
         epilog=examples("ottla txn ls", "ottla txn ls --open"),
     )(_ls)
     app.command(
         "show",
-        help="Show a transactional id, and the partitions of its transaction.",
+        description="Show a transactional id, and the partitions of its transaction.",
         epilog=examples("ottla txn show bill-1"),
     )(_show)
     app.command(
         "abort",
-        help="Abort an open transaction whose producer does not end it. The producer is fenced.",
+        description="Abort an open transaction whose producer does not end it. The producer is fenced.",
         epilog=examples("ottla txn abort bill-1", "ottla txn abort orders:3 --producer 4007"),
     )(_abort)
     return app
 
 
 def _ls(
-    is_open: Annotated[bool, typer.Option("--open", help="Only transactions that have not ended everywhere.")] = False,
+    is_open: Annotated[
+        bool, typer.Option("--open", description="Only transactions that have not ended everywhere.")
+    ] = False,
     hanging: Annotated[
         bool,
-        typer.Option("--hanging", help="Only those in partitions that no coordinator knows, so that they never end."),
+        typer.Option(
+            "--hanging", description="Only those in partitions that no coordinator knows, so that they never end."
+        ),
     ] = False,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
@@ -48,7 +52,7 @@ def _ls(
 
 
 def _show(
-    name: Annotated[str, typer.Argument(metavar="ID", help="The producer's transactional.id.")],
+    name: Annotated[str, typer.Argument(metavar="ID", description="The producer's transactional.id.")],
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
 ) -> None:
@@ -59,12 +63,13 @@ def _show(
 
 def _abort(
     name: Annotated[
-        str, typer.Argument(metavar="ID", help="The producer's transactional.id; with --producer, TOPIC:PARTITION.")
+        str,
+        typer.Argument(metavar="ID", description="The producer's transactional.id; with --producer, TOPIC:PARTITION."),
     ],
     producer: Annotated[
         int | None,
         typer.Option(
-            "--producer", metavar="ID", min=0, help="Abort this producer's hanging transaction in a partition."
+            "--producer", metavar="ID", ge=0, description="Abort this producer's hanging transaction in a partition."
         ),
     ] = None,
     dry_run: DryRun = False,

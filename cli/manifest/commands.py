@@ -11,16 +11,22 @@ from ..options import DEFAULT_SERVERS, DryRun, Servers
 
 
 def apply_command(
-    file: Annotated[Path, typer.Argument(metavar="FILE", help="A TOML file, as `ottla export` prints it.")],
+    file: Annotated[Path, typer.Argument(metavar="FILE", description="A TOML file, as `ottla export` prints it.")],
     dry_run: DryRun = False,
-    check: Annotated[bool, typer.Option("--check", help="Change nothing, and exit with 1 on a difference.")] = False,
+    check: Annotated[
+        bool, typer.Option("--check", description="Change nothing, and exit with 1 on a difference.")
+    ] = False,
     prune: Annotated[
         list[str] | None,
-        typer.Option(metavar="PREFIX", help="Remove what has this prefix and is not in the file; may be repeated."),
+        typer.Option(
+            metavar="PREFIX", description="Remove what has this prefix and is not in the file; may be repeated."
+        ),
     ] = None,
-    data_loss: Annotated[bool, typer.Option("--allow-data-loss", help="Allow changes that delete records.")] = False,
+    data_loss: Annotated[
+        bool, typer.Option("--allow-data-loss", description="Allow changes that delete records.")
+    ] = False,
     key_moves: Annotated[
-        bool, typer.Option("--allow-key-moves", help="Allow adding partitions, which moves keys.")
+        bool, typer.Option("--allow-key-moves", description="Allow adding partitions, which moves keys.")
     ] = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> int:
@@ -35,10 +41,11 @@ def apply_command(
 def export_command(
     prefix: Annotated[
         list[str] | None,
-        typer.Option("--prefix", metavar="PREFIX", help="Only names with this prefix; may be repeated."),
+        typer.Option("--prefix", metavar="PREFIX", description="Only names with this prefix; may be repeated."),
     ] = None,
     schemas: Annotated[
-        Path | None, typer.Option(metavar="DIR", help="Write schemas to files in this directory. Default: inline")
+        Path | None,
+        typer.Option(metavar="DIR", description="Write schemas to files in this directory. Default: inline"),
     ] = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:

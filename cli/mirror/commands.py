@@ -9,8 +9,12 @@ from ..help import command_group
 from ..options import DEFAULT_SERVERS, OutputOption, SecretFile, Servers, TopicPattern, Yes, checked_pattern, examples
 from ..output import Output
 
-File = Annotated[Path | None, typer.Argument(metavar="[FILE]", help="TOML file with the settings.", show_default=False)]
-Name = Annotated[str | None, typer.Option("--name", metavar="NAME", help="Name of the mirror. Default: the only one")]
+File = Annotated[
+    Path | None, typer.Argument(metavar="[FILE]", description="TOML file with the settings.", show_default=False)
+]
+Name = Annotated[
+    str | None, typer.Option("--name", metavar="NAME", description="Name of the mirror. Default: the only one")
+]
 SETTINGS = """\b
 Settings in FILE:
   from = "kafka1:9092,kafka2:9092"
@@ -37,47 +41,57 @@ def mirror_app() -> typer.Typer:
     )
     app.command(
         "run",
-        help="Copy topics, groups, schemas and permissions until Ctrl-C. The copies are read-only until promoted.",
+        description=(
+            "Copy topics, groups, schemas and permissions until Ctrl-C. The copies are read-only until promoted."
+        ),
         epilog=SETTINGS + "\n" + examples("ottla mirror run --from kafka1:9092", "ottla mirror run mirror.toml"),
     )(_run)
     app.command(
         "show",
-        help="Show the lag, and everything that does not arrive. It needs neither the source nor the mirror's process.",
+        description=(
+            "Show the lag, and everything that does not arrive. It needs neither the source nor the mirror's process."
+        ),
         epilog=examples("ottla mirror show", "ottla mirror show -o json"),
     )(_show)
     app.command(
         "switch",
-        help="Make this standby the primary, and the primary its standby. Nothing is lost, and SDK programs follow.",
+        description=(
+            "Make this standby the primary, and the primary its standby. Nothing is lost, and SDK programs follow."
+        ),
         epilog=examples("ottla mirror switch --servers standby1:7080", "ottla mirror switch --cancel"),
     )(_switch)
     app.command(
         "failover",
-        help="The primary is lost: make this standby the primary at its last cut, and depose the old one.",
+        description="The primary is lost: make this standby the primary at its last cut, and depose the old one.",
         epilog=examples("ottla mirror failover --servers standby1:7080"),
     )(_failover)
     app.command(
         "drill",
-        help="Make this standby writable for a test. The primary is not touched.",
+        description="Make this standby writable for a test. The primary is not touched.",
         epilog=examples("ottla mirror drill --servers standby1:7080", "ottla mirror drill --end"),
     )(_drill)
     app.command(
         "resend",
-        help="Append the records of removed.* topics to their topics at the primary, unless they are there already.",
+        description=(
+            "Append the records of removed.* topics to their topics at the primary, unless they are there already."
+        ),
         epilog=examples("ottla mirror resend removed.20270101-120000-000.orders"),
     )(_resend)
     app.command(
         "promote",
-        help="Let mirrored topics take records, once the source is quiet. A standby has switch, failover and drill.",
+        description=(
+            "Let mirrored topics take records, once the source is quiet. A standby has switch, failover and drill."
+        ),
         epilog=examples("ottla mirror promote", "ottla mirror promote --topic 'shop.*'"),
     )(_promote)
     app.command(
         "resync",
-        help="Make stopped partitions equal to the source again. Records that only this cluster has are saved.",
+        description="Make stopped partitions equal to the source again. Records that only this cluster has are saved.",
         epilog=examples("ottla mirror resync", "ottla mirror resync --promoted"),
     )(_resync)
     app.command(
         "return",
-        help="Go back to Apache Kafka: send the records since the promotion, and move the groups there.",
+        description="Go back to Apache Kafka: send the records since the promotion, and move the groups there.",
         epilog=examples("ottla mirror return --to kafka1:9092", "ottla mirror return mirror.toml"),
     )(_return)
     return app
@@ -86,12 +100,14 @@ def mirror_app() -> typer.Typer:
 def _run(
     file: File = None,
     source: Annotated[
-        str | None, typer.Option("--from", metavar="HOST:PORT,...", help="Kafka ports of the cluster to copy.")
+        str | None, typer.Option("--from", metavar="HOST:PORT,...", description="Kafka ports of the cluster to copy.")
     ] = None,
     name: Annotated[
-        str | None, typer.Option("--name", metavar="NAME", help="Name of the mirror. Default: main")
+        str | None, typer.Option("--name", metavar="NAME", description="Name of the mirror. Default: main")
     ] = None,
-    insecure: Annotated[bool, typer.Option("--insecure", help="Copy a secured cluster into an open one.")] = False,
+    insecure: Annotated[
+        bool, typer.Option("--insecure", description="Copy a secured cluster into an open one.")
+    ] = False,
     secret_file: SecretFile = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
@@ -124,7 +140,9 @@ def _show(
 
 
 def _switch(
-    cancel: Annotated[bool, typer.Option("--cancel", help="Cancel an unfinished switch, at either cluster.")] = False,
+    cancel: Annotated[
+        bool, typer.Option("--cancel", description="Cancel an unfinished switch, at either cluster.")
+    ] = False,
     name: Name = None,
     yes: Yes = False,
     secret_file: SecretFile = None,
@@ -140,7 +158,7 @@ def _switch(
 
 def _failover(
     force: Annotated[
-        bool, typer.Option("--force", help="Also if this cluster is deposed, or has no complete copy.")
+        bool, typer.Option("--force", description="Also if this cluster is deposed, or has no complete copy.")
     ] = False,
     name: Name = None,
     yes: Yes = False,
@@ -154,7 +172,9 @@ def _failover(
 
 
 def _drill(
-    end: Annotated[bool, typer.Option("--end", help="Remove all that the drill has created, and copy again.")] = False,
+    end: Annotated[
+        bool, typer.Option("--end", description="Remove all that the drill has created, and copy again.")
+    ] = False,
     name: Name = None,
     yes: Yes = False,
     secret_file: SecretFile = None,
@@ -167,12 +187,16 @@ def _drill(
 
 
 def _resend(
-    topics: Annotated[list[str], typer.Argument(metavar="TOPIC...", help="Topics named removed.* in this cluster.")],
+    topics: Annotated[
+        list[str], typer.Argument(metavar="TOPIC...", description="Topics named removed.* in this cluster.")
+    ],
     to: Annotated[
-        str | None, typer.Option("--to", metavar="HOST:PORT,...", help="The primary. Default: as ottla status shows")
+        str | None,
+        typer.Option("--to", metavar="HOST:PORT,...", description="The primary. Default: as ottla status shows"),
     ] = None,
     force: Annotated[
-        bool, typer.Option("--force", help="Also if a compacted or indexed topic has newer records of the same keys.")
+        bool,
+        typer.Option("--force", description="Also if a compacted or indexed topic has newer records of the same keys."),
     ] = False,
     yes: Yes = False,
     secret_file: SecretFile = None,
@@ -193,7 +217,7 @@ def _resend(
 def _promote(
     topic: TopicPattern = None,
     force: Annotated[
-        bool, typer.Option("--force", help="Go back to the last cut without the source, which is not deposed.")
+        bool, typer.Option("--force", description="Go back to the last cut without the source, which is not deposed.")
     ] = False,
     name: Name = None,
     yes: Yes = False,
@@ -212,7 +236,7 @@ def _promote(
 def _resync(
     topic: TopicPattern = None,
     promoted: Annotated[
-        bool, typer.Option("--promoted", help="Also make promoted topics copies of the source again.")
+        bool, typer.Option("--promoted", description="Also make promoted topics copies of the source again.")
     ] = False,
     name: Name = None,
     yes: Yes = False,
@@ -231,11 +255,15 @@ def _resync(
 def _return(
     file: File = None,
     to: Annotated[
-        str | None, typer.Option("--to", metavar="HOST:PORT,...", help="Brokers of Kafka. Default: the mirror's source")
+        str | None,
+        typer.Option("--to", metavar="HOST:PORT,...", description="Brokers of Kafka. Default: the mirror's source"),
     ] = None,
     topic: TopicPattern = None,
     append: Annotated[
-        bool, typer.Option("--append", help="Also if Kafka has got other records since the promotion: append to them.")
+        bool,
+        typer.Option(
+            "--append", description="Also if Kafka has got other records since the promotion: append to them."
+        ),
     ] = False,
     name: Name = None,
     yes: Yes = False,

@@ -48,37 +48,42 @@ class CompressionChoice(StrEnum):
 
 AcksOption = Annotated[
     AcksChoice,
-    typer.Option("--acks", help="Wait until all in-sync replicas have a record, only the leader (1), or none (0)."),
+    typer.Option(
+        "--acks", description="Wait until all in-sync replicas have a record, only the leader (1), or none (0)."
+    ),
 ]
-CodecOption = Annotated[CompressionChoice, typer.Option("--compression", help="Compression of the batches.")]
+CodecOption = Annotated[CompressionChoice, typer.Option("--compression", description="Compression of the batches.")]
 ShapeOption = Annotated[
     str,
     typer.Option(
         "-o",
         "--output",
         metavar="value|json|FORMAT",
-        help="Print the values, JSON objects, or lines in a FORMAT with %k for the key, %v value, %o offset, "
+        description="Print the values, JSON objects, or lines in a FORMAT with %k for the key, %v value, %o offset, "
         "%p partition, %t topic, %T timestamp, %h headers.",
     ),
 ]
 RawInputOption = Annotated[
-    bool, typer.Option("--raw", help="Store the input unchanged, even if the topic's records have a schema.")
+    bool, typer.Option("--raw", description="Store the input unchanged, even if the topic's records have a schema.")
 ]
-RawOption = Annotated[bool, typer.Option("--raw", help="Print records with a schema as they are stored, not as JSON.")]
+RawOption = Annotated[
+    bool, typer.Option("--raw", description="Print records with a schema as they are stored, not as JSON.")
+]
 
 
 def produce_command(
     topic: Topic,
     separator: Annotated[
-        str | None, typer.Option("-k", metavar="SEP", help="Split each line into key and value at the first SEP.")
+        str | None,
+        typer.Option("-k", metavar="SEP", description="Split each line into key and value at the first SEP."),
     ] = None,
     headers: Annotated[
         list[str] | None,
-        typer.Option("-H", metavar="NAME=VALUE", help="Add a header to every record; may be repeated."),
+        typer.Option("-H", metavar="NAME=VALUE", description="Add a header to every record; may be repeated."),
     ] = None,
     partition: Annotated[
         int | None,
-        typer.Option("-p", "--partition", min=0, help="Partition for all records. By default the key decides."),
+        typer.Option("-p", "--partition", ge=0, description="Partition for all records. By default the key decides."),
     ] = None,
     acks: AcksOption = AcksChoice.all,
     compression: CodecOption = CompressionChoice.none,
@@ -86,16 +91,16 @@ def produce_command(
         bool,
         typer.Option(
             "--json",
-            help="Read each line as a JSON object with any of key, value, headers, partition and timestamp.",
+            description="Read each line as a JSON object with any of key, value, headers, partition and timestamp.",
         ),
     ] = False,
-    key: Annotated[str | None, typer.Option("--key", metavar="KEY", help="Key for all records.")] = None,
+    key: Annotated[str | None, typer.Option("--key", metavar="KEY", description="Key for all records.")] = None,
     files: Annotated[
         list[str] | None,
         typer.Option(
             "--file",
             metavar="FILE",
-            help="Send this whole file as one record, byte for byte; may be repeated. - is standard input.",
+            description="Send this whole file as one record, byte for byte; may be repeated. - is standard input.",
         ),
     ] = None,
     transaction: Annotated[
@@ -103,19 +108,19 @@ def produce_command(
         typer.Option(
             "--transaction",
             metavar="ID",
-            help="Send all records atomically, in a transaction with this transactional id.",
+            description="Send all records atomically, in a transaction with this transactional id.",
         ),
     ] = None,
     by_schema: Annotated[
         bool,
         typer.Option(
-            "--schema", help="Encode JSON values with the topic's latest schema, even if its records are plain."
+            "--schema", description="Encode JSON values with the topic's latest schema, even if its records are plain."
         ),
     ] = False,
     raw: RawInputOption = False,
     partitioner: Annotated[
         PartitionerChoice | None,
-        typer.Option(help="Hash of keys: murmur2 as in Java, which is the default, or crc32 as in librdkafka."),
+        typer.Option(description="Hash of keys: murmur2 as in Java, which is the default, or crc32 as in librdkafka."),
     ] = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
@@ -133,27 +138,30 @@ def produce_command(
 def consume_command(
     topics: Annotated[
         list[str] | None,
-        typer.Argument(metavar="TOPIC...", help="Names of one or more topics.", show_default=False),
+        typer.Argument(metavar="TOPIC...", description="Names of one or more topics.", show_default=False),
     ] = None,
     follow: Annotated[
-        bool, typer.Option("-f", "--follow", help="At the end, wait for more records until Ctrl-C.")
+        bool, typer.Option("-f", "--follow", description="At the end, wait for more records until Ctrl-C.")
     ] = False,
-    limit: Annotated[int | None, typer.Option("-n", metavar="N", min=0, help="Print at most N records.")] = None,
+    limit: Annotated[int | None, typer.Option("-n", metavar="N", ge=0, description="Print at most N records.")] = None,
     partitions: Annotated[
-        list[int] | None, typer.Option("-p", "--partition", min=0, help="Read only this partition; may be repeated.")
+        list[int] | None,
+        typer.Option("-p", "--partition", ge=0, description="Read only this partition; may be repeated."),
     ] = None,
     start: Annotated[
         str,
         typer.Option(
             "--from",
             metavar="start|end|OFFSET|-N|@TIME",
-            help="First record to print. -N prints the last N records. A time is like @2026-11-01T00:00Z, or @-1h for "
-            "an hour ago.",
+            description=(
+                "First record to print. -N prints the last N records. A time is like @2026-11-01T00:00Z, or @-1h for "
+                "an hour ago."
+            ),
         ),
     ] = "start",
     end: Annotated[
         str | None,
-        typer.Option("--to", metavar="start|end|OFFSET|@TIME", help="Stop before this record. Default: end"),
+        typer.Option("--to", metavar="start|end|OFFSET|@TIME", description="Stop before this record. Default: end"),
     ] = None,
     shape: ShapeOption = "value",
     rack: Rack = "",
@@ -163,7 +171,7 @@ def consume_command(
             "-g",
             "--group",
             metavar="GROUP",
-            help="Read as a member of this consumer group, and commit the printed records.",
+            description="Read as a member of this consumer group, and commit the printed records.",
         ),
     ] = None,
     pattern: Annotated[
@@ -171,16 +179,20 @@ def consume_command(
         typer.Option(
             "--pattern",
             metavar="RE",
-            help="Read all topics whose whole names match this RE2 pattern. With -f or -g, also topics created later.",
+            description=(
+                "Read all topics whose whole names match this RE2 pattern. With -f or -g, also topics created later."
+            ),
         ),
     ] = None,
     isolation: Annotated[
         Isolation,
-        typer.Option("--isolation", help="Print only records of committed transactions, or all records at once."),
+        typer.Option(
+            "--isolation", description="Print only records of committed transactions, or all records at once."
+        ),
     ] = Isolation.read_committed,
     raw: RawOption = False,
     skip_unreadable: Annotated[
-        bool, typer.Option("--skip-unreadable", help="Skip batches that cannot be decoded, with a warning.")
+        bool, typer.Option("--skip-unreadable", description="Skip batches that cannot be decoded, with a warning.")
     ] = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
@@ -194,8 +206,10 @@ def consume_command(
 
 def get_command(
     topic: Topic,
-    key: Annotated[str, typer.Argument(metavar="KEY", help="The key, as text.", show_default=False)],
-    history: Annotated[bool, typer.Option("--history", help="Print all records of the key, oldest first.")] = False,
+    key: Annotated[str, typer.Argument(metavar="KEY", description="The key, as text.", show_default=False)],
+    history: Annotated[
+        bool, typer.Option("--history", description="Print all records of the key, oldest first.")
+    ] = False,
     shape: ShapeOption = "value",
     raw: RawOption = False,
     servers: Servers = DEFAULT_SERVERS,
@@ -214,38 +228,41 @@ def bench_app() -> typer.Typer:
     )
     app.command(
         "produce",
-        help="Measure records/s, MB/s and the latency of acknowledgements.",
+        description="Measure records/s, MB/s and the latency of acknowledgements.",
         epilog=examples("ottla bench produce -t bench --count 100000"),
     )(_bench_produce)
     app.command(
         "consume",
-        help="Measure how many records/s and MB/s are read.",
+        description="Measure how many records/s and MB/s are read.",
         epilog=examples("ottla bench consume -t bench"),
     )(_bench_consume)
     app.command(
         "end-to-end",
-        help="Measure the time from sending a record to receiving it.",
+        description="Measure the time from sending a record to receiving it.",
         epilog=examples("ottla bench end-to-end -t bench --rate 1000"),
     )(_bench_end_to_end)
     return app
 
 
 def _bench_produce(
-    topic: Annotated[str, typer.Option("-t", "--topic", help="Topic to write to. It is created if it is missing.")],
+    topic: Annotated[
+        str, typer.Option("-t", "--topic", description="Topic to write to. It is created if it is missing.")
+    ],
     size: Annotated[
-        int, typer.Option(metavar="SIZE", parser=size_in_bytes, help="Size of a record's value in bytes, or 10KiB.")
+        int,
+        typer.Option(metavar="SIZE", parser=size_in_bytes, description="Size of a record's value in bytes, or 10KiB."),
     ] = 1000,
-    count: Annotated[int, typer.Option(min=1, help="Number of records.")] = 1_000_000,
+    count: Annotated[int, typer.Option(ge=1, description="Number of records.")] = 1_000_000,
     acks: AcksOption = AcksChoice.all,
     batch_size: Annotated[
-        int, typer.Option(metavar="SIZE", parser=size_in_bytes, help="Size of a batch in bytes, or 1MiB.")
+        int, typer.Option(metavar="SIZE", parser=size_in_bytes, description="Size of a batch in bytes, or 1MiB.")
     ] = 64 << 10,
     compression: CodecOption = CompressionChoice.none,
     in_flight: Annotated[
-        int, typer.Option(metavar="N", min=1, max=5, help="Maximum of in-flight requests per node.")
+        int, typer.Option(metavar="N", ge=1, le=5, description="Maximum of in-flight requests per node.")
     ] = 5,
     rate: Annotated[
-        float | None, typer.Option(min=0.001, metavar="N", help="Send N records per second. Default: no limit")
+        float | None, typer.Option(ge=0.001, metavar="N", description="Send N records per second. Default: no limit")
     ] = None,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
@@ -257,11 +274,13 @@ def _bench_produce(
 
 
 def _bench_consume(
-    topic: Annotated[str, typer.Option("-t", "--topic", help="Topic to read from its beginning.")],
-    count: Annotated[int | None, typer.Option(min=1, help="Number of records. Default: all")] = None,
+    topic: Annotated[str, typer.Option("-t", "--topic", description="Topic to read from its beginning.")],
+    count: Annotated[int | None, typer.Option(ge=1, description="Number of records. Default: all")] = None,
     group: Annotated[
         str | None,
-        typer.Option("-g", "--group", help="Read as a member of this consumer group, from its committed offsets."),
+        typer.Option(
+            "-g", "--group", description="Read as a member of this consumer group, from its committed offsets."
+        ),
     ] = None,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
@@ -272,12 +291,13 @@ def _bench_consume(
 
 
 def _bench_end_to_end(
-    topic: Annotated[str, typer.Option("-t", "--topic", help="Topic to use. It is created if it is missing.")],
+    topic: Annotated[str, typer.Option("-t", "--topic", description="Topic to use. It is created if it is missing.")],
     size: Annotated[
-        int, typer.Option(metavar="SIZE", parser=size_in_bytes, help="Size of a record's value, from 8 bytes on.")
+        int,
+        typer.Option(metavar="SIZE", parser=size_in_bytes, description="Size of a record's value, from 8 bytes on."),
     ] = 100,
-    count: Annotated[int, typer.Option(min=1, help="Number of records.")] = 5_000,
-    rate: Annotated[float, typer.Option(min=0.001, metavar="N", help="Send N records per second.")] = 1_000,
+    count: Annotated[int, typer.Option(ge=1, description="Number of records.")] = 5_000,
+    rate: Annotated[float, typer.Option(ge=0.001, metavar="N", description="Send N records per second.")] = 1_000,
     acks: AcksOption = AcksChoice.all,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,

@@ -18,39 +18,39 @@ def remote_app() -> typer.Typer:
     )
     app.command(
         "check",
-        help="Report missing, damaged and unused objects in the remote store. The exit code is then 1.",
+        description="Report missing, damaged and unused objects in the remote store. The exit code is then 1.",
         epilog=examples("ottla remote check", "ottla remote check --deep -o json"),
     )(_check)
     app.command(
         "take-over",
-        help="Let restored topics delete their parts in the old cluster's folders. Stop that cluster first.",
+        description="Let restored topics delete their parts in the old cluster's folders. Stop that cluster first.",
         epilog=examples("ottla remote take-over", "ottla remote take-over orders"),
     )(_take_over)
     app.command(
         "deleted",
-        help="List the parts that wait for the end of their grace period, with their size and dates.",
+        description="List the parts that wait for the end of their grace period, with their size and dates.",
         epilog=examples("ottla remote deleted"),
     )(_deleted)
     app.command(
         "undelete",
-        help="Bring back a deleted topic with its uploaded records, within the grace period.",
+        description="Bring back a deleted topic with its uploaded records, within the grace period.",
         epilog=examples("ottla remote undelete orders", "ottla remote undelete orders --as orders-old"),
     )(_undelete)
     app.command(
         "purge",
-        help="Delete for good the parts of topics that wait for the end of their grace period.",
+        description="Delete for good the parts of topics that wait for the end of their grace period.",
         epilog=examples("ottla remote purge orders"),
     )(_purge)
     app.command(
         "resume",
-        help="Let topics that have diverged from the store go on with the records in this cluster's logs.",
+        description="Let topics that have diverged from the store go on with the records in this cluster's logs.",
         epilog=examples("ottla remote resume orders"),
     )(_resume)
     return app
 
 
 def _check(
-    deep: Annotated[bool, typer.Option("--deep", help="Download every part, and check its checksums.")] = False,
+    deep: Annotated[bool, typer.Option("--deep", description="Download every part, and check its checksums.")] = False,
     secret_file: SecretFile = None,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
@@ -63,7 +63,8 @@ def _check(
 
 def _take_over(
     topics: Annotated[
-        list[str] | None, typer.Argument(metavar="[TOPIC...]", help="Default: all that were restored from the store")
+        list[str] | None,
+        typer.Argument(metavar="[TOPIC...]", description="Default: all that were restored from the store"),
     ] = None,
     secret_file: SecretFile = None,
     servers: Servers = DEFAULT_SERVERS,
@@ -91,9 +92,9 @@ def _deleted(
 
 def _undelete(
     topic: Annotated[
-        str, typer.Argument(metavar="TOPIC", help="Its name or id, or the folder CLUSTER/TOPIC-ID of any topic")
+        str, typer.Argument(metavar="TOPIC", description="Its name or id, or the folder CLUSTER/TOPIC-ID of any topic")
     ],
-    name: Annotated[str | None, typer.Option("--as", metavar="NAME", help="Give it another name.")] = None,
+    name: Annotated[str | None, typer.Option("--as", metavar="NAME", description="Give it another name.")] = None,
     secret_file: SecretFile = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
@@ -104,8 +105,10 @@ def _undelete(
 
 
 def _purge(
-    topics: Annotated[list[str], typer.Argument(metavar="TOPIC...", help="Their names or ids")],
-    force: Annotated[bool, typer.Option("--force", help="Also delete parts that another cluster may use.")] = False,
+    topics: Annotated[list[str], typer.Argument(metavar="TOPIC...", description="Their names or ids")],
+    force: Annotated[
+        bool, typer.Option("--force", description="Also delete parts that another cluster may use.")
+    ] = False,
     secret_file: SecretFile = None,
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
@@ -120,7 +123,7 @@ def _purge(
 
 
 def _resume(
-    topics: Annotated[list[str], typer.Argument(metavar="TOPIC...", help="Those that `ottla doctor` names")],
+    topics: Annotated[list[str], typer.Argument(metavar="TOPIC...", description="Those that `ottla doctor` names")],
     secret_file: SecretFile = None,
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,

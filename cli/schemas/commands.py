@@ -9,23 +9,29 @@ from ..help import command_group
 from ..options import DEFAULT_SERVERS, DryRun, OutputOption, Servers, Yes, examples
 from ..output import Output
 
-Subject = Annotated[str, typer.Argument(metavar="SUBJECT", help="Such as orders-value, for the values of orders.")]
+Subject = Annotated[
+    str, typer.Argument(metavar="SUBJECT", description="Such as orders-value, for the values of orders.")
+]
 File = Annotated[
     Path,
     typer.Argument(
         metavar="FILE",
-        help="An Avro schema, a JSON Schema or Protobuf messages; or a Python class, such as shop.models:Order.",
+        description="An Avro schema, a JSON Schema or Protobuf messages; or a Python class, such as shop.models:Order.",
     ),
 ]
 
 
 Kind = Annotated[
     str,
-    typer.Option("--type", metavar="TYPE", help="AVRO, JSON or PROTOBUF. Default: by the extension .json or .proto"),
+    typer.Option(
+        "--type", metavar="TYPE", description="AVRO, JSON or PROTOBUF. Default: by the extension .json or .proto"
+    ),
 ]
 References = Annotated[
     list[str] | None,
-    typer.Option("--ref", metavar="NAME=SUBJECT:VERSION", help="A registered schema that the file refers to as NAME."),
+    typer.Option(
+        "--ref", metavar="NAME=SUBJECT:VERSION", description="A registered schema that the file refers to as NAME."
+    ),
 ]
 
 
@@ -35,41 +41,45 @@ def schema_app() -> typer.Typer:
         "Show, compare and register the schemas of records.",
         examples("ottla schema ls", "ottla schema add orders-value order.avsc"),
     )
-    app.command("ls", help="List all subjects.", epilog=examples("ottla schema ls"))(_ls)
+    app.command("ls", description="List all subjects.", epilog=examples("ottla schema ls"))(_ls)
     app.command(
         "show",
-        help="Print a schema.",
+        description="Print a schema.",
         epilog=examples("ottla schema show orders-value", "ottla schema show orders-value -v 3 --diff 2"),
     )(_show)
     app.command(
-        "add", help="Register a schema as a new version.", epilog=examples("ottla schema add orders-value order.avsc")
+        "add",
+        description="Register a schema as a new version.",
+        epilog=examples("ottla schema add orders-value order.avsc"),
     )(_add)
     app.command(
         "check",
-        help="Check a schema's compatibility with a subject or another file. Exits with 1 if it is incompatible.",
+        description=(
+            "Check a schema's compatibility with a subject or another file. Exits with 1 if it is incompatible."
+        ),
         epilog=examples("ottla schema check orders-value shop.models:Order", "ottla schema check old.avsc new.avsc"),
     )(_check)
     app.command(
         "set",
-        help="Change a setting, such as a subject's compatibility level.",
+        description="Change a setting, such as a subject's compatibility level.",
         epilog=examples("ottla schema set orders-value compatibility=FULL", "ottla schema set compatibility=NONE"),
     )(_set)
     app.command(
         "copy",
-        help="Import the schemas of another registry, with their ids and settings. It can be repeated.",
+        description="Import the schemas of another registry, with their ids and settings. It can be repeated.",
         epilog=examples("ottla schema copy http://old:8081", "ottla schema copy http://old:8081 --dry-run"),
     )(_copy)
     app.command(
         "rm",
-        help="Delete a subject, or one version. It still decodes old records, unless it is deleted permanently.",
+        description="Delete a subject, or one version. It still decodes old records, unless it is deleted permanently.",
         epilog=examples("ottla schema rm orders-value", "ottla schema rm orders-value -v 2 --for-good"),
     )(_rm)
     return app
 
 
 def _ls(
-    pattern: Annotated[str, typer.Argument(metavar="[PATTERN]", help="Such as 'orders*'.")] = "*",
-    deleted: Annotated[bool, typer.Option("--deleted", help="Also list soft-deleted subjects.")] = False,
+    pattern: Annotated[str, typer.Argument(metavar="[PATTERN]", description="Such as 'orders*'.")] = "*",
+    deleted: Annotated[bool, typer.Option("--deleted", description="Also list soft-deleted subjects.")] = False,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
 ) -> None:
@@ -79,7 +89,7 @@ def _ls(
 
 
 Version = Annotated[
-    str, typer.Option("-v", "--version", metavar="VERSION", help="A version instead of the newest one.")
+    str, typer.Option("-v", "--version", metavar="VERSION", description="A version instead of the newest one.")
 ]
 
 
@@ -87,9 +97,9 @@ def _show(
     subject: Subject,
     version: Version = "latest",
     since: Annotated[
-        str, typer.Option("--diff", metavar="VERSION", help="Show what has changed since this version.")
+        str, typer.Option("--diff", metavar="VERSION", description="Show what has changed since this version.")
     ] = "",
-    python: Annotated[bool, typer.Option("--python", help="Show an Avro schema as Python classes.")] = False,
+    python: Annotated[bool, typer.Option("--python", description="Show an Avro schema as Python classes.")] = False,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
 ) -> None:
@@ -117,7 +127,9 @@ def _add(
 
 
 def _check(
-    subject: Annotated[str, typer.Argument(metavar="SUBJECT|OLD", help="A subject, or a file with the old schema.")],
+    subject: Annotated[
+        str, typer.Argument(metavar="SUBJECT|OLD", description="A subject, or a file with the old schema.")
+    ],
     file: File,
     kind: Kind = "",
     references: References = None,
@@ -133,7 +145,7 @@ def _set(
         list[str],
         typer.Argument(
             metavar="[SUBJECT] NAME=VALUE",
-            help="compatibility, compatibilityPolicy, mode or normalize. Without a subject: for all.",
+            description="compatibility, compatibilityPolicy, mode or normalize. Without a subject: for all.",
         ),
     ],
     servers: Servers = DEFAULT_SERVERS,
@@ -144,7 +156,7 @@ def _set(
 
 
 def _copy(
-    url: Annotated[str, typer.Argument(metavar="URL", help="The other registry, such as http://old:8081.")],
+    url: Annotated[str, typer.Argument(metavar="URL", description="The other registry, such as http://old:8081.")],
     dry_run: DryRun = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
@@ -155,9 +167,9 @@ def _copy(
 
 def _rm(
     subject: Subject,
-    version: Annotated[str, typer.Option("-v", "--version", metavar="VERSION", help="Only this version.")] = "",
+    version: Annotated[str, typer.Option("-v", "--version", metavar="VERSION", description="Only this version.")] = "",
     for_good: Annotated[
-        bool, typer.Option("--for-good", help="Delete permanently: old records cannot be decoded any more.")
+        bool, typer.Option("--for-good", description="Delete permanently: old records cannot be decoded any more.")
     ] = False,
     yes: Yes = False,
     servers: Servers = DEFAULT_SERVERS,

@@ -12,27 +12,33 @@ from ..help import command_group
 from ..options import DEFAULT_SERVERS, IfNotExists, OutputOption, Servers, Yes, examples, or_current, seconds
 from ..output import Output
 
-Who = Annotated[str, typer.Argument(metavar="WHO", help="Name of a user; '*' is everybody, Role:NAME a role.")]
+Who = Annotated[str, typer.Argument(metavar="WHO", description="Name of a user; '*' is everybody, Role:NAME a role.")]
 Operations = Annotated[
     str,
     typer.Argument(
         metavar="WHAT",
-        help="produce, consume or manage; team, for a whole prefix; or single operations, such as read,describe.",
+        description=(
+            "produce, consume or manage; team, for a whole prefix; or single operations, such as read,describe."
+        ),
     ),
 ]
 Resources = Annotated[
     list[str] | None,
     typer.Argument(
         metavar="TOPIC...",
-        help="Topics; 'logs-*' is a prefix. For single operations: topic:NAME, group:NAME, transactional-id:NAME or "
-        "cluster.",
+        description=(
+            "Topics; 'logs-*' is a prefix. For single operations: topic:NAME, group:NAME, transactional-id:NAME or "
+            "cluster."
+        ),
     ),
 ]
 Groups = Annotated[
-    list[str] | None, typer.Option("-g", "--group", metavar="GROUP", help="Also this group; may be repeated.")
+    list[str] | None, typer.Option("-g", "--group", metavar="GROUP", description="Also this group; may be repeated.")
 ]
-Host = Annotated[str, typer.Option(metavar="ADDRESS", help="Only for this IP address or CIDR network. Default: all")]
-Deny = Annotated[bool, typer.Option("--deny", help="Deny it, whatever other entries allow.")]
+Host = Annotated[
+    str, typer.Option(metavar="ADDRESS", description="Only for this IP address or CIDR network. Default: all")
+]
+Deny = Annotated[bool, typer.Option("--deny", description="Deny it, whatever other entries allow.")]
 
 
 def acl_app() -> typer.Typer:
@@ -43,7 +49,7 @@ def acl_app() -> typer.Typer:
     )
     app.command(
         "grant",
-        help="Grant a user permissions, and print the ACL entries.",
+        description="Grant a user permissions, and print the ACL entries.",
         epilog=examples(
             "ottla acl grant shop produce orders 'logs-*'",
             "ottla acl grant payments team 'pay.*'",
@@ -51,15 +57,15 @@ def acl_app() -> typer.Typer:
     )(_grant)
     app.command(
         "revoke",
-        help="Remove entries, named as for grant. With WHO alone: all entries for that user.",
+        description="Remove entries, named as for grant. With WHO alone: all entries for that user.",
         epilog=examples("ottla acl revoke billing consume orders -g billing", "ottla acl revoke billing"),
     )(_revoke)
-    app.command("ls", help="List the entries.", epilog=examples("ottla acl ls", "ottla acl ls --for billing"))(
+    app.command("ls", description="List the entries.", epilog=examples("ottla acl ls", "ottla acl ls --for billing"))(
         _list_acls
     )
     app.command(
         "test",
-        help="Show whether a user may do something, and by which entry. The exit code is 1 if not.",
+        description="Show whether a user may do something, and by which entry. The exit code is 1 if not.",
         epilog=examples("ottla acl test billing read topic:orders"),
     )(_test)
     return app
@@ -83,7 +89,7 @@ def _grant(
 def _revoke(
     who: Who,
     operations: Annotated[
-        str | None, typer.Argument(metavar="WHAT", help="As for grant. Default: everything", show_default=False)
+        str | None, typer.Argument(metavar="WHAT", description="As for grant. Default: everything", show_default=False)
     ] = None,
     resources: Resources = None,
     groups: Groups = None,
@@ -104,7 +110,9 @@ def _revoke(
 
 
 def _list_acls(
-    who: Annotated[str | None, typer.Option("--for", metavar="WHO", help="Only entries that name this user.")] = None,
+    who: Annotated[
+        str | None, typer.Option("--for", metavar="WHO", description="Only entries that name this user.")
+    ] = None,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
 ) -> None:
@@ -115,9 +123,11 @@ def _list_acls(
 
 def _test(
     who: Who,
-    operation: Annotated[str, typer.Argument(metavar="OPERATION", help="One operation, such as read.")],
-    resource: Annotated[str, typer.Argument(metavar="RESOURCE", help="Such as topic:orders, group:billing, cluster.")],
-    host: Annotated[str, typer.Option(metavar="ADDRESS", help="The client's IP address. Default: any")] = "*",
+    operation: Annotated[str, typer.Argument(metavar="OPERATION", description="One operation, such as read.")],
+    resource: Annotated[
+        str, typer.Argument(metavar="RESOURCE", description="Such as topic:orders, group:billing, cluster.")
+    ],
+    host: Annotated[str, typer.Option(metavar="ADDRESS", description="The client's IP address. Default: any")] = "*",
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
 ) -> int:
@@ -138,14 +148,14 @@ class AuditFormat(StrEnum):
 
 def audit_command(
     follow: Annotated[
-        bool, typer.Option("-f", "--follow", help="At the end, wait for more lines until Ctrl-C.")
+        bool, typer.Option("-f", "--follow", description="At the end, wait for more lines until Ctrl-C.")
     ] = False,
-    limit: Annotated[int | None, typer.Option("-n", metavar="N", min=0, help="Print at most N lines.")] = None,
+    limit: Annotated[int | None, typer.Option("-n", metavar="N", ge=0, description="Print at most N lines.")] = None,
     start: Annotated[
-        str, typer.Option("--from", metavar="start|end|-N|@TIME", help="First line, as for `ottla consume`.")
+        str, typer.Option("--from", metavar="start|end|-N|@TIME", description="First line, as for `ottla consume`.")
     ] = "start",
     shape: Annotated[
-        AuditFormat, typer.Option("-o", "--output", help="A line of text, or a JSON object.")
+        AuditFormat, typer.Option("-o", "--output", description="A line of text, or a JSON object.")
     ] = AuditFormat.text,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
@@ -157,15 +167,17 @@ def audit_command(
 
 # --- ottla user -------------------------------------------------------------------------------------------------------
 
-User = Annotated[str, typer.Argument(metavar="NAME", help="Name of the user.")]
+User = Annotated[str, typer.Argument(metavar="NAME", description="Name of the user.")]
 PasswordFile = Annotated[
-    Path | None, typer.Option("--password-file", metavar="FILE", help="Read the password from a file.")
+    Path | None, typer.Option("--password-file", metavar="FILE", description="Read the password from a file.")
 ]
 SecretFile = Annotated[
     Path | None,
-    typer.Option("--secret-file", metavar="FILE", help="Log in with the cluster's secret, which may do everything."),
+    typer.Option(
+        "--secret-file", metavar="FILE", description="Log in with the cluster's secret, which may do everything."
+    ),
 ]
-Generate = Annotated[bool, typer.Option("--generate", help="Generate a password, and print it once.")]
+Generate = Annotated[bool, typer.Option("--generate", description="Generate a password, and print it once.")]
 
 
 def user_app() -> typer.Typer:
@@ -173,23 +185,25 @@ def user_app() -> typer.Typer:
     app = command_group("Manage the users that can log in.", examples("ottla user add billing", "ottla user ls"))
     app.command(
         "add",
-        help="Add a user. The command asks for the password, unless it is in a file or generated.",
+        description="Add a user. The command asks for the password, unless it is in a file or generated.",
         epilog=examples("ottla user add billing", "ottla user add admin --super --generate"),
     )(_add_user)
     app.command(
         "passwd",
-        help="Change a user's password.",
+        description="Change a user's password.",
         epilog=examples("ottla user passwd billing", "ottla user passwd billing --keep-old"),
     )(_passwd)
-    app.command("ls", help="List all users.", epilog=examples("ottla user ls"))(_list_users)
-    app.command("show", help="Show a user and its permissions.", epilog=examples("ottla user show billing"))(_show_user)
-    app.command("rm", help="Remove a user.", epilog=examples("ottla user rm billing"))(_remove_user)
+    app.command("ls", description="List all users.", epilog=examples("ottla user ls"))(_list_users)
+    app.command("show", description="Show a user and its permissions.", epilog=examples("ottla user show billing"))(
+        _show_user
+    )
+    app.command("rm", description="Remove a user.", epilog=examples("ottla user rm billing"))(_remove_user)
     return app
 
 
 def _add_user(
     name: User,
-    is_super: Annotated[bool, typer.Option("--super", help="The user may do everything.")] = False,
+    is_super: Annotated[bool, typer.Option("--super", description="The user may do everything.")] = False,
     password_file: PasswordFile = None,
     generate: Generate = False,
     if_not_exists: IfNotExists = False,
@@ -207,14 +221,14 @@ def _passwd(
     secret_file: SecretFile = None,
     old_password_file: Annotated[
         Path | None,
-        typer.Option(metavar="FILE", help="Log in with the user's old password, which needs no permission."),
+        typer.Option(metavar="FILE", description="Log in with the user's old password, which needs no permission."),
     ] = None,
     keep_old: Annotated[
-        bool, typer.Option("--keep-old", help="Keep the old password valid, so that no program fails.")
+        bool, typer.Option("--keep-old", description="Keep the old password valid, so that no program fails.")
     ] = False,
-    keep_tokens: Annotated[bool, typer.Option("--keep-tokens", help="Keep the user's tokens valid.")] = False,
+    keep_tokens: Annotated[bool, typer.Option("--keep-tokens", description="Keep the user's tokens valid.")] = False,
     drop_old: Annotated[
-        bool, typer.Option("--drop-old", help="Only end the old password, when all programs have the new one.")
+        bool, typer.Option("--drop-old", description="Only end the old password, when all programs have the new one.")
     ] = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
@@ -263,13 +277,13 @@ def cert_app() -> typer.Typer:
     app = command_group(
         "Show the cluster's CA and the nodes' certificates.", examples("ottla cert ca", "ottla cert show")
     )
-    app.command("ca", help="Print the certificate of the cluster's CA.", epilog=examples("ottla cert ca"))(_ca)
+    app.command("ca", description="Print the certificate of the cluster's CA.", epilog=examples("ottla cert ca"))(_ca)
     app.command(
         "client",
-        help="Issue a client certificate with which a user logs in. It needs the cluster's secret.",
+        description="Issue a client certificate with which a user logs in. It needs the cluster's secret.",
         epilog=examples("ottla cert client billing --secret-file cluster.key"),
     )(_client)
-    app.command("show", help="Show the certificate of each node.", epilog=examples("ottla cert show"))(
+    app.command("show", description="Show the certificate of each node.", epilog=examples("ottla cert show"))(
         _show_certificates
     )
     return app
@@ -282,8 +296,8 @@ def _ca(secret_file: SecretFile = None, servers: Servers = DEFAULT_SERVERS) -> N
 
 
 def _client(
-    user: Annotated[str, typer.Argument(metavar="USER", help="The client logs in as this user.")],
-    secret_file: Annotated[Path, typer.Option(metavar="FILE", help="File with the cluster's secret.")],
+    user: Annotated[str, typer.Argument(metavar="USER", description="The client logs in as this user.")],
+    secret_file: Annotated[Path, typer.Option(metavar="FILE", description="File with the cluster's secret.")],
     expires: Annotated[
         float,
         typer.Option(
@@ -291,7 +305,7 @@ def _client(
             metavar="DURATION",
             parser=seconds,
             show_default="365d",
-            help="How long it is valid, such as 90d.",
+            description="How long it is valid, such as 90d.",
         ),
     ] = 365 * 86_400.0,
     servers: Servers = DEFAULT_SERVERS,
@@ -311,21 +325,28 @@ def _show_certificates(servers: Servers = DEFAULT_SERVERS, output: OutputOption 
 
 
 def login_command(
-    server: Annotated[str, typer.Argument(metavar="HOST:PORT", help="HTTP address of a node.")],
-    user: Annotated[str | None, typer.Option("--user", metavar="NAME", help="The user. Default: ask.")] = None,
+    server: Annotated[str, typer.Argument(metavar="HOST:PORT", description="HTTP address of a node.")],
+    user: Annotated[str | None, typer.Option("--user", metavar="NAME", description="The user. Default: ask.")] = None,
     password_file: Annotated[
-        Path | None, typer.Option("--password-file", metavar="FILE", help="File with the password. Default: ask.")
+        Path | None,
+        typer.Option("--password-file", metavar="FILE", description="File with the password. Default: ask."),
     ] = None,
     expires: Annotated[
         float,
         typer.Option(
-            "--expires", metavar="DURATION", parser=seconds, show_default="90d", help="How long the login is valid."
+            "--expires",
+            metavar="DURATION",
+            parser=seconds,
+            show_default="90d",
+            description="How long the login is valid.",
         ),
     ] = 90 * 86_400.0,
     fingerprint: Annotated[
-        str | None, typer.Option(metavar="SHA256", help="Accept only a CA with this fingerprint. Default: ask.")
+        str | None, typer.Option(metavar="SHA256", description="Accept only a CA with this fingerprint. Default: ask.")
     ] = None,
-    use: Annotated[bool, typer.Option("--use", help="Also make it the current cluster. -y alone does not.")] = False,
+    use: Annotated[
+        bool, typer.Option("--use", description="Also make it the current cluster. -y alone does not.")
+    ] = False,
     yes: Yes = False,
 ) -> None:
     """Log in, and keep the login."""
@@ -336,9 +357,11 @@ def login_command(
 
 def use_command(
     cluster: Annotated[
-        str | None, typer.Argument(metavar="[HOST:PORT,...]", help="HTTP addresses of one or more nodes.")
+        str | None, typer.Argument(metavar="[HOST:PORT,...]", description="HTTP addresses of one or more nodes.")
     ] = None,
-    none: Annotated[bool, typer.Option("--none", help=f"Remove the choice, and use {DEFAULT_SERVERS} again.")] = False,
+    none: Annotated[
+        bool, typer.Option("--none", description=f"Remove the choice, and use {DEFAULT_SERVERS} again.")
+    ] = False,
 ) -> None:
     """Choose or show the current cluster."""
     from .login import show_current, use_cluster
@@ -355,7 +378,7 @@ def logout_command(
     server: Annotated[
         str,
         typer.Argument(
-            metavar="[HOST:PORT]", envvar="OTTLA_SERVERS", callback=or_current, help="HTTP address of a node."
+            metavar="[HOST:PORT]", envvar="OTTLA_SERVERS", callback=or_current, description="HTTP address of a node."
         ),
     ] = DEFAULT_SERVERS,
 ) -> None:
@@ -367,9 +390,15 @@ def logout_command(
 
 # --- ottla quota ------------------------------------------------------------------------------------------------------
 
-QuotaUser = Annotated[str | None, typer.Option("--user", metavar="NAME", help="For this user; '*' sets the default.")]
-Client = Annotated[str | None, typer.Option("--client", metavar="ID", help="For this client id; '*' sets the default.")]
-Ip = Annotated[str | None, typer.Option("--ip", metavar="ADDRESS", help="For this address; '*' sets the default.")]
+QuotaUser = Annotated[
+    str | None, typer.Option("--user", metavar="NAME", description="For this user; '*' sets the default.")
+]
+Client = Annotated[
+    str | None, typer.Option("--client", metavar="ID", description="For this client id; '*' sets the default.")
+]
+Ip = Annotated[
+    str | None, typer.Option("--ip", metavar="ADDRESS", description="For this address; '*' sets the default.")
+]
 
 
 def quota_app() -> typer.Typer:
@@ -380,21 +409,21 @@ def quota_app() -> typer.Typer:
     )
     app.command(
         "set",
-        help="Set limits: produce and consume in bytes per second, requests in percent of a CPU core, mutations "
+        description="Set limits: produce and consume in bytes per second, requests in percent of a CPU core, mutations "
         "in partitions per second, and connections per second for an address.",
         epilog=examples("ottla quota set --user ci produce=10MB", "ottla quota set --ip '*' connections=20"),
     )(_set)
     app.command(
         "unset",
-        help="Remove limits. Default: all",
+        description="Remove limits. Default: all",
         epilog=examples("ottla quota unset --user ci produce", "ottla quota unset --user ci"),
     )(_unset)
-    app.command("ls", help="List all quotas.", epilog=examples("ottla quota ls"))(_list_quotas)
+    app.command("ls", description="List all quotas.", epilog=examples("ottla quota ls"))(_list_quotas)
     return app
 
 
 def _set(
-    limits: Annotated[list[str], typer.Argument(metavar="NAME=LIMIT...", help="Such as produce=10MB.")],
+    limits: Annotated[list[str], typer.Argument(metavar="NAME=LIMIT...", description="Such as produce=10MB.")],
     user: QuotaUser = None,
     client: Client = None,
     ip: Ip = None,
@@ -406,7 +435,7 @@ def _set(
 
 
 def _unset(
-    names: Annotated[list[str] | None, typer.Argument(metavar="NAME...", help="Such as produce.")] = None,
+    names: Annotated[list[str] | None, typer.Argument(metavar="NAME...", description="Such as produce.")] = None,
     user: QuotaUser = None,
     client: Client = None,
     ip: Ip = None,
@@ -429,8 +458,10 @@ def _list_quotas(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Outp
 def secure_app() -> typer.Typer:
     """Build the command group `ottla secure`. Without a subcommand it creates a super user."""
     app = typer.Typer(
-        help="Secure a running cluster with logins and TLS. This creates the super user admin, and lets clients try "
-        "their logins (mode trial).",
+        description=(
+            "Secure a running cluster with logins and TLS. This creates the super user admin, and lets clients try "
+            "their logins (mode trial)."
+        ),
         epilog=examples("ottla secure", "ottla secure on"),
         invoke_without_command=True,
         rich_markup_mode=None,
@@ -438,19 +469,19 @@ def secure_app() -> typer.Typer:
     app.callback()(_secure)
     app.command(
         "status",
-        help="Show the mode, who may do everything, and which clients mode on would refuse.",
+        description="Show the mode, who may do everything, and which clients mode on would refuse.",
         epilog=examples("ottla secure status"),
     )(_status)
     app.command(
         "forget",
-        help="Clear the list of clients that mode on would refuse.",
+        description="Clear the list of clients that mode on would refuse.",
         epilog=examples("ottla secure forget"),
     )(_forget)
-    app.command("on", help="Require logins, and enforce permissions.", epilog=examples("ottla secure on"))(_on)
-    app.command("trial", help="Serve all clients, and let them try logins.", epilog=examples("ottla secure trial"))(
-        _trial
-    )
-    app.command("off", help="Serve all clients, and check nothing.", epilog=examples("ottla secure off"))(_off)
+    app.command("on", description="Require logins, and enforce permissions.", epilog=examples("ottla secure on"))(_on)
+    app.command(
+        "trial", description="Serve all clients, and let them try logins.", epilog=examples("ottla secure trial")
+    )(_trial)
+    app.command("off", description="Serve all clients, and check nothing.", epilog=examples("ottla secure off"))(_off)
     return app
 
 
@@ -483,10 +514,10 @@ def _forget(secret_file: SecretFile = None, servers: Servers = DEFAULT_SERVERS) 
 
 def _on(
     plain_text: Annotated[
-        bool, typer.Option("--plain-text", help="Also serve clients on other machines that do not use TLS.")
+        bool, typer.Option("--plain-text", description="Also serve clients on other machines that do not use TLS.")
     ] = False,
     force: Annotated[
-        bool, typer.Option("--force", help="Even if clients that are served now would be refused.")
+        bool, typer.Option("--force", description="Even if clients that are served now would be refused.")
     ] = False,
     secret_file: SecretFile = None,
     servers: Servers = DEFAULT_SERVERS,
@@ -517,15 +548,17 @@ def token_app() -> typer.Typer:
         "Manage tokens, with which programs log in.", examples("ottla token add ci --expires 90d", "ottla token ls")
     )
     app.command(
-        "add", help="Create a token for a user, and print it.", epilog=examples("ottla token add ci --expires 90d")
+        "add",
+        description="Create a token for a user, and print it.",
+        epilog=examples("ottla token add ci --expires 90d"),
     )(_add_token)
-    app.command("ls", help="List all tokens.", epilog=examples("ottla token ls"))(_list_tokens)
-    app.command("rm", help="Remove a token.", epilog=examples("ottla token rm 59c79edb6661"))(_remove_token)
+    app.command("ls", description="List all tokens.", epilog=examples("ottla token ls"))(_list_tokens)
+    app.command("rm", description="Remove a token.", epilog=examples("ottla token rm 59c79edb6661"))(_remove_token)
     return app
 
 
 def _add_token(
-    name: Annotated[str, typer.Argument(metavar="USER", help="Programs log in as this user.")],
+    name: Annotated[str, typer.Argument(metavar="USER", description="Programs log in as this user.")],
     expires: Annotated[
         float,
         typer.Option(
@@ -533,7 +566,7 @@ def _add_token(
             metavar="DURATION",
             parser=seconds,
             show_default="90d",
-            help="How long the token is valid, such as 90d.",
+            description="How long the token is valid, such as 90d.",
         ),
     ] = 90 * 86_400.0,
     servers: Servers = DEFAULT_SERVERS,
@@ -550,7 +583,7 @@ def _list_tokens(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Outp
 
 
 def _remove_token(
-    token: Annotated[str, typer.Argument(metavar="ID", help="The token's id, as in `ottla token ls`.")],
+    token: Annotated[str, typer.Argument(metavar="ID", description="The token's id, as in `ottla token ls`.")],
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from .tokens import remove

@@ -12,74 +12,90 @@ from .formats import ResultFormat
 def sql_command(
     query: Annotated[
         str | None,
-        typer.Argument(metavar="QUERY", help="Query in DuckDB's SQL. Default: standard input", show_default=False),
+        typer.Argument(
+            metavar="QUERY", description="Query in DuckDB's SQL. Default: standard input", show_default=False
+        ),
     ] = None,
-    file: Annotated[str | None, typer.Option("--file", metavar="FILE", help="Read the query from this file.")] = None,
-    output: Annotated[ResultFormat, typer.Option("-o", "--output", help="Format of the output.")] = ResultFormat.table,
+    file: Annotated[
+        str | None, typer.Option("--file", metavar="FILE", description="Read the query from this file.")
+    ] = None,
+    output: Annotated[
+        ResultFormat, typer.Option("-o", "--output", description="Format of the output.")
+    ] = ResultFormat.table,
     since: Annotated[
         list[str] | None,
-        typer.Option(metavar="[TOPIC=]TIME", help="Read from this time on, such as -1h or 2026-11-01T00:00Z."),
+        typer.Option(metavar="[TOPIC=]TIME", description="Read from this time on, such as -1h or 2026-11-01T00:00Z."),
     ] = None,
     until: Annotated[
-        list[str] | None, typer.Option(metavar="[TOPIC=]TIME", help="Stop before this time. Default: the current end")
+        list[str] | None,
+        typer.Option(metavar="[TOPIC=]TIME", description="Stop before this time. Default: the current end"),
     ] = None,
     partitions: Annotated[
         list[str] | None,
-        typer.Option("-p", "--partition", metavar="[TOPIC=]N", help="Read only this partition; may be repeated."),
+        typer.Option(
+            "-p", "--partition", metavar="[TOPIC=]N", description="Read only this partition; may be repeated."
+        ),
     ] = None,
     latest: Annotated[
-        bool, typer.Option("--latest", help="Use only the newest row of each key, without deleted keys.")
+        bool, typer.Option("--latest", description="Use only the newest row of each key, without deleted keys.")
     ] = False,
     latest_of: Annotated[
-        list[str] | None, typer.Option(metavar="TOPIC", help="Like --latest, for this topic only; may be repeated.")
+        list[str] | None,
+        typer.Option(metavar="TOPIC", description="Like --latest, for this topic only; may be repeated."),
     ] = None,
     merge: Annotated[
-        bool, typer.Option("--merge", help="In the newest rows, a missing field keeps its earlier value.")
+        bool, typer.Option("--merge", description="In the newest rows, a missing field keeps its earlier value.")
     ] = False,
     types: Annotated[
         list[str] | None,
         typer.Option(
             "--type",
             metavar="[TOPIC:]FIELD=TYPE",
-            help="Type of a field, such as timestamp or 'decimal(10,2)'; may be repeated.",
+            description="Type of a field, such as timestamp or 'decimal(10,2)'; may be repeated.",
         ),
     ] = None,
     sample: Annotated[
-        str, typer.Option(metavar="N|all", help="Infer the columns from N records at each end of each partition.")
+        str,
+        typer.Option(metavar="N|all", description="Infer the columns from N records at each end of each partition."),
     ] = "1000",
     keys: Annotated[
         list[str] | None,
-        typer.Option("--keys", metavar="[TOPIC=]text|bytes|int", help="Type of the column _key. Default: inferred"),
+        typer.Option(
+            "--keys", metavar="[TOPIC=]text|bytes|int", description="Type of the column _key. Default: inferred"
+        ),
     ] = None,
     values: Annotated[
         list[str] | None,
         typer.Option(
             "--values",
             metavar="[TOPIC=]fields|text|bytes",
-            help="Read values as fields, or as one column `value`. Default: inferred",
+            description="Read values as fields, or as one column `value`. Default: inferred",
         ),
     ] = None,
     skip_undecodable: Annotated[
-        bool, typer.Option("--skip-undecodable", help="Skip records that cannot be decoded, and count them.")
+        bool, typer.Option("--skip-undecodable", description="Skip records that cannot be decoded, and count them.")
     ] = False,
     max_rows: Annotated[
-        int, typer.Option(metavar="N", min=0, help="With -o table: show at most N rows. 0 means all.")
+        int, typer.Option(metavar="N", ge=0, description="With -o table: show at most N rows. 0 means all.")
     ] = 1000,
     raw_csv: Annotated[
-        bool, typer.Option("--raw-csv", help="With -o csv: do not escape text that a spreadsheet runs as a formula.")
+        bool,
+        typer.Option("--raw-csv", description="With -o csv: do not escape text that a spreadsheet runs as a formula."),
     ] = False,
     lake: Annotated[
         str | None,
         typer.Option(
             metavar="DIR|FILE",
-            help="Add Iceberg tables: a warehouse as lake.NAMESPACE.TABLE, or each iceberg-sink of a file by its name.",
+            description=(
+                "Add Iceberg tables: a warehouse as lake.NAMESPACE.TABLE, or each iceberg-sink of a file by its name."
+            ),
         ),
     ] = None,
     as_of: Annotated[
         str | None,
         typer.Option(
             metavar="TIME|TAG",
-            help="Read the Iceberg tables as of a time such as -1h, a tag, a branch or a snapshot id.",
+            description="Read the Iceberg tables as of a time such as -1h, a tag, a branch or a snapshot id.",
         ),
     ] = None,
     servers: Servers = DEFAULT_SERVERS,

@@ -31,23 +31,23 @@ def streams_app() -> typer.Typer:
     )
     app.command(
         "run",
-        help="Run the workers of an application until Ctrl-C. Workers on other machines share its work.",
+        description="Run the workers of an application until Ctrl-C. Workers on other machines share its work.",
         epilog=examples("ottla streams run words.py", "ottla streams run words.py --workers 4"),
     )(_run)
     app.command(
         "show",
-        help="Print the steps of an application, and run nothing.",
+        description="Print the steps of an application, and run nothing.",
         epilog=examples("ottla streams show words.py"),
     )(_show)
-    app.command("ls", help="List the applications of a cluster.", epilog=examples("ottla streams ls"))(_ls)
+    app.command("ls", description="List the applications of a cluster.", epilog=examples("ottla streams ls"))(_ls)
     app.command(
         "top",
-        help="Show the workers of an application, with their tasks.",
+        description="Show the workers of an application, with their tasks.",
         epilog=examples("ottla streams top words", "ottla streams top words --watch"),
     )(_top)
     app.command(
         "dead",
-        help="Show the records that steps could not handle, and retry or dismiss them.",
+        description="Show the records that steps could not handle, and retry or dismiss them.",
         epilog=examples(
             "ottla streams dead words.py --retry",
             "ottla streams dead words.py --dismiss --step parse",
@@ -55,48 +55,48 @@ def streams_app() -> typer.Typer:
     )(_dead)
     app.command(
         "reset",
-        help="Reset a stopped application: empty its stores, and read its inputs again.",
+        description="Reset a stopped application: empty its stores, and read its inputs again.",
         epilog=examples("ottla streams reset words.py", "ottla streams reset words.py --to @-1h"),
     )(_reset)
     app.command(
         "plan",
-        help="Show what this release of an application changes, before it runs.",
+        description="Show what this release of an application changes, before it runs.",
         epilog=examples("ottla streams plan words.py"),
     )(_plan)
     app.command(
         "rebuild",
-        help="Fill new or changed stores from the retained input, without repeating outputs.",
+        description="Fill new or changed stores from the retained input, without repeating outputs.",
         epilog=examples("ottla streams rebuild words.py --dry-run", "ottla streams rebuild words.py --store counts"),
     )(_rebuild)
     return app
 
 
 Program = Annotated[
-    str, typer.Argument(metavar="FILE", help="The Python file of the application; FILE:NAME if it has several.")
+    str, typer.Argument(metavar="FILE", description="The Python file of the application; FILE:NAME if it has several.")
 ]
 
 
 def _run(
     program: Program,
     workers: Annotated[
-        int, typer.Option("--workers", metavar="N", min=1, max=WORKERS_MAX, help="Number of processes.")
+        int, typer.Option("--workers", metavar="N", ge=1, le=WORKERS_MAX, description="Number of processes.")
     ] = 1,
     http: Annotated[
         str | None,
         typer.Option(
             metavar="HOST:PORT|off",
-            help="Address for stores and metrics; more workers use the next ports. "
+            description="Address for stores and metrics; more workers use the next ports. "
             "Default: 127.0.0.1:8088, or any free port",
         ),
     ] = None,
     data: Annotated[
-        str, typer.Option(metavar="DIR", help="Directory in which workers keep their stores.")
+        str, typer.Option(metavar="DIR", description="Directory in which workers keep their stores.")
     ] = "ottla-streams",
     tls_cert: TlsCert = None,
     tls_key: TlsKey = None,
     tls_names: TlsNames = None,
     insecure: Annotated[
-        bool, typer.Option("--insecure", help="Serve the stores to the network, although the cluster is open.")
+        bool, typer.Option("--insecure", description="Serve the stores to the network, although the cluster is open.")
     ] = False,
     rack: Rack = "",
     servers: Servers = DEFAULT_SERVERS,
@@ -116,7 +116,7 @@ def _ls(servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table)
 
 
 def _top(
-    name: Annotated[str, typer.Argument(metavar="APP", help="Name of the application.")],
+    name: Annotated[str, typer.Argument(metavar="APP", description="Name of the application.")],
     watch: Watch = False,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
@@ -128,13 +128,15 @@ def _top(
 
 def _dead(
     program: Program,
-    step: Annotated[str | None, typer.Option(help="Only records of this step.")] = None,
+    step: Annotated[str | None, typer.Option(description="Only records of this step.")] = None,
     records: Annotated[
         list[str] | None,
-        typer.Option("--record", metavar="TOPIC:PARTITION:OFFSET", help="Only this record; repeatable."),
+        typer.Option("--record", metavar="TOPIC:PARTITION:OFFSET", description="Only this record; repeatable."),
     ] = None,
-    again: Annotated[bool, typer.Option("--retry", help="Send the records through their steps again.")] = False,
-    dismiss: Annotated[bool, typer.Option("--dismiss", help="Give the records up, and list them no more.")] = False,
+    again: Annotated[bool, typer.Option("--retry", description="Send the records through their steps again.")] = False,
+    dismiss: Annotated[
+        bool, typer.Option("--dismiss", description="Give the records up, and list them no more.")
+    ] = False,
     yes: Yes = False,
     servers: Servers = DEFAULT_SERVERS,
     output: OutputOption = Output.table,
@@ -146,10 +148,12 @@ def _dead(
 
 def _reset(
     program: Program,
-    to: Annotated[str, typer.Option(metavar="start|end|@TIME", help="Where to begin in the inputs.")] = "start",
+    to: Annotated[str, typer.Option(metavar="start|end|@TIME", description="Where to begin in the inputs.")] = "start",
     inputs: Annotated[
         list[str] | None,
-        typer.Option("--input", metavar="TOPIC", help="Only this input, and the stores that it feeds; repeatable."),
+        typer.Option(
+            "--input", metavar="TOPIC", description="Only this input, and the stores that it feeds; repeatable."
+        ),
     ] = None,
     dry_run: DryRun = False,
     yes: Yes = False,
@@ -165,12 +169,16 @@ def _rebuild(
     stores: Annotated[
         list[str] | None,
         typer.Option(
-            "--store", metavar="NAME", help="This store; repeatable. Default: all that are new, changed or lack input"
+            "--store",
+            metavar="NAME",
+            description="This store; repeatable. Default: all that are new, changed or lack input",
         ),
     ] = None,
-    data: Annotated[str, typer.Option(metavar="DIR", help="Directory for the work in progress.")] = "ottla-streams",
+    data: Annotated[
+        str, typer.Option(metavar="DIR", description="Directory for the work in progress.")
+    ] = "ottla-streams",
     skips_failed: Annotated[
-        bool, typer.Option("--skip-failed", help="Apply on_error even if a call of another service fails.")
+        bool, typer.Option("--skip-failed", description="Apply on_error even if a call of another service fails.")
     ] = False,
     dry_run: DryRun = False,
     yes: Yes = False,
