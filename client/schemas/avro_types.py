@@ -70,7 +70,7 @@ def _default(default: Any, factory: Callable[[], Any] | None) -> Any:
 
 def doc_of(kind: Any) -> str:
     """Return the class's own docstring on one line, or "". The one that ``dataclass`` generates is ignored."""
-    doc = vars(kind).get("__doc__") or ""
+    doc = kind.__doc__ or ""
     return "" if doc.startswith(f"{kind.__name__}(") else " ".join(doc.split())
 
 
