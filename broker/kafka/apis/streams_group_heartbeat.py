@@ -71,7 +71,7 @@ async def streams_group_heartbeat(
         "member_id": response.member_id or request.member_id,
         "member_epoch": response.member_epoch,
         "heartbeat_interval": duration(response.heartbeat_interval_ms),
-        "acceptable_recovery_lag": 0,
+        "acceptable_recovery_lag_legacy": 0,
         "task_offset_interval": NOT_THROTTLED,
         "status": [{"status_code": each.code, "status_detail": each.detail} for each in response.status],
         "active_tasks": _tasks(response.active_tasks),

@@ -319,7 +319,7 @@ class StreamsGroupHeartbeat(TypedDict):
     member_id: str
     member_epoch: int
     heartbeat_interval: timedelta
-    acceptable_recovery_lag: int
+    acceptable_recovery_lag_legacy: int
     task_offset_interval: timedelta
     status: Sequence[ResponseFields] | None
     active_tasks: Sequence[ResponseFields] | None
