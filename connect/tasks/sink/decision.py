@@ -13,7 +13,7 @@ from typing import NamedTuple
 import msgspec
 from msgspec.structs import replace
 
-from ottla.client.spi.origins import Ancestry, TopicOrigin
+from ottla.client.spi.origins import ALL, Ancestry, TopicOrigin
 
 from ...checkpoints import LOST, Checkpoint, Strategy
 
@@ -176,7 +176,10 @@ def _by_ancestry(facts: Facts) -> Decision | None:
         has_come_back = any(each.kind in ("restore", "undelete", "copy") for each in log.ancestry.timelines)
         rule = Rule.RECREATED if traits.follows_recreated_topics and not has_come_back else Rule.OTHER_TOPIC
         return Decision(rule, _without_checkpoint(facts).offset if had is None else had, reached)
-    if had is not None and (commit.written or 0) > reached:
+    is_restored = (
+        had is not None and facts.valid_until(commit.checkpoint) not in (None, ALL) and stored.drill_fork is None
+    )
+    if is_restored and (commit.written or 0) > reached:
         return Decision(Rule.FORKED, min(stored.kept, valid), commit.written or 0)
     if reached <= valid:
         return None

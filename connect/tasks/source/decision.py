@@ -104,7 +104,8 @@ def topic_change(output: Output, setting: str, topic: TopicState, offsets: Topic
         return Change.GROWN
     # Positions that come from another cut than the topic are older than it, unless it ends where they do.
     own_cuts_ms = {each.cut_ms for each in _later(topic, output.timeline)}
-    if any(not (each.is_lossless or each.cut_ms in own_cuts_ms) for each in _later(offsets, output.offsets_timeline)):
+    copies = offsets.ancestry.after(output.offsets_timeline) or ()  # None if they were moved from another topic
+    if any(not (each.is_lossless or each.cut_ms in own_cuts_ms) for each in copies):
         ends = enumerate(_valid_ends(output, topic, offsets))
         if any(valid > output.ends[number] + 1 for number, valid in ends):  # 1 for the commit marker
             return Change.OLDER_POSITION

@@ -42,8 +42,9 @@ def with_timelines(output: Output, topic: TopicState, offsets: TopicState) -> tu
     if topic.topic_id == output.topic_id:
         replaced = enumerate(() if now.replaced == output.replaced else now.replaced)
         truncations = {number: first for number, (first, end) in replaced if first < end}
-        output = replace(output, timeline=ancestry.current.id, offsets_timeline=offsets.ancestry.current.id, epochs=())
-        return output, topic._replace(truncations=truncations)
+        if output.offsets_id == offsets.topic_id:
+            output = replace(output, offsets_timeline=offsets.ancestry.current.id)
+        return replace(output, timeline=ancestry.current.id, epochs=()), topic._replace(truncations=truncations)
     timeline = next(filter(None, map(ancestry.last_of, (output.topic_id, *output.former_ids))), "")
     if not timeline and is_same_cut(topic, offsets) and offsets.ancestry.after(output.offsets_timeline) is None:
         timeline = ancestry.timelines[-2].id if now.lead == output.lead else ""  # both were copied several times

@@ -33,8 +33,8 @@ def at(offset, *path, **changes):
     return replace(OWN, offset=offset, position=Position(path) if path else None, **changes)
 
 
-def committed(offset, written=None):
-    return Commit(offset, written, partitions=1, checkpoint=OWN)
+def committed(offset, written=None, *path):
+    return Commit(offset, written, partitions=1, checkpoint=at(0, *path))
 
 
 def facts(stored=None, commit=Commit(), *, traits=STORES, own=OWN, start=10, origin=None, **log):  # noqa: B008
@@ -62,7 +62,9 @@ CASES = [
     (Rule.FORKED, 30, facts(at(50, FIRST, ("sibling/1", 30)), **copied(60))),
     (Rule.CHECKPOINT, 30, facts(at(30, FIRST, ("sibling/1", 30)), **copied(60))),
     (Rule.FORKED, 40, facts(at(50, topic_id="first"), **copied(40, 70, 90))),
-    (Rule.FORKED, 30, facts(at(30, FIRST, ("sibling/1", 30), epoch=1), committed(50, 50), **copied(60))),
+    (Rule.FORKED, 30, facts(at(30, FIRST, ("sibling/1", 30), epoch=1), committed(50, 50, FIRST), **copied(60))),
+    (Rule.CHECKPOINT, 30, facts(at(30, ("id", 0), epoch=1), committed(50, 50, ("id", 0)))),  # nothing was restored
+    (Rule.DRILL, 70, facts(at(45, ("id", 0), ("b/1", 40), epoch=1, drill_fork=40), committed(70, 70, ("id", 0)))),
     (Rule.RECREATED, 10, facts(at(50, ("old", 0)), traits=FOLLOWS, **copied(60, kind="switch"))),
     (Rule.OTHER_TOPIC, 10, facts(at(50, ("stand-in", 0)), traits=FOLLOWS, **copied(60))),
     (Rule.OTHER_TOPIC, 20, facts(at(50, ("stand-in", 0), epoch=1), committed(20, 20), **copied(60))),

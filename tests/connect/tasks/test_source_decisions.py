@@ -181,6 +181,16 @@ def test_a_position_is_compared_with_every_later_timeline(topic, offsets, change
     assert topic_change(output, "", copied("a", *topic), copied("o", *offsets)) is change
 
 
+def test_restored_positions_are_older_than_their_topic_and_moved_ones_are_not():
+    topic, offsets = copied("a"), copied("o", (1, 0, 0))
+    released, _ = with_timelines(Output("a", (10,), offsets_id="o"), topic, offsets)
+    moved = Output("a", (10,), timeline="a", offsets_timeline="of another worker group")
+    assert [topic_change(each, "", topic, offsets) for each in (released, moved)] == [
+        Change.OLDER_POSITION,
+        Change.NONE,
+    ]
+
+
 async def test_a_source_stops_if_a_new_leader_lacks_its_records(monkeypatch):
     story, asked = Story("reread"), []
 
