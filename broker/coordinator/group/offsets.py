@@ -81,8 +81,6 @@ class PendingOffsets:
 
 # --- committed offsets ------------------------------------------------------------------------------------------------
 
-_NONE: dict[TopicPartitionKey, CommittedOffset] = {}
-
 
 class OffsetMetadataManager:
     """Committed offsets by group, topic name and partition. ``pending`` has those of open transactions."""
@@ -145,8 +143,11 @@ class OffsetMetadataManager:
                 self._count(key.topic, key.group_id, -1)
             _discard(self._groups, key.group_id, where)
             _discard(self.inactive, key.group_id, where)
-        elif value.state == ACTIVE and where in (held := self._groups.get(key.group_id, _NONE)):
-            held[where] = value  # the usual case, without a call
+        elif value.state == ACTIVE and key.group_id not in self.inactive:  # the usual case, without a call
+            if where not in (held := self._groups.setdefault(key.group_id, {})):
+                counts = self._readers.setdefault(key.topic, {})
+                counts[key.group_id] = counts.get(key.group_id, 0) + 1
+            held[where] = value
         else:
             self._store(key.group_id, where, value)
 

@@ -174,7 +174,7 @@ async def test_a_deleted_directory_is_begun_again(tmp_path: Path) -> None:
 async def test_the_sampler_reads_counters_and_marks_unknown_lag() -> None:
     topics = {name: TopicStats() for name in ("orders", "idle", "__consumer_offsets")}
     metrics, cpu_s = Metrics(), iter([1.0, 2.0, 2.0])
-    sampler = Sampler(topics, metrics, lambda: next(cpu_s), lambda name: is_user_topic(name, topics))
+    sampler = Sampler(topics, metrics, lambda: next(cpu_s), lambda name: is_user_topic(name, {}))
     topics["orders"].bytes_in, topics["orders"].messages_in, topics["__consumer_offsets"].bytes_in = 5_000, 50, 500
     for seconds in (*[0.002] * 99, 3.0):
         metrics.answered("produce", seconds)
