@@ -142,6 +142,12 @@ class CallFuture(Future[T]):
     def add_done_callback(self, fn: "Callable[[Future[T]], object]") -> None:
         _run_callback(fn, self) if self.done() else self._listen(partial(_run_callback, fn))
 
+    def _get_snapshot(self) -> tuple[bool, bool, T | None, BaseException | None]:
+        """Return whether it is done and cancelled, its result and its error, as ``asyncio.wrap_future`` reads them."""
+        if (outcome := self._final()) is UNRESOLVED or outcome is CANCELLED:
+            return outcome is CANCELLED, outcome is CANCELLED, None, None
+        return (True, False, None, outcome) if isinstance(outcome, BaseException) else (True, False, outcome, None)
+
     def __repr__(self) -> str:
         state = "cancelled" if self.cancelled() else "finished" if self.done() else "pending"
         return f"<Future at {id(self):#x} state={state}>"

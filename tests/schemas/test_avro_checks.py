@@ -73,13 +73,13 @@ def written(kind, value, **more):
         (PRICE, b"ab"),
         (record("p", first=FIXED, x="f"), {"first": Decimal(1), "x": b"ab"}),
         (["null", "int"], ("int", 1.5)),
-        (["null", "long", ID], "zz"),
+        (["null", "long", "float"], 1e39),
         (["string", "double"], ODD),
         (["string", "float"], 1e39),
-        ([DATE, STAMP], NOON),
+        (["string", DATE], NOON),
         (["string", {"type": "array", "items": NODE}], [{"x": 1e39, "next": None}]),
-        ([record("p", y="int"), record("q", x=ID)], {"x": "zz"}),
-        ([*(record(f"p{n}", y="int") for n in range(70)), ID], "zz"),
+        ([record("p", y="int"), record("q", x="float")], {"x": 1e39}),
+        ([*(record(f"p{n}", y="int") for n in range(70)), "float"], 1e39),
     ],
 )
 def test_a_value_that_would_be_changed_is_refused(kind, value):

@@ -111,7 +111,7 @@ class Issuer:
         """Return a token that is signed with this key."""
         head = {"kid": key, **(header or {})}
         head = {name: value for name, value in head.items() if value is not None}
-        return jwt.encode(self.claims(**claims), private_key(key, algorithm), algorithm, head)
+        return jwt.encode(self.claims(**claims), jwt.Key.load(private_key(key, algorithm), algorithm), algorithm, head)
 
     def unsigned(self, **claims: Any) -> str:
         """Return a token that claims to have no signature."""
