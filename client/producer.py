@@ -44,6 +44,7 @@ from .serializers import Unframed
 from .tables import require_arrow
 
 T = TypeVar("T")
+type _Send = Callable[..., asyncio.Future[RecordMetadata]]
 
 # --- column methods, shared with transactions -------------------------------------------------------------------------
 
@@ -352,7 +353,8 @@ class Producer(SendsColumns[K, V]):
             topic, value, key, headers, partition, timestamp_ms = self._encode(
                 topic, value, key, headers, partition, timestamp_ms
             )
-        return await self._acknowledged(self._appender.send, topic, value, key, headers, partition, timestamp_ms)
+        send: _Send = self._appender.send
+        return await self._acknowledged(send, topic, value, key, headers, partition, timestamp_ms)
 
     async def send_all(
         self, topic: str, values: Iterable[V | None], key: K, *, after: After, headers: HeadersLike = None
@@ -447,7 +449,8 @@ class Producer(SendsColumns[K, V]):
         timestamp_ms: int | None,
     ) -> RecordMetadata:
         """Send a record that ``encoded`` has prepared, and wait for its acknowledgement, as ``send`` does."""
-        return await self._acknowledged(self._appender.send, topic, value, key, headers, partition, timestamp_ms)
+        send: _Send = self._appender.send
+        return await self._acknowledged(send, topic, value, key, headers, partition, timestamp_ms)
 
     def send_nowait(
         self,

@@ -79,7 +79,8 @@ class _ExtensionFinder:
             return None
         if name not in self._names:
             return None
-        return spec_from_file_location(name, self._library, loader=_Loader(name, self._library))
+        loader = _Loader(name, self._library)
+        return spec_from_file_location(name, self._library, loader=loader)  # type: ignore[arg-type]
 
 
 def is_set(variable: str) -> bool:

@@ -264,7 +264,8 @@ async def read_page(client: Client, name: str, options: ReadOptions, limit: int)
     ranges, gaps = await _ranges(client, topic.topic_id, numbers, cursor, options, unavailable)
     records: list[ConsumerRecord] = []
     if filled := {number: offsets for number, offsets in ranges.items() if offsets}:
-        reading = reading_options(client, options) | {"prefetch_bytes": READ_AHEAD_BYTES, "max_wait_ms": 20}
+        reading = reading_options(client, options)
+        reading |= {"prefetch_bytes": READ_AHEAD_BYTES, "max_wait_ms": 20}
         reading |= {"request_timeout_s": REQUEST_TIMEOUT_S, "partition_bytes": 1 << 16}
         with DecodedBatches() as batches:
             async with client.consumer(name, start=LATEST, partitions=list(filled), **reading) as consumer:

@@ -79,7 +79,7 @@ class Audit:
         self._arrived = asyncio.Event()
         self._noted: set[tuple[str, str, str, MissingPermission]] = set()
         self._forget_at_ms = 0
-        self._today: set[Hashable] = set()
+        self._today: set[tuple[object, Hashable]] = set()
         self._day_ends_ms = 0
         self.with_data = False
         self.dropped = 0

@@ -7,7 +7,7 @@ import re
 import sys
 from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Container, Iterable, Mapping, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Any, NamedTuple, TypeVar
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
@@ -382,8 +382,6 @@ AT_ONCE = 8
 SCRAPE_TIMEOUT_S = 2.0
 OFFSETS_TIMEOUT_S = 2.0
 
-R = TypeVar("R")
-
 
 def top(servers: str, interval_s: float, iterations: int | None, output: Output) -> None:
     """Show the load of the cluster every ``interval_s`` seconds, ``iterations`` times or until Ctrl-C.
@@ -592,7 +590,7 @@ async def _groups(
     return {group.group_id: each for group, each in zip(sampled, found, strict=True)}, len(listed) - len(sampled)
 
 
-async def _few_at_once[T](of: Iterable[T], ask: "Callable[[T], Awaitable[R]]") -> list[R]:
+async def _few_at_once[T, R](of: Iterable[T], ask: "Callable[[T], Awaitable[R]]") -> list[R]:
     turn = asyncio.Semaphore(AT_ONCE)
 
     async def one(each: T) -> R:

@@ -230,7 +230,7 @@ async def search(context: RestContext, query: SearchQuery, *, topic: str) -> Fou
         raise ValueError(f"limit={query.limit}, cut={query.cut}: use 1 to {FOUND_MAX}, and at least 1")
     terms = read_terms(query.find)
     partitions = None if query.partition is None else [query.partition]
-    reading = READING | {"skip_unreadable": query.skip_unreadable}
+    reading: dict[str, Any] = READING | {"skip_unreadable": query.skip_unreadable}
     await request_memory().reserve(WINDOW_BYTES + min(query.limit * query.cut, WINDOW_BYTES))
     async with AsyncExitStack() as stack:
         client = await context.client()

@@ -125,7 +125,7 @@ async def groups_of(source: KafkaSource) -> dict[str, bool]:
         raise source.unreadable(error) from error
     if listing.errors:
         raise OttlaError(f"not all groups of {source.servers} can be listed: {listing.errors[0]}")
-    others = {group.id: False for group in every if group.protocol_type in ("", "share", "streams")}
+    others = {str(group.id): False for group in every if group.protocol_type in ("", "share", "streams")}
     return others | {group.group_id: True for group in listing.valid}
 
 
