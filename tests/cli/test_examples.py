@@ -51,5 +51,5 @@ def test_help_ends_with_examples_that_can_be_typed(path: str) -> None:
     "line", ["ottla topic ls --nope", "ottla topic create", "ottla topic ls t", "ottla dev -n x", "ottla dev nope"]
 )
 def test_a_wrong_example_is_noticed(line: str) -> None:
-    with pytest.raises(Exception, match=r"(?i)no such|missing|unexpected|not a valid"):
+    with pytest.raises(Exception, match=r"(?i)no such|missing|unexpected|not a whole number"):
         parse(line)

@@ -11,6 +11,7 @@ import signal
 import subprocess
 import sys
 import time
+import urllib.error
 import urllib.request
 from collections.abc import Iterator, Mapping
 from pathlib import Path
@@ -140,7 +141,10 @@ class Running:
         try:
             with urllib.request.urlopen(f"http://{self.address}{self.planned.check}", timeout=5) as response:
                 return bool(response.status == 200)
-        except OSError:  # also for any other status
+        except urllib.error.HTTPError as refusal:
+            refusal.close()
+            return False
+        except OSError:
             return False
 
     def ask_to_stop(self) -> None:

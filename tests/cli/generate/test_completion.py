@@ -1,7 +1,6 @@
 """The scripts of `ottla generate completion`, in the real shells."""
 
 import os
-import pty
 import re
 import select
 import shutil
@@ -54,11 +53,16 @@ class Terminal:
         (programs / "ottla").write_text(PROGRAM)
         (programs / "ottla").chmod(0o755)
         path = f"{programs}{os.pathsep}{os.environ['PATH']}"
-        pid, self._terminal = pty.fork()
-        if pid == 0:
-            os.chdir(directory)
-            os.execvpe(shell, START[shell], {"PATH": path, "HOME": str(directory), "TERM": "xterm"})
-        self._pid = pid
+        self._terminal, line = os.openpty()
+        self._shell = subprocess.Popen(  # pty.fork is unsafe in a process with threads
+            ["setsid", "--ctty", *START[shell]],
+            cwd=directory,
+            env={"PATH": path, "HOME": str(directory), "TERM": "xterm"},
+            stdin=line,
+            stdout=line,
+            stderr=line,
+        )
+        os.close(line)
         self.type(f"source {script}; echo rea''dy\r")
         self.read_until("ready")
 
@@ -75,7 +79,7 @@ class Terminal:
 
     def close(self) -> None:
         os.close(self._terminal)
-        os.waitpid(self._pid, 0)
+        self._shell.wait()
 
 
 @pytest.fixture(scope="module", params=INSTALLED)

@@ -219,7 +219,8 @@ def test_http_has_the_names_of_the_command_line(shell: Shell) -> None:
     ):
         with pytest.raises(urllib.error.HTTPError) as refused:
             get(shell, path)
-        assert (refused.value.code, json.load(refused.value)["code"]) == (status, code)
+        with refused.value:
+            assert (refused.value.code, json.load(refused.value)["code"]) == (status, code)
 
 
 def test_a_node_that_hangs_is_named_and_the_others_groups_are_shown(capsys: pytest.CaptureFixture[str]) -> None:
