@@ -52,8 +52,6 @@ from .security.commands import (
 from .sql.commands import sql_command
 from .streams.commands import streams_app
 
-_PLAIN = {"add_completion": False, "pretty_exceptions_enable": False, "rich_markup_mode": None}
-
 
 def make_app(arguments: Sequence[str] = ()) -> typer.Typer:
     """Build the whole command line, or only the command that ``arguments`` begin with.
@@ -64,7 +62,9 @@ def make_app(arguments: Sequence[str] = ()) -> typer.Typer:
         description="Ottla is a replicated log, with one process per node and built-in consensus.",
         epilog=examples("ottla dev -n 3", "ottla topic ls"),
         no_args_is_help=True,
-        **_PLAIN,  # type: ignore[arg-type]
+        add_completion=False,
+        pretty_exceptions_enable=False,
+        rich_markup_mode=None,
     )
     app.callback()(_root)
     _add_nodes(app)
