@@ -111,6 +111,7 @@ class Deployment:
         self.absent_fields: dict[str, list[str]] = {}  # that no entry has, of stores without a recorded lineage
         self.absent_key_fields: dict[str, list[str]] = {}
         self._newer: set[str] = set()
+        self._started: dict[str, Mapping[str, str]] = {}  # ``StoreEntry.timelines``
 
     async def load(self, listed: Mapping[str, TopicMetadata], *, stable: bool = False) -> None:
         """Read the offsets. ``listed`` has the topics that existed before the registry was read.
@@ -126,9 +127,10 @@ class Deployment:
         has_plain_offsets = not all(map(has_positions, self.commits.values()))
         for name, topic in self.lineage.topics.items():
             is_new = topic not in listed or bool(self.registry.program and name not in self.release.earlier)
-            was_newer = self.registry.lineage.get(name, StoreEntry()).is_newer
-            if (is_new or was_newer) if has_plain_offsets else (was_newer and self.registry.entries):
+            known = self.registry.lineage.get(name, StoreEntry())
+            if (is_new or known.is_newer) if has_plain_offsets else (known.is_newer and self.registry.entries):
                 self._newer.add(name)
+            self._started[name] = known.timelines if topic in listed else {}
         await self.identify_stores()
 
     def _internal_names(self) -> set[str]:
@@ -155,7 +157,7 @@ class Deployment:
         for name, topic in lineage.topics.items():
             is_copy = topic in ids and len(ancestries[topic].timelines) > 1
             identities[name] = StoreIdentity(digest(ids[topic]) if topic in ids else None, is_copy, name in self._newer)
-        timelines = {topic: timeline_digest(ancestries[topic].current) for topic in sources}
+        timelines = {topic: timeline_digest(ancestries[topic].current) for topic in topics}
         self.release = self.release._replace(identities=identities, timelines=timelines)
         partitions = (each for topic in self.graph.topics for each in self.partitions_of(topic))
         self.positions = {each: self.release.positions(each[0], self.commits.get(each)) for each in partitions}
@@ -164,26 +166,42 @@ class Deployment:
     def _divergences(self, ancestries: Mapping[str, Ancestry]) -> Iterator[tuple[str, ConfigError]]:
         """Yield the stores and repartition topics whose records are not those that the committed offsets count on."""
         for (source, _), commit in self.commits.items():
-            stored = positions_at(commit, {}).stores if source in ancestries else {}
+            found = positions_at(commit, {})
+            stored = found.stores if source in ancestries else {}
             for name in sorted(stored.keys() & {*self.lineage.fed[source]}):
                 position, topic = stored[name], self.lineage.topics[name]
                 if position.is_partial:  # that has its own refusal
                     continue
                 if topic in ancestries:
-                    if cause := divergence(position, source, ancestries[source], topic, ancestries[topic]):
+                    if cause := divergence(position, source, topic, ancestries, self._started[name]):
                         text = f"{cause}, so stores of {self.graph.app} could lack records, or get them twice."
                         yield name, ConfigError(text, hint=f"{REBUILD} {self._restore_hint()}")
                 # A reset leaves no topic id, and the state of a store that a release has dropped may be deleted.
-                elif position.topic_id and name in self.lineage.stores and name in self.release.earlier:
-                    text = f"the changelog {topic} was deleted, so the store {name} would lack its earlier records."
-                    yield name, ConfigError(text, hint=f"{REBUILD} Or bring it back: ottla topic undelete {topic}")
+                elif position.topic_id and self._was_in_use(name, found):
+                    yield name, self._absence(name)
+
+    def _was_in_use(self, name: str, found: InputPositions) -> bool:
+        """Whether the last release had a store or repartition topic. A restore may have left out the registry too."""
+        if self.registry.program:
+            return name in self.release.earlier
+        return found.is_moved or found.stores[name].offset == found.offset
+
+    def _absence(self, name: str) -> ConfigError:
+        topic, is_store = self.lineage.topics[name], name in self.lineage.stores
+        loss = f"the store {name} would lack its earlier records" if is_store else "its unread records would be lost"
+        return ConfigError(
+            f"the {'changelog' if is_store else 'repartition topic'} {topic} was deleted or not restored, so {loss}.",
+            hint=f"To lose nothing, run ottla topic undelete {topic}, or restore it from the same backup as the "
+            f"inputs. {REBUILD}",
+        )
 
     def _restore_hint(self) -> str:
         topics = sorted({*filter(self.lineage.fed.get, self.graph.topics), *self.graph.changelogs} & {*self.present})
         removals = "".join(f"ottla topic rm {topic} && " for topic in topics)
         pattern = "|".join(topics).replace(".", r"\.")
         return (
-            "Or take all these topics from one backup, which loses their later records: "
+            "Or take all these topics from one backup, which loses their later records. If the backup lacks one, "
+            "ottla topic undelete brings it back. Run: "
             f"{removals}ottla backup restore LOCATION --topic '{pattern}'"
         )
 
@@ -337,8 +355,10 @@ class Deployment:
         return ""
 
     def entry_of(self, name: str) -> StoreEntry:
+        topics = (self.lineage.topics[name], *self.lineage.sources_of(name))
+        timelines = {topic: it for topic, it in self.release.timelines.items() if topic in topics}
         if name not in self.lineage.stores:
-            return StoreEntry(is_newer=name in self._newer)
+            return StoreEntry(is_newer=name in self._newer, timelines=timelines)
         lineage, lossy = self.lineage, self.graph.stores[name].lossy_fields
         (key_fields, value_fields), known = self.graph.fields[name], self.registry.lineage.get(name)
         if self.exists(name) and lineage.is_table(name) and (known is None or known.lossy_fields):
@@ -352,6 +372,7 @@ class Deployment:
             tuple(lineage.inputs_of(name)),
             lineage.has_new_keys(name),
             self._arguments(name),
+            timelines,
         )
 
     def _arguments(self, name: str) -> tuple[str, ...]:
@@ -368,6 +389,11 @@ class Deployment:
 
     def changelog_of(self, store: str) -> str:
         return f"{self.graph.app}-{store}{CHANGELOG_SUFFIX}"
+
+    def emptied(self, found: InputPositions, deleted: Collection[str]) -> dict[str, StorePosition]:
+        """Return the new positions of unused topics that a tool deletes, so that no later release misses them."""
+        gone = (it for it in found.stores if self.changelog_of(it) in deleted or f"{self.graph.app}-{it}" in deleted)
+        return {name: StorePosition(offset=0) for name in gone if name not in self.lineage.topics}
 
     def _stored_topics(self) -> set[str]:
         names = [it for it in (*self.release.earlier, *self.registry.lineage) if it.endswith(REPARTITION_SUFFIX)]

@@ -35,7 +35,7 @@ BATCHES_AHEAD = 4
 class Release(NamedTuple):
     """The stores of a program as a cluster has them.
 
-    ``earlier`` names the stores of the program that ran last. ``timelines`` has a digest for each topic that feeds any.
+    ``earlier`` names the stores of the program that ran last. ``timelines`` has digests of their topics and sources.
     """
 
     lineage: Lineage

@@ -123,7 +123,7 @@ async def create_internal_topics(client: Client, graph: Topology) -> Mapping[str
 async def waited_for_undelete(client: Client, graph: Topology) -> bool:
     """Wait while an internal topic is only in the trash, and return whether one was.
 
-    A restart would create an empty topic, which takes the name of the one with the application's state.
+    A restart would be refused, or create an empty topic that takes the name of the one with the records.
     """
     has_waited = False
     while True:
@@ -136,7 +136,7 @@ async def waited_for_undelete(client: Client, graph: Topology) -> bool:
             return has_waited
         if not has_waited:
             text = (
-                "%s waits, since a topic was deleted. Run ottla topic undelete %s, or restart it to use an empty one."
+                "%s waits, since a topic was deleted. Run ottla topic undelete %s, or stop it and rebuild its stores."
             )
             log.warning(text, graph.app, trashed[0].name)
         has_waited = True

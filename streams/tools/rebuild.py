@@ -253,7 +253,8 @@ class Rebuild:
                 # Other stores that have diverged keep the positions by which they are refused.
                 stored = positions_at(deployment.commits.get((topic, number), (0, "")), {}).stores
                 refused = {name: stored[name] for name in stored.keys() & deployment.diverged.keys()}
-                commits[topic, number] = found.updated(refused | stores).commit(cluster.time.now_ms())
+                emptied = deployment.emptied(found, bypassed_topics(deployment, self._stores))
+                commits[topic, number] = found.updated(refused | emptied | stores).commit(cluster.time.now_ms())
         counts = {topic: deployment.present.get(topic, 0) for topic in deployment.graph.topics}
         if await commits_of(cluster, self._app.name, counts) != deployment.commits or await self._has_workers():
             text = f"workers of {self._app.name} have started during the rebuild."

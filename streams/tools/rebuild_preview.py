@@ -147,7 +147,7 @@ async def _chosen(
 async def _irreplaceable(deployment: Deployment, name: str, logs: Mapping[tuple[str, int], range]) -> list[OffsetRange]:
     """Return the deleted records on which a store's future results depend."""
     lineage = deployment.lineage
-    if not deployment.exists(name):
+    if not deployment.exists(name) and name not in deployment.diverged:  # a lost changelog may still be brought back
         return []
     own, others = [] if deployment.stand_in(name, logs) else _deleted(deployment, name, logs), []
     if not lineage.is_table(name) and lineage.base_table(name) is None:
@@ -161,7 +161,7 @@ async def _irreplaceable(deployment: Deployment, name: str, logs: Mapping[tuple[
             await deployment.history.task_times([topic], n)
             for topic, n in deployment.partitions_of(lineage.topics[name])
         ]
-        reached_ms = max(times.get(store, NEVER) for times in tasks for store in lineage.companions(name))
+        reached_ms = max((it.get(store, NEVER) for it in tasks for store in lineage.companions(name)), default=NEVER)
         forgotten_ms = lineage.forgotten_ms(name, max(deleted_ms.values(), default=NEVER))
         if forgotten_ms is not None and forgotten_ms <= reached_ms:
             return others
@@ -171,13 +171,10 @@ async def _irreplaceable(deployment: Deployment, name: str, logs: Mapping[tuple[
 def _deleted(deployment: Deployment, name: str, logs: Mapping[tuple[str, int], range]) -> list[OffsetRange]:
     """Return the deleted records that a store reflects."""
     found = []
-    for partition, _, position in deployment.of(name):
+    for partition, group, position in deployment.of(name):
+        offset = position.offset if deployment.exists(name) else group.offset
         begin = position.missed[0][1] if position.missed and not position.missed[0][0] else 0
-        if (
-            partition in logs
-            and not position.is_partial
-            and begin < (end := min(position.offset, logs[partition].start))
-        ):
+        if partition in logs and not position.is_partial and begin < (end := min(offset, logs[partition].start)):
             found.append(OffsetRange(*partition, begin, end))
     return found
 

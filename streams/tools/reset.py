@@ -142,6 +142,8 @@ async def _apply(deployment: Deployment, deleted: Collection[str], offsets: Mapp
             await deployment.write_times(subtopology, tasks)
     commits = {}
     for partition, offset in offsets.items():
-        stores = {name: replace(it, is_partial=False) for name, it in deployment.positions[partition].stores.items()}
+        found = deployment.positions[partition]
+        stores = {name: replace(it, is_partial=False) for name, it in found.stores.items()}
+        stores |= deployment.emptied(found, deleted)
         commits[partition] = InputPositions(offset, stores).commit(client.cluster.time.now_ms())
     await set_commits(client.cluster, graph.app, commits)

@@ -37,5 +37,32 @@ def copy(parent, cut_ms=None, kind="restore", *, is_lossless=False):
     ],
 )
 def test_a_copy_that_may_have_lost_records_must_have_both_topics(position, source, changelog, cause):
-    found = divergence(position, "in", source, "log", changelog)
+    found = divergence(position, "in", "log", {"in": source, "log": changelog}, {})
     assert found.startswith(cause) if cause else not found
+
+
+def restored(*ids):
+    """Return the ancestry of a topic whose first copy is from one backup, and whose later ones are from switches."""
+    switches = (Timeline(each, "switch", cut_ms=70, is_lossless=True) for each in ids[2:])
+    return Ancestry((Timeline(ids[0]), Timeline(ids[1], "restore", cut_ms=60), *switches))
+
+
+@pytest.mark.parametrize(
+    ("position", "source", "changelog", "started", "is_refused"),
+    [
+        (POSITION, restored("in", "a/1"), restored("log", "x/1"), ("a/1", "x/1"), False),
+        (POSITION, restored("in", "b/1"), restored("log", "x/1"), ("a/1", "x/1"), True),
+        (POSITION, restored("in", "b/1"), restored("log", "x/1", "y/2"), ("a/1", "x/1"), True),
+        (POSITION, restored("in", "b/1"), restored("log", "y/1"), ("a/1", "x/1"), False),
+        (POSITION, restored("in", "a/1", "b/2"), restored("log", "x/1", "y/2"), ("a/1", "x/1"), False),
+        (POSITION, restored("in", "a/1"), restored("log", "x/1"), ("undeleted/1", "log"), False),
+        (POSITION, restored("in", "a/1.real"), restored("log", "x/1.real"), ("a/1.drill", "x/1.drill"), False),
+        (StorePosition("", 0), restored("in", "a/1"), copy("log"), (), False),
+        (StorePosition("", 0), restored("in", "a/1"), copy("log"), ("a/1",), False),
+        (StorePosition("", 0), restored("in", "a/1"), copy("log"), ("in",), True),
+    ],
+)
+def test_a_changelog_must_not_have_run_with_another_copy_of_its_input(position, source, changelog, started, is_refused):
+    digests = {topic: timeline_digest(Timeline(each)) for topic, each in zip(("in", "log"), started, strict=False)}
+    found = divergence(position, "in", "log", {"in": source, "log": changelog}, digests)
+    assert found == "in was restored or promoted without log" * is_refused

@@ -13,9 +13,11 @@ from ottla.client import ConfigError, TopicNotFound
 from ottla.protocol.mirrors import TopicOrigin
 from ottla.streams import App
 from ottla.streams.registry.reader import read_snapshot
+from ottla.streams.runtime.internal_topics import create_internal_topics
 from ottla.streams.runtime.worker import ApplicationWorker
 from ottla.streams.state.changelog import ClusterChangelogs
 from ottla.streams.state.task_file import TaskFile
+from ottla.streams.tools.checks import check_start
 from ottla.streams.tools.plan import plan
 from ottla.streams.tools.rebuild import rebuild
 from ottla.streams.tools.reset import reset
@@ -100,8 +102,11 @@ class Counter:
         assert "ottla streams rebuild" in raised.value.hint
         return raised.value
 
-    async def rebuild(self):
-        await rebuild(self.client, self.app, data=self.directory / "rebuild")
+    async def is_accepted(self):
+        return "refused" not in [row.change for row in await plan(self.client, self.app)]
+
+    async def rebuild(self, *stores):
+        await rebuild(self.client, self.app, stores, data=self.directory / "rebuild")
 
 
 async def backed_up_counter(client, servers, name, directory):
@@ -136,10 +141,11 @@ async def test_a_topic_that_was_restored_alone_is_refused(client, servers, name,
     elif remedy == "reset":
         await reset(client, counter.app, "earliest")
     else:
+        assert "ottla topic undelete" in error.hint
         for command in error.hint.partition(": ")[2].replace("LOCATION", str(tmp_path / "backup")).split(" && "):
             words = shlex.split(command)[1:] + ["-y"] * (" rm " in command)
             assert await asyncio.to_thread(run, [*words, "--servers", counter.servers]) == 0
-        assert "refused" not in [row.change for row in await plan(client, counter.app)]
+        assert await counter.is_accepted()
     assert await counter.count(1, unread=records if remedy == "reset" else 4 - records) == records + 1
 
 
@@ -159,16 +165,88 @@ async def test_a_changelog_from_before_a_reset_is_refused(client, servers, name,
 
 @pytest.mark.slow
 @pytest.mark.parametrize("remedy", ["rebuild", "undelete"])
+@pytest.mark.parametrize("kind", ["changelog", "repartition"])
 @limited
-async def test_a_deleted_changelog_is_refused_and_not_created_again(client, servers, name, tmp_path, remedy):
+async def test_a_deleted_topic_is_refused_and_not_created_again(client, servers, name, tmp_path, kind, remedy):
     counter = await backed_up_counter(client, servers, name, tmp_path)
     await polling.until(lambda: read_snapshot(client, name), accept=lambda registry: registry.program)
-    await client.admin.delete_topic(counter.changelog)
-    error = await counter.refusal("was deleted")
-    assert error.hint.endswith(f"ottla topic undelete {counter.changelog}")
-    assert counter.changelog not in [topic.name for topic in await client.admin.list_topics(current=True)]
-    await (counter.rebuild() if remedy == "rebuild" else client.admin.undelete_topic(counter.changelog))
+    await client.admin.delete_topic(topic := f"{name}-n-{kind}")
+    error = await counter.refusal(f"{topic} was deleted")
+    assert error.hint.index(f"ottla topic undelete {topic}") < error.hint.index("ottla streams rebuild")
+    assert topic not in [each.name for each in await client.admin.list_topics(current=True)]
+    await (counter.rebuild() if remedy == "rebuild" else client.admin.undelete_topic(topic))
     assert await counter.count(1, unread=1) == 4
+
+
+@pytest.mark.slow
+@limited
+async def test_a_deleted_changelog_of_trimmed_input_is_rebuilt_only_by_name(client, servers, name, tmp_path):
+    counter = await backed_up_counter(client, servers, name, tmp_path)
+    await client.admin.delete_records(counter.input, {0: 1})
+    await client.admin.delete_topic(counter.changelog)
+    with pytest.raises(ConfigError, match="which a rebuild loses"):
+        await counter.rebuild()
+    await counter.rebuild("n")
+    assert await counter.count(1, unread=1) == 3
+
+
+@pytest.mark.slow
+@limited
+async def test_an_input_that_is_restored_again_from_the_same_backup_is_refused(client, servers, name, tmp_path):
+    counter = await backed_up_counter(client, servers, name, tmp_path)
+    topics = counter.input, counter.changelog, f"{name}-n-repartition"
+    await restore_only(client, tmp_path, *topics)
+    assert await counter.count(1, unread=1) == 4
+    await restore_only(client, tmp_path, counter.input)
+    await counter.refusal(f"{counter.input} was restored or promoted without")
+    await restore_only(client, tmp_path, *topics)
+    assert await counter.is_accepted()
+
+
+@pytest.mark.slow
+@limited
+async def test_an_input_that_is_restored_into_an_empty_cluster_is_refused(client, servers, name, tmp_path):
+    counter = await backed_up_counter(client, servers, name, tmp_path)
+    for topic in (counter.changelog, f"{name}-n-repartition", f"{name}-roster"):
+        await client.admin.delete_topic(topic)
+    await restore_only(client, tmp_path, counter.input)
+    await counter.refusal("was deleted or not restored")
+    await restore_only(client, tmp_path, counter.changelog, f"{name}-n-repartition")
+    assert await counter.count(1, unread=1) == 4
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("tool", ["reset", "rebuild"])
+@limited
+async def test_a_rollback_does_not_miss_the_topics_that_a_tool_has_deleted(client, servers, name, tmp_path, tool):
+    counter = Counter(client, servers, name, tmp_path)
+    await client.admin.create_topic(counter.output, partitions=1)
+    await counter.count(2)
+    await polling.until(lambda: read_snapshot(client, name), accept=lambda registry: registry.program)
+    newer = App(name)
+    newer.stream(counter.input, key=str, value=str).count("m" if tool == "reset" else "n").to(counter.output)
+    await (reset(client, newer, "latest") if tool == "reset" else rebuild(client, newer, ["n"], tmp_path / "rebuild"))
+    assert f"{name}-n-repartition" not in [each.name for each in await client.admin.list_topics(current=True)]
+    assert await counter.is_accepted()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("has_run", [False, True])
+@limited
+async def test_an_input_from_after_a_reset_fits_only_a_new_changelog(client, servers, name, tmp_path, has_run):
+    counter = await backed_up_counter(client, servers, name, tmp_path)
+    await reset(client, counter.app, "earliest")
+    await back_up(client, tmp_path, counter.input)
+    if has_run:
+        await counter.count(1, unread=3)
+    await restore_only(client, tmp_path, counter.input)
+    if has_run:
+        await counter.refusal(f"{counter.input} was restored or promoted without")
+        return
+    await check_start(client, counter.app, f"{name}-first")  # a worker that has not committed yet
+    await create_internal_topics(client, counter.app.graph)
+    assert await counter.is_accepted()
+    assert await counter.count(1, unread=3) == 4
 
 
 @limited
