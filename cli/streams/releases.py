@@ -31,7 +31,7 @@ def plan(program: str, servers: str, output: Output) -> int:
     rows = [change._asdict() | {"missing": [each._asdict() for each in change.missing]} for change in changes]
     commands = []
     for row in rows if output is Output.table else ():  # a cell would wrap the commands, so they follow the table
-        row["advice"], *lines = row["advice"].split("\n")
+        row["advice"], *lines = str(row["advice"]).split("\n")
         commands += lines
     show_rows(rows, PLAN_COLUMNS, output)
     if commands:
