@@ -27,6 +27,7 @@ from ottla.client import sync
 from ottla.client.administration.schemas import ask_registry
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol import frames
+from ottla.protocol.ancestry import TIMELINES_MAX
 from ottla.protocol.message import CLUSTER_PARTITIONS_MAX, TOPIC_PARTITIONS_MAX
 from ottla.protocol.requests import Request
 from ottla.streams import App
@@ -99,8 +100,11 @@ def typed(servers: LocalCluster, capsys: pytest.CaptureFixture[str], line: str) 
 
 # --- the mechanism ----------------------------------------------------------------------------------------------------
 
-REAL_LIMITS = {TOPIC_PARTITIONS_MAX, CLUSTER_PARTITIONS_MAX, 1_000_000, 1_000, 64, 32, 16}
-"""Those of partitions, members, nodes, configs, replicas and standbys. Users have the same as a topic's partitions."""
+REAL_LIMITS = {TOPIC_PARTITIONS_MAX, CLUSTER_PARTITIONS_MAX, 1_000_000, TIMELINES_MAX + 1, 1_000, 64, 32, 16}
+"""Those of partitions, members, timelines, nodes, configs, replicas and standbys.
+
+Users have the same as a topic's partitions.
+"""
 
 
 def test_the_bounds_are_lowered() -> None:

@@ -314,8 +314,8 @@ def topics_page(scene):
     claims = {}
     for topic in scene.ledger.times_ms:
         cells = scene.cells(topic)
-        claims[topic, "records"] = number(cells[2]) if cells else UNKNOWN
-        claims[topic, "lag of all groups"] = number(cells[5].replace("no group", "0")) if cells else UNKNOWN
+        claims[topic, "records"] = number(cells[3]) if cells else UNKNOWN
+        claims[topic, "lag of all groups"] = number(cells[6].replace("no group", "0")) if cells else UNKNOWN
     return claims
 
 

@@ -16,6 +16,8 @@ from pathlib import Path
 from tests.helpers.polling import wait_until
 
 CLONE = Path(__file__).resolve().parents[2]
+PYTHON = {sys.base_prefix, os.path.realpath(sys.base_prefix)}
+"""The installation of Python, which a version manager may name through a symbolic link."""
 CODE = [
     sys.prefix,
     *map(str, (CLONE / "tests", CLONE / ".editable", *(path.parent for path in CLONE.glob("*/py.typed")))),
@@ -56,7 +58,7 @@ def in_root(
 ) -> list[str]:
     """Return the command line that runs a command in this root."""
     system = read_only("/usr", "/bin", "/sbin", "/lib", "/lib64", "/dev", "/etc/alternatives", "/etc/ld.so.cache")
-    system += read_only("/etc/hosts", "/etc/ssl/certs", sys.base_prefix)
+    system += read_only("/etc/hosts", "/etc/ssl/certs", *PYTHON)
     steps = [["mount", "--bind", root, root], ["mount", "-t", "proc", "proc", root / "proc"]]
     # Parents first, as Docker does: a tmpfs on /tmp must not hide a Python below it.
     for source, target, access in sorted((*system, *mounts), key=lambda mount: len(Path(mount[1]).parts)):

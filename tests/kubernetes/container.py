@@ -11,13 +11,13 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from tests.deployment.isolation import CODE
+from tests.deployment.isolation import CODE, PYTHON
 
 from .control_plane import API_PORT
 from .network import GATEWAY, Sandbox
 
 PATH = f"{Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin"
-SYSTEM = ("/usr", "/bin", "/sbin", "/lib", "/lib64", "/dev", sys.base_prefix, *CODE)
+SYSTEM = ("/usr", "/bin", "/sbin", "/lib", "/lib64", "/dev", *PYTHON, *CODE)
 SYSTEM_FILES = ("/etc/hosts", "/etc/resolv.conf", "/etc/nsswitch.conf", "/etc/ld.so.cache")
 
 
