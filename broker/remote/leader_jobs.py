@@ -48,7 +48,14 @@ from ottla.log.remote.part import (
     before_number,
     folder_of,
 )
-from ottla.log.remote.reader import RemoteAccess, RemoteLog, list_parts, read_footer, unindexed_parts
+from ottla.log.remote.reader import (
+    RemoteAccess,
+    RemoteLog,
+    first_readable_number,
+    list_parts,
+    read_footer,
+    unindexed_parts,
+)
 from ottla.log.remote.store import ObjectMissing, StoreError
 from ottla.log.remote_note import Reason
 from ottla.log.remote_pointer import RemotePart, RemotePointer
@@ -324,9 +331,9 @@ class LeaderJobs:
 
     async def _unknown(self, names: Collection[PartName]) -> list[PartName]:
         """Return the parts that the index lacks. Expired ones count from the first that is marked as foreign."""
-        pointer = self.pointer
-        unindexed = await self._replica.loader.read(unindexed_parts, names, self._remote(pointer))
-        expired = sorted(name for name in names if name.number < pointer.kept_number)
+        read, remote = self._replica.loader.read, self._remote(self.pointer)
+        unindexed, first = await read(unindexed_parts, names, remote), await read(first_readable_number, remote)
+        expired = sorted(name for name in names if name.number < first)
         if unindexed or expired:
             is_marked = await foreign_marks(self._context.store, topic_folder_of(self._folder))
             # Added, since other nodes remove the marks as soon as the operator resumes.

@@ -313,6 +313,17 @@ def indexed_name(remote: RemoteLog, number: int) -> PartName | None:
     return PartName.of(part) if part is not None and part.number == number else None
 
 
+def first_readable_number(remote: RemoteLog) -> int:
+    """Return the number of the first part that ends above the log start offset. Raises ReadPending.
+
+    After a trim, this is above ``kept_number`` until the next retention check.
+    """
+    pointer = remote.pointer
+    if pointer.oldest is None or pointer.oldest.end_offset > pointer.start_offset:
+        return pointer.kept_number
+    return next((part.number for part in remote.parts(pointer.start_offset)), pointer.next_number)
+
+
 def unindexed_parts(names: Collection[PartName], remote: RemoteLog) -> list[PartName]:
     """Return the objects among ``names`` that are neither in the log nor awaiting deletion, such as failed uploads."""
     pointer, objects = remote.pointer, Counter(name.number for name in names)
