@@ -72,6 +72,7 @@ def test_after_a_reset_a_log_begins_lower_and_no_checkpoint_brings_back_its_old_
         await until_checkpointed()
         await t.until_all(lambda replica: replica.log.first_dirty_offset > 100, "compacted")
         assert await truncated(t, 105, is_reset=True) == MirroredLog(NONE)
+        await t.until_all(lambda replica: replica.truncated_epoch == replica.leader_epoch > 0, "truncated")
         for member in t.cluster.members.values():
             stored = member.node.components.logs.managers[0]._checkpoints
             assert not any(

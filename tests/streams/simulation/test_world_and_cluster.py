@@ -137,7 +137,8 @@ async def test_a_program_writes_the_same_records(name: str, servers: LocalCluste
     assert {topic: list(map(shown, records)) for topic, records in simulated.items()} == case.expected
     async with ottla.connect(servers) as client, client.producer(key=str, value=str) as producer:
         for topic in {**case.expected, **case.topics}:
-            await client.admin.create_topic(topic, config=case.topics.get(topic))
+            owner = {"owner": f"streams:{name}:repartition"} if topic.endswith("-repartition") else {}
+            await client.admin.create_topic(topic, config=case.topics.get(topic, {}) | owner)
         for key, value, time_ms in case.inputs:
             await producer.send(f"{name}-in", value, key, timestamp_ms=time_ms)
 

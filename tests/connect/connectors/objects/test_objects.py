@@ -290,7 +290,7 @@ async def test_a_refusal_is_named_in_one_line(settings: dict[str, Any], head: in
 
 
 async def test_a_deeply_nested_value_is_text_or_a_dead_letter(store: Any, settings: dict[str, Any]) -> None:
-    value = "[" * 100_000 + "\n" + "]" * 100_000
+    value = "[" * 1_000_000 + "\n" + "]" * 1_000_000  # Python's limit is the size of the stack
     batch = Batch([Record("t", value.encode(), partition=0, offset=0)])
     with pytest.raises(Bad, match="several lines"):
         await (await opened(settings)).write(batch)

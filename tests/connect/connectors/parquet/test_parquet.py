@@ -191,7 +191,7 @@ async def test_files_that_do_not_belong_to_the_log_stop_the_sink(client, name, t
     table, covered = pq.read_table(path), json.loads(pq.read_metadata(path).metadata[b"ottla.range"])
     await send(client, name, {"n": 1})
     pq.write_table(table.replace_schema_metadata({"ottla.range": json.dumps(covered | {"end": 3})}), path)
-    with pytest.raises(ConfigError, match="has lost records"):
+    with pytest.raises(ConfigError, match="has since been truncated"):
         await drain(client, sink(name, tmp_path))
     pq.write_table(table.replace_schema_metadata(), path)
     with pytest.raises(DestinationError, match="another program"):
