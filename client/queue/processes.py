@@ -17,8 +17,8 @@ import socket
 import struct
 import sys
 import traceback
-from collections.abc import Awaitable, Callable
-from contextlib import suppress
+from collections.abc import Awaitable, Callable, Iterator
+from contextlib import contextmanager, suppress
 from functools import partial, reduce
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
@@ -334,15 +334,23 @@ class _Caller:
         return None, value if self._has_values else None
 
     def _call(self, job: JobFields[Any, Any]) -> Any:
+        context = contextvars.copy_context()
+        with self._ending_forks():
+            result = context.run(self._function, job)
+        return self.loop.run(self._completed(result), context=context) if needs_await(result) else result
+
+    async def _completed(self, result: Any) -> Any:
+        with self._ending_forks():  # within the task, because a forked child's event loop cannot end a task
+            return await completed(result)
+
+    @contextmanager
+    def _ending_forks(self) -> Iterator[None]:
         try:
-            context = contextvars.copy_context()
-            if needs_await(result := context.run(self._function, job)):
-                result = self.loop.run(completed(result), context=context)
+            yield
         except BaseException as error:
             end_if_forked(self._pid, error)
             raise
         end_if_forked(self._pid, None)
-        return result
 
 
 def _default_signals() -> None:

@@ -144,6 +144,15 @@ async def test_a_second_signal_stops_at_once_and_gives_the_job_back(client, serv
         assert (await queue.take()).attempt == 1
 
 
+@pytest.mark.parametrize("kind", KINDS)
+async def test_a_child_that_a_handler_has_forked_ends_with_the_handler(client, servers, tmp_path, kind):
+    await put(client, f"forks-{kind}", b"forking-0")
+    async with workers_of(servers, f"forks-{kind}", tmp_path) as workers:
+        await workers.start(kind)
+        await workers.until("done")
+    assert [attempt for _, attempt, _ in workers.noted("begun")] == [1]
+
+
 async def test_a_process_is_killed_at_the_timeout_and_replaced(client, servers, tmp_path):
     await put(client, "hard", b"endless-0", b"killed-0", b"quick-0", **{"share.delivery.count.limit": 1})
     async with workers_of(servers, "hard", tmp_path) as workers:
