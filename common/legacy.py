@@ -5,18 +5,25 @@ topic is recognized by the settings with which those programs have created it, t
 never suffices.
 """
 
-from collections.abc import Mapping
-from typing import TYPE_CHECKING
+from collections.abc import Mapping, Sized
+from typing import Protocol
 
 from .connect_topics import OFFSETS_TOPIC, OWN_OFFSETS_PREFIX, TABLES_TOPIC
 from .streams_topics import CHANGELOG_SUFFIX, REGISTRY_MESSAGE_BYTES, REGISTRY_SUFFIX, REPARTITION_SUFFIX
 
-if TYPE_CHECKING:
-    from .owners import Described
-
 _ANY_TIME = dict.fromkeys(("message.timestamp.after.max.ms", "message.timestamp.before.max.ms"), str(2**63 - 1))
 _CONNECT_PARTITIONS = {"offsets": 25, "work": 60}
 _SUFFIXES = (CHANGELOG_SUFFIX, REPARTITION_SUFFIX, REGISTRY_SUFFIX, "-configs", "-offsets", "-status", "-work")
+
+
+class Described(Protocol):
+    """A topic in the metadata of a node or of a client."""
+
+    @property
+    def configs(self) -> Mapping[str, str]: ...
+
+    @property
+    def partitions(self) -> Sized: ...
 
 
 def may_have_owner(name: str) -> bool:
@@ -24,7 +31,7 @@ def may_have_owner(name: str) -> bool:
     return name.endswith(_SUFFIXES) or name == TABLES_TOPIC or name.startswith(OWN_OFFSETS_PREFIX)
 
 
-def presumed_owner(name: str, topics: Mapping[str, "Described"]) -> tuple[str, str, str] | None:
+def presumed_owner(name: str, topics: Mapping[str, Described]) -> tuple[str, str, str] | None:
     """Return the kind, name and role of the owner of a topic that has none recorded, or None."""
     if not may_have_owner(name):
         return None
@@ -51,7 +58,7 @@ def has_streams_settings(configs: Mapping[str, str]) -> bool:
     return _ANY_TIME.items() <= configs.items()
 
 
-def _application_of(name: str, topics: Mapping[str, "Described"]) -> str:
+def _application_of(name: str, topics: Mapping[str, Described]) -> str:
     """Return the application with the longest name that a changelog or repartition topic may have, or ""."""
     prefix = name.rpartition("-")[0] if has_streams_settings(topics[name].configs) else ""
     while prefix := prefix.rpartition("-")[0]:
@@ -60,7 +67,7 @@ def _application_of(name: str, topics: Mapping[str, "Described"]) -> str:
     return prefix
 
 
-def _is_registry(application: str, topics: Mapping[str, "Described"]) -> bool:
+def _is_registry(application: str, topics: Mapping[str, Described]) -> bool:
     if topics[application + REGISTRY_SUFFIX].configs.get("max.message.bytes") == str(REGISTRY_MESSAGE_BYTES):
         return True
     # Releases before 0.4.0 did not set that limit.
@@ -68,7 +75,7 @@ def _is_registry(application: str, topics: Mapping[str, "Described"]) -> bool:
     return any(_application_of(each, topics) == application for each in parts)
 
 
-def _is_of_worker_group(group: str, role: str, topics: Mapping[str, "Described"]) -> bool:
+def _is_of_worker_group(group: str, role: str, topics: Mapping[str, Described]) -> bool:
     def exists(role: str) -> bool:
         topic = topics.get(f"{group}-{role}")
         if topic is None or not is_compacted(topic.configs):

@@ -5,10 +5,10 @@ user's, whatever its name is. Only a topic of an earlier release may have an own
 ``legacy.py``. docs/internals/decisions/0049-owners.md has the reasons.
 """
 
-from collections.abc import Mapping, Sized
-from typing import NamedTuple, Protocol
+from collections.abc import Mapping
+from typing import NamedTuple
 
-from . import legacy
+from .legacy import Described as Described, presumed_owner
 from .streams_topics import REGISTRY_SUFFIX
 
 OWNER = "owner"
@@ -64,16 +64,6 @@ class Owner(NamedTuple):
         return self.kind not in (QUEUE, DJANGO)
 
 
-class Described(Protocol):
-    """A topic in the metadata of a node or of a client."""
-
-    @property
-    def configs(self) -> Mapping[str, str]: ...
-
-    @property
-    def partitions(self) -> Sized: ...
-
-
 def recorded_owner(configs: Mapping[str, str]) -> Owner | None:
     """Return the owner that a topic's configs name."""
     return Owner.parse(configs.get(OWNER, ""))
@@ -85,7 +75,7 @@ def owner_of(name: str, topics: Mapping[str, Described]) -> Owner | None:
         return None
     if OWNER in topic.configs:
         return recorded_owner(topic.configs)
-    presumed = legacy.presumed_owner(name, topics)
+    presumed = presumed_owner(name, topics)
     return None if presumed is None else Owner(*presumed)
 
 
