@@ -1,10 +1,9 @@
 """``Avro``, ``Json`` and ``Protobuf``, which give records a schema: ``client.producer(value=ottla.Avro(Order))``."""
 
-from typing import Any, TypeVar, overload
+from typing import Any, TypeForm, TypeVar, overload
 
 from ottla.common.extras import needs_extra
 
-from ..typed.annotations import TypeExpression
 from .codec import SchemaKind, Subject
 
 T = TypeVar("T")
@@ -20,7 +19,7 @@ class Avro(SchemaKind[T]):
 
     @overload
     def __init__(
-        self, record: TypeExpression[T], *, subject: Subject = ..., register: bool = ..., name: str = ...
+        self, record: TypeForm[T], *, subject: Subject = ..., register: bool = ..., name: str = ...
     ) -> None: ...
     @overload
     def __init__(self: "Avro[dict[str, Any]]", *, subject: Subject = ...) -> None: ...
@@ -38,7 +37,7 @@ class Json(SchemaKind[T]):
 
     @overload
     def __init__(
-        self, record: TypeExpression[T], *, subject: Subject = ..., register: bool = ..., name: str = ...
+        self, record: TypeForm[T], *, subject: Subject = ..., register: bool = ..., name: str = ...
     ) -> None: ...
     @overload
     def __init__(self: "Json[Any]", *, subject: Subject = ...) -> None: ...

@@ -33,7 +33,7 @@ async def sends_events(client: ottla.Client) -> None:
     async for record in client.consumer("events", value=Event):
         assert_type(record.value, Any | None)
     async for record in client.consumer("events", value=ottla.Avro(Order | Refund)):
-        assert_type(record.value, Any | None)
+        assert_type(record.value, Order | Refund | None)
 
 
 class Reversed:
