@@ -6,6 +6,8 @@ import threading
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
+from types import GeneratorType
 from typing import Any
 
 from ottla.common.tasks import retrieve_exception
@@ -74,22 +76,28 @@ async def iterate(
     ready: deque[Any] = deque()
     stop = threading.Event()
     has_more, free = True, slots or asyncio.Semaphore()
-    while has_more:
-        await free.acquire()
-        working = loop.run_in_executor(threads, _advance, plain, ready, stop)
-        working.add_done_callback(lambda _: free.release())
-        try:
-            while ready or not working.done():
-                if not ready:
-                    await asyncio.wait([working], timeout=HANDOFF_S)
-                while ready:
-                    yield ready.popleft()
-        except BaseException:
-            stop.set()
-            await asyncio.wait([working])  # ``close`` must not run concurrently with the thread
-            retrieve_exception(working)
-            raise
-        has_more = working.result()
+    try:
+        while has_more:
+            await free.acquire()
+            working = loop.run_in_executor(threads, _advance, plain, ready, stop)
+            working.add_done_callback(lambda _: free.release())
+            try:
+                while ready or not working.done():
+                    if not ready:
+                        await asyncio.wait([working], timeout=HANDOFF_S)
+                    while ready:
+                        yield ready.popleft()
+            except BaseException:
+                stop.set()
+                await asyncio.wait([working])  # ``close`` must not run concurrently with the thread
+                retrieve_exception(working)
+                raise
+            has_more = working.result()
+    finally:
+        # The garbage collector would run its cleanup only after the connector's ``close``, and on the event loop.
+        if isinstance(plain, GeneratorType) and plain.gi_suspended:
+            with suppress(Exception):  # the reason for the end matters more
+                await call(plain.close)
 
 
 def _advance(items: Iterator[Any], ready: deque[Any], stop: threading.Event) -> bool:

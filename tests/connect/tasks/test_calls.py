@@ -4,9 +4,11 @@ import asyncio
 import threading
 from collections.abc import Iterator
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import aclosing
 
 import pytest
 
+from ottla.connect import Record
 from ottla.connect.tasks.calls import call, iterate
 
 
@@ -62,3 +64,21 @@ async def test_a_coroutine_that_a_plain_method_returns_is_awaited() -> None:
         return 7
 
     assert (await call(lambda batch: write(batch), "batch"), written) == (7, ["batch"])
+
+
+async def test_an_abandoned_generator_cleans_up_before_the_iteration_ends():
+    cleaned_in = []
+
+    def rows():
+        try:
+            while True:
+                yield Record("t", b"")
+        finally:
+            cleaned_in.append(threading.current_thread())
+
+    generator = rows()  # a reference like this one keeps the garbage collector from closing it
+    with ThreadPoolExecutor(1) as threads:
+        async with aclosing(iterate(lambda: generator, threads)) as items:
+            await anext(items)
+    assert len(cleaned_in) == 1
+    assert cleaned_in != [threading.current_thread()]
