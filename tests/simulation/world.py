@@ -531,6 +531,7 @@ class SimulatedCluster:
     def describe(self) -> str:
         """Return the state of each node, and the partitions without all their replicas, as a text."""
         parts = [f"{m.process or m.host + ' down'} {m.node.state if m.node else ''}" for m in self.members.values()]
+        parts += [m.ends[-1] for m in self.members.values() if m.ends and m.process is None]
         for member in self.running():
             if member.node is not None and member.node.components is not None:
                 for topic in member.node.components.manager.image.topics.values():
