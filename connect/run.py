@@ -9,6 +9,7 @@ from functools import partial
 from ottla.client import Client, ConfigError, Fenced, NotAuthorized, connect
 from ottla.client.capture.captured_tables import TABLES_TOPIC
 from ottla.common.connect_topics import own_offsets_topic
+from ottla.common.tasks import cancel_and_wait
 
 from .capture.topics import CaptureTopics
 from .clock import cluster_time
@@ -52,8 +53,12 @@ async def run(
                 return {(each.name, 0): each.sample() for each in runs}
 
             await stack.enter_async_context(serve_metrics(metrics, sample))
-        ended = await asyncio.gather(*(each.run() for each in runs))
-        failures = [error for error in ended if error is not None]
+        tasks = [asyncio.create_task(each.run()) for each in runs]
+        try:
+            await asyncio.wait(tasks, return_when=asyncio.FIRST_EXCEPTION)
+            failures = [error for task in tasks if task.done() and (error := task.result()) is not None]
+        finally:  # each connector needs the client until it has committed its last batch
+            await cancel_and_wait(*tasks)
         if failures:
             raise failures[0]
 

@@ -225,6 +225,26 @@ async def test_a_sink_does_not_wait_for_a_topic_that_cannot_exist(servers, name)
 
 
 @limited
+async def test_a_cancelled_run_ends_only_when_all_its_connectors_have(client, servers, name):
+    closed = []
+
+    class SlowToClose(Appending):
+        async def close(self):
+            await asyncio.sleep(1)
+            closed.append(self)
+
+    quick, slow = Appending(), SlowToClose()
+    await send(client, name, b"a")
+    work = asyncio.create_task(run([of(name, quick), of(f"{name}-slow", slow, [name])], ",".join(servers)))
+    while not (quick.values and slow.values):
+        assert not work.done()
+        await asyncio.sleep(0.05)
+    work.cancel()
+    await asyncio.wait([work])
+    assert closed
+
+
+@limited
 async def test_a_consumer_ends_a_list_of_columns_by_its_bytes(client, name):
     await send(client, name, *[bytes(100_000)] * 10)
     async with client.consumer(name, group=name, start="earliest") as consumer:
