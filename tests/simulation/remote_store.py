@@ -45,6 +45,7 @@ class SimulatedStore:
         self.faults = StoreFaults()
         self.unreachable: set[str] = set()
         self.has_bucket = True
+        self.key_problem = ""
         self.requests: Counter[str] = Counter()
         self.injected: Counter[str] = Counter()
         self.created: list[str] = []  # every name that was ever written, in order

@@ -13,7 +13,6 @@ from ottla.log.remote.store import STORE_ID, AccessDenied, StoreError
 from ottla.log.remote.watchdog import PROBE_S, RATE_MIN, Watchdog
 from ottla.protocol.remote_storage import remote_problems
 
-from .remote_store import SimulatedStore
 from .tiered import SETTINGS, Tiered, run_tiered
 from .world import SimulatedCluster, simulate
 
@@ -103,9 +102,7 @@ def test_a_refused_backup_or_removal_is_reported_until_it_works(method: str, act
     run_tiered(story)
 
 
-def test_a_bad_key_file_is_reported_until_it_is_corrected(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(SimulatedStore, "key_problem", "", raising=False)
-
+def test_a_bad_key_file_is_reported_until_it_is_corrected() -> None:
     async def story(t: Tiered) -> None:
         t.store.key_problem = "keys has no AWS_ACCESS_KEY_ID."
         await t.write(30)
