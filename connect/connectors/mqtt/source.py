@@ -109,6 +109,7 @@ class MqttSource(Source):
             self._mqtt.on_disconnect = None
             self._mqtt.disconnect()
             await asyncio.to_thread(self._mqtt.loop_stop)
+            self._mqtt.reinitialise()  # otherwise only the garbage collector closes the sockets that wake its thread
             left: list[MqttEvent] = [message for _, message in self._unconfirmed]
             left += [self._waiting.get_nowait() for _ in range(self._waiting.qsize())]
             lost = sum(isinstance(each, MQTTMessage) and each.qos == 0 for each in left)

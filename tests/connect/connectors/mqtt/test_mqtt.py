@@ -74,6 +74,7 @@ async def test_the_broker_keeps_messages_until_they_are_stored(monkeypatch: pyte
         assert {(topic, key) for topic, key, _ in found} == {("heat", b"rooms/1/heat")}
         publisher.disconnect()
         publisher.loop_stop()
+        publisher.reinitialise()
 
 
 async def test_an_address_of_something_else_is_refused() -> None:
