@@ -1,4 +1,4 @@
-"""The seeds that have failed in a search pass now."""
+"""The seeds that have failed in a search pass now, except those of known faults."""
 
 import re
 import subprocess
@@ -6,6 +6,7 @@ import subprocess
 import pytest
 
 from . import found_seeds
+from .known_faults import expected_failure, known_fault
 
 pytestmark = [pytest.mark.slow, pytest.mark.nightly]
 
@@ -18,3 +19,21 @@ def test_a_seed_that_has_failed_passes(case, pytestconfig):
     assert done.returncode == 0, done.stdout + done.stderr
     if skipped := re.search(r"(?m)^SKIPPED .*", done.stdout):
         pytest.skip(skipped[0])
+
+
+KNOWN = {
+    270295576: ("simulation/test_short_histories.py::test_the_guarantees_hold_under_faults[group]", "not callable"),
+    640433666: ("soak/test_workloads.py::test_aged_faults[group]", "not callable"),
+    300167929: (
+        "soak/test_workloads.py::test_400_days_with_default_settings_lose_nothing[streams]",
+        "not without open transactions",
+    ),
+}
+
+
+@known_fault("the rows on HTTP and on simulated days in not-yet.md")
+@pytest.mark.parametrize("seed", KNOWN)
+def test_a_seed_of_a_known_fault_passes(seed, pytestconfig):
+    test, message = KNOWN[seed]
+    with expected_failure(message):
+        test_a_seed_that_has_failed_passes(found_seeds.Case(f"tests/{test}", seed), pytestconfig)
