@@ -75,6 +75,8 @@ async def test_a_node_without_a_quorum_leader_lists_topics_only_once() -> None:
 async def test_of_suspected_nodes_the_latest_is_asked_last() -> None:
     async with FakeCluster(3) as cluster, connect(cluster.servers) as client:
         await client.cluster.refresh()
+        for broker in client.cluster.brokers.values():  # a connection that opens later would end a suspicion
+            await client.cluster._streams.connect(Address(broker.host, broker.port), "main")
         for order in itertools.permutations(cluster.nodes):
             for number in order:
                 client.cluster.suspect(number)
