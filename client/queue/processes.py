@@ -337,7 +337,7 @@ class _Caller:
         context = contextvars.copy_context()
         with self._ending_forks():
             result = context.run(self._function, job)
-        return self.loop.run(self._completed(result), context=context) if needs_await(result) else result
+            return self.loop.run(self._completed(result), context=context) if needs_await(result) else result
 
     async def _completed(self, result: Any) -> Any:
         with self._ending_forks():  # within the task, because a forked child's event loop cannot end a task
