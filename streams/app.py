@@ -68,8 +68,8 @@ class App(Queries):
     any partition that is silent for that long follows the wall clock. With ``wall_clock=False`` no partition does; if
     ``idle`` is also given, a partition that is silent for that long follows the newest event time of the others.
 
-    After a crash, the last records may be handled again if the application has no stores. The ``guarantee``
-    "exactly_once" prevents that: outputs and read positions are then committed in transactions, as with stores.
+    Outputs, stores and read positions are committed in one transaction, so each record takes effect exactly once. That
+    satisfies either ``guarantee``.
 
     Stores are files, of which each worker keeps about ``memory_bytes`` in memory. With ``store="memory"`` they have no
     files, and must fit into memory. With ``standbys``, that many other workers keep standby replicas of each task's
@@ -89,7 +89,7 @@ class App(Queries):
         on_error: OnError = "stop",
         idle: Duration = DEFAULT_IDLE,
         wall_clock: bool = True,
-        guarantee: Literal["at_least_once", "exactly_once"] = "at_least_once",
+        guarantee: Literal["at_least_once", "exactly_once"] = "exactly_once",
         store: Literal["disk", "memory"] = "disk",
         memory_bytes: int = MEMORY_BYTES,
         standbys: int = 0,
@@ -120,11 +120,6 @@ class App(Queries):
         self.resources: list[Resource[Any]] = []
         self.limits = TopicLimits()
         self.schedules: list[Schedule] = []
-
-    @property
-    def is_transactional(self) -> bool:
-        """Whether outputs and read positions are committed in transactions."""
-        return self.guarantee == "exactly_once" or self.graph.has_state
 
     @property
     def dead_letters(self) -> str:

@@ -189,10 +189,17 @@ def _rebuild(
     rebuild(program, servers, stores or [], data, skips_failed=skips_failed, dry_run=dry_run, yes=yes)
 
 
-def _plan(program: Program, servers: Servers = DEFAULT_SERVERS, output: OutputOption = Output.table) -> int:
+def _plan(
+    program: Program,
+    accepts: Annotated[
+        bool, typer.Option("--accept", description="Let workers start with the stores that are incomplete.")
+    ] = False,
+    servers: Servers = DEFAULT_SERVERS,
+    output: OutputOption = Output.table,
+) -> int:
     from .releases import plan
 
-    return plan(program, servers, output)
+    return plan(program, servers, output, accepts=accepts)
 
 
 def _show(program: Program) -> None:

@@ -24,10 +24,10 @@ from .run import load_app
 PLAN_COLUMNS = ("what", "name", "change", "outcome", "advice")
 
 
-def plan(program: str, servers: str, output: Output) -> int:
+def plan(program: str, servers: str, output: Output, *, accepts: bool = False) -> int:
     """Show what this version of an application would change. Returns the exit code."""
     app = load_app(program)
-    changes = with_client(servers, lambda client: plan_release(client, app))
+    changes = with_client(servers, lambda client: plan_release(client, app, accepts=accepts))
     rows = [change._asdict() | {"missing": [each._asdict() for each in change.missing]} for change in changes]
     commands = []
     for row in rows if output is Output.table else ():  # a cell would wrap the commands, so they follow the table

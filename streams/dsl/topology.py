@@ -148,10 +148,6 @@ class Topology:
         """
         node.outputs += [self._expiries[name] for name in sorted({spec.name for spec in specs if spec.ttl_ms})]
 
-    @property
-    def has_state(self) -> bool:
-        return bool(self.stores or self.global_tables)
-
     # --- event time --------------------------------------------------------------------------------------------------
 
     def order(self, topic: str) -> None:

@@ -16,7 +16,6 @@ from ottla.common.system import loopback_id
 from ottla.common.tasks import wait_at_most
 
 from ..dsl.topology import Topology
-from ..runtime.engine import Engine
 from ..runtime.transactional_engine import TransactionalEngine
 from .entries import (
     FORMAT,
@@ -142,7 +141,7 @@ class Description:
         self._program = program_of(graph)
 
     def entry(
-        self, engine: Engine | TransactionalEngine, standbys: Iterable[tuple[str, int]] = (), *, has_tls: bool = False
+        self, engine: TransactionalEngine, standbys: Iterable[tuple[str, int]] = (), *, has_tls: bool = False
     ) -> WorkerEntry:
         """Return this worker's current registry entry. ``standbys`` are the tasks of which it has a standby replica."""
         lags = task_lags(self._graph, self._consumer, engine)
@@ -163,7 +162,7 @@ class Description:
 
 
 def task_lags(
-    graph: Topology, consumer: GroupConsumer[bytes, bytes], engine: Engine | TransactionalEngine
+    graph: Topology, consumer: GroupConsumer[bytes, bytes], engine: TransactionalEngine
 ) -> Counter[tuple[str, int]]:
     """Return the consumer lag of each task, summed over its input partitions.
 
@@ -173,13 +172,11 @@ def task_lags(
     known = consumer.lag()
     for partition in consumer.assignment:
         lag = known.get(partition) or 0
-        marks = engine.unread_marks_max(partition.topic) if isinstance(engine, TransactionalEngine) else 0
+        marks = engine.unread_marks_max(partition.topic)
         lags[graph.subtopology_of(partition.topic), partition.partition] += lag if lag > marks else 0
     return lags
 
 
-def _state(engine: Engine | TransactionalEngine, task_key: tuple[str, int]) -> str:
-    if not isinstance(engine, TransactionalEngine):
-        return RUNNING
+def _state(engine: TransactionalEngine, task_key: tuple[str, int]) -> str:
     task = engine.tasks.get(task_key)
     return RUNNING if task is not None and task.is_current else LOADING

@@ -3,6 +3,7 @@
 The start checks, `ottla streams plan`, `rebuild` and `reset` all judge by this.
 """
 
+import hashlib
 import json
 from collections.abc import Collection, Iterator, Mapping
 from typing import NamedTuple
@@ -374,6 +375,12 @@ class Deployment:
             self._arguments(name),
             timelines,
         )
+
+    def digest(self, name: str) -> str:
+        """Return a digest of how the release defines a store."""
+        entry, spec = self.entry_of(name), self.graph.stores[name]
+        parts = spec.meaning, self.graph.fields[name], entry.inputs, entry.has_new_keys, entry.arguments
+        return hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:16]
 
     def _arguments(self, name: str) -> tuple[str, ...]:
         """Return the fields that a store's aggregates read, or for a side of a join, its input if it has only one."""

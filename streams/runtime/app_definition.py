@@ -29,10 +29,6 @@ class AppDefinition(Protocol):
     query_services: list[QueryService]
 
     @property
-    def is_transactional(self) -> bool:
-        """Whether outputs and input offsets are committed in transactions."""
-
-    @property
     def dead_letters(self) -> str:
         """The dead-letter topic."""
 

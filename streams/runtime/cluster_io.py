@@ -5,7 +5,6 @@ from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
 from contextlib import asynccontextmanager, suppress
 from functools import partial
-from math import inf
 
 from ottla.client import (
     BufferFull,
@@ -13,7 +12,6 @@ from ottla.client import (
     ConsumerRecord,
     GroupConsumer,
     OttlaError,
-    Producer,
     Transaction,
     TransactionAborted,
 )
@@ -26,23 +24,77 @@ from ..rows import InputBatch, Rows, batches_of
 from ..state.changelog import ClusterChangelogs
 
 RECORDS_AT_ONCE = 2_000
-IDLE_S = 0.005
-"""Outputs that follow a pause of this length, which is the producer's linger, are sent at once."""
 STARTS_S = 30.0
 """How often a worker checks whether retention has emptied a partition."""
 TRANSACTION_S = 15.0
 """The transaction timeout. The cluster then aborts a dead worker's transaction, and others can take over."""
 
 
-class GroupInputs:
-    """Records from the partitions that the group assigns to this worker."""
+class TransactionSender:
+    """Sends records in a transaction. Records that the buffer cannot take wait here, in order.
 
-    def __init__(self, consumer: GroupConsumer[bytes, bytes], codecs: Sequence[TopicCodec] = ()) -> None:
+    All records also wait while ``recorder`` has yet to write a new output format to the worker registry.
+    """
+
+    def __init__(
+        self,
+        transaction: Transaction[bytes, bytes],
+        recorder: FormatRecorder,
+        held: Callable[[], Mapping[TopicPartitionKey, int]] = dict,
+    ) -> None:
+        self._transaction = transaction
+        self._recorder = recorder
+        self._held = held
+        self._waiting: deque[Callable[[], object]] = deque()
+
+    def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
+        keys, values, times, headers = encoded[:4]
+        self._waiting.append(
+            partial(self._transaction.send_columns_nowait, topic, values, keys, headers, partition, times)
+        )
+        self._push()
+
+    def _push(self) -> None:
+        while self._waiting and not self._recorder.is_pending:
+            try:
+                self._waiting[0]()
+            except BufferFull:
+                return
+            self._waiting.popleft()
+
+    async def wait_for_capacity(self) -> None:
+        self._push()
+        while self._waiting:
+            await (self._recorder.record() if self._recorder.is_pending else self._transaction.flush())
+            self._push()
+
+    def consumed_up_to(self, positions: Mapping[TopicPartitionKey, int]) -> None:
+        self._transaction.consumed_up_to({**self._held(), **positions})
+
+
+class ClusterTransactionalIO:
+    """The engine's IO: it reads with a group consumer, and commits the offsets in transactions."""
+
+    def __init__(
+        self,
+        client: Client,
+        consumer: GroupConsumer[bytes, bytes],
+        transactional_id: str,
+        partitions: Callable[[], Awaitable[Mapping[str, int]]],
+        recorder: FormatRecorder,
+        codecs: Sequence[TopicCodec] = (),
+    ) -> None:
         self._consumer = consumer
         self._codecs = codecs
         self._read: InputBatch | None = None  # its schemas are not known yet
         hand_records_on(consumer)
         self._columns = consumer.columns(RECORDS_AT_ONCE)
+        self._recorder = recorder
+        self._starts: dict[TopicPartitionKey, int] = {}  # the first offsets that retention has left
+        self._partitions = partitions
+        self._client = client
+        self._transactional_id = transactional_id
+        self.changelogs = ClusterChangelogs(client)
 
     async def read(self) -> Sequence[InputBatch]:
         while True:
@@ -71,122 +123,13 @@ class GroupInputs:
         if topic_partition in self._consumer.assignment:
             self._consumer.resume(topic_partition)
 
-    async def commit(self, offsets: Mapping[TopicPartitionKey, int]) -> None:
-        await self._consumer.commit(offsets)
-
-
-class ProducerOutputs:
-    """Sends records with a producer, or in a transaction. Records that the buffer cannot take wait here, in order.
-
-    All records also wait while ``recorder`` has yet to write a new output format to the worker registry.
-    """
-
-    def __init__(self, producer: Producer[bytes, bytes] | Transaction[bytes, bytes], recorder: FormatRecorder) -> None:
-        self._recorder = recorder
-        self._producer = producer
-        self._waiting: deque[Callable[[], asyncio.Future[None]]] = deque()
-        self._sent: list[asyncio.Future[None]] = []  # not known to be acknowledged
-
-    def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
-        keys, values, times, headers = encoded[:4]
-        self._waiting.append(
-            partial(self._producer.send_columns_nowait, topic, values, keys, headers, partition, times)
-        )
-        self._push()
-
-    def _push(self) -> None:
-        while self._waiting and not self._recorder.is_pending:
-            try:
-                self._sent.append(self._waiting[0]())
-            except BufferFull:
-                return
-            self._waiting.popleft()
-
-    async def wait_for_capacity(self) -> None:
-        self._push()
-        while self._waiting:
-            await (self._recorder.record() if self._recorder.is_pending else self._producer.flush())
-            self._push()
-
-    async def stored(self) -> None:
-        await self.wait_for_capacity()
-        sent = list(self._sent)
-        await self._producer.flush()
-        for future in sent:
-            future.result()  # a failed one stays, so that no later commit passes its records
-        del self._sent[: len(sent)]
-
-
-class PromptOutputs(ProducerOutputs):
-    """Sends records outside of transactions. The first records after a pause are flushed without a linger."""
-
-    def __init__(self, producer: Producer[bytes, bytes], recorder: FormatRecorder) -> None:
-        super().__init__(producer, recorder)
-        self._sent_s = -inf
-        self._must_flush = asyncio.Event()
-
-    def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
-        super().send(topic, encoded, rows, partition)
-        now_s = asyncio.get_running_loop().time()
-        if now_s - self._sent_s >= IDLE_S:
-            self._must_flush.set()
-        self._sent_s = now_s
-
-    async def flush_after_pauses(self) -> None:
-        """Flush the producer whenever records are sent after an idle period. Runs until cancelled.
-
-        This runs beside the engine, so that a partition without a leader does not block the others.
-        """
-        while True:
-            await self._must_flush.wait()
-            self._must_flush.clear()
-            await self._producer.flush()  # ``stored`` raises the errors of the records
-
-
-class ClusterTransactionOutputs(ProducerOutputs):
-    """Sends records in a transaction, which also commits the input offsets."""
-
-    def __init__(
-        self,
-        transaction: Transaction[bytes, bytes],
-        recorder: FormatRecorder,
-        held: Callable[[], Mapping[TopicPartitionKey, int]],
-    ) -> None:
-        super().__init__(transaction, recorder)
-        self._transaction = transaction
-        self._held = held
-
-    def consumed_up_to(self, positions: Mapping[TopicPartitionKey, int]) -> None:
-        self._transaction.consumed_up_to({**self._held(), **positions})
-
-
-class ClusterTransactionalIO(GroupInputs):
-    """The exactly-once engine's IO: it reads with a group consumer, and commits the offsets in transactions."""
-
-    def __init__(
-        self,
-        client: Client,
-        consumer: GroupConsumer[bytes, bytes],
-        transactional_id: str,
-        partitions: Callable[[], Awaitable[Mapping[str, int]]],
-        recorder: FormatRecorder,
-        codecs: Sequence[TopicCodec] = (),
-    ) -> None:
-        super().__init__(consumer, codecs)
-        self._recorder = recorder
-        self._starts: dict[TopicPartitionKey, int] = {}  # the first offsets that retention has left
-        self._partitions = partitions
-        self._client = client
-        self._transactional_id = transactional_id
-        self.changelogs = ClusterChangelogs(client)
-
     @asynccontextmanager
-    async def begin(self) -> AsyncIterator[ClusterTransactionOutputs]:
+    async def begin(self) -> AsyncIterator[TransactionSender]:
         self._client.cluster.reads_own_commits = False  # restoring waits for open transactions itself
         transaction = self._client.transaction(self._transactional_id, consumer=self._consumer, timeout_s=TRANSACTION_S)
         try:
             async with transaction as opened:
-                yield ClusterTransactionOutputs(opened, self._recorder, self._held)
+                yield TransactionSender(opened, self._recorder, self._held)
         except TransactionAborted:
             self._read = None
             raise

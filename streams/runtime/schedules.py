@@ -12,6 +12,7 @@ chosen one make one call, and the next worker sees whether the present period ha
 import asyncio
 import inspect
 import logging
+import time
 import uuid
 from collections import Counter
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
@@ -226,3 +227,8 @@ async def run_together(main: Coroutine[Any, Any, None], others: Iterable[Corouti
         await cancel_and_wait(*tasks)
     for task in ended:
         task.result()
+
+
+def wall_clock_ms() -> int:
+    """Return the time in milliseconds since 1970."""
+    return time.time_ns() // 1_000_000

@@ -43,8 +43,6 @@ class Task:
             self._moved, context.moved = context.moved, self._resume
         self._timed = [step for step in self._steps if step.follows_watermark]
         self.has_due_times = any(type(step).due_time_ms is not Step.due_time_ms for step in self._timed)
-        self._next: int | None = None
-        self.committed: int | None = None
 
     def _mark_steps(self, segments: Iterable[Segment], positioned: Container[Step]) -> None:
         """Find the steps that need single rows, and those that need the watermark of each row."""
@@ -70,7 +68,6 @@ class Task:
         if self.takes_runs and self._context.run is None:
             self.feed_run(MergedRun([batch], [batch.topic] * len(batch.offsets)))
             return
-        self._next = batch.offsets[-1] + 1
         count = len(batch.offsets)
         for some in (batch.part(at, at + 1) for at in range(count)) if batch.topic in self._serial else (batch,):
             rows = rows_of(some)
@@ -96,10 +93,6 @@ class Task:
             except Exception as error:  # the event loop would only log it
                 self.failures.handle(self._steps[0].name, run.batches[0].record(0), error, "stop")
         self._moved()
-
-    def skip_to(self, offset: int) -> None:
-        """Advance the position to ``offset``, skipping transaction markers and aborted records."""
-        self._next = max(offset, self._next or 0)
 
     # --- event time --------------------------------------------------------------------------------------------------
 
@@ -162,16 +155,6 @@ class Task:
     def due_ms(self) -> int | None:
         """The wall-clock time at which ``tick`` next has work if no record arrives, or None."""
         return min((due_ms for step in self._steps if (due_ms := step.due_ms) is not None), default=None)
-
-    @property
-    def position(self) -> int | None:
-        """The offset before which everything is handled, so that it may be committed. None before the first record.
-
-        It is only defined for a task with one topic.
-        """
-        stopped = self.failures.stopped
-        waiting = [step.oldest for step in self._steps] + [None if stopped is None else stopped.offset, self._next]
-        return min((offset for offset in waiting if offset is not None), default=None)
 
     @property
     def has_calls(self) -> bool:

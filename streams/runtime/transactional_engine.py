@@ -1,8 +1,7 @@
 """The exactly-once engine of a worker. Its counterpart is Kafka Streams' StreamThread with ``exactly_once_v2``.
 
-It runs the applications that have state or request exactly-once; ``engine`` runs the others. A task is one subtopology
-for one partition number. All tasks of a worker share one transaction at a time, which contains their output records,
-the changelog records of their stores, their watermark records, and the input offsets.
+A task is one subtopology for one partition number. All tasks of a worker share one transaction at a time, which
+contains their output records, the changelog records of their stores, their watermark records, and the input offsets.
 
 A task is created when all of its partitions are assigned. It restores its stores from their changelogs, processes
 records, and is dropped when a partition is revoked (after the open transaction) or lost (at once). The main loop is:
@@ -427,7 +426,7 @@ class TransactionalEngine:
                 except TransactionAborted as aborted:
                     if not aborted.retriable:
                         raise
-                    log.warning("A transaction was aborted, so its records are handled again: %s", aborted)
+                    log.info("A transaction was aborted, so its records are handled again: %s", aborted)
                     self._is_slow = True
                     self._roll_back()
                 except OttlaError as error:

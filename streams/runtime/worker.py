@@ -54,14 +54,14 @@ from ..state.standbys import Standbys, copy_route
 from ..state.storage import Storages, in_memory
 from ..state.task_file import StoreCache, TaskFile
 from ..steps.topic_limits import RecordLimits, TopicLimits, follow_limits, is_refused_record, read_limits
-from ..tools.checks import NO_INPUT, check_start, explain_refusal, missed_tombstones_hint, trimmed_hint
+from ..tools.checks import NO_INPUT, explain_refusal, missed_tombstones_hint, trimmed_hint
+from ..tools.start import check_start
 from .app_definition import AppDefinition
 from .assignor import TaskAssignor, WorkerSubscription
-from .cluster_io import ClusterTransactionalIO, GroupInputs, PromptOutputs
-from .engine import Engine, wall_clock_ms
+from .cluster_io import ClusterTransactionalIO
 from .http_server import Listener, StreamsMetrics, http_port, parse_address
 from .internal_topics import PartitionWatch, create_internal_topics, internal_configs, trim_forever, waited_for_undelete
-from .schedules import Scheduler, run_beside, run_together
+from .schedules import Scheduler, run_beside, run_together, wall_clock_ms
 from .transactional_engine import TransactionalEngine
 
 log = logging.getLogger("ottla.streams")
@@ -134,7 +134,7 @@ class ApplicationWorker:
     """Runs one worker of an application until it is cancelled or a step fails.
 
     ``http`` is the address of its HTTP port, or None for no port. The default is DEFAULT_HTTP, or any free port if that
-    one is taken. A worker with state keeps its stores and its identity in the directory ``data``. If ``identity`` is
+    one is taken. A worker keeps its stores and its identity in the directory ``data``. If ``identity`` is
     given, it is the worker's name, and the directory is not used.
     """
 
@@ -169,7 +169,7 @@ class ApplicationWorker:
         self._standbys: Standbys | None = None
         self._watch: PartitionWatch | None = None
         self._first_limits: Mapping[str, RecordLimits] = {}  # as they were when the engine started
-        self.engine: Engine | TransactionalEngine | None = None
+        self.engine: TransactionalEngine | None = None
         self.address: str | None = None  # of the open port
 
     async def run(self) -> None:
@@ -220,14 +220,13 @@ class ApplicationWorker:
     async def _run(self, client: Client) -> None:
         app = self._app
         async with AsyncExitStack() as opened:
-            if app.is_transactional and self._identity is None:
-                self._name, directory = opened.enter_context(worker_identity(self._data, app.name))
-                self._stores = directory if app.has_files and app.graph.stores else None
+            if self._identity is None:
+                self._claim_identity(opened)
             await until_no_moved_stores(client, app.graph)
             deployment = await check_start(client, app, self._name)
             registry, self._program = deployment.registry, program_of(app.graph)
             recorder = FormatRecorder(client, app.name, registry.output_formats)
-            partitions = await create_internal_topics(client, app.graph) if app.is_transactional else {}
+            partitions = await create_internal_topics(client, app.graph)
             self._watch = watch = PartitionWatch(client, app.graph, partitions)
             consumer = client.consumer(
                 app.graph.topics,
@@ -277,15 +276,26 @@ class ApplicationWorker:
             self._scheduler = Scheduler(app.schedules, periods, wall_clock_ms, lambda: first in consumer.assignment)
             servers = ",".join(map(str, client.cluster.succession.servers))
             async with kept_alive(servers, consumer, SESSION_S), consumer:
-                regular = self._scheduler.runs()
                 try:
-                    await run_together(engine.run(), [*regular, watch.run()] if app.is_transactional else regular)
+                    await run_together(engine.run(), [*self._scheduler.runs(), watch.run()])
                 except OttlaError as error:
                     if error.code == "OTTLA-OFFSET-OUT-OF-RANGE":
                         error.hint = trimmed_hint(app)
                     elif isinstance(error, TombstonesMissed):
                         error.hint = missed_tombstones_hint(app)
                     raise
+
+    def _claim_identity(self, opened: AsyncExitStack) -> None:
+        """Take the name in the state directory, with which a restart aborts a crashed worker's transaction at once."""
+        app = self._app
+        try:
+            self._name, directory = opened.enter_context(worker_identity(self._data, app.name))
+        except OttlaError as error:
+            if app.graph.stores:
+                raise
+            log.info("After a crash, results wait for the transaction's timeout, since %s", error.args[0])
+        else:
+            self._stores = directory if app.has_files and app.graph.stores else None
 
     async def _open_port(
         self,
@@ -299,7 +309,7 @@ class ApplicationWorker:
         app, engine = self._app, self.engine
         assert engine is not None
         routes: Sequence[web.RouteDef] = ()
-        if isinstance(engine, TransactionalEngine) and app.graph.stores:
+        if app.graph.stores:
             service = self._make_query_service(engine, partitions, opened)
             routes = [*store_routes(service, Events(client)), copy_route(self._file)]
         if self._http is not None:
@@ -345,13 +355,9 @@ class ApplicationWorker:
         recorder: FormatRecorder,
         deployment: Deployment,
         opened: AsyncExitStack,
-    ) -> Engine | TransactionalEngine:
+    ) -> TransactionalEngine:
         app = self._app
         codecs = await open_codecs(app.graph.codecs, app.graph.outputs, client)
-        if not app.is_transactional:
-            outputs = PromptOutputs(await opened.enter_async_context(client.producer()), recorder)
-            run_beside(outputs.flush_after_pauses(), opened)
-            return Engine(app, GroupInputs(consumer, codecs), outputs)
         run_beside(trim_forever(client, app.graph, consumer.committed), opened)
         storages: Storages = in_memory
         if self._stores is not None:
@@ -405,7 +411,7 @@ class ApplicationWorker:
     def _subscription(self) -> WorkerSubscription:
         """Return this worker's user data for the assignor."""
         engine, standbys = self.engine, self._standbys
-        if self._stores is None or standbys is None or not isinstance(engine, TransactionalEngine):
+        if self._stores is None or standbys is None or engine is None:
             return WorkerSubscription(self._program)
         files = tuple((*task, time_s) for task, time_s in copies(self._stores).items())
         heavy = tuple(task_key for task_key, task in engine.tasks.items() if task.is_heavy)
@@ -419,12 +425,12 @@ class ApplicationWorker:
 
         Otherwise its tasks stay assigned for a session timeout, since a restart is faster than restoring elsewhere.
         """
-        large = self.engine.large if isinstance(self.engine, TransactionalEngine) else set[TopicPartitionKey]()
+        large = self.engine.large if self.engine is not None else set[TopicPartitionKey]()
         return large <= self._registry.copied
 
     def _file(self, subtopology: str, number: int) -> TaskFile | None:
         """Return a task's state file for another worker to copy, or None unless the task is here and fully restored."""
-        task = self.engine.tasks.get((subtopology, number)) if isinstance(self.engine, TransactionalEngine) else None
+        task = self.engine.tasks.get((subtopology, number)) if self.engine is not None else None
         if task is None or not task.is_loaded or not isinstance(task.storage, TaskFile):
             return None
         return task.storage
@@ -440,7 +446,7 @@ class ApplicationWorker:
         self._announce()
         if self._scheduler is not None:
             self._scheduler.note_assignment()
-        if isinstance(self.engine, TransactionalEngine):
+        if self.engine is not None:
             assert self._watch is not None
             self.engine.assign(self._watch.usable(topic_partitions))
 

@@ -21,7 +21,6 @@ from ..queries.in_process import Queries
 from ..queries.service import QueryResult, QueryService, StoreQuery
 from ..runtime.app_definition import AppDefinition
 from ..runtime.assignor import TaskKey
-from ..runtime.engine import Engine
 from ..runtime.internal_topics import internal_configs
 from ..runtime.schedules import Scheduler, run_together
 from ..runtime.stateful_task import StatefulTask
@@ -30,7 +29,7 @@ from ..runtime.watermarks import InputProgress
 from ..state.storage import Storages
 from ..steps.output_formats import OutputFormats
 from ..steps.topic_limits import RecordLimits, TopicLimits
-from .memory import MemoryInputs, MemoryOutputs, MemoryPeriods, MemoryTopics, MemoryTransactionalIO
+from .memory import MemoryPeriods, MemoryTopics, MemoryTransactionalIO
 
 TICK_S, TURNS = 0.01, 5
 """The virtual time between two checks of busy workers, and the number of loop iterations in which none passes."""
@@ -44,7 +43,6 @@ class SimulatedWorker:
     def __init__(self, app: AppDefinition, topics: MemoryTopics, storages: Storages, progress: InputProgress) -> None:
         self._app = app
         self._topics = topics
-        self._outputs = MemoryOutputs(topics)
         self._periods = MemoryPeriods(topics.periods)
         self._scheduler = Scheduler(app.schedules, self._periods, topics.now_ms, self._is_chosen)
         self._resources = AsyncExitStack()
@@ -52,17 +50,11 @@ class SimulatedWorker:
         self.committed_drops: Counter[tuple[str, str]] = Counter()
         self.committed_unmatched: Counter[str] = Counter()
         self.running: asyncio.Task[None] | None = None
-        self.inputs: MemoryInputs
-        self.engine: Engine | TransactionalEngine
-        if app.is_transactional:
-            self.inputs = transactional_io = MemoryTransactionalIO(topics, app.graph.topics, self._note_commit)
-            partitions = dict.fromkeys(app.graph.topics, topics.partitions)
-            self.engine = TransactionalEngine(
-                app, transactional_io, partitions, topics.now_ms, storages, is_test=True, progress=progress
-            )
-        else:
-            self.inputs = MemoryInputs(topics, self._note_commit)
-            self.engine = Engine(app, self.inputs, self._outputs, is_test=True)
+        self.inputs = MemoryTransactionalIO(topics, app.graph.topics, self._note_commit)
+        partitions = dict.fromkeys(app.graph.topics, topics.partitions)
+        self.engine = TransactionalEngine(
+            app, self.inputs, partitions, topics.now_ms, storages, is_test=True, progress=progress
+        )
 
     async def start(self) -> None:
         app = self._app
@@ -84,7 +76,7 @@ class SimulatedWorker:
 
     async def kill(self) -> None:
         """End the worker as a crash would: its further sends and commits are discarded."""
-        self.inputs.is_cut = self._outputs.is_cut = self._periods.is_cut = True
+        self.inputs.is_cut = self._periods.is_cut = True
         self._scheduler.grace_s = 0
         self.engine.lose(list(self.engine.tasks))
         await self.stop()
@@ -97,14 +89,11 @@ class SimulatedWorker:
         self.tasks |= tasks
         self._scheduler.note_assignment()
         self.inputs.assign(self._partitions_of(tasks))
-        if isinstance(self.engine, TransactionalEngine):
-            self.engine.assign(self._partitions_of(tasks))
+        self.engine.assign(self._partitions_of(tasks))
 
     async def revoke(self, tasks: set[TaskKey]) -> None:
         """Commit and end these tasks."""
         topic_partitions = self._partitions_of(tasks)
-        if isinstance(self.engine, Engine):  # it would begin a task again for a record that it reads meanwhile
-            self.inputs.revoke(topic_partitions)
         await self.engine.revoke(topic_partitions)
         self.inputs.revoke(topic_partitions)
         self.tasks -= tasks
@@ -199,8 +188,7 @@ class SimulatedGroup:
         """Wait until the workers have handled all input. Raises the error of one that has failed."""
         await self._until_handled()
         for member in self.members:
-            if isinstance(member.engine, TransactionalEngine):
-                member.engine.refresh()
+            member.engine.refresh()
         await self._until_handled()
 
     async def _until_handled(self) -> None:
@@ -250,13 +238,7 @@ class SimulatedGroup:
 
     @property
     def tasks(self) -> Mapping[TopicPartitionKey, StatefulTask]:
-        engines = (member.engine for member in self.members)
-        return {
-            task_key: task
-            for engine in engines
-            if isinstance(engine, TransactionalEngine)
-            for task_key, task in engine.tasks.items()
-        }
+        return {task_key: task for member in self.members for task_key, task in member.engine.tasks.items()}
 
     async def query(self, store: str, subtopology: str, query: StoreQuery) -> list[QueryResult]:
         """Stand in for a query of other workers. There are no results, because a simulation's tasks are all local."""

@@ -116,13 +116,25 @@ class MemoryTopics:
             await asyncio.sleep(self._latency_s * self.rng.random() ** 2)
 
 
-class MemoryInputs:
-    """Reads the partitions of one worker, from the committed offsets. The seed decides which partition is next.
+def _written_type(plain: object, data: bytes | None) -> type:
+    """Return the type to decode ``data`` as. That is the type of ``plain``, unless an int was encoded as a float."""
+    is_float = (
+        type(plain) is int and plain != 0 and len(data or b"") == 8 and struct.unpack(">d", data or b"") == (plain,)
+    )
+    return float if is_float else type(plain)
+
+
+class MemoryTransactionalIO:
+    """A simulated worker's reads and transactions. The seed decides which partition is read next.
 
     ``on_commit`` is called whenever a commit has taken effect. ``is_cut`` is set by a crash, and disables commits.
     """
 
-    def __init__(self, topics: MemoryTopics, on_commit: Callable[[], None]) -> None:
+    def __init__(self, topics: MemoryTopics, names: Sequence[str], on_commit: Callable[[], None]) -> None:
+        self.changelogs = MemoryChangelogs(topics)
+        self._names = names
+        self._sent: list[tuple[str, Rows, Rows, int | None]] = []  # in the open transaction
+        self._up_to: Mapping[TopicPartitionKey, int] = {}
         self._topics = topics
         self._on_commit = on_commit
         self._positions: dict[TopicPartitionKey, int] = {}
@@ -179,55 +191,6 @@ class MemoryInputs:
         self._paused.discard(topic_partition)
         self._topics.wake()
 
-    async def commit(self, offsets: Mapping[TopicPartitionKey, int]) -> None:
-        if not self.is_cut:
-            self._topics.committed.update(offsets)
-            self._on_commit()
-
-
-class MemoryOutputs:
-    """A simulated worker's writes to MemoryTopics, without transactions. Records are appended immediately."""
-
-    def __init__(self, topics: MemoryTopics) -> None:
-        self._topics = topics
-        self.is_cut = False
-
-    def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
-        if not self.is_cut:
-            self._topics.check(topic, encoded, partition)
-            self.store(topic, encoded, rows, partition)
-
-    def store(self, topic: str, encoded: Rows, rows: Rows, partition: int | None) -> None:
-        """Append records that have already passed ``MemoryTopics.check``."""
-        for key, value, time_ms, headers, plain_key, plain_value in zip(
-            *encoded[:4], rows.keys, rows.values, strict=True
-        ):
-            stored = self._topics.append(topic, key, value, headers, time_ms, partition)
-            self._topics.kinds[stored[:3]] = _written_type(plain_key, key), _written_type(plain_value, value)
-
-    async def wait_for_capacity(self) -> None: ...
-
-    async def stored(self) -> None: ...
-
-
-def _written_type(plain: object, data: bytes | None) -> type:
-    """Return the type to decode ``data`` as. That is the type of ``plain``, unless an int was encoded as a float."""
-    is_float = (
-        type(plain) is int and plain != 0 and len(data or b"") == 8 and struct.unpack(">d", data or b"") == (plain,)
-    )
-    return float if is_float else type(plain)
-
-
-class MemoryTransactionalIO(MemoryInputs):
-    """A simulated worker's transactional reads and writes of MemoryTopics. Outputs are buffered until the commit."""
-
-    def __init__(self, topics: MemoryTopics, names: Sequence[str], on_commit: Callable[[], None]) -> None:
-        super().__init__(topics, on_commit)
-        self.changelogs = MemoryChangelogs(topics)
-        self._names = names
-        self._sent: list[tuple[str, Rows, Rows, int | None]] = []
-        self._up_to: Mapping[TopicPartitionKey, int] = {}
-
     def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
         self._topics.check(topic, encoded, partition)
         self._sent.append((topic, encoded, rows, partition))
@@ -257,9 +220,8 @@ class MemoryTransactionalIO(MemoryInputs):
         positions = {**self._positions, **self._up_to}
         await self._topics.delay()
         if not self.is_cut:
-            outputs = MemoryOutputs(self._topics)
             for sent in self._sent:
-                outputs.store(*sent)
+                self._store(*sent)
             changelogs = {(topic, number) for topic, _, _, number in self._sent if topic not in self._names}
             for topic, number in sorted(changelogs, key=str):
                 if number is not None:
@@ -267,6 +229,13 @@ class MemoryTransactionalIO(MemoryInputs):
             self._topics.committed.update(positions)
             self._on_commit()
         await asyncio.sleep(0)  # the worker may crash before it knows
+
+    def _store(self, topic: str, encoded: Rows, rows: Rows, partition: int | None) -> None:
+        for key, value, time_ms, headers, plain_key, plain_value in zip(
+            *encoded[:4], rows.keys, rows.values, strict=True
+        ):
+            stored = self._topics.append(topic, key, value, headers, time_ms, partition)
+            self._topics.kinds[stored[:3]] = _written_type(plain_key, key), _written_type(plain_value, value)
 
     async def follow(self, topic: str) -> AsyncIterator[Sequence[InputBatch]]:
         read = dict.fromkeys(range(self._topics.partitions), 0)

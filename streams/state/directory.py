@@ -17,7 +17,7 @@ from ottla.common.system import boot_id, sync_file, sync_path
 from .task_file import StoreCache, TaskFile
 
 # --- identity ---------------------------------------------------------------------------------------------------------
-# The identity of a stateful worker. It survives restarts, so that the cluster aborts the transaction that a crash left.
+# The identity of a worker. It survives restarts, so that the cluster aborts the transaction that a crash left.
 
 DEFAULT_DIRECTORY = "ottla-streams"
 

@@ -1,4 +1,4 @@
-"""The checks before a worker starts, and the recording of the internal topics' formats once they have passed.
+"""The checks before a worker starts, and the internal topics' formats in the worker registry.
 
 The checks change nothing. A worker raises the first refusal; `ottla streams plan` runs them too, and shows all.
 """
@@ -14,18 +14,16 @@ import msgspec
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, TopicExists, TopicNotFound
 from ottla.client.spi.cluster import Need, check_permission, group_if_any, require_all
 from ottla.client.spi.owners import TopicMetadata
-from ottla.common.streams_topics import REPARTITION_SUFFIX
 
 from ..dsl.topology import Topology
 from ..errors import REBUILD, START_OVER
 from ..legacy.lineage import field_searches
 from ..registry.announcer import create_registry
 from ..registry.entries import LINEAGE, STORE, SUFFIX
-from ..registry.formats import WRITE_S
 from ..registry.reader import WorkerRegistry, read_snapshot
 from ..registry.topologies import check_program
 from ..releases.deployment import Deployment, keep_order
-from ..releases.handover import count_in_flight, in_flight
+from ..releases.handover import in_flight
 from ..releases.owners import Ownership
 from ..runtime.app_definition import AppDefinition
 from ..runtime.internal_topics import internal_configs, layout_of
@@ -60,11 +58,25 @@ def changed_format(graph: Topology, registry: WorkerRegistry, topic: str) -> str
     return None
 
 
+ACCEPTED = "acceptance of "
+
+
+def acceptance(deployment: Deployment, store: str) -> str:
+    """Return the digest of the definition with which an operator has accepted a store as incomplete, or ""."""
+    return deployment.registry.stores.get(ACCEPTED + store, "")
+
+
 def registry_updates(deployment: Deployment, topics: Container[str]) -> dict[bytes, object]:
     """Return the records that would describe these internal topics in the worker registry as the release has them."""
     graph, registry = deployment.graph, deployment.registry
     texts = {name: text for topic in graph.formats if topic in topics for _, name, text in _entries(graph, topic)}
     texts |= {name: spec.meaning for name, spec in graph.stores.items() if spec.changelog in topics}
+    # An acceptance ends when the store is defined in another way, so that it does not cover a later change.
+    texts |= {
+        ACCEPTED + name: ""
+        for name in deployment.lineage.stores
+        if acceptance(deployment, name) not in ("", deployment.digest(name))
+    }
     updates: dict[bytes, object] = {
         STORE + name.encode(): text for name, text in texts.items() if registry.stores.get(name) != text
     }
@@ -116,47 +128,6 @@ def missed_tombstones_hint(app: AppDefinition) -> str:
     return f"Continue without these deletions: ottla group seek {app.name} --to TOPIC:PARTITION:OFFSET. {START_OVER}"
 
 
-async def check_start(client: Client, app: AppDefinition, transactional_id: str) -> Deployment:
-    """Check that an application can start, and raise the first error.
-
-    If the checks pass, this logs their warnings, claims the internal topics, and stores their formats in the registry.
-    """
-    checks = StartChecks(client, app, transactional_id, START_VALUES_MAX)
-    await checks.run()
-    for refusal in checks.refusals:
-        raise refusal.error
-    for _, _, text in checks.warnings:
-        log.warning("%s: %s", app.name, text)
-    deployment = checks.deployment
-    assert deployment is not None
-    for name in deployment.lineage.stores:
-        if text := deployment.outdated(name):
-            log.warning("The store %s continues. %s", name, text)
-    await _warn_of_unread_topics(deployment)
-    await deployment.ownership.claim(client, [*internal_configs(app.graph), *deployment.unused_topics()])
-    try:
-        async with asyncio.timeout(WRITE_S):
-            await update_registry(client, app.name, registry_updates(deployment, internal_configs(app.graph)))
-    except (OttlaError, TimeoutError) as error:  # the tasks do not need it
-        log.warning(
-            "The worker registry of %s lacks the stores' types, so a change is not noticed: %r", app.name, error
-        )
-    return deployment
-
-
-async def _warn_of_unread_topics(deployment: Deployment) -> None:
-    """Warn of records in the last release's repartition topics that this one does not read, as that of a lookup."""
-    for topic in deployment.unused_topics():
-        if (
-            not topic.endswith(REPARTITION_SUFFIX)
-            or deployment.lineage.name_of(topic) not in deployment.release.earlier
-        ):
-            continue
-        if (count := await count_in_flight(deployment, topic)) != "0":
-            text = "This release does not read %s. Records in it that only the last release can handle: %s."
-            log.warning(text, topic, count)
-
-
 async def explain_refusal(client: Client, app: AppDefinition, transactional_id: str, denial: NotAuthorized) -> None:
     """Set the hint of an authorization error to the commands that grant all missing permissions."""
     checks = StartChecks(client, app, transactional_id, START_VALUES_MAX)
@@ -179,7 +150,7 @@ class StartChecks:
         self._graph = app.graph
         self._transactional_id = transactional_id
         self._values_max = values_max
-        self._internal = internal_configs(app.graph) if app.is_transactional else {}
+        self._internal = internal_configs(app.graph)
         self._inputs = sorted({*app.graph.topics, *app.graph.global_tables} - {*app.graph.repartition_topics})
         self._topics: dict[str, TopicMetadata] = {}
         self.registry = WorkerRegistry()
@@ -216,8 +187,7 @@ class StartChecks:
         await self._check_name()
         self._check_meanings()
         self._check_formats()
-        if self._app.is_transactional:
-            await self._check_internal_topics()
+        await self._check_internal_topics()
         await self._check_outputs()
         await self._check_lost_offsets()  # without a timeout: no later step would notice
         await self._check_store_positions()
@@ -270,8 +240,7 @@ class StartChecks:
         """Yield the permissions without which a worker does not start."""
         app = self._app
         yield Need("read", "group", app.name)
-        if app.is_transactional:  # each worker has another id
-            yield Need("write", "transactional-id", self._transactional_id, f"{app.name}-*")
+        yield Need("write", "transactional-id", self._transactional_id, f"{app.name}-*")  # each worker has another id
         yield from (Need("read", "topic", topic) for topic in (*self._inputs, *self._internal))
         yield from (Need("write", "topic", topic) for topic in (*self._graph.outputs, *self._internal))
 

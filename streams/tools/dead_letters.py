@@ -20,7 +20,7 @@ from ..registry.entries import SUFFIX
 from ..registry.formats import FormatRecorder
 from ..registry.reader import read_snapshot
 from ..rows import END, START, InputBatch, InputRecordOrigin, Rows, batches_of, synthetic_rows
-from ..runtime.cluster_io import ProducerOutputs
+from ..runtime.cluster_io import TransactionSender
 from ..runtime.repartition import ORDER
 from ..runtime.task import Task
 from ..steps.failures import Counts, FailureHandler, log_totals
@@ -125,7 +125,7 @@ async def retry(client: Client, app: App, step: str | None = None, locations: Co
     codecs = await open_codecs(app.graph.codecs, app.graph.outputs, client)
     await learn(codecs, batches_of([dead_letter.record for dead_letter in chosen]))
     async with client.transaction(retry_group(app.name)) as transaction:
-        outputs = ProducerOutputs(transaction, recorder)
+        outputs = TransactionSender(transaction, recorder)
         try:
             failed = await _Retry(app, outputs).feed(chosen)
         except ConfigError as refusal:
@@ -142,7 +142,7 @@ async def dismiss(client: Client, app: App, chosen: Sequence[StepDeadLetter]) ->
     if chosen := [each for each in waiting if each[:2] in places]:
         app.limits = TopicLimits(await read_limits(client, [app.dead_letters]))
         async with client.transaction(retry_group(app.name)) as transaction:
-            outputs = ProducerOutputs(transaction, FormatRecorder(client, app.name, {}))
+            outputs = TransactionSender(transaction, FormatRecorder(client, app.name, {}))
             await _settle(app, transaction, outputs, waiting, chosen)
     return len(chosen)
 
@@ -150,7 +150,7 @@ async def dismiss(client: Client, app: App, chosen: Sequence[StepDeadLetter]) ->
 async def _settle(
     app: App,
     transaction: Transaction[bytes, bytes],
-    outputs: ProducerOutputs,
+    outputs: TransactionSender,
     waiting: Sequence[StepDeadLetter],
     chosen: Sequence[StepDeadLetter],
 ) -> None:
@@ -160,7 +160,7 @@ async def _settle(
         time_ms = record.timestamp_ms if limits.accepts_time(record.timestamp_ms, now_ms) else now_ms
         rows = synthetic_rows(record.topic, [record.key], [record.value], [time_ms], [record.headers])
         outputs.send(record.topic, rows, rows, record.partition)
-    await outputs.stored()
+    await outputs.wait_for_capacity()
     ends = {(app.dead_letters, each.partition): each.offset + 1 for each in waiting}  # the last of each counts
     await transaction.commit_offsets(ends, retry_group(app.name))
 
@@ -234,7 +234,7 @@ class _OncePerDeadLetter(Step):
 class _Retry:
     """Feeds the records of dead letters to the topology again, but only along the paths through the failed step."""
 
-    def __init__(self, app: App, outputs: ProducerOutputs) -> None:
+    def __init__(self, app: App, outputs: TransactionSender) -> None:
         self._app = app
         self._outputs = outputs
         self._moved = asyncio.Event()

@@ -9,15 +9,17 @@ from ottla.common.streams_topics import CHANGELOG_SUFFIX, REPARTITION_SUFFIX
 
 from ..dsl.topology import Topology
 from ..errors import REBUILD
+from ..registry.entries import STORE
 from ..registry.topologies import Program
 from ..releases.deployment import Deployment, OffsetRange, describe_ranges
 from ..releases.handover import count_in_flight
 from ..runtime.app_definition import AppDefinition
-from .checks import REFUSALS, StartChecks
+from .checks import ACCEPTED, REFUSALS, StartChecks, acceptance, update_registry
 
 STAYS, NEW, UNUSED, INCOMPLETE = "stays", "new", "unused", "incomplete"
 FAILURES = (*REFUSALS, INCOMPLETE)
-"""The changes with which a plan fails. With INCOMPLETE workers start, but an output lacks results or has wrong ones."""
+"""The changes with which a plan fails, and workers do not start."""
+ACCEPT = "Or, if the results are right without a rebuild: ottla streams plan FILE --accept"
 CONTINUES, CATCHES_UP, BEGINS_EMPTY = "continues", "catches up", "begins empty"
 HAS_A_GAP, IS_DROPPED = "has a gap", "is dropped"
 DELETE = "Once no old worker runs and you will not roll back, delete its state: ottla topic rm"
@@ -37,10 +39,17 @@ class PlannedChange(NamedTuple):
     missing: tuple[OffsetRange, ...] = ()
 
 
-async def plan(client: Client, app: AppDefinition) -> list[PlannedChange]:
-    """Return what deploying this version of an application would change, blocking errors first. Raises OttlaError."""
+async def plan(client: Client, app: AppDefinition, *, accepts: bool = False) -> list[PlannedChange]:
+    """Return what deploying this version of an application would change, blocking errors first. Raises OttlaError.
+
+    With ``accepts``, this records that workers may start with the stores that are incomplete.
+    """
     checks = StartChecks(client, app, f"{app.name}-{uuid.uuid4().hex}", values_max=None)
     await checks.run()
+    if accepts and (deployment := checks.deployment) is not None:
+        digests = {ACCEPTED + row.name: deployment.digest(row.name) for row in await incomplete_stores(checks)}
+        await update_registry(client, app.name, {STORE + name.encode(): text for name, text in digests.items()})
+        checks.registry.stores.update(digests)
     refused = [PlannedChange(each.what, each.name, each.change, str(each.error)) for each in checks.refusals]
     others = _topics(app.graph, checks.registry.program) + await _stores(app.graph, checks)
     others += [] if checks.deployment is None else await _unused_repartition_topics(checks.deployment)
@@ -49,19 +58,33 @@ async def plan(client: Client, app: AppDefinition) -> list[PlannedChange]:
     return refused + [change for change in others if change[:2] not in at_fault]
 
 
+async def incomplete_stores(checks: StartChecks) -> list[PlannedChange]:
+    """Return the rows of the stores with which an output would lack results or have wrong ones."""
+    if (deployment := checks.deployment) is None:
+        return []
+    # Only these need further requests, which could delay a start while a partition has no leader.
+    signs = deployment.catches_up, deployment.is_behind, deployment.redefinition, deployment.new_fields
+    suspects = [name for name in deployment.lineage.stores if any(sign(name) for sign in signs)]
+    rows = [await _store(deployment.graph, checks, name) for name in suspects]
+    return [row for row in rows if row.change == INCOMPLETE]
+
+
+async def _store(graph: Topology, checks: StartChecks, name: str) -> PlannedChange:
+    count, exists = checks.decoded.get(name), graph.stores[name].changelog in checks.present
+    advice, change = "" if count is None else f"Stored values checked: {count}.", STAYS if exists else NEW
+    row = PlannedChange("store", name, change, advice)
+    if (deployment := checks.deployment) is None:
+        return row
+    row = row._replace(outcome=CONTINUES if exists else BEGINS_EMPTY)
+    if name not in deployment.lineage.stores:
+        return row
+    tables = deployment.lineage.inputs_of(name) if deployment.lineage.can_catch_up(name) else ()
+    row = _if_outdated(_with_positions(row, deployment, await deployment.log_offsets(tables)), deployment)
+    return row._replace(change=change) if acceptance(deployment, name) == deployment.digest(name) else row
+
+
 async def _stores(graph: Topology, checks: StartChecks) -> list[PlannedChange]:
-    changes, deployment = [], checks.deployment
-    for name, spec in sorted(graph.stores.items()):
-        count, exists = checks.decoded.get(name), spec.changelog in checks.present
-        advice = "" if count is None else f"Stored values checked: {count}."
-        row = PlannedChange("store", name, STAYS if exists else NEW, advice)
-        if deployment is not None:
-            row = row._replace(outcome=CONTINUES if exists else BEGINS_EMPTY)
-            if name in deployment.lineage.stores:
-                tables = deployment.lineage.inputs_of(name) if deployment.lineage.can_catch_up(name) else ()
-                row = _with_positions(row, deployment, await deployment.log_offsets(tables))
-                row = _if_outdated(row, deployment)
-        changes.append(row)
+    changes = [await _store(graph, checks, name) for name in sorted(graph.stores)]
     for name in sorted(checks.registry.stores.keys() - graph.stores.keys()):
         if (topic := f"{graph.app}-{name}{CHANGELOG_SUFFIX}") in checks.present:
             changes.append(PlannedChange("store", name, UNUSED, f"{DELETE} {topic}", IS_DROPPED))

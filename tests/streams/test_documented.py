@@ -12,7 +12,7 @@ from ottla.streams.testing import World
 DOCS = Path(__file__).parents[2] / "docs"
 PAGES = ("guides/streams", "guides/windows", "guides/joins", "reference/streams", "reference/event-time")
 OF_THE_ENGINE = {
-    "App": {"is_transactional", "written_topics"},
+    "App": {"written_topics"},
     "Retry": {"pauses_s"},
     "Store": {"changed_bytes", "changes", "commit", "committed", "fold", "framed", "load", "prefetch"}
     | {"move", "raw_keys", "remove", "roll_back", "stored", "unframed"}

@@ -146,7 +146,7 @@ class Refused(msgspec.Struct, frozen=True):
 
 
 def test_a_crash_posts_nothing_twice() -> None:
-    app = App("ledger", guarantee="exactly_once")
+    app = App("ledger")
     balances = app.store("balances", key=str, value=int)
 
     def post(entry: Record[str, Entry], balances: Store[str, int]) -> Iterator[Posted | Refused]:
@@ -166,8 +166,8 @@ def test_a_crash_posts_nothing_twice() -> None:
 
 
 @pytest.mark.parametrize("seed", range(5))
-def test_without_a_store_exactly_once_is_a_choice(seed: int) -> None:
-    app = App("copy", guarantee="exactly_once")
+def test_an_application_without_a_store_is_exactly_once(seed: int) -> None:
+    app = App("copy")
     app.stream("in", value=int).map(lambda number: number).to("out")
     with app.test(seed=seed) as world:
         for number in range(50):

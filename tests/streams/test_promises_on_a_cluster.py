@@ -13,7 +13,7 @@ from ottla.client.group_consumer import is_at_end
 from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App
 from ottla.streams.registry.formats import FormatRecorder
-from ottla.streams.runtime import cluster_io, engine, transactional_engine, worker
+from ottla.streams.runtime import cluster_io, transactional_engine, worker
 from ottla.streams.state.changelog import ClusterChangelogs
 from tests.client.time_limit import limited
 
@@ -136,7 +136,6 @@ async def until_no_lag(client: ottla.Client, group: str, offsets: int, reader: a
 async def test_an_idle_reader_commits_past_markers_and_aborted_records(
     servers: LocalCluster, tmp_path: Path, monkeypatch: pytest.MonkeyPatch, kind: str
 ) -> None:
-    monkeypatch.setattr(engine, "COMMIT_S", 0.05)
     monkeypatch.setattr(transactional_engine, "IDLE_COMMIT_S", 0.05)
     app, topic = App(kind), f"{kind}-in"
     stream = app.stream(topic, key=str, value=str)

@@ -70,6 +70,12 @@ class Site:
     async def plan(self, app):
         return {row.name: row for row in await plan(self.client, app) if row.what in ("store", "topic")}
 
+    async def accept(self, app):
+        """Check that a worker refuses an incomplete store, and accept it."""
+        with pytest.raises(OttlaError, match=r"is incomplete for this release.*plan FILE --accept"):
+            await self.run(app)
+        assert "incomplete" not in [row.change for row in await plan(self.client, app, accepts=True)]
+
     async def refused(self, app):
         """Return the error of a worker's start, which the plan must foresee."""
         first = (await plan(self.client, app))[0]

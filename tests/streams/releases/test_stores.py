@@ -265,6 +265,8 @@ async def test_the_plan_names_a_visible_change_of_how_a_store_is_computed(site):
     ):
         row = (await site.plan(app))["a"]
         assert (row.change, text in row.advice) == (change, True)
+    await site.accept(release(keyed=True))
+    assert (await site.plan(app))["a"].change == "incomplete"  # the acceptance was for another change
     await site.rebuild(app, row.advice.split()[-1])
     assert (await site.plan(app))["a"].change == "stays"
     await site.send("sales", sale)
@@ -344,6 +346,7 @@ async def test_a_window_that_has_missed_its_beginning_has_no_final_result(site, 
     new = windowed("new", kind, moved=moved)
     row = (await site.plan(new))["new"]
     assert (row.change, row.outcome) == ("incomplete", "begins empty")
+    await site.accept(new)
     await site.run(new)  # what it lacks must survive a restart
     await site.send("sales", ("tea", 10, 5), ("tea", 100, 12), ("tea", 1000, 45), ("end", 0, 200))
     assert "incomplete" in await site.run(new)
@@ -364,6 +367,7 @@ async def test_a_window_that_lacks_a_withheld_result_is_withheld(site):
     await site.send("sales", ("tea", 1, 2), ("jam", 1, 12))
     await site.run(release("old"))
     await site.send("sales", ("tea", 1, 25), ("tea", 1, 61), ("tea", 1, 62), ("tea", 1, 63), ("end", 0, 200))
+    await site.accept(release("new"))
     await site.run(release("new"))
     assert await site.values("final") == [3]
 
@@ -404,6 +408,8 @@ async def test_a_join_reports_no_record_as_unmatched_whose_match_it_has_missed(s
     assert await site.values("final") == [-7, 1]
     if is_rebuilt:
         await site.rebuild(paying(name, "30s"), f"{name}-left")
+    elif name != "paid":
+        await site.accept(paying(name, "30s"))
     await site.send("orders", ("tea", 2, 21), ("jam", 3, 60), ("end", 4, 200))
     await site.send("payments", ("end", 1, 200))
     await site.run(paying(name, "30s"))

@@ -7,15 +7,12 @@ from collections.abc import AsyncIterator, Callable, Collection, Coroutine, Mapp
 from contextlib import asynccontextmanager
 from functools import wraps
 from statistics import median
-from types import SimpleNamespace
 from typing import Any
 
 import pytest
 
 from ottla.streams import App, tumbling
-from ottla.streams.rows import synthetic_rows
 from ottla.streams.runtime import transactional_engine
-from ottla.streams.runtime.cluster_io import IDLE_S, PromptOutputs
 from ottla.streams.runtime.commit_pacer import CREDITS_MAX
 from ottla.streams.runtime.input_merge import Channels, InputMerger
 from ottla.streams.runtime.stateful_task import StatefulTask
@@ -89,7 +86,7 @@ def word_count() -> App:
 
 
 def copy() -> App:
-    app = App("copy", guarantee="exactly_once")
+    app = App("copy")
     app.stream("lines").to("out")
     return app
 
@@ -173,7 +170,7 @@ async def test_a_transaction_gathers_records_while_a_call_runs() -> None:
         await asyncio.sleep(LINGER_S / 4)
         return line
 
-    app = App("calls", guarantee="exactly_once")
+    app = App("calls")
     lines = app.stream("lines", value=str)
     lines.to("seen")
     lines.map(slow).to("out")
@@ -197,25 +194,6 @@ async def test_a_record_soon_notices_that_another_input_is_at_its_end() -> None:
         worker.send("tea")
         await worker.until_outputs(1)
         assert marker_s <= now_s() < began_s + END_POLL_S_MAX / 2
-
-
-@in_virtual_time
-async def test_without_transactions_only_outputs_after_a_pause_are_flushed() -> None:
-    flushed_after: list[int] = []
-    sent: list[object] = []
-
-    async def flush() -> None:
-        flushed_after.append(len(sent))
-
-    producer = SimpleNamespace(send_columns_nowait=lambda *columns: sent.append(columns), flush=flush)
-    outputs = PromptOutputs(producer, SimpleNamespace(is_pending=False))
-    flushing = asyncio.create_task(outputs.flush_after_pauses())
-    rows = synthetic_rows("out", [None], [b"tea"], [0], [()])
-    for pause_s in (*[IDLE_S / 2] * 9, 2 * IDLE_S, IDLE_S):
-        outputs.send("out", rows, rows)
-        await asyncio.sleep(pause_s)
-    flushing.cancel()
-    assert flushed_after == [1, 11]
 
 
 @pytest.mark.slow

@@ -492,14 +492,11 @@ def test_dropped_records_are_counted_by_step_and_reason_and_logged_once(caplog: 
     ]
 
 
-@pytest.mark.parametrize("guarantee", [{}, {"guarantee": "exactly_once"}], ids=str)
-def test_the_log_gets_the_true_total_after_the_interval_and_at_the_end(
-    guarantee: dict[str, Any], caplog: pytest.LogCaptureFixture
-) -> None:
+def test_the_log_gets_the_true_total_after_the_interval_and_at_the_end(caplog: pytest.LogCaptureFixture) -> None:
     def totals() -> list[str]:
         return [message.rpartition(" ")[2] for message in caplog.messages if "reason=skipped" in message]
 
-    app = App("numbers", on_error="skip", **guarantee)
+    app = App("numbers", on_error="skip")
     app.stream("in", value=str).map(int).to("out")
     with app.test() as world:
         for _ in range(5):

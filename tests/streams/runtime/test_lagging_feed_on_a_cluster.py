@@ -10,7 +10,7 @@ from ottla.client.testing import cluster
 from ottla.streams import App, tumbling
 from ottla.streams.registry import announcer
 from ottla.streams.runtime import cluster_io, watermarks
-from ottla.streams.runtime.engine import wall_clock_ms
+from ottla.streams.runtime.schedules import wall_clock_ms
 from ottla.streams.runtime.worker import ApplicationWorker
 from tests.client.time_limit import limited
 

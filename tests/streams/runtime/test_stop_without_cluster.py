@@ -8,14 +8,12 @@ import pytest
 from ottla.client import connect
 from ottla.client.consume.options import consumer_closed
 from ottla.client.testing import cluster
-from ottla.streams import App
 from ottla.streams.registry import announcer
 from ottla.streams.registry.entries import WorkerEntry
 from ottla.streams.registry.reader import read_registry
-from ottla.streams.runtime import engine, internal_topics
+from ottla.streams.runtime import internal_topics
 from tests.client.time_limit import limited
 from tests.helpers.polling import until
-from tests.streams.runtime.stopping import stopped
 
 
 @limited
@@ -33,25 +31,6 @@ async def test_the_roster_does_not_delay_the_stop(
             await asyncio.wait([task])
     assert task.cancelled()
     assert "The worker registry" not in caplog.text
-
-
-@limited
-async def test_the_last_commit_has_a_timeout(monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture) -> None:
-    async def forever() -> None:
-        is_waiting.set()
-        await asyncio.Event().wait()
-
-    monkeypatch.setattr(engine, "LAST_COMMIT_S", 0.01)
-    is_waiting, app = asyncio.Event(), App("copy")
-    app.stream("in").to("out")
-    worker = engine.Engine(
-        app, SimpleNamespace(read=forever, uncommitted=lambda: {("in", 0): 1}), SimpleNamespace(stored=forever)
-    )
-    worker.tasks["in", 0] = worker._begin(("in", 0))
-    task = asyncio.create_task(worker.run())
-    await is_waiting.wait()
-    await stopped(task)
-    assert "not committed, and will be handled again: the cluster did not respond" in caplog.text
 
 
 @limited

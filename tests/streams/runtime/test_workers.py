@@ -16,7 +16,6 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.streams import App, StepFailed
 from ottla.streams.registry.entries import RUNNING, STANDBY, WorkerEntry
 from ottla.streams.registry.reader import read_registry
-from ottla.streams.runtime import engine
 from ottla.streams.runtime.worker import ApplicationWorker
 from ottla.streams.state import standbys
 from ottla.streams.state.changelog import ClusterChangelogs
@@ -89,7 +88,6 @@ async def test_workers_share_the_partitions_and_lose_nothing(servers: LocalClust
 async def test_a_worker_continues_after_what_was_handled(
     servers: LocalCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(engine, "LAST_COMMIT_S", 60.0)  # on a busy machine, the commit may take seconds
     app = App("goes-on")
     seen: list[int] = []
     app.stream("steps", key=str, value=int).for_each(seen.append).to("steps-copied")

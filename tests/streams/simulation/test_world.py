@@ -154,4 +154,4 @@ def test_a_result_that_its_topic_refuses_is_an_error_of_its_record(change, error
             world.send("in", value, key="a")
         with pytest.raises(StepFailed, match=f"to out failed for the record in-0 at offset 1: .*{error}"):
             world.read("out")
-        assert len(world._topics.logs["out", 0]) == 1
+        assert not world._topics.logs["out", 0]

@@ -17,10 +17,10 @@ from ottla.streams.runtime.internal_topics import create_internal_topics
 from ottla.streams.runtime.worker import ApplicationWorker
 from ottla.streams.state.changelog import ClusterChangelogs
 from ottla.streams.state.task_file import TaskFile
-from ottla.streams.tools.checks import check_start
 from ottla.streams.tools.plan import plan
 from ottla.streams.tools.rebuild import rebuild
 from ottla.streams.tools.reset import reset
+from ottla.streams.tools.start import check_start
 from tests.client.time_limit import limited
 from tests.connect.tasks.harness import client, name, send, servers, stored
 from tests.connect.tasks.restores import back_up, bring_back, id_of, set_origin

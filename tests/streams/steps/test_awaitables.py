@@ -50,10 +50,9 @@ FORMS = {
 }
 
 
-@pytest.mark.parametrize("guarantee", ["at_least_once", "exactly_once"])
 @pytest.mark.parametrize("form", FORMS)
-def test_each_step_without_a_store_awaits_and_keeps_the_order(form: str, guarantee: Any) -> None:
-    app, waiting = App("waits", guarantee=guarantee), FORMS[form]
+def test_each_step_without_a_store_awaits_and_keeps_the_order(form: str) -> None:
+    app, waiting = App("waits"), FORMS[form]
     numbers = app.stream("in", value=int).filter(waiting(lambda number: number != 3))
     numbers = numbers.flat_map(waiting(lambda number: [number, number + 30])).map(waiting(lambda number: number + 1))
     numbers.key_by(waiting(str)).process(waiting(lambda record: [-record.value])).to("out")

@@ -98,33 +98,29 @@ def servers() -> Iterator[LocalCluster]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("guarantee", ["at_least_once", "exactly_once"])
 @limited
-async def test_a_worker_that_has_stopped_at_a_second_format_stops_again(
-    servers: LocalCluster, guarantee: str, tmp_path: Path
-) -> None:
-    app, address = writing((10, 0.5), name=guarantee, guarantee=guarantee), ",".join(servers)
+async def test_a_worker_that_has_stopped_at_a_second_format_stops_again(servers: LocalCluster, tmp_path: Path) -> None:
+    app, address = writing((10, 0.5), name="formats"), ",".join(servers)
     async with ottla.connect(servers) as client, client.producer(value=int) as producer:
-        await client.admin.create_topic(f"{guarantee}-out")
-        await producer.send(f"{guarantee}-in", 0)
+        await client.admin.create_topic("formats-out")
+        await producer.send("formats-in", 0)
         running = asyncio.create_task(app.serve(address, data=str(tmp_path)))
-        async with client.consumer(f"{guarantee}-out", value=int) as consumer:
+        async with client.consumer("formats-out", value=int) as consumer:
             assert (await anext(consumer)).value == 10
         await stopped(running)
-        await producer.send(f"{guarantee}-in", 1)
+        await producer.send("formats-in", 1)
         for _ in range(2):
             with pytest.raises(StepFailed, match="value=float"):
                 await app.serve(address, data=str(tmp_path))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("guarantee", ["at_least_once", "exactly_once"])
 @limited
 async def test_a_worker_sends_nothing_in_a_format_that_another_has_overtaken(
-    servers: LocalCluster, guarantee: str, tmp_path: Path
+    servers: LocalCluster, tmp_path: Path
 ) -> None:
-    name = f"second-{guarantee}"
-    worker = ApplicationWorker(writing((10,), name=name, guarantee=guarantee), ",".join(servers), None, str(tmp_path))
+    name = "second"
+    worker = ApplicationWorker(writing((10,), name=name), ",".join(servers), None, str(tmp_path))
     async with ottla.connect(servers) as client, client.producer(value=int) as producer:
         for topic in ("in", "out"):
             await client.admin.create_topic(f"{name}-{topic}")

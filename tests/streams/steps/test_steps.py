@@ -69,19 +69,21 @@ def number(text: str) -> int:
     return int(text)
 
 
-def test_a_record_that_fails_stops_the_worker_after_all_before_it() -> None:
+def test_a_record_that_fails_stops_the_worker_and_aborts_its_transaction() -> None:
     app = App("stops")
     called: list[str] = []
     app.stream("in", value=str).for_each(called.append).map(number).to("out")
     with app.test() as world:
-        for text in ("1", "2", "x", "4"):
+        world.send("in", "1")
+        world.advance("1s")
+        for text in ("2", "x", "4"):
             world.send("in", text)
         with pytest.raises(StepFailed, match="map number failed for the record in-0 at offset 2") as failed:
             world.read("out")
         assert isinstance(failed.value.__cause__, ValueError)
         assert (failed.value.step, failed.value.offset) == ("map number", 2)
-        assert world._topics.committed == {("in", 0): 2}
-        assert [record.value for record in world._topics.logs["out", 0]] == [b"\0" * 7 + b"\1", b"\0" * 7 + b"\2"]
+        assert world._topics.committed == {("in", 0): 1}
+        assert [record.value for record in world._topics.logs["out", 0]] == [b"\0" * 7 + b"\1"]
     assert called == ["1", "2", "x", "4"], "no function is called twice"
 
 
@@ -204,10 +206,10 @@ def test_a_commit_never_passes_a_call_that_hangs() -> None:
         for value in range(200):
             world.send("in", value)
         world._loop.run_until_complete(asyncio.sleep(30))
-        assert world._topics.committed == {("in", 0): 3}
+        assert world._topics.committed == {}
         hanging = False
         world.crash()
-        assert {value for _, value in world.read("out")} == set(range(200))
+        assert [value for _, value in world.read("out")] == list(range(200))
 
 
 def test_blocking_functions_run_in_threads() -> None:
@@ -307,9 +309,8 @@ def test_wrong_options_are_refused_where_they_are_written(function: Any, options
         App("wrong").stream("in").map(function, **options)
 
 
-@pytest.mark.parametrize("guarantee", ["at_least_once", "exactly_once"])
-def test_a_branch_that_changes_what_cannot_be_copied_fails_the_test(guarantee: Any) -> None:
-    app = App("shared", guarantee=guarantee)
+def test_a_branch_that_changes_what_cannot_be_copied_fails_the_test() -> None:
+    app = App("shared")
     lists = app.stream("in", value=list).map(lambda items: SimpleNamespace(items=items, lock=threading.Lock()))
     lists.map(lambda held: held.items.sort(), name="sort").to("sorted")
     lists.map(lambda held: len(held.items)).to("lengths")

@@ -160,19 +160,16 @@ async def test_the_remedy_for_a_grown_table_keeps_its_values(
             assert await op.until("bills", 2) == [14, 21]
 
 
-@pytest.mark.parametrize("guarantee", ["at_least_once", "exactly_once"])
 @limited
-async def test_a_worker_continues_when_its_output_gets_stricter(
-    servers: LocalCluster, tmp_path: Path, guarantee: Any
-) -> None:
-    app = App(guarantee, guarantee=guarantee)
-    app.stream(f"{guarantee}-in", value=int).to(output := f"{guarantee}-out")
+async def test_a_worker_continues_when_its_output_gets_stricter(servers: LocalCluster, tmp_path: Path) -> None:
+    app = App("stamps")
+    app.stream("stamps-in", value=int).to(output := "stamps-out")
     async with operator(servers, tmp_path) as op:
-        await op.send(f"{guarantee}-in", "a", 1)
+        await op.send("stamps-in", "a", 1)
         async with op.running(app):
             await op.until(output, 1)
             await op.admin.alter_topic_config(output, {"message.timestamp.before.max.ms": 3_600_000})
-            await op.send(f"{guarantee}-in", "a", 2, timestamp_ms=1_000_000_000_000)
+            await op.send("stamps-in", "a", 2, timestamp_ms=1_000_000_000_000)
             while 2 not in await op.until(output, 2):
                 await asyncio.sleep(0.05)
         async with op.client.consumer(output, value=int) as consumer:

@@ -30,7 +30,7 @@ class DiscountedItem(Item):
 
 class Builder:
     def __init__(self, release: Release, number: int, disorder_ms: int, **options: Any) -> None:
-        self.app = App(NAME, guarantee="exactly_once" if release.is_exactly_once else "at_least_once", **options)
+        self.app = App(NAME, **options)
         self._number = number
         self._streams = {
             topic: self.app.stream(topic, key=str, value=Item, disorder=in_ms(disorder_ms)) for topic in release.streams

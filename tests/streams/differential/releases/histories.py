@@ -98,8 +98,7 @@ class History:
     # --- workers -----------------------------------------------------------------------------------------------------
 
     def _kills(self) -> bool:
-        """Without transactions, a kill may repeat results."""
-        return self._chance(0.3) and all(self.model.releases[each].is_transactional for each in self._running)
+        return self._chance(0.3)
 
     async def _start(self, *, rebuilds: bool = False) -> None:
         """Start the newest release, after a rebuild if ``plan`` demands one."""
@@ -112,6 +111,8 @@ class History:
             await self._rebuild()
             rows = await self._plan()
             assert not [row for row in rows if row.change in (*REFUSALS, "incomplete")], f"after a rebuild: {rows}"
+        elif any(row.change == "incomplete" for row in rows):
+            await plan(self._client, self._app(), accepts=True)
         if self._chance(0.25):
             await self._delete_dropped(rows)
         self._note("start")

@@ -54,7 +54,6 @@ class Pipeline:
 class Release:
     pipelines: tuple[Pipeline, ...]
     has_discount: bool = False  # whether the class of the tables has this field, which the topics always have
-    is_exactly_once: bool = False
 
     @property
     def streams(self) -> list[str]:
@@ -68,10 +67,6 @@ class Release:
     def topics(self) -> list[str]:
         return sorted({*self.streams, *(TABLES[table] for table in self.tables)})
 
-    @property
-    def is_transactional(self) -> bool:
-        return bool(self.pipelines) or self.is_exactly_once
-
 
 class Developer:
     """Writes the releases of one application."""
@@ -82,7 +77,7 @@ class Developer:
 
     def first(self) -> Release:
         pipelines = tuple(self._pipeline() for _ in range(self._rng.choice((0, 1, 1, 1, 2, 2))))
-        return Release(pipelines, is_exactly_once=self._rng.random() < 0.5)
+        return Release(pipelines)
 
     def next(self, earlier: list[Release]) -> Release:
         """Return a changed release, or an earlier one."""
