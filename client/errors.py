@@ -127,7 +127,7 @@ class DeliveryTimeout(OttlaError):
 class DeliveryFailed(OttlaError):
     """Records of ``send_nowait`` have failed. ``count`` is their number, and ``__cause__`` the error of the last one.
 
-    A producer with ``on_error="raise"`` raises this in ``flush``, in ``close`` and at the end of its block.
+    A producer raises this in ``flush``, in ``close`` and at the end of its block, unless it has ``on_error="log"``.
     """
 
     code = "OTTLA-DELIVERY-FAILED"

@@ -1,6 +1,7 @@
 """The idempotent producer. It batches records and resolves a future for each when it is acknowledged."""
 
 import asyncio
+import inspect
 from abc import ABC, abstractmethod
 from collections import deque
 from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
@@ -30,7 +31,7 @@ from .produce.encoding import (
     RecordEncoding,
     encode_columns,
 )
-from .produce.failures import FailureReporter
+from .produce.failures import FailureReporter, calling_task
 from .produce.options import ProducerOptions, with_delivery
 from .produce.partitioner import StickyChoice, partition_for_key
 from .produce.record_placement import EncodedRecord, EncodedRecords, Placement, ProducerTopic, Staging, TopicPruner
@@ -192,6 +193,8 @@ class Producer(SendsColumns[K, V]):
         self._options = options
         self._transaction = transaction
         self._failures = FailureReporter(self._tally, cluster.clock, transaction)
+        self._failures.set_owner(calling_task())
+        self._raises = options.on_error == "raise"
         limits = replace(options.limits(), transactional=transaction is not None)
         self._accumulator = Accumulator(limits)
         if transaction is not None:
@@ -255,6 +258,7 @@ class Producer(SendsColumns[K, V]):
 
     async def __aenter__(self) -> Self:
         await self.start()
+        self._failures.set_owner(calling_task())
         return self
 
     async def __aexit__(
@@ -273,11 +277,11 @@ class Producer(SendsColumns[K, V]):
     async def close(self, *, timeout_s: Duration | None = None) -> None:
         """Flush, for at most ``timeout_s`` if given. Records that are left then fail. Idempotent.
 
-        After a cancellation, the flush continues for at most 5 s. Raises DeliveryFailed as ``flush`` does.
+        After a cancellation, the flush continues for at most 5 s. Raises DeliveryFailed for the failed records of
+        all tasks and threads, except those that a ``send`` or ``flush`` has raised.
         """
-        flushed = self._failures.flushed
         await self._close(None if timeout_s is None else seconds_from_zero("timeout_s", timeout_s))
-        self._check_failures(flushed)
+        self._check_failures(None)
 
     async def _close(self, timeout_s: float | None) -> None:
         if self._closing:
@@ -414,6 +418,9 @@ class Producer(SendsColumns[K, V]):
         except Exception:
             self._failures.note_raised(future)
             raise
+        except asyncio.CancelledError:
+            self._failures.note_caller(future, asyncio.current_task())
+            raise
         finally:
             sender.waiting_callers -= 1
 
@@ -524,7 +531,9 @@ class Producer(SendsColumns[K, V]):
         await self.send_encoded_columns(self.encoded_columns(given))
 
     def _send_given_nowait(self, given: OutgoingColumns) -> "asyncio.Future[None]":
-        return self._send_encoded_columns_nowait(self.encoded_columns(given))
+        future = self._send_encoded_columns_nowait(self.encoded_columns(given))
+        self._failures.note_caller(future, asyncio.current_task())
+        return future
 
     def encoded_columns(self, given: OutgoingColumns) -> EncodedColumns:
         """Apply interceptors and codecs in the calling thread, and return the argument for ``send_encoded_columns``."""
@@ -607,11 +616,13 @@ class Producer(SendsColumns[K, V]):
                 self._failures.refuse(topic, waiter, error)
 
     def _buffer_columns(self, waiter: Waiter, columns: EncodedColumns) -> None:
-        self._send_encoded_columns_nowait(columns).add_done_callback(lambda done: waiter.settle(done.exception()))
+        future = self._send_encoded_columns_nowait(columns)
+        self._failures.note_caller(future, waiter.caller)
+        future.add_done_callback(lambda done: waiter.settle(done.exception()))
 
-    def _refuse(self, topic: str, count: int, error: Exception) -> None:
+    def _refuse(self, caller: object, topic: str, count: int, error: Exception) -> None:
         """Report records that the blocking ``send_nowait`` could not encode."""
-        self._failures.count_refused(topic, count, error)
+        self._failures.count_refused(caller, topic, count, error)
 
     def _refuse_all(self, records: HandedOver, error: Exception) -> None:
         while records:
@@ -663,9 +674,11 @@ class Producer(SendsColumns[K, V]):
             self._count_stored(topic, batch, len(split.stored), split.stored[max(split.stored)].offset + 1)
         if batch.receipt is not None:
             batch.receipt.complete(outcomes.__getitem__, batch.lazy_count)
+        callers = batch.lazy_callers()
         for index, errors in split.calls(batch.waiters):
             if errors:
-                self._failures.report(topic, [*[None] * (len(errors) - 1), batch.waiters[index]], errors[0])
+                waiters = [*[None] * (len(errors) - 1), batch.waiters[index]]
+                self._failures.report(topic, waiters, errors[0], [callers[index]] * len(errors))
             else:
                 set_result(batch.waiters[index], outcomes[index])
 
@@ -680,17 +693,20 @@ class Producer(SendsColumns[K, V]):
         self._appender.note_resolved(topic, batch)
         self._progress.note()
 
-    async def flush(self) -> None:
+    @inspect.markcoroutinefunction
+    def flush(self) -> Coroutine[Any, Any, None]:
         """Wait until all records sent so far are acknowledged or failed.
 
-        The delivery timeout bounds a record's wait for space in the buffer, and then its delivery. The errors of
-        ``send_nowait`` are in its futures, and are logged. With ``on_error="raise"``, this raises DeliveryFailed if
-        such records have failed since the last flush, whichever task has sent them.
+        Raises DeliveryFailed if records that the calling task or thread has sent with ``send_nowait`` have failed since
+        its last flush. In the task or thread that has opened the producer, this includes the records of all others.
+        The delivery timeout bounds a record's wait for space in the buffer, and then its delivery.
         """
-        flushed = self._failures.flushed
+        return self._flush(calling_task())  # now, since ``gather`` and ``shield`` run the coroutine in another task
+
+    async def _flush(self, caller: object) -> None:
         await self._drain()
         await self._failures.log_all()
-        self._check_failures(flushed)
+        self._check_failures(caller)
 
     async def _flush_at_exit(self) -> bool:
         """At interpreter exit, flush for up to CANCELLED_FLUSH_S. If records are left, warn and return False."""
@@ -704,9 +720,9 @@ class Producer(SendsColumns[K, V]):
         warn_of_unflushed(self._tally)
         return is_flushed
 
-    def _check_failures(self, flushed_before: int) -> None:
-        if self._options.on_error == "raise":
-            self._failures.check(flushed_before)
+    def _check_failures(self, caller: object) -> None:
+        if self._raises:
+            self._failures.check(caller)
 
     async def _drain(self) -> None:
         self._cluster.check_loop()
@@ -726,5 +742,5 @@ class Producer(SendsColumns[K, V]):
 
 
 def report_failures_elsewhere(producer: Producer[Any, Any]) -> None:
-    """Turn off the producer's logging of failed records, for a caller within Ottla that reports them itself."""
-    producer._failures.logs = False
+    """Keep a producer from logging and raising failed records, for a caller within Ottla that reports them itself."""
+    producer._failures.logs = producer._raises = False

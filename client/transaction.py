@@ -414,7 +414,7 @@ class Transaction(SendsColumns[K, V]):
         if self._open is not None:
             self._open.fail(asyncio.CancelledError())
 
-    def _refuse(self, topic: str, count: int, error: Exception) -> None:
+    def _refuse(self, caller: object, topic: str, count: int, error: Exception) -> None:
         """Report a failed ``send_nowait`` of the blocking SDK, which makes an open transaction abort-only."""
         if self._open is None:
             log.error("A record for %s was not sent: %s", topic, error)

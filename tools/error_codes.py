@@ -172,7 +172,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Move the directory aside, and start the node.",
     ),
     "DELIVERY-FAILED": (
-        'Records of `send_nowait` have failed, and the producer has `on_error="raise"`.',
+        "Records of `send_nowait` have failed.",
         "See the cause in the message, and send them again. After a timeout, they may be stored already.",
     ),
     "DELIVERY-TIMEOUT": ("A record was not acknowledged in time. It may be stored.", "`ottla doctor`"),

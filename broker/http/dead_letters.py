@@ -71,7 +71,7 @@ class DeadLetterWriter:
     async def _write(self, share_partition: SharePartition, offset: Offset, job: InFlightRecord, topic: str) -> None:
         client = await self._client()
         if self._producer is None:
-            self._producer = client.producer(linger_ms=0, delivery_timeout_s=30)
+            self._producer = client.producer(linger_ms=0, delivery_timeout_s=30, on_error="log")
         if topic not in self._known:
             with suppress(TopicExists):
                 await client.admin.create_topic(

@@ -14,6 +14,7 @@ from asyncio import _get_running_loop
 from collections import deque
 from contextlib import suppress
 from itertools import repeat
+from threading import current_thread
 from typing import Any, TypeVar
 
 from ..errors import BufferFull, OttlaError
@@ -94,7 +95,7 @@ class Handover:
             self.note_awaited()
             outcome: RecordMetadata | BaseException = outcomes.get()
         except BaseException:
-            call.is_raised = False
+            call.is_raised, call.caller = False, current_thread()
             self.note_cancelled()
             raise
         if isinstance(outcome, BaseException):
@@ -241,6 +242,7 @@ class SendFuture(CallFuture[T], LazyWaiter):
 
     def __init__(self, handover: Handover) -> None:
         self._handover = handover
+        self.caller = current_thread()
 
     def settle(self, outcome: object) -> None:
         if self._receipt is None:

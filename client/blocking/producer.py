@@ -6,6 +6,7 @@ from contextvars import ContextVar
 from datetime import datetime
 from functools import partial
 from operator import length_hint
+from threading import current_thread, main_thread
 from types import EllipsisType, TracebackType
 from typing import Any, Self
 
@@ -195,7 +196,7 @@ class BlockingSender[K = bytes, V = bytes](BlockingWrapper):
 
     def _refused(self, topic: str, count: int, error: Exception) -> "Future[Any]":
         """Report records that cannot be encoded, and return a future that has failed with ``error``."""
-        self._background.call_soon(partial(self._inner._refuse, topic, count, error))
+        self._background.call_soon(partial(self._inner._refuse, current_thread(), topic, count, error))
         future: Future[Any] = Future()
         future.set_exception(error)
         return future
@@ -207,12 +208,22 @@ class Producer(BlockingSender[K, V]):
     def __init__(self, inner: _producer.Producer[K, V], background: LoopThread, client: object = None) -> None:
         super().__init__(inner, background)
         self._client = client  # it renews this producer after a fork, so it must live as long
+        self._adopt(inner)
+
+    def _adopt(self, inner: _producer.Producer[K, V]) -> None:
         inner.at_end.atexit = False  # it warns only after ``_before_exit`` has flushed
+        # Another thread that creates a producer without a block may be a web server's, which has needed it first.
+        inner._failures.set_owner(main_thread() if current_thread() is main_thread() else None)
+
+    def __enter__(self) -> Self:
+        super().__enter__()
+        self._inner._failures.set_owner(current_thread())
+        return self
 
     def _move_to(self, inner: Any, background: LoopThread) -> None:
         super()._move_to(inner, background)
         self._handover = Handover(inner, background, self)
-        inner.at_end.atexit = False  # it warns only after ``_before_exit`` has flushed
+        self._adopt(inner)
 
     def _before_exit(self) -> None:
         """Flush with a timeout at exit, for a producer that no ``with`` block closes, such as one at module level."""
@@ -226,9 +237,13 @@ class Producer(BlockingSender[K, V]):
         records = inner._encoded_all(topic, values, key, headers)  # in this thread
         return self._background.run(lambda: inner._send_if(records, after))
 
+    def flush(self) -> None:
+        """Wait until all records sent so far are acknowledged or failed. Raises as the asyncio version does."""
+        caller = current_thread()
+        self._background.run(lambda: self._inner._flush(caller))
+
     start = blocking(_producer.Producer.start)
     close = blocking(_producer.Producer.close)
-    flush = blocking(_producer.Producer.flush)
     metrics = forwarded(_producer.Producer.metrics)
 
     @property

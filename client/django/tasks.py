@@ -399,4 +399,6 @@ def _client(servers: str) -> sync.Client:
 
 @functools.cache
 def _producer(servers: str) -> sync.Producer[str, str]:
-    return _client(servers).producer(key=str, value=str, linger_ms=0, delivery_timeout_s=DELIVERY_TIMEOUT_S)
+    return _client(servers).producer(
+        key=str, value=str, linger_ms=0, delivery_timeout_s=DELIVERY_TIMEOUT_S, on_error="log"
+    )

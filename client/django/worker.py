@@ -193,7 +193,7 @@ class ResultWriter:
         self._client = client
         self._topics = topics
         self._group = group
-        self._producer = client.producer(key=str, value=str)
+        self._producer = client.producer(key=str, value=str, on_error="log")
         self._now_ms = client.cluster.clock.now_ms
 
     @asynccontextmanager

@@ -38,10 +38,11 @@ cdef class PendingBatch:
     cdef public i64 buffered_bytes, lazy_count, size_bytes, started_ms
     cdef public bint is_closed
     cdef public list waiters
+    cdef public dict callers
     cdef public BufferMemory memory
     cdef public BatchBuilder builder
     cdef public object attempts, begun_s, data, identity, in_flight, maybe_stored, number, ordinal, sequence
-    cdef public object receipt, split, target, transactional
+    cdef public object caller, receipt, split, target, transactional
 
     @cython.locals(apart_ms=i64, limit_ms=i64)
     cpdef bint is_near(self, i64 timestamp_ms) except -1

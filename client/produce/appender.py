@@ -12,7 +12,7 @@ import asyncio
 import os
 import sys
 import time
-from asyncio import Future
+from asyncio import Future, current_task
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
@@ -33,7 +33,7 @@ from ..metrics import ProducerCounters
 from ..records import TEN_DIGITS, timestamp_error
 from ..serializers import AnyCodec, ClusterCodec, UnencodableRecord, Unframed
 from .split_batches import BatchSplit
-from .waiters import UNOBSERVED, LazyFuture, LazyWaiter, Receipt, Waiter
+from .waiters import UNOBSERVED, CallerFuture, LazyFuture, LazyWaiter, Receipt, Waiter
 
 # --- codecs -----------------------------------------------------------------------------------------------------------
 
@@ -184,6 +184,8 @@ class PendingBatch:
         "begun_s",
         "buffered_bytes",
         "builder",
+        "caller",
+        "callers",
         "data",
         "identity",
         "in_flight",
@@ -222,6 +224,8 @@ class PendingBatch:
         self.waiters: list[Any] = []
         self.receipt: Receipt | None = None  # for lazy futures
         self.lazy_count = 0
+        self.caller: object = None  # the task or thread that has sent the last record with a lazy future
+        self.callers: dict[int, object] = {}  # the new values of ``caller``, by the index of the record
         self.buffered_bytes = 0
         self.size_bytes = HEADER_SIZE
         self.started_ms = 0  # the first record's timestamp
@@ -279,6 +283,15 @@ class PendingBatch:
             if waiter is None or waiter is unobserved:
                 continue
             set_result(waiter, _result(kind, topic, partition, base_offset, log_append_time_ms, times, index))
+
+    def lazy_callers(self) -> list[object]:
+        """Return an entry for each record, which is the task or thread that has sent it if its future is lazy."""
+        found: list[object] = []
+        caller = None
+        for index in range(len(self.waiters)):
+            caller = self.callers.get(index, caller)
+            found.append(caller)
+        return found
 
     @property
     def record_count(self) -> int:
@@ -451,7 +464,8 @@ class Appender:
                 batch.add(key, value, fields, timestamp_ms, waiter, size)
         else:
             if waiter is None:
-                waiter = Future(loop=self._loop)
+                waiter = CallerFuture(loop=self._loop)
+                waiter.caller = current_task(self._loop)
             if known is not None and partition is not None and known.accepts(partition, size):
                 known.batches[partition] = known.append(
                     known.targets[partition], key, value, fields, timestamp_ms, waiter, size, known.batch_bytes_max
@@ -485,8 +499,12 @@ class Appender:
         if waiter is None:
             waiter = _new_future(LazyFuture)
             waiter._receipt, waiter._index = batch.receipt, index
+            caller = current_task(self._loop)
         else:
             waiter.link(batch.receipt, index)
+            caller = waiter.caller
+        if caller is not batch.caller:
+            batch.caller = batch.callers[index] = caller
         return waiter
 
     def _partition(self, key: bytes, count: int) -> int:

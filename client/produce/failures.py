@@ -1,13 +1,17 @@
 """Reports the records that a producer could not store: in their futures, its metrics, the log, and ``flush``.
 
 An error that ``send`` raises has reached its caller. Whether anybody looks at the future of ``send_nowait`` is unknown,
-so such a failure is *unraised*: it is logged, and with ``on_error="raise"`` the next ``flush`` raises it.
+so such a failure is *unraised*: it is logged, and kept for the record's *caller*, which is the task or thread that sent
+it. A ``flush`` raises only the failures of its own caller, since the requests of a web service share a producer. The
+producer's *owner* answers for all records, so its ``flush``, like ``close``, raises all that nobody has been told of.
 """
 
 import asyncio
 import logging
 import weakref
 from collections.abc import Sequence
+from dataclasses import dataclass
+from itertools import repeat
 from typing import Any
 
 from ottla.common.clock import Clock
@@ -26,6 +30,16 @@ LOG_INTERVAL_S = 10.0
 """Failures of one topic and kind are logged at most this often, with their number."""
 
 
+@dataclass(slots=True)
+class _Unraised:
+    """The failed records of one caller. ``topic`` and ``error`` are those of the last one."""
+
+    topic: str
+    error: Exception
+    count: int  # those that the caller has not been told of
+    unknown_count: int  # those of them that the owner has not been told of either
+
+
 class FailureReporter:
     """Passes a producer's errors to the records' waiters, and logs them. Any error fails the open transaction."""
 
@@ -34,41 +48,52 @@ class FailureReporter:
         self._clock = clock
         self._transaction = transaction
         self._raised: weakref.WeakSet[asyncio.Future[Any]] = weakref.WeakSet()
-        self._fresh: list[tuple[asyncio.Future[Any], str, int, Exception]] = []
+        self._callers: weakref.WeakKeyDictionary[asyncio.Future[Any], weakref.ref[object] | None]
+        self._callers = weakref.WeakKeyDictionary()
+        self._fresh: list[tuple[asyncio.Future[Any], object, str, int, Exception]] = []
         self._logged_s: dict[tuple[str, type], float] = {}
         self._unlogged: dict[tuple[str, type], tuple[int, Exception]] = {}
-        self._last: tuple[str, Exception] | None = None
-        self._unraised = 0
-        self.flushed = 0  # the unraised failures that a flush has raised; it never exceeds ``_unraised``
+        # By caller, with the latest failure last. None stands for callers that are unknown or have ended.
+        self._unraised: dict[weakref.ref[object] | None, _Unraised] = {}
+        self._prune_at = 0
+        self._owner: weakref.ref[object] | None = None
         self.logs = True
+
+    def set_owner(self, caller: object) -> None:
+        self._owner = _key_of(caller)
 
     def report_batch(self, topic: str, batch: PendingBatch, error: Exception) -> None:
         if batch.receipt is not None:
             outcome = error if self._transaction is None else self._transaction.fail(error)
             batch.receipt.complete(lambda _: outcome, batch.lazy_count)
-        self.report(topic, batch.waiters, error)
+        self.report(topic, batch.waiters, error, batch.lazy_callers())
 
-    def report(self, topic: str, waiters: Sequence[SendWaiter | None], error: Exception) -> None:
-        """Fail the waiters of some records. An entry of None is a record that shares the next entry's waiter."""
+    def report(
+        self, topic: str, waiters: Sequence[SendWaiter | None], error: Exception, lazy_callers: Sequence[object] = ()
+    ) -> None:
+        """Fail the waiters of some records. An entry of None is a record that shares the next entry's waiter.
+
+        ``lazy_callers`` has an entry for each record, which is its caller if its waiter does not name one.
+        """
         self._tally.failed += len(waiters)
         if self._transaction is not None:
             error = self._transaction.fail(error)
         count = 0
-        for waiter in waiters:
+        for waiter, lazy_caller in zip(waiters, lazy_callers or repeat(None), strict=False):
             count += 1
             if waiter is None:
                 continue
             if isinstance(waiter, Waiter):
                 waiter.settle(error)
                 if self._transaction is None and not waiter.is_raised:
-                    self._note_unraised(topic, count, error)
+                    self._note_unraised(waiter.caller or lazy_caller, topic, count, error)
             else:
                 future = waiter.future if isinstance(waiter, SharedResult) else waiter
                 if not future.done():
                     future.set_exception(error)
                     future.exception()  # asyncio would log a traceback for each record
                 if self._transaction is None:
-                    self._fresh.append((future, topic, count, error))
+                    self._fresh.append((future, lazy_caller, topic, count, error))
             count = 0
         if self._fresh:
             asyncio.get_running_loop().call_soon(self._sort_fresh)  # after the tasks that await these futures
@@ -77,28 +102,43 @@ class FailureReporter:
         """Record that ``send`` has raised this future's error, so that it is not logged or raised again."""
         self._raised.add(future)
 
+    def note_caller(self, future: "asyncio.Future[Any]", caller: object) -> None:
+        """Record who has sent the records of a plain future: one of columns, or of a cancelled ``send``."""
+        self._callers[future] = _key_of(caller)  # a task may refer to the future
+
     def refuse(self, topic: str, waiter: Waiter, error: Exception) -> None:
         """Fail the waiter of records from the blocking SDK that could not be added to the buffer."""
         if self._transaction is not None:
             error = self._transaction.fail_call(error)
         elif not waiter.is_raised:
-            self.count_refused(topic, waiter.record_count, error)
+            self.count_refused(waiter.caller, topic, waiter.record_count, error)
         waiter.settle(error)
 
-    def count_refused(self, topic: str, count: int, error: Exception) -> None:
+    def count_refused(self, caller: object, topic: str, count: int, error: Exception) -> None:
         """Report records of the blocking ``send_nowait`` that have failed before they were buffered."""
         self._tally.refused += count
-        self._note_unraised(topic, count, error)
+        self._note_unraised(caller, topic, count, error)
 
     def _sort_fresh(self) -> None:
         fresh, self._fresh = self._fresh, []
-        for future, topic, count, error in fresh:
+        for future, lazy_caller, topic, count, error in fresh:
             if future not in self._raised:
-                self._note_unraised(topic, count, error)
+                noted = self._callers.get(future)
+                caller = getattr(future, "caller", lazy_caller) if noted is None else noted()
+                self._note_unraised(caller, topic, count, error)
 
-    def _note_unraised(self, topic: str, count: int, error: Exception) -> None:
-        self._unraised += count
-        self._last = topic, error
+    def _keep(self, key: "weakref.ref[object] | None", failed: _Unraised) -> None:
+        if (earlier := self._unraised.pop(key, None)) is not None:
+            failed.count += earlier.count
+            failed.unknown_count += earlier.unknown_count
+        self._unraised[key] = failed
+
+    def _note_unraised(self, caller: object, topic: str, count: int, error: Exception) -> None:
+        if len(self._unraised) > self._prune_at:  # otherwise each request of a service would leave an entry
+            for key in [key for key in self._unraised if key is not None and key() is None]:
+                self._keep(None, self._unraised.pop(key))
+            self._prune_at = 2 * len(self._unraised)
+        self._keep(_key_of(caller), _Unraised(topic, error, count, count))
         kind = str(topic), type(error)
         earlier, _ = self._unlogged.get(kind, (0, error))
         self._unlogged[kind] = earlier + count, error
@@ -122,17 +162,33 @@ class FailureReporter:
             for kind in list(self._unlogged):
                 self._log(kind)
 
-    def check(self, flushed_before: int) -> None:
-        """Raise DeliveryFailed if ``send_nowait`` records have failed that no earlier flush has reported.
+    def check(self, caller: object) -> None:
+        """Raise DeliveryFailed for the unraised failures that ``caller`` answers for. None answers for all."""
+        if not self._unraised:
+            return
+        key = _key_of(caller)
+        count, last = 0, None
+        if key is None or key == self._owner:
+            for sender, failed in self._unraised.items():
+                if failed.unknown_count:
+                    count, last = count + failed.unknown_count, failed
+                    failed.unknown_count = 0
+                if sender == key:
+                    failed.count = 0
+        elif (last := self._unraised.pop(key, None)) is not None:
+            count = last.count
+        if last is not None and count:
+            message = f"{_records(count)} failed. The last one was for {last.topic}: {describe(last.error)}"
+            raise DeliveryFailed(message, count) from last.error
 
-        ``flushed_before`` is the value of ``flushed`` when the caller's flush began. That way, all tasks that flush at
-        the same time learn of a failure, and not only the first task whose flush ends.
-        """
-        self.flushed = self._unraised
-        if self._last is not None and (count := self._unraised - flushed_before):
-            topic, error = self._last
-            message = f"{_records(count)} failed. The last one was for {topic}: {describe(error)}"
-            raise DeliveryFailed(message, count) from error
+
+def calling_task() -> "asyncio.Task[Any] | None":
+    """Return the current task, or None in a callback or outside an event loop."""
+    return None if asyncio._get_running_loop() is None else asyncio.current_task()
+
+
+def _key_of(caller: object) -> "weakref.ref[object] | None":
+    return None if caller is None else weakref.ref(caller)
 
 
 def _records(count: int) -> str:

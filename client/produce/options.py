@@ -37,8 +37,8 @@ class ProducerOptions:
     * ``delivery_timeout_s``: the time after which a record's future fails with DeliveryTimeout.
     * ``partitioner``: the function that chooses the partition of records with a key.
     * ``wait_for_space``: retry while the leader's disk is full. With False, such records fail at once.
-    * ``on_error``: records of ``send_nowait`` that fail are logged. With "raise", the next ``flush`` or the end
-      of the block also raises DeliveryFailed.
+    * ``on_error``: records of ``send_nowait`` that fail are logged. With "raise", ``flush`` or the end of the
+      block also raises DeliveryFailed. "log" is for a program that checks the futures, or that may lose records.
     """
 
     acks: str | int = "all"
@@ -52,7 +52,7 @@ class ProducerOptions:
     max_in_flight: int = 5
     partitioner: Partitioner = partition_for_key
     wait_for_space: bool = True
-    on_error: Literal["log", "raise"] = "log"
+    on_error: Literal["log", "raise"] = "raise"
 
     @property
     def acks_number(self) -> int:

@@ -18,6 +18,8 @@ class Waiter:
     """Gets the outcome of records in place of an asyncio future. This base class ignores it."""
 
     record_count = 1
+    caller: object = None
+    """The thread that has sent the records."""
     is_raised = False
     """Whether a caller waits for the outcome, and raises it if it is an error."""
 
@@ -69,6 +71,13 @@ class LazyWaiter(Waiter):
 
 
 # --- asyncio ----------------------------------------------------------------------------------------------------------
+
+
+class CallerFuture(asyncio.Future[Any]):
+    """A future of ``send_nowait`` that is not lazy. ``caller`` is the task that has sent the record."""
+
+    __slots__ = ("caller",)
+    caller: object
 
 
 class _UsedFuture(asyncio.Future[Any]):

@@ -142,7 +142,7 @@ class ConnectWorker:
 
     async def _work(self) -> None:
         await create_topics(self._client, self.location.group)
-        async with self._client.producer(linger_ms=0) as self._producer:
+        async with self._client.producer(linger_ms=0, on_error="log") as self._producer:
             background = [self.config_reader.run(), self._status_reader.run(), self._manage(), self._report()]
             running = [asyncio.create_task(work) for work in background]
             try:

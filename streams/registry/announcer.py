@@ -77,7 +77,7 @@ class Announcer:
         topic = entry.app + SUFFIX
         try:
             await create_registry(self._client, topic)
-            async with self._client.producer(linger_ms=0) as producer:
+            async with self._client.producer(linger_ms=0, on_error="log") as producer:
                 for name, meaning in self._stores.items():
                     await producer.send(topic, msgspec.json.encode(meaning), key=STORE + name.encode())
                 await producer.send(topic, msgspec.json.encode(entry.program), key=PROGRAM)

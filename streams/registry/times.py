@@ -49,7 +49,7 @@ async def _open_producer(client: Client, topic: str, opened: AsyncExitStack) -> 
         await client.cluster.topic(topic)
     except TopicNotFound:
         await create_registry(client, topic)
-    producer: Producer[bytes, bytes] = await opened.enter_async_context(client.producer(linger_ms=0))
+    producer: Producer[bytes, bytes] = await opened.enter_async_context(client.producer(linger_ms=0, on_error="log"))
     opened.push_async_callback(producer.close, timeout_s=0)  # a stop must not wait for a cluster that is down
     return producer
 

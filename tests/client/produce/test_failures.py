@@ -1,8 +1,10 @@
-"""A record that is not stored is logged and counted, and with on_error="raise" a flush raises that."""
+"""A record that is not stored is logged and counted, and the flush of its sender raises that."""
 
 import asyncio
+import gc
 import pickle
 import re
+from concurrent.futures import ThreadPoolExecutor
 from datetime import UTC, datetime
 
 import pydantic
@@ -40,7 +42,7 @@ FAULTS = {
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("is_known", [False, True])
 def test_the_blocking_sdk_logs_and_counts_each_failure(servers, caplog, fault, is_known):
-    with sync.connect(servers) as client, client.producer(key=str) as producer:
+    with sync.connect(servers) as client, client.producer(key=str, on_error="log") as producer:
         if is_known:
             producer.send("t", b"v")
         futures = [FAULTS[fault](producer) for _ in range(30)]
@@ -52,9 +54,9 @@ def test_the_blocking_sdk_logs_and_counts_each_failure(servers, caplog, fault, i
 
 @pytest.mark.parametrize("fault", FAULTS)
 @pytest.mark.parametrize("end", ["flush", "block", "client"])
-def test_the_blocking_sdk_raises_once_if_asked(servers, fault, end):
+def test_the_blocking_sdk_raises_once(servers, fault, end):
     with sync.connect(servers) as client:
-        producer = client.producer(key=str, on_error="raise")
+        producer = client.producer(key=str)
         futures = [FAULTS[fault](producer) for _ in range(3)]
         with pytest.raises(ottla.DeliveryFailed, match="3 records failed") as raised:
             {"flush": producer.flush, "block": lambda: producer.__exit__(None, None, None), "client": client.close}[
@@ -64,7 +66,7 @@ def test_the_blocking_sdk_raises_once_if_asked(servers, fault, end):
 
 
 async def test_the_asyncio_sdk_logs_and_raises_what_send_has_not_raised(servers, caplog):
-    async with ottla.connect(servers) as client, client.producer(on_error="raise") as producer:
+    async with ottla.connect(servers) as client, client.producer() as producer:
         with pytest.raises(ottla.RequestFailed):
             await producer.send("no spaces", b"v")
         with pytest.raises(ottla.RequestFailed):
@@ -73,13 +75,13 @@ async def test_the_asyncio_sdk_logs_and_raises_what_send_has_not_raised(servers,
         assert logged(caplog) == 0
         producer.send_nowait("no spaces", b"v")
         producer.send_columns_nowait("no spaces", [b"v"] * 5)
-        errors = await asyncio.gather(producer.flush(), producer.flush(), return_exceptions=True)
-        assert [error.count for error in errors] == [6, 6], "each task that flushes learns of it"
+        with pytest.raises(ottla.DeliveryFailed, match="6 records failed"):
+            await producer.flush()
         assert (logged(caplog), producer.metrics().records_failed) == (6, 12)
 
 
 async def test_the_failure_of_a_cancelled_send_is_logged(servers, caplog):
-    async with ottla.connect(servers) as client, client.producer() as producer:
+    async with ottla.connect(servers) as client, client.producer(on_error="log") as producer:
         task = asyncio.create_task(producer.send("no spaces", b"v"))
         await asyncio.sleep(0)
         task.cancel()
@@ -109,7 +111,8 @@ async def test_a_record_waits_for_its_schema_until_the_delivery_timeout(servers,
     event = Event(at=datetime.now(UTC))
     async with ottla.connect(servers) as client:
         await client.cluster.topic("events", auto_create=True)
-        async with client.producer(value=ottla.Avro(Event), delivery_timeout_s=120 if recovers else 0.1) as producer:
+        options = {"delivery_timeout_s": 120 if recovers else 0.1, "on_error": "log"}
+        async with client.producer(value=ottla.Avro(Event), **options) as producer:
             future = producer.send_nowait("events", event)
         assert (future.exception() is None) == recovers
         if recovers:
@@ -119,9 +122,9 @@ async def test_a_record_waits_for_its_schema_until_the_delivery_timeout(servers,
 
 async def test_the_exception_of_the_block_is_not_replaced(servers, caplog):
     async def fail():
-        async with ottla.connect(servers) as client, client.producer(on_error="raise") as producer:
+        async with ottla.connect(servers) as client, client.producer() as producer:
             producer.send_nowait("no spaces", b"v")
-            client.producer(on_error="raise").send_nowait("no spaces", b"v")
+            client.producer().send_nowait("no spaces", b"v")
             raise LookupError
 
     with pytest.raises(LookupError):
@@ -138,7 +141,7 @@ async def test_closing_the_client_flushes_its_producers(servers):
 def test_flush_waits_for_records_beyond_the_buffer_and_they_keep_their_order(servers):
     values = [b"%03d" % number + b"." * (900 if number % 2 else 0) for number in range(200)]
     with sync.connect(servers) as client:
-        with client.producer(buffer_bytes=4_000, linger_ms=0, on_error="raise") as producer:
+        with client.producer(buffer_bytes=4_000, linger_ms=0) as producer:
             for value in values:
                 producer.send_nowait("full", value)
         with client.consumer("full") as consumer:
@@ -153,6 +156,70 @@ def test_a_blocking_transaction_does_not_commit_without_a_refused_record(servers
 
     with pytest.raises(ottla.TransactionAborted):
         send()
+
+
+# --- shared producers -------------------------------------------------------------------------------------------------
+
+REFUSED = {
+    "before a batch": lambda producer: producer.send_nowait("no spaces", b"v"),
+    "columns": lambda producer: producer.send_columns_nowait("no spaces", [b"v"]),
+    "in a shared batch": lambda producer: producer.send_nowait("shared", b"v"),  # a compacted topic needs keys
+}
+COMPACTED = {"cleanup.policy": "compact"}
+
+
+async def failed_count(producer):
+    (error,) = await asyncio.gather(producer.flush(), return_exceptions=True)
+    return 0 if error is None else error.count
+
+
+@pytest.mark.parametrize("fault", REFUSED)
+async def test_a_task_gets_only_the_failures_of_its_own_records(servers, fault):
+    async def request(count):
+        producer.send_nowait("shared", b"v", key=b"k")
+        for _ in range(count):
+            REFUSED[fault](producer)
+        return await failed_count(producer), await failed_count(producer)
+
+    async with ottla.connect(servers) as client, client.producer() as producer:
+        await client.admin.create_topic("shared", config=COMPACTED, exist_ok=True)
+        await producer.send("shared", b"v", key=b"k")
+        assert await asyncio.gather(*map(request, (0, 2, 0, 1))) == [(0, 0), (2, 0), (0, 0), (1, 0)]
+
+
+@pytest.mark.parametrize("fault", [*REFUSED, "encoding"])
+def test_a_thread_gets_only_the_failures_of_its_own_records(servers, fault):
+    with sync.connect(servers) as client, ThreadPoolExecutor(1) as ann, ThreadPoolExecutor(1) as bob:
+        client.admin.create_topic("shared", config=COMPACTED, exist_ok=True)
+        producer = bob.submit(client.producer, key=str, linger_ms=600_000).result()
+        bob.submit(producer.send, "shared", b"v", "k").result()
+        bob.submit(producer.send_nowait, "shared", b"v", "k").result()
+        ann.submit((FAULTS | REFUSED)[fault], producer).result()
+        assert bob.submit(producer.flush).exception() is None
+        assert ann.submit(producer.flush).exception().count == 1
+
+
+@pytest.mark.parametrize("end", ["flush", "close"])
+async def test_the_owner_gets_the_failures_of_tasks_that_have_not_flushed(servers, end):
+    async def request():
+        await asyncio.wait([producer.send_nowait("no spaces", b"v")])
+
+    async with ottla.connect(servers) as client, client.producer() as producer:
+        for _ in range(5):
+            await asyncio.gather(*(request() for _ in range(20)))
+            gc.collect(1)
+        assert len(producer._failures._unraised) < 100, "tasks that have ended share one entry"
+        assert await asyncio.create_task(failed_count(producer)) == 0
+        with pytest.raises(ottla.DeliveryFailed, match="100 records failed"):
+            await getattr(producer, end)()
+
+
+def test_the_owner_and_the_sender_both_get_the_failure_of_a_thread(servers):
+    with sync.connect(servers) as client, client.producer() as producer, ThreadPoolExecutor(1) as pool:
+        pool.submit(producer.send_nowait, "no spaces", b"v").result()
+        with pytest.raises(ottla.DeliveryFailed, match="1 record failed"):
+            producer.flush()
+        assert pool.submit(producer.flush).exception().count == 1
 
 
 # --- pickling ---------------------------------------------------------------------------------------------------------
