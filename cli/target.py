@@ -42,13 +42,12 @@ def name_cluster() -> None:
 
 def implicit_servers() -> str:
     """Return the servers of a command that names none. Raises ConfigError."""
+    from ottla.client.cluster.connect_options import default_servers
     from ottla.client.cluster.login import current_cluster
 
-    if current := current_cluster():
-        return current
-    if hint := _other_logins():
+    if not current_cluster() and (hint := _other_logins()):
         eprint(f"Using {DEFAULT_SERVERS}, since no cluster is current. {hint}")
-    return DEFAULT_SERVERS
+    return default_servers()
 
 
 def unreachable_hint(servers: str) -> str:

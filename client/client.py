@@ -23,6 +23,7 @@ from .cluster.limits import GROUP_MAX
 from .cluster.login import Login, TokenFunction
 from .cluster.metadata import Cluster
 from .cluster.option_names import check_names, fields_of, only_known_arguments
+from .cluster.overrides import is_overridden
 from .cluster.tasks import CLEANUP_S, awaited, despite_cancellation, name_of, named
 from .cluster.tls import scheme_of
 from .consume.arguments import chosen_functions, chosen_topics
@@ -104,6 +105,7 @@ def connect(
     """
     addresses = parse_servers(default_servers() if servers is DEFAULT_SERVERS else servers)
     credentials, tls = reach(addresses, user=user, password=password, token=token, ca=ca, cert=cert, key=key)
+    is_real_default = servers is DEFAULT_SERVERS and not is_overridden()
     rack = check_rack(os.environ.get("OTTLA_CLIENT_RACK", ""))
 
     def cluster(known: Iterable[Address], clock: Clock | None = None, rng: RandomSource | None = None) -> Cluster:
@@ -113,7 +115,7 @@ def connect(
     def create(known: Iterable[Address]) -> Client:
         client = Client(cluster(known, clock, random_source))
         succession = client.cluster.succession
-        client.cluster.rack = rack
+        client.cluster.rack, client.cluster.is_real_default = rack, is_real_default
         client._another_cluster = lambda: cluster(succession.servers)
         client._another = lambda: create(succession.servers)
         return client

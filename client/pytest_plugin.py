@@ -40,6 +40,6 @@ def cluster_for(marker: pytest.Mark | None) -> "LocalCluster":
 
 @pytest.fixture
 def ottla_cluster(request: pytest.FixtureRequest) -> "Iterator[LocalCluster]":
-    """A separate cluster for this test: ``connect(ottla_cluster)``, ``ottla_cluster.kill(1)``."""
+    """A separate cluster for this test: ``ottla_cluster.kill(1)``. ``connect()`` without an address reaches it."""
     with cluster_for(request.node.get_closest_marker(MARKER)) as running:
         yield running

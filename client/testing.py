@@ -22,6 +22,7 @@ from typing import Any, Self
 from ottla.common.ports import PortReservation
 from ottla.protocol.addresses import Address
 
+from .cluster.overrides import begin_override, end_override
 from .errors import ConfigError, OttlaError
 from .test_cluster.network_partitions import SeverableLoop, check_node, sides_to_cut
 from .test_cluster.node_thread import NodeThread
@@ -53,6 +54,8 @@ def _forget_handlers() -> None:
 
 class LocalCluster:
     """A running test cluster. Iterating over it yields its servers. Nodes are numbered from 1.
+
+    While it runs, it is the default cluster of ``connect``, Streams, Django, the commands and child processes.
 
     The methods block. They may be called from coroutines, since the nodes use other event loops.
     """
@@ -106,11 +109,13 @@ class LocalCluster:
         except BaseException:
             self.__exit__(None, None, None)
             raise
+        begin_override(",".join(self.servers))
         return self
 
     def __exit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
+        end_override(",".join(self.servers))
         self.heal()
         ending = [node.request_stop() for node in self._nodes.values()]
         for end in ending:

@@ -1,7 +1,6 @@
 """Sends three jobs and works on them: one succeeds, one succeeds at its second attempt, and one is a dead letter."""
 
 import asyncio
-import os
 
 import ottla.client as ottla
 
@@ -23,7 +22,7 @@ async def main() -> None:
             raise ottla.Reject("it is no address")
         print(f"sent to {address} at attempt {job.attempt}")
 
-    async with ottla.connect(os.environ.get("OTTLA_SERVERS", "127.0.0.1:7080")) as client:
+    async with ottla.connect() as client:
         async with client.producer(value=str) as producer:
             await producer.send_columns("mails", ADDRESSES)
         async with client.queue("mails", group="mailers", value=str) as queue:

@@ -1,7 +1,5 @@
 """Sends some sales, reads the topic into a data frame, and sums the revenue of each city to the cent."""
 
-import os
-
 import polars
 
 import ottla.client.sync as ottla
@@ -16,7 +14,7 @@ SALES = [
 
 def main() -> None:
     """Print the revenue by city, from the newest version of each sale."""
-    with ottla.connect(os.environ.get("OTTLA_SERVERS", "127.0.0.1:7080")) as client:
+    with ottla.connect() as client:
         with client.producer() as producer:
             producer.send_table("city-sales", polars.DataFrame(SALES), key="id")
         sales = client.table("city-sales", latest=True, schema={"price": "decimal(10,2)"}).to_polars()

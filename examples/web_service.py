@@ -1,7 +1,6 @@
 """A web service that stores an order and its payment together, or neither."""
 
 import asyncio
-import os
 import sys
 from collections.abc import AsyncIterator
 
@@ -39,7 +38,7 @@ async def place_order(request: web.Request) -> web.Response:
 
 async def connected(app: web.Application) -> AsyncIterator[None]:
     """Keep one client for as long as the service runs."""
-    async with ottla.connect(os.environ.get("OTTLA_SERVERS", "127.0.0.1:7080")) as client:
+    async with ottla.connect() as client:
         app[CLIENT], app[LOCK] = client, asyncio.Lock()
         yield
 

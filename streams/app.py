@@ -8,6 +8,7 @@ from datetime import datetime
 from typing import TYPE_CHECKING, Any, Literal, TypedDict, TypeVar, Unpack, overload
 
 from ottla.client import Codec, ConfigError
+from ottla.client.spi.cluster import DEFAULT_SERVERS, default_servers
 from ottla.common.dead_letters import application_topic
 from ottla.common.durations import Duration
 
@@ -233,14 +234,14 @@ class App(Queries):
 
         return add
 
-    def run(self, servers: str = "127.0.0.1:7080", *, rack: str = "") -> None:
+    def run(self, servers: str = DEFAULT_SERVERS, *, rack: str = "") -> None:
         """Run one worker in this process until Ctrl-C. `ottla streams run` starts several."""
         with contextlib.suppress(KeyboardInterrupt):
             asyncio.run(self.serve(servers, rack=rack))
 
     async def serve(
         self,
-        servers: str = "127.0.0.1:7080",
+        servers: str = DEFAULT_SERVERS,
         *,
         http: str | None = None,
         data: str = "ottla-streams",
@@ -252,6 +253,7 @@ class App(Queries):
     ) -> None:
         """Run one worker in a program's own event loop, until it is cancelled.
 
+        Without ``servers``, it finds its cluster as ``connect`` does.
         ``http`` is an address for its metrics and queries. The directory ``data`` has its stores and its identity.
         The other arguments are the options of `ottla streams run`. Raises StepFailed, and errors of the client.
         """
@@ -263,6 +265,7 @@ class App(Queries):
             raise ConfigError(
                 "the file runs its application while it is loaded.", hint='Put this behind: if __name__ == "__main__":'
             )
+        servers = default_servers() if servers is DEFAULT_SERVERS else servers
         await ApplicationWorker(
             self, servers, http, data, tls=tls_options(tls_cert, tls_key, tls_names), rack=rack, insecure=insecure
         ).run()

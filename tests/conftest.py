@@ -195,6 +195,17 @@ def _garbage_of_the_test(request: pytest.FixtureRequest) -> Iterator[None]:
         gc.freeze()
 
 
+@pytest.fixture(autouse=True)
+def _default_cluster() -> Iterator[None]:
+    """Undo that ``monkeypatch`` restores the address of a test cluster which has ended within the test."""
+    from ottla.client.cluster.overrides import is_overridden
+
+    servers = os.environ.get("OTTLA_SERVERS")
+    yield
+    if servers is None and not is_overridden():
+        os.environ.pop("OTTLA_SERVERS", None)
+
+
 @pytest.fixture(autouse=True, scope="module")
 def _garbage_of_the_module() -> Iterator[None]:
     """Collect what the fixtures of a module leave, and freeze what it has imported."""

@@ -56,7 +56,10 @@ DEFAULT_SERVERS = "$OTTLA_SERVERS"
 
 
 def default_servers() -> str:
-    """Return the servers in OTTLA_SERVERS, else the current cluster, else the default port on 127.0.0.1."""
+    """Return the servers in OTTLA_SERVERS, else the current cluster, else the default port on 127.0.0.1.
+
+    Every entry point that is given no address calls this. A test cluster overrides it (overrides.py).
+    """
     return os.environ.get("OTTLA_SERVERS") or current_cluster() or f"127.0.0.1:{DEFAULT_PORT}"
 
 

@@ -45,6 +45,7 @@ from .connection import (
 )
 from .login import Login
 from .moves import Moved
+from .overrides import refuse_in_test
 from .reachability import Reachability
 from .succession import ClusterReplaced as ClusterReplaced, OtherCluster, Succession
 from .topic_cache import Leader as Leader, TopicCache, TopicUser
@@ -120,6 +121,7 @@ class Cluster:
         self.tls = tls
         self.credentials = None if login is None else login.credentials
         self.rack = ""  # of consumers that name none
+        self.is_real_default = False  # the program has named no servers, and no test cluster was running
         self.follows = dial is None  # whether it moves to the successor of a primary
         self.clock: Clock = clock or SystemClock()
         self.time = ClusterTime(self.clock, self.refresh_brokers)
@@ -183,6 +185,10 @@ class Cluster:
                 hint="Call ottla.client.connect in each loop (each asyncio.run has its own), or use ottla.client.sync.",
             )
         return loop
+
+    def _check_not_in_test(self) -> None:
+        if self.is_real_default:
+            refuse_in_test()
 
     # --- cached metadata ---------------------------------------------------------------------------------------------
 
@@ -363,6 +369,7 @@ class Cluster:
             await self.refresh_brokers()
 
     async def _ask_for_metadata(self, request: MetadataRequest, avoided: Address | None) -> None:
+        self._check_not_in_test()
         timeout_s = CREATE_TIMEOUT_S if request.allow_auto_create else METADATA_TIMEOUT_S
         attempts: list[tuple[str, str]] = []
         began_s, may_choose = self.clock.monotonic(), self.latest is None and len(self._servers) > 1
@@ -548,6 +555,7 @@ class Cluster:
         return response
 
     async def _exchange(self, address: Address, request: Request, timeout_s: float) -> Response:
+        self._check_not_in_test()
         began_s = self.clock.monotonic()
         try:
             connection = await self._streams.connect(address, "control")
@@ -621,6 +629,7 @@ class Cluster:
     async def connection(self, broker: BrokerId, purpose: ConnectionPurpose) -> Connection:
         """Return the connection to a broker, opened if necessary. Raises ConnectionLost."""
         self.check_loop()
+        self._check_not_in_test()
         endpoint = self.brokers.get(broker)
         if endpoint is None:
             raise ConnectionLost(f"broker {broker} is not known.")

@@ -6,6 +6,7 @@ from ottla.protocol.subscriptions import MemberSubscription
 from ..administration.group_admin import group_if_any, set_commits
 from ..administration.permissions import Need, check_permission, require_all
 from ..administration.requests import grow_copy
+from ..cluster.connect_options import DEFAULT_SERVERS, default_servers
 from ..cluster.grants import grants_hint, refused_need
 from ..cluster.metadata import matching
 from ..cluster.moves import Move, OnMove
@@ -37,6 +38,8 @@ from ..group_consumer import (
 from .heartbeats import send_heartbeat
 
 __all__ = [
+    "DEFAULT_SERVERS",
+    "default_servers",
     "Address",
     "Assignment",
     "ClusterReplaced",

@@ -2,7 +2,6 @@
 
 import asyncio
 import logging
-import os
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 
@@ -39,7 +38,7 @@ async def keep_shipping() -> None:
     """Run the consumer. After an error, or while the cluster is down, it tries again with the same record."""
     while True:
         try:
-            client = ottla.connect(os.environ.get("OTTLA_SERVERS", "127.0.0.1:7080"))
+            client = ottla.connect()
             async with client, client.consumer("orders", group="shipping", value=Order) as consumer:
                 return await consumer.run(ship)
         except Exception as error:

@@ -169,7 +169,7 @@ async def test_a_refused_batch_fails_and_what_was_behind_it_continues_under_a_ne
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
         cluster.script.extend([None, ErrorCode.POLICY_VIOLATION])
-        async with small(client) as producer:
+        async with small(client, on_error="log") as producer:
             results = await send_many(producer, 40)
         failed = [number for number, result in enumerate(results) if isinstance(result, BaseException)]
         assert failed
@@ -385,7 +385,7 @@ async def test_nobody_there() -> None:
 async def test_cancellation_is_quick(quickly: "Callable[[Awaitable[object]], Awaitable[object]]") -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
-        producer = client.producer(linger_ms=0)
+        producer = client.producer(linger_ms=0, on_error="log")
         await producer.send("t", b"a")
         cluster.nodes[1].frozen = True
         sending = asyncio.ensure_future(producer.send("t", b"b"))
@@ -440,7 +440,7 @@ async def test_an_unforeseen_failure_fails_its_batches_and_no_others(
     asyncio.get_running_loop().set_exception_handler(lambda loop, context: troubles.set())
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
-        async with client.producer(linger_ms=0, acks=acks) as producer:
+        async with client.producer(linger_ms=0, acks=acks, on_error="log") as producer:
             await ended(producer.send("t", b"before"))
             with monkeypatch.context() as patch:
                 owner = batch_builder if place == "encoding" else Sender
@@ -464,7 +464,7 @@ async def test_an_unforeseen_failure_fails_its_batches_and_no_others(
 async def test_a_partitioner_that_raises_fails_its_record_and_no_other() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
-        async with client.producer(partitioner=lambda key, count: {b"good": 0}[key]) as producer:
+        async with client.producer(partitioner=lambda key, count: {b"good": 0}[key], on_error="log") as producer:
             bad, good = producer.send_nowait("t", b"v", key=b"bad"), producer.send_nowait("t", b"v", key=b"good")
             await ended(producer.flush())
             with pytest.raises(KeyError):

@@ -95,7 +95,7 @@ class Programs:
                 futures.pop(0).result()
 
         futures = []
-        async with client.producer() as producer:
+        async with client.producer(on_error="log") as producer:
             await self._write("pipelined", send)
 
     async def _unacknowledged(self, client, name) -> None:

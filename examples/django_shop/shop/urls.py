@@ -1,7 +1,5 @@
 """The shop's views."""
 
-import os
-
 from django.db import IntegrityError, connection, transaction
 from django.http import HttpRequest, JsonResponse
 from django.shortcuts import get_object_or_404
@@ -14,7 +12,7 @@ from .models import Order
 from .tasks import send_receipt
 
 outbox = ottla.Outbox(key=str, value=dict)
-producer = ottla.connect(os.environ.get("OTTLA_SERVERS", "127.0.0.1:7080")).producer(value=str)
+producer = ottla.connect().producer(value=str)
 
 
 @csrf_exempt

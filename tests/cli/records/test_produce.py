@@ -35,7 +35,7 @@ async def test_a_refused_line_is_named_and_only_what_is_stored_counts(
     try:
         async with FakeCluster() as cluster, connect(cluster.servers) as client:
             cluster.create("t")
-            async with client.producer() as producer:
+            async with client.producer(on_error="log") as producer:
                 sending = InputSender(producer, OPTIONS, (), client.cluster.clock)
                 with pytest.raises(error) as caught:
                     await sending.send_all([ProduceInput(reading, JsonReader)])

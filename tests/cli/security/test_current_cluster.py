@@ -1,5 +1,7 @@
 """Commands and programs act on the cluster that a person has chosen, and otherwise on the default address."""
 
+import os
+
 import pytest
 
 from ottla.cli.cluster.dev import servers_option
@@ -66,6 +68,7 @@ def test_only_a_person_chooses_at_a_login(tmp_path, monkeypatch):
     with cluster(secret_file=str(key)) as running, sync.connect(running) as client:
         client.admin.add_user("ann", secret, is_super=True)
         [address] = running.servers
+        del os.environ["OTTLA_SERVERS"]  # the test cluster has set it
         monkeypatch.setattr("typer.prompt", lambda *_, **__: "ann")
         login = f"login {address} --password-file {key}"
         for options, answers in ((" --user ann -y", None), (" --user ann", ""), (" -y", ""), ("", "n")):

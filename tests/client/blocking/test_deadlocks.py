@@ -193,7 +193,7 @@ faulthandler.dump_traceback_later(100, exit=True)
 class ToTopic(logging.Handler):
     def __init__(self, waits):
         super().__init__()
-        self.producer, self.waits = ottla.connect(sys.argv[1]).producer(value=str), waits
+        self.producer, self.waits = ottla.connect(sys.argv[1]).producer(value=str, on_error="log"), waits
     def emit(self, record):
         self.producer.send_nowait("logs", self.format(record))
         if self.waits: self.producer.flush()
@@ -223,7 +223,7 @@ def test_a_call_does_not_wait_for_ever_for_a_handler_that_needs_its_lock(servers
     handler, records = logging.Handler(), []
     handler.emit = records.append
     monkeypatch.setattr(logging.getLogger("ottla.client"), "handlers", [handler])
-    with sync.connect(servers) as client, client.producer() as producer, handler.lock:
+    with sync.connect(servers) as client, client.producer(on_error="log") as producer, handler.lock:
         producer.send_nowait("t", "not bytes")
         use(producer)
     wait_until(lambda: records)

@@ -247,7 +247,7 @@ def test_a_log_handler_may_make_the_first_send(servers, topic):
 
 
 def test_records_beyond_the_buffer_fail_at_the_delivery_timeout(client, servers, topic):
-    with client.producer(buffer_bytes=1_000, delivery_timeout_s=0.05) as producer, paused(servers):
+    with client.producer(buffer_bytes=1_000, delivery_timeout_s=0.05, on_error="log") as producer, paused(servers):
         futures = [producer.send_nowait(topic, b"x" * 400) for _ in range(50)]
         futures[-1].cancel()
         producer.flush()
@@ -299,7 +299,7 @@ def test_an_invalid_delay_aborts_a_transaction_even_if_it_is_caught(client, topi
 
 def test_futures_work_with_the_functions_of_the_standard_library(client, topic):
     called = []
-    with client.producer() as producer:
+    with client.producer(on_error="log") as producer:
         with loop_blocked(client):
             futures = [producer.send_nowait(topic, value) for value in (b"a", "text", b"b", b"c", b"d")]
             futures[0].add_done_callback(called.append)
@@ -323,7 +323,7 @@ def test_futures_work_with_the_functions_of_the_standard_library(client, topic):
 
 
 def test_a_cancelled_future_stays_cancelled_and_its_failure_is_logged(client, caplog):
-    with client.producer() as producer, loop_blocked(client):
+    with client.producer(on_error="log") as producer, loop_blocked(client):
         future = producer.send_nowait("no spaces", b"v")
         assert (future.cancel(), future.cancel(), wait([future], timeout=0).done) == (True, True, {future})
     with pytest.raises(CancelledError):
@@ -339,7 +339,7 @@ def test_a_callback_may_send(client, topic):
 
 
 def test_a_callback_that_would_wait_for_the_loop_gets_an_error(client, topic, caplog):
-    with client.producer() as producer, loop_blocked(client):
+    with client.producer(on_error="log") as producer, loop_blocked(client):
         producer.send_nowait(topic, b"a").add_done_callback(lambda _: producer.send_nowait(topic, b"b").result())
     assert "called in its own event loop" in caplog.text
 

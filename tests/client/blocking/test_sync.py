@@ -85,7 +85,7 @@ def test_send_nowait_delays_a_record_as_send_does() -> None:
 
     async def send(servers: LocalCluster) -> None:
         async with asyncio_sdk.connect(servers) as connected:
-            async with connected.producer() as sender:
+            async with connected.producer(on_error="log") as sender:
                 await sender.send("later", b"", deliver_at=at)
                 await sender.send_nowait("later", b"", deliver_at=at)
             async with connected.transaction("later") as sender:
@@ -93,7 +93,7 @@ def test_send_nowait_delays_a_record_as_send_does() -> None:
 
     with cluster(num_partitions=1) as servers, connect(servers) as connected:
         asyncio.run(send(servers))
-        with connected.producer() as sender:
+        with connected.producer(on_error="log") as sender:
             sender.send_nowait("later", b"", deliver_at=at).result()
             sender.send_nowait("later", b"", delay_s=3600).result()
             assert isinstance(sender.send_nowait("later", b"", delay_s=-1).exception(), sync.ConfigError)

@@ -47,7 +47,7 @@ async def test_only_the_first_record_of_a_batch_reaches_the_accumulator(client, 
 
 async def test_a_timestamp_in_a_smaller_unit_fails_no_other_record() -> None:
     with cluster() as servers:
-        async with connect(servers) as client, client.producer() as producer:
+        async with connect(servers) as client, client.producer(on_error="log") as producer:
             await client.admin.create_topic("t", partitions=1)
             await producer.send("t", b"")
             times = None, 17 * 10**14, None, 17 * 10**17, None

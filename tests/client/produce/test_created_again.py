@@ -44,7 +44,7 @@ async def test_all_records_go_to_the_new_topic_once_and_in_order(options: dict[s
 async def test_a_record_that_the_old_topic_may_have_had_is_not_sent_again() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client, asyncio.timeout(SECONDS_MAX):
         old = cluster.create("t").partitions[0]
-        async with client.producer(linger_ms=0) as producer:
+        async with client.producer(linger_ms=0, on_error="log") as producer:
             cluster.script.append("drop")
             future = producer.send_nowait("t", b"seen")
             while not old.batches:

@@ -68,7 +68,7 @@ async def test_records_that_nobody_waits_for_still_linger(client, brokers) -> No
 
 @pytest.mark.parametrize("linger_ms", [1, 600_000])
 async def test_behind_a_request_in_flight_an_awaited_record_lingers(client, brokers, linger_ms) -> None:
-    producer = client.producer(linger_ms=linger_ms)
+    producer = client.producer(linger_ms=linger_ms, on_error="log")
     await producer.send("t", b"v", partition=0)
     brokers.script.append("mute")
     sends = [asyncio.create_task(producer.send("t", b"unanswered", partition=0))]

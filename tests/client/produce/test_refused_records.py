@@ -51,7 +51,10 @@ async def stored_in(servers, topic):
 async def test_only_the_records_that_break_a_rule_fail(servers, connect, topic, rule):
     config, fault, reason = RULES[rule]
     invalid = {0, 17, 18, 60, 99}
-    async with connect(servers) as client, client.producer(batch_size=2_000, linger_ms=60_000) as producer:
+    async with (
+        connect(servers) as client,
+        client.producer(batch_size=2_000, linger_ms=60_000, on_error="log") as producer,
+    ):
         await client.admin.create_topic(topic, partitions=2)
         await producer.send(topic, None, KEY)
         await set_unnoticed(servers, topic, config or {"retention.ms": -1})
@@ -75,7 +78,7 @@ async def test_a_batch_of_invalid_records_needs_one_request(servers, topic, rule
     config, fault, _ = RULES[rule]
     requests, name = [], sender._named_errors
     monkeypatch.setattr(sender, "_named_errors", lambda *arguments: requests.append(1) or name(*arguments))
-    async with ottla.connect(servers) as client, client.producer() as producer:
+    async with ottla.connect(servers) as client, client.producer(on_error="log") as producer:
         await client.admin.create_topic(topic, partitions=2, config=config)
         await producer.send(topic, None, KEY)
         futures = [producer.send_nowait(topic, **{"value": None, "partition": 0} | fault) for _ in range(50)]
@@ -129,7 +132,7 @@ def refuse_marked(brokers, *, names, from_batch=0):
 
 
 async def outcomes_of(brokers, values, **options):
-    async with ottla.connect(brokers.servers) as client, client.producer(**options) as producer:
+    async with ottla.connect(brokers.servers) as client, client.producer(**options, on_error="log") as producer:
         return await asyncio.gather(*[producer.send_nowait("t", value) for value in values], return_exceptions=True)
 
 
@@ -178,7 +181,11 @@ async def test_a_part_is_not_taken_for_the_retry_of_another():
 
 
 async def test_invalid_records_do_not_use_up_producer_ids():
-    async with FakeCluster(1) as brokers, ottla.connect(brokers.servers) as client, client.producer() as producer:
+    async with (
+        FakeCluster(1) as brokers,
+        ottla.connect(brokers.servers) as client,
+        client.producer(on_error="log") as producer,
+    ):
         brokers.create("t")
         refuse_marked(brokers, names=1)
         for offset in range(3):

@@ -106,7 +106,7 @@ async def test_they_are_stored_once_across_a_failure(event: ErrorCode | str, kno
 async def test_one_refused_batch_fails_all_of_the_call() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         cluster.create("t")
-        async with client.producer(batch_size=200) as producer:
+        async with client.producer(batch_size=200, on_error="log") as producer:
             cluster.script.extend([None, ErrorCode.POLICY_VIOLATION])
             several = producer.send_columns_nowait("t", [b"%d" % number for number in range(100)])
             with pytest.raises(RequestFailed):
@@ -243,7 +243,7 @@ def test_recent_keys_are_hashed_once_and_take_little_memory(monkeypatch: pytest.
 
 def test_the_blocking_twin(fake: FakeCluster) -> None:
     fake.create("t")
-    with sync.connect(fake.servers) as client, client.producer(value=int) as producer:
+    with sync.connect(fake.servers) as client, client.producer(value=int, on_error="log") as producer:
         producer.send_columns("t", [1, 2], timestamps_ms=[10**12, 10**12])
         assert producer.send_columns_nowait("t", [3]).result(SECONDS_MAX) is None
         with pytest.raises(UnencodableRecord):

@@ -1,7 +1,5 @@
 """``manage.py print_orders``: a consumer that uses the shop's models."""
 
-import os
-
 from django.core.management.base import BaseCommand
 
 import ottla.client.sync as ottla
@@ -13,6 +11,6 @@ class Command(BaseCommand):
     """Prints each new order, until SIGTERM or Ctrl-C."""
 
     def handle(self, *args: object, **options: object) -> None:
-        client = ottla.connect(os.environ.get("OTTLA_SERVERS", "127.0.0.1:7080"))
+        client = ottla.connect()
         with client, client.consumer("orders", group="printer", value=dict) as consumer:
             consumer.run(lambda record: print(Order.objects.get(pk=record.value["number"])), around=fresh_connections)
