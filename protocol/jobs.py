@@ -32,6 +32,8 @@ DELAYED_MAX = 20_000
 """With so many individually tracked delayed jobs and buckets of others, later records of the partition stall."""
 KEYS_SHOWN, KEY_BYTES_SHOWN = 10, 100
 """The most blocking keys in the description of a queue, and the most bytes shown of each."""
+DEFAULT_ATTEMPTS, DEFAULT_RETRY_S = 20, (1.0, 3600.0)
+"""The attempts of a job, and the first and the longest delay between them. Together they take four to eight hours."""
 JOBS_MAX = 10_000
 """The most jobs that a request can take or acknowledge."""
 TAKE_TIMEOUT_S = 10.0

@@ -15,10 +15,10 @@ import structlog
 
 from ottla.common.dead_letters import PER_TOPIC_CONFIG, TOPIC_CONFIG, queue_topic
 from ottla.common.scheduling import in_turns
-from ottla.protocol.jobs import OpenQueueRequest
+from ottla.protocol.jobs import DEFAULT_ATTEMPTS, DEFAULT_RETRY_S, OpenQueueRequest
 from ottla.protocol.offsets import EARLIEST
 from ottla.raft.metadata.commands import AlterGroupConfigs, ConfigChange
-from ottla.raft.metadata.group_configs import AUTOMATIC
+from ottla.raft.metadata.group_configs import AUTOMATIC, NEWEST_GROUP_CONFIGS
 
 from ..coordinator.group.coordinator import GroupCoordinator
 from ..errors import ApiError
@@ -29,7 +29,12 @@ log = structlog.get_logger(__name__)
 
 NOT_IN_KAFKA = ("share.key.ordering.enable", "share.delivery.rate.limit")
 START = "share.auto.offset.reset"
-RETRIES = {"share.retry.delay.ms": "1000", "share.retry.delay.max.ms": "600000"}
+ATTEMPTS = "share.delivery.count.limit"
+RETRIES = {
+    "share.retry.delay.ms": str(int(DEFAULT_RETRY_S[0] * 1000)),
+    "share.retry.delay.max.ms": str(int(DEFAULT_RETRY_S[1] * 1000)),
+}
+LEVEL_5_RETRIES = {"share.retry.delay.ms": "1000", "share.retry.delay.max.ms": "600000"}
 OWN_CLIENT_IDS = ("ottla-python", "ottla-http")
 """A heartbeat of these workers creates their queue again if it was deleted while their sessions had expired."""
 SWEEP_S = 600.0
@@ -39,15 +44,23 @@ def automatic_configs(configs: Mapping[str, str]) -> list[str]:
     """Return the names of a group's automatic configs. Those set at feature level 5 are known by their values."""
     if AUTOMATIC in configs:
         return [name for name in configs[AUTOMATIC].split(",") if name in configs]
-    if RETRIES.items() <= configs.items() and TOPIC_CONFIG in configs and configs.get(PER_TOPIC_CONFIG) == "true":
+    has_retries = LEVEL_5_RETRIES.items() <= configs.items()
+    if has_retries and TOPIC_CONFIG in configs and configs.get(PER_TOPIC_CONFIG) == "true":
         return [*RETRIES, TOPIC_CONFIG, PER_TOPIC_CONFIG, *([START] if configs.get(START) == EARLIEST else [])]
     return []
 
 
 class QueueDefaults:
-    """Gives new share groups default configs, so that failed jobs are retried with a backoff and never lost."""
+    """Gives new share groups default configs, so that failed jobs are retried with a backoff and never lost.
 
-    def __init__(self, manager: ReplicaManager, coordinator: GroupCoordinator, controller: ControllerClient) -> None:
+    ``node_attempts`` is the node's setting for all groups. If somebody has changed it, it also applies to queues.
+    """
+
+    def __init__(
+        self, manager: ReplicaManager, coordinator: GroupCoordinator, controller: ControllerClient, node_attempts: int
+    ) -> None:
+        is_chosen = str(node_attempts) != NEWEST_GROUP_CONFIGS[ATTEMPTS].default
+        self._retries = RETRIES if is_chosen else {**RETRIES, ATTEMPTS: str(DEFAULT_ATTEMPTS)}
         self._manager = manager
         self._coordinator = coordinator
         self._controller = controller
@@ -58,8 +71,8 @@ class QueueDefaults:
     async def opening(self, request: OpenQueueRequest, *, is_for_kafka: bool) -> AsyncIterator[bool]:
         """Set the defaults of a new group, which the block creates. Yields whether it has a dead-letter config.
 
-        Existing configs are kept. A Kafka client's group gets the defaults only if it configures key ordering or a rate
-        limit. Raises ApiError.
+        The configs of users are kept, and the automatic retries of an existing group become the present defaults. A
+        Kafka client's group gets the defaults only if it has a config that Kafka lacks. Raises ApiError.
         """
         group = request.group_id
         self._opening[group] += 1
@@ -75,21 +88,29 @@ class QueueDefaults:
     async def _prepare(self, request: OpenQueueRequest, is_for_kafka: bool) -> bool:
         group = request.group_id
         known = self._configs(group)
-        is_left = is_for_kafka and known.keys().isdisjoint(NOT_IN_KAFKA)
-        if is_left or not request.topics or group in self._coordinator.shard_of(group).state:
-            return TOPIC_CONFIG in known or known.get(PER_TOPIC_CONFIG) == "true"
-        defaults = {
-            TOPIC_CONFIG: queue_topic(request.topics[0]),
-            START: request.start or EARLIEST,
-            **RETRIES,
+        automatic = automatic_configs(known)
+        has_dead_letters = TOPIC_CONFIG in known or known.get(PER_TOPIC_CONFIG) == "true"
+        if not request.topics or (is_for_kafka and known.keys().isdisjoint(NOT_IN_KAFKA)):
+            return has_dead_letters
+        is_new = group not in self._coordinator.shard_of(group).state
+        values = {
+            name: value
+            for name, value in self._retries.items()
+            if (name in automatic and known[name] != value) or (name not in known and (is_new or automatic))
         }
-        values = {name: value for name, value in defaults.items() if name not in known}
-        if TOPIC_CONFIG not in known:
-            values[PER_TOPIC_CONFIG] = "true"
+        if is_new and START not in known:
+            values[START] = request.start or EARLIEST
+        if is_new and TOPIC_CONFIG not in known:
+            values |= {TOPIC_CONFIG: queue_topic(request.topics[0]), PER_TOPIC_CONFIG: "true"}
         if values:
-            values[AUTOMATIC] = ",".join(sorted({*automatic_configs(known), *values.keys() - known.keys()}))
-        await self._alter(group, [ConfigChange(name, "set", value) for name, value in values.items()])
-        return True
+            values[AUTOMATIC] = ",".join(sorted({*automatic, *values.keys() - known.keys()}))
+        try:
+            await self._alter(group, [ConfigChange(name, "set", value) for name, value in values.items()])
+        except ApiError as refused:
+            if is_new:
+                raise
+            log.warning("queue.configs_kept", group=group, problem=str(refused))  # its workers need no controller
+        return is_new or has_dead_letters
 
     async def remove(self, group: str) -> None:
         """Remove the automatic configs of a group that no longer exists. After an error, ``run`` does it later."""

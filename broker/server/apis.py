@@ -128,7 +128,9 @@ class ApiComponents:
         )
         producer_ids = ProducerIds(self._environment.rng)
         self._make_coordinators(controller, topics, producer_ids, metrics)
-        self.queue_defaults = QueueDefaults(self._manager, self.groups, controller)
+        self.queue_defaults = QueueDefaults(
+            self._manager, self.groups, controller, self._settings.group_share_delivery_count_limit
+        )
         self.groups_api = self._make_groups_api(topics)
         levels = self._make_levels(controller)
         self.keys = KeysApi(

@@ -81,9 +81,24 @@ async def test_the_configs_that_an_earlier_release_has_left_are_removed(client):
     await work(client, "lasting")
     chosen = {"share.delivery.count.limit": "2"}
     left = {TOPIC_CONFIG: "dlq.old", PER_TOPIC_CONFIG: "true", queue_defaults.START: "earliest"}
-    await alter_group_configs(client.cluster, "old", chosen | left | queue_defaults.RETRIES)
+    await alter_group_configs(client.cluster, "old", chosen | left | queue_defaults.LEVEL_5_RETRIES)
     await until(is_removed)
     assert TOPIC_CONFIG in await own_configs(client, "lasting")
+
+
+@pytest.mark.parametrize("chosen", [{}, {"share.delivery.count.limit": "5", "share.retry.delay.max.ms": "600000"}])
+async def test_a_queue_with_the_automatic_retries_of_an_earlier_release_gets_the_present_ones(client, chosen):
+    await work(client, name := f"earlier-{len(chosen)}")
+    defaults = await own_configs(client, name)
+    first_ms, longest_ms = (int(defaults[each]) for each in queue_defaults.RETRIES)
+    delays_ms = [min(first_ms << n, longest_ms) for n in range(int(defaults[queue_defaults.ATTEMPTS]) - 1)]
+    assert (delays_ms[0], sum(delays_ms) // 3_600_000) == (1_000, 8)
+    earlier = {**queue_defaults.LEVEL_5_RETRIES, queue_defaults.ATTEMPTS: None}
+    automatic = ",".join(defaults.keys() - {queue_defaults.ATTEMPTS})
+    await alter_group_configs(client.cluster, name, {**earlier, queue_defaults.AUTOMATIC: automatic})
+    await alter_group_configs(client.cluster, name, chosen)
+    await work(client, name)
+    assert await own_configs(client, name) == defaults | chosen
 
 
 async def test_a_worker_that_returns_to_its_deleted_queue_gets_the_defaults_again(client):
