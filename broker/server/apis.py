@@ -235,7 +235,7 @@ class ApiComponents:
             self._node.node_id,
             has_topic=lambda: self._manager.image.security.mode != "open",
             create_topic=partial(topics.create_internal, CreateTopicRequest(AUDIT_TOPIC, 1, configs=AUDIT_CONFIGS)),
-            producer=lambda: self._sdk().producer(on_error="log"),
+            producer=lambda: self._sdk().producer(),
         )
 
     def _make_security(self, controller: ControllerClient) -> SecurityApi:
