@@ -1,7 +1,8 @@
 """The Django app: the outbox table, a backend for Django's Tasks API, and its worker ``manage.py ottla_worker``.
 
     INSTALLED_APPS = [..., "ottla.client.django"]
-    TASKS = {"default": {"BACKEND": "ottla.client.django.tasks.OttlaBackend", "OPTIONS": {"outbox": True}}}
+    OPTIONS = {"prefix": "shop.tasks.", "outbox": True}
+    TASKS = {"default": {"BACKEND": "ottla.client.django.tasks.OttlaBackend", "OPTIONS": OPTIONS}}
 
 Only this package imports Django.
 """

@@ -61,11 +61,16 @@ class TaskExecutor:
         return Attempt(value if self._backend.supports_get_result else None)
 
     def _call(self, job: JobFields[bytes, bytes]) -> Any:
+        call = call_of(job) | {"queue": self._queue_of[job.topic]}
         try:
-            result = self._backend.result_of_call(call_of(job) | {"queue": self._queue_of[job.topic]})
+            result = self._backend.result_of_call(call)
         except NoTask as error:
             log.error("%r is rejected, because %s.", job, error)
             raise Reject(str(error)) from None
+        except Exception as error:  # its module cannot be imported
+            if job.last_attempt:
+                self.report_failed(call, job.attempt, error_of(error))
+            raise
         task, sender, now = result.task, type(self._backend), timezone.now()
         result.worker_ids.extend([*[""] * (job.attempt - 1), self._worker_id])  # Django counts the attempts by these
         set_fields(result, status=base.TaskResultStatus.RUNNING, started_at=now, last_attempted_at=now)
@@ -78,15 +83,32 @@ class TaskExecutor:
             if self._backend.supports_get_result:
                 value = _storable(job, value)
         except BaseException as error:
-            if isinstance(error, Retry) and not error.counts:  # the task only waits, and has not finished
-                raise
-            result.errors.append(base.TaskError(**error_of(error)))
-            set_fields(result, status=base.TaskResultStatus.FAILED, finished_at=timezone.now())
-            signals.task_finished.send_robust(sender, task_result=result)
+            if is_final(job, JobFailure.of(error)):
+                self._send_failed(result, error_of(error))
             raise
         set_fields(result, status=base.TaskResultStatus.SUCCESSFUL, finished_at=timezone.now(), _return_value=value)
         signals.task_finished.send_robust(sender, task_result=result)  # a receiver's error must not repeat the task
         return value
+
+    def report_failed(self, call: Call, attempts: int, error: dict[str, str]) -> None:
+        """Send ``task_finished`` for a task whose last attempt could not send it, as after a timeout."""
+        try:
+            with fresh_connections():
+                result = self._backend.result_of_stored(call)
+                result.worker_ids.extend([""] * attempts)
+                self._send_failed(result, error)
+        except Exception:  # the task's module may raise anything at its import
+            log.exception("task_finished is not sent for the failed task %s.", call["id"])
+
+    def _send_failed(self, result: Any, error: dict[str, str]) -> None:
+        result.errors.append(base.TaskError(**error))
+        set_fields(result, status=base.TaskResultStatus.FAILED, finished_at=timezone.now())
+        signals.task_finished.send_robust(type(self._backend), task_result=result)
+
+
+def is_final(job: JobFields[bytes, bytes], failure: JobFailure) -> bool:
+    """Return whether a failure ends its task, so that no further attempt follows."""
+    return failure.is_rejected or (failure.counts and job.last_attempt)
 
 
 def _storable(job: JobFields[bytes, bytes], value: Any) -> Any:

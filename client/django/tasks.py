@@ -5,13 +5,15 @@ import functools
 import inspect
 import json
 import secrets
+import sys
 from collections.abc import Mapping, Sequence
+from contextvars import Context, copy_context
 from datetime import UTC, datetime, timedelta
 from typing import Any, NamedTuple
 from uuid import UUID
 
 from django.conf import settings
-from django.core import checks, mail
+from django.core import checks
 from django.core.exceptions import ImproperlyConfigured
 from django.db import DEFAULT_DB_ALIAS, connections, transaction
 from django.utils import timezone
@@ -22,6 +24,7 @@ from ottla.common.owners import DJANGO, Owner
 
 from .. import sync
 from ..cluster.connect_options import default_servers
+from ..cluster.overrides import is_overridden
 from ..errors import ConfigError, NotAuthorized, RecordTooLarge, TopicNotFound
 from ..outbox.table import TABLE, topic_error
 from ..outbox.writer import AutocommitOutbox
@@ -37,6 +40,10 @@ LATER = ".later"
 LATER_FROM = timedelta(hours=1)
 """Tasks that are deferred by more than this go to a topic with the suffix LATER. In the queue's own topic, they would
 keep all later tasks from being deleted."""
+HIGH, LOW = ".high", ".low"
+"""The suffixes of the topics for tasks with a priority above and below 0."""
+SUFFIXES = (HIGH, "", LATER, LOW)
+"""Those of a queue's topics, in the order in which a worker takes their tasks."""
 RESULTS, SCHEDULES = "results", "schedules"
 """Options, and after the prefix the names of their topics."""
 RESULTS_EXPIRY = "7d"
@@ -51,6 +58,12 @@ _OPTIONS: dict[str, Any] = {
     "ordered": bool,
     RESULTS: int | float | str | timedelta,
     SCHEDULES: Mapping,
+}
+_REQUIRED = {
+    "prefix": 'Give "prefix" a text such as "shop.tasks.", which keeps the queues apart from those of other '
+    'projects. Up to Ottla 0.5.0 the default was "tasks.", so a project that has used that must name it.',
+    "outbox": 'Set "outbox" to True, so that the task of a committed transaction survives a crash; this needs a relay. '
+    "Or set it to False, which sends the task after the commit, and loses it in a crash or an outage at that moment.",
 }
 _SCHEDULE_FIELDS = ("task", "every", "cron", "timezone", "catch_up", "args", "kwargs", "key", "queue_name")
 
@@ -98,14 +111,21 @@ class _Record(NamedTuple):
 
 
 class _Send(NamedTuple):
-    """Sends a job without the outbox, and beside it the event ``enqueued`` if the backend keeps results."""
+    """Sends a job without the outbox, and beside it the event ``enqueued`` if the backend keeps results.
 
+    ``context`` is that of ``enqueue``. It has the current span, which may have ended when the transaction commits.
+    """
+
+    context: Context
     servers: str
     job: _Record
     run_after: datetime | None
     enqueued: _Record | None
 
     def __call__(self) -> None:
+        self.context.run(self._send)
+
+    def _send(self) -> None:
         producer = _producer(self.servers)
         sent = None if self.enqueued is None else producer.send_nowait(*self.enqueued)
         producer.send(*self.job, deliver_at=self.run_after)
@@ -132,6 +152,7 @@ class OttlaBackend(BaseTaskBackend):
 
     supports_defer = True
     supports_async_task = True
+    supports_priority = True
 
     def __init__(self, alias: str, params: dict[str, Any]) -> None:
         super().__init__(alias, params)
@@ -142,11 +163,11 @@ class OttlaBackend(BaseTaskBackend):
                     "prefix, which are strings; outbox and ordered, which are True or False; results, which is True or "
                     "a duration; and schedules, which is a dict."
                 )
-        servers = self.options.get("servers") or default_servers()
-        self.servers: str = servers if isinstance(servers, str) else ",".join(servers)
+        if missing := [advice for name, advice in _REQUIRED.items() if self.options.get(name, "") == ""]:
+            raise ImproperlyConfigured(f'TASKS["{alias}"]["OPTIONS"] is incomplete. {" ".join(missing)}')
         self.queue_names: list[str] = list(params.get("QUEUES") or self.queues)  # in their order, unlike ``queues``
         self._database: str = self.options.get("database", DEFAULT_DB_ALIAS)
-        self._outbox = AutocommitOutbox(key=str, value=str) if self.options.get("outbox") else None
+        self._outbox = AutocommitOutbox(key=str, value=str) if self.options["outbox"] else None
         self.is_ordered: bool = self.options.get("ordered", False)
         expiry = self.options.get(RESULTS, False)
         self.supports_get_result = expiry is not False
@@ -156,10 +177,15 @@ class OttlaBackend(BaseTaskBackend):
             raise ImproperlyConfigured(f'TASKS["{alias}"]["OPTIONS"]: {error}') from None
 
     @property
+    def servers(self) -> str:
+        """The cluster's addresses. Only a test cluster changes the default of a running process."""
+        servers = self.options.get("servers") or (default_servers() if is_overridden() else _first_default())
+        return servers if isinstance(servers, str) else ",".join(servers)
+
+    @property
     def _prefix(self) -> str:
-        # Django's test environment creates ``mail.outbox``. A worker outside the tests has another database.
-        prefix: str = self.options.get("prefix", "test.tasks." if hasattr(mail, "outbox") else "tasks.")
-        return prefix
+        prefix: str = self.options["prefix"]
+        return f"test.{prefix}" if _is_under_test() else prefix  # a worker outside the tests has another database
 
     @property
     def group(self) -> str:
@@ -169,6 +195,8 @@ class OttlaBackend(BaseTaskBackend):
     def topic_of(self, queue_name: str) -> str:
         if queue_name in (RESULTS, SCHEDULES) and self.options.get(queue_name):
             raise ImproperlyConfigured(f'The option "{queue_name}" needs the topic of the queue with that name.')
+        if queue_name.endswith((HIGH, LATER, LOW)) and (other := queue_name.rpartition(".")[0]) in self.queues:
+            raise ImproperlyConfigured(f'The queue "{other}" needs the topic of the queue "{queue_name}". Rename one.')
         if reason := topic_error(topic := self._prefix + queue_name):
             raise ImproperlyConfigured(f'The topic of the queue "{queue_name}" would be "{topic}": {reason}.')
         return topic
@@ -186,17 +214,17 @@ class OttlaBackend(BaseTaskBackend):
         now = timezone.now()
         name = secrets.token_hex(16)  # Django's get_random_string makes a system call for each character
         result = self.result_of(task, name, args, kwargs, now)
-        topic, run_after, key = self.topic_of(task.queue_name), task.run_after, self._key_of(task)
+        topic, run_after, key = self._topic_by_priority(task), task.run_after, self._key_of(task)
         if run_after is not None and run_after.timestamp() > (now + LATER_FROM).timestamp():
             if key is not None:
                 raise InvalidTask("A task with a key holds back the later ones, so it can wait for an hour at most.")
-            topic += LATER
+            topic = self.topic_of(task.queue_name) + LATER
         call, results, enqueued = self._call_of(task, name, result.args, result.kwargs, now), self.result_topics, None
         job = _Record(topic, json.dumps(call), key)  # as Django's own backends do it, NaN included
         if results is not None:
             value = event("enqueued", _ms(now), call=call)
             enqueued = _Record(results.events if run_after is None else results.deferred, value, name)
-        connection, send = connections[self._database], _Send(self.servers, job, run_after, enqueued)
+        connection, send = connections[self._database], _Send(copy_context(), self.servers, job, run_after, enqueued)
         if self._outbox is not None:
             if enqueued is not None:
                 self._outbox.send(connection, *enqueued)
@@ -209,15 +237,22 @@ class OttlaBackend(BaseTaskBackend):
         signals.task_enqueued.send(type(self), task_result=result)
         return result
 
+    def _topic_by_priority(self, task: Any) -> str:
+        return self.topic_of(task.queue_name) + (HIGH if task.priority > 0 else LOW if task.priority < 0 else "")
+
     def _key_of(self, task: Any) -> str | None:
         if not isinstance(task, KeyedTask):
             return None
         if not self.is_ordered:
             raise InvalidTask(f'A key needs "ordered": True in TASKS["{self.alias}"]["OPTIONS"].')
+        if task.priority:
+            raise InvalidTask("A task with a key cannot have a priority, which would change the order of that key.")
         return task.key
 
     def _call_of(self, task: Any, name: str, args: Any, kwargs: Any, enqueued_at: datetime) -> Call:
         call = {"id": name, "task": task.module_path, "args": args, "kwargs": kwargs, "enqueued_ms": _ms(enqueued_at)}
+        if task.priority:
+            call["priority"] = task.priority
         if self.supports_get_result:
             call |= {RESULTS: True, "queue": task.queue_name}
             if task.run_after is not None:
@@ -266,7 +301,7 @@ class OttlaBackend(BaseTaskBackend):
 
         zone = given.get("timezone", settings.TIME_ZONE if "cron" in given else None)
         periods = periods_of(given.get("every"), given.get("cron"), zone)
-        topics = self.topic_of(task.queue_name), self._prefix + SCHEDULES
+        topics = self._topic_by_priority(task), self._prefix + SCHEDULES
         return ScheduleOptions(name, *topics, job, key and key.encode(), periods, given.get("catch_up", "1h"))
 
     # --- results ------------------------------------------------------------------------------------------------------
@@ -281,8 +316,7 @@ class OttlaBackend(BaseTaskBackend):
         if state.call is None or has_expired:
             raise exceptions.TaskResultDoesNotExist(result_id)
         call = state.call
-        task = self._task_of_result(call["task"], call.get("queue"))
-        result = self.result_of(task, call["id"], call["args"], call["kwargs"], _time(call["enqueued_ms"]))
+        result = self.result_of_stored(call)
         set_fields(
             result,
             task=result.task.using(run_after=_time(state.call.get("run_after_ms"))),
@@ -355,7 +389,15 @@ class OttlaBackend(BaseTaskBackend):
 
     def result_of_call(self, call: Call) -> Any:
         """Build the TaskResult of a job, with the status READY. Raises ImportError and NoTask."""
-        task = self._task(call["task"], call.get("queue"))
+        return self._result_with(self._task(call["task"], call.get("queue")), call)
+
+    def result_of_stored(self, call: Call) -> Any:
+        """Build the TaskResult of a call whose queue or function may be gone, with the status READY."""
+        return self._result_with(self._task_of_result(call["task"], call.get("queue")), call)
+
+    def _result_with(self, task: Any, call: Call) -> Any:
+        if (priority := call.get("priority", 0)) != task.priority:
+            task = task.using(priority=priority)
         return self.result_of(task, call["id"], call["args"], call["kwargs"], _time(call["enqueued_ms"]))
 
     def result_of(
@@ -384,12 +426,21 @@ def set_fields(result: object, **fields: object) -> None:
         object.__setattr__(result, name, value)
 
 
+def _is_under_test() -> bool:
+    """Return whether ``setup_test_environment`` is in effect, which Django's runner and pytest-django call."""
+    utils = sys.modules.get("django.test.utils")
+    return utils is not None and hasattr(utils._TestState, "saved_data")
+
+
 def _ms(time: datetime) -> int:
     return round(time.timestamp() * 1_000_000) // 1000
 
 
 def _time(time_ms: int | None) -> datetime | None:
     return None if time_ms is None else datetime.fromtimestamp(time_ms / 1000, UTC if settings.USE_TZ else None)
+
+
+_first_default = functools.cache(default_servers)
 
 
 @functools.cache

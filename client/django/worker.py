@@ -7,7 +7,7 @@ processes (execution.py).
 import asyncio
 import logging
 import sys
-from collections.abc import AsyncIterator, Callable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
 from functools import partial
 from typing import Any
@@ -43,15 +43,16 @@ from ..queue.processes import JobFailure, ProcessPool, WorkerFailed, run_until_f
 from ..queue.runner import Outcomes
 from ..runtime.handlers import HandlerThreads
 from ..schedule import Schedule
-from .execution import Attempt, TaskExecutor, call_of
-from .results import Call, ResultTopics, configure, create_owned, error_of, event, to_configure
-from .tasks import LATER, OttlaBackend
+from .execution import Attempt, TaskExecutor, call_of, is_final
+from .results import Call, ResultTopics, configure, create_owned, error_of, event, state_of, to_configure
+from .tasks import SUFFIXES, OttlaBackend
 
 log = logging.getLogger("ottla.client")
 
 RESULTS_GROUP = ".results"
 """The suffix of the group that reads the dead letters."""
 TaskJob = Job[bytes, bytes]
+type OnLost = Callable[[Call, int, dict[str, str]], Awaitable[None]]
 
 
 class TaskWorker:
@@ -61,7 +62,7 @@ class TaskWorker:
         self._backend = backend
         self._id = get_random_string(32)
         self._queue_names = queue_names
-        self._queue_of = {backend.topic_of(name) + end: name for name in queue_names for end in ("", LATER)}
+        self._queue_of = {backend.topic_of(name) + end: name for name in queue_names for end in SUFFIXES}
         self._executor = TaskExecutor(backend.alias, self._queue_of, self._id)
         self._schedules = backend.schedules()  # it imports tasks, whose modules may not run queries in an event loop
         self._pool: ProcessPool | None = None
@@ -85,7 +86,7 @@ class TaskWorker:
             opened.callback(self._threads.close)
             queue = await opened.enter_async_context(client.queue(list(self._queue_of), group=backend.group))
             if backend.result_topics is not None:
-                self._results = ResultWriter(client, backend.result_topics, backend.group)
+                self._results = ResultWriter(client, backend.result_topics, backend.group, self._report_failed)
                 await opened.enter_async_context(self._results.recording(list(self._queue_of), queue.stop))
             for each in self._schedules:
                 await opened.enter_async_context(Schedule(client.cluster, client.key_calls, each, RecordEncoding()))
@@ -106,14 +107,14 @@ class TaskWorker:
     async def _needs(self, client: Client) -> list[Need]:
         """Return all permissions, so that one refusal names them.
 
-        The optional ones are for the first start, and for tasks that enqueue others or read their results.
+        The optional ones are for the first start, and for tasks that enqueue others.
         """
         backend, group = self._backend, self._backend.group
         needs = [*to_consume(self._queue_of, group), *(need for each in self._schedules for need in each.needs())]
         needs += [Need("create", "topic", topic, is_optional=True) for topic in self._queue_of]
         if backend.result_topics is not None:
-            needs += [Need("read", "topic", topic, is_optional=True) for topic in backend.result_topics.configs()]
-        for topic in (backend.topic_of(name) + end for name in backend.queue_names for end in ("", LATER)):
+            needs += [Need("read", "topic", topic) for topic in backend.result_topics.configs()]
+        for topic in (backend.topic_of(name) + end for name in backend.queue_names for end in SUFFIXES):
             needs += [need._replace(is_optional=True) for need in to_produce(topic)]
         needs += [Need("alter-configs", "topic", topic, is_optional=True) for topic in self._queue_of]
         if backend.is_ordered:
@@ -155,11 +156,11 @@ class TaskWorker:
         if self._results is None:
             if call.get("results"):
                 log.warning('%r gets no result, because this worker lacks the option "results".', job)
-            attempt = await self._attempt(job)
+            attempt = await self._attempt(job, call)
         else:
             await self._results.started(job, call, self._id)
             try:
-                attempt = await self._attempt(job)
+                attempt = await self._attempt(job, call)
             except asyncio.CancelledError, WorkerFailed:
                 self._results.released(job, call)
                 raise
@@ -167,7 +168,7 @@ class TaskWorker:
         if attempt.failure is not None:
             raise attempt.failure.exception()
 
-    async def _attempt(self, job: TaskJob) -> Attempt:
+    async def _attempt(self, job: TaskJob, call: Call) -> Attempt:
         if self._pool is None:
             attempts: list[Attempt] = []
             _, error = await asyncio.shield(self._threads.call(lambda it: attempts.append(self._executor(it)), job))
@@ -178,8 +179,15 @@ class TaskWorker:
             attempt: Attempt = await self._pool.call(job)
         except (TimeoutError, ChildProcessError) as error:
             log.error("%r failed: %s.", job, error)
-            return Attempt(None, JobFailure(str(error)), error_of(error.with_traceback(None)))
+            fields = error_of(error.with_traceback(None))
+            if job.last_attempt:
+                await self._report_failed(call | {"queue": self._queue_of[job.topic]}, job.attempt, fields)
+            return Attempt(None, JobFailure(str(error)), fields)
         return attempt
+
+    async def _report_failed(self, call: Call, attempts: int, error: dict[str, str]) -> None:
+        """Send ``task_finished`` in a thread, since its receivers may use the ORM."""
+        await asyncio.to_thread(self._executor.report_failed, call, attempts, error)
 
 
 async def _group_configs(client: Client, group: str) -> dict[str, str]:
@@ -187,9 +195,13 @@ async def _group_configs(client: Client, group: str) -> dict[str, str]:
 
 
 class ResultWriter:
-    """Writes the events of a worker's attempts, and those of the dead jobs of its ``group``. See results.py."""
+    """Writes the events of a worker's attempts, and those of the dead jobs of its ``group``. See results.py.
 
-    def __init__(self, client: Client, topics: ResultTopics, group: str) -> None:
+    ``on_lost`` gets the call, the number of attempts and the error of a task whose last attempt had no outcome.
+    """
+
+    def __init__(self, client: Client, topics: ResultTopics, group: str, on_lost: OnLost) -> None:
+        self._on_lost = on_lost
         self._client = client
         self._topics = topics
         self._group = group
@@ -245,7 +257,7 @@ class ResultWriter:
         elif not failure.counts:
             await self._store(self._topics.events, call, of_job("postponed"))
         else:
-            is_last = job.last_attempt or failure.is_rejected
+            is_last = is_final(job, failure)
             await self._store(self._topics.events, call, of_job("failed", error=attempt.error, is_last=is_last))
 
     async def _dead(self, letter: TaskJob) -> None:
@@ -260,7 +272,12 @@ class ResultWriter:
         if call.get("results"):  # a job from before the option may have been retried since, without an event
             acquisition = int(dict(letter.headers)[ACQUISITION_HEADER] or 0)
             fields = {"acquisition": acquisition, "attempt": int(about["delivery.count"]), "call": call}
-            await self._finish(call, event("dead", letter.timestamp_ms, reason=about["message"], **fields))
+            value = event("dead", letter.timestamp_ms, reason=about["message"], **fields)
+            records = await self._client.history(self._topics.events, str(call["id"]), value=str)
+            history = [each.value for each in records]
+            await self._finish(call, value)
+            if state_of(history).status != "FAILED" and (state := state_of([*history, value])).status == "FAILED":
+                await self._on_lost(call, len(state.workers), state.errors[-1])
 
     async def _finish(self, call: Call, value: str) -> None:
         await self._store(self._topics.events, call, value)

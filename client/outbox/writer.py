@@ -1,5 +1,6 @@
 """Writes records to the outbox table, in the caller's transaction."""
 
+import sys
 import zlib
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
@@ -17,6 +18,7 @@ from ..produce.options import with_delivery
 from ..produce.record_placement import MAX_MESSAGE_BYTES
 from ..records import K, V
 from ..serializers import Codec, NeedsCluster, codec_for
+from ..tracing import trace_headers
 from .connections import DatabaseConnection, async_database, blocking_database, is_missing_table, run_sync_of
 from .table import RECORD_COLUMNS, TABLE, Row, ddl, encode_headers, quoted, topic_error
 
@@ -140,7 +142,10 @@ class Outbox[K = bytes, V = bytes]:
             headers = with_delivery(headers, delay_s, deliver_at, _CLOCK)
         times = None if timestamp_ms is None else [timestamp_ms]
         given = OutgoingColumns(topic, [value], [key], [headers], None, times)
-        record = encode_columns(self._encoding, given, _CLOCK.now_ms)
+        encoding = self._encoding
+        if "opentelemetry.trace" in sys.modules:  # the relay sends the record, and knows nothing of the current span
+            encoding = encoding._replace(interceptors=(trace_headers(),))
+        record = encode_columns(encoding, given, _CLOCK.now_ms)
         if reason := topic_error(topic):
             raise RequestFailed(ErrorCode.INVALID_TOPIC_EXCEPTION, f"the topic is {topic!a:.100}: {reason}.")
         if (size := smallest_batch_bytes(record.largest)) > self._max_message_bytes:

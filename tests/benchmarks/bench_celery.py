@@ -2,7 +2,8 @@
 
     python -m tests.benchmarks.bench_celery [--rounds 3] [--processes 4] [--tasks 5000]
 
-Each has one server with its defaults, and one worker with equally many child processes, in the same Django project.
+Each has one server, and one worker with equally many child processes, in the same Django project. Both servers sync
+each write before they acknowledge it: Ottla by default, and Redis with ``appendfsync always``.
 The rate is that of a backlog of tasks which append a byte to a file, after the first tenth. The latency is the median
 from enqueueing one task to reading its result: Celery's ``get`` waits for Redis, and Django's ``refresh`` polls.
 """
@@ -25,7 +26,7 @@ from tests.processes.harness import Cluster
 
 SETTINGS = """
 INSTALLED_APPS = ["ottla.client.django"]
-OPTIONS = {{"servers": {servers}, "prefix": "{name}.", "results": {results}}}
+OPTIONS = {{"servers": {servers}, "prefix": "{name}.", "outbox": False, "results": {results}}}
 TASKS = {{"default": {{"BACKEND": "ottla.client.django.tasks.OttlaBackend", "OPTIONS": OPTIONS}}}}
 """
 HEADS = {
@@ -107,7 +108,17 @@ def measure(system, directory, processes, tasks, **values):
 
 async def main(rounds, processes, tasks):
     found, [port] = defaultdict(lambda: defaultdict(list)), free_ports(1)
-    redis = ["redis-server", "--bind", "127.0.0.1", "--port", str(port)]
+    redis = [
+        "redis-server",
+        "--bind",
+        "127.0.0.1",
+        "--port",
+        str(port),
+        "--appendonly",
+        "yes",
+        "--appendfsync",
+        "always",
+    ]
     with tempfile.TemporaryDirectory() as root, running(redis, cwd=root):
         async with Cluster(Path(root), 1) as cluster:
             values = {"servers": cluster.servers, "redis": f"redis://127.0.0.1:{port}"}

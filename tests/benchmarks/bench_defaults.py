@@ -459,7 +459,8 @@ def django_task(run: Run) -> Any:
     import django
     from django.conf import settings
 
-    backend = {"BACKEND": "ottla.client.django.tasks.OttlaBackend", "OPTIONS": {"servers": run.servers}}
+    options = {"servers": run.servers, "prefix": "tasks.", "outbox": False}
+    backend = {"BACKEND": "ottla.client.django.tasks.OttlaBackend", "OPTIONS": options}
     settings.configure(TASKS={"default": backend})
     django.setup()
     run.create_topics("tasks.default")

@@ -74,7 +74,9 @@ def cluster(tmp_path):
             with ottla.connect(made.servers) as client:
                 client.admin.create_topic("orders")
                 # The test reads the finished tasks, which the workers' own setting would delete.
-                client.admin.create_topic("tasks.default", config={"retention.groups": "tasks.workers,nobody"})
+                client.admin.create_topic(
+                    "shop.tasks.default", config={"retention.groups": "shop.tasks.workers,nobody"}
+                )
             yield made
         finally:
             runner.run(made.__aexit__())
@@ -104,7 +106,7 @@ def test_each_committed_order_gives_one_record_and_is_handled(name, connection, 
     assert set(load.created) - set(numbers) == set()
     assert sorted(map(json.loads, topics.pop("orders")), key=lambda order: order["number"]) == orders
     if shop.is_django:
-        assert sorted(json.loads(call)["args"][0] for call in topics.pop("tasks.default")) == numbers
+        assert sorted(json.loads(call)["args"][0] for call in topics.pop("shop.tasks.default")) == numbers
         check_page_views(topics.pop("page-views"), shop, load, is_preloaded="preload" in name)
     assert {topic: values for topic, values in topics.items() if values} == {}, "dead letters"
     check_responses(shop, load)

@@ -6,4 +6,9 @@ INSTALLED_APPS: list[str] = []
 
 INSTALLED_APPS += ["ottla.client.django", "shop"]
 DATABASES = {"default": {"ENGINE": "django.db.backends.postgresql", "NAME": "shop"}}
-TASKS = {"default": {"BACKEND": "ottla.client.django.tasks.OttlaBackend", "OPTIONS": {"outbox": True}}}
+TASKS = {
+    "default": {
+        "BACKEND": "ottla.client.django.tasks.OttlaBackend",
+        "OPTIONS": {"prefix": "shop.tasks.", "outbox": True},
+    }
+}

@@ -104,7 +104,7 @@ def is_no_task():
     say("called")
 
 def finished(task_result, **_):
-    if task_result.task.name == "fails_once":
+    if task_result.task.name == "fails_once" or os.environ.get("SAYS_FINISHED"):
         say(task_result.status, [error.exception_class_path for error in task_result.errors])
 
 signals.task_finished.connect(finished)
@@ -126,7 +126,7 @@ class Project:
         (directory / "jobs.py").write_text(JOBS)
         self.servers = ",".join(servers)
         self.environment = {}
-        self.options = {"prefix": self.prefix}
+        self.options = {"prefix": self.prefix, "outbox": False}
         self.database = {"ENGINE": "django.db.backends.sqlite3", "NAME": str(directory / "db.sqlite3")}
 
     @contextmanager

@@ -35,7 +35,6 @@ def test_tasks_run_with_their_arguments_and_are_retried(project):
     project.run("plain.enqueue(1, 'ü', more=[None, 0.5]); coroutine.enqueue('hello'); fails_once.enqueue()")
     lines, errors = project.work(5)
     assert sorted(lines, key=str) == [
-        ["FAILED", ["builtins.LookupError"]],
         ["SUCCESSFUL", []],
         ["attempt", 1],
         ["attempt", 2],
@@ -129,10 +128,68 @@ def test_mistakes_in_the_settings_are_named(project):
     assert "has outbx=True" in project.run("plain.enqueue()", code=1)[1]
 
 
-def test_tasks_of_tests_have_topics_of_their_own(project):
-    project.options = {}
-    project.run("import django.test.utils as utils; utils.setup_test_environment(); plain.enqueue()")
-    assert len(project.records("test.tasks.default")) == 1
+@pytest.mark.parametrize("option", ["prefix", "outbox"])
+def test_the_settings_must_choose(project, option):
+    del project.options[option]
+    assert f'"{option}"' in project.manage("check", code=1)[1].splitlines()[-1]
+
+
+def test_tasks_of_tests_have_topics_of_their_own_but_a_mail_is_no_test(project):
+    project.run(
+        "from django.core import mail; import django.test.utils as utils\n"
+        "mail.outbox = []; plain.enqueue(); del mail.outbox\n"
+        "utils.setup_test_environment(); plain.enqueue(); plain.enqueue()"
+    )
+    assert [len(project.records(f"{test}{project.prefix}default")) for test in ("", "test.")] == [1, 2]
+
+
+def test_tasks_run_in_the_order_of_their_priorities(project):
+    project.options["ordered"] = True
+    project.run(
+        "for each in -5, 0, 10: evaluates.using(priority=each).enqueue('say(context.task_result.task.priority)')"
+    )
+    assert project.work(3)[0] == [[10], [0], [-5]]
+    assert "cannot have a priority" in project.run("with_key(plain.using(priority=1), 7).enqueue()", code=1)[1]
+
+
+@pytest.mark.parametrize(
+    ("expression", "attempts", "error"),
+    [
+        ("throw(KeyError())", 2, "KeyError"),
+        ("throw(Reject('no'))", 1, "Reject"),
+        ("os._exit(1)", 2, "ChildProcessError"),
+    ],
+)
+def test_task_finished_is_sent_once_for_the_final_failure(project, expression, attempts, error):
+    project.environment["SAYS_FINISHED"] = "1"
+    with sync.connect(project.servers) as client:
+        client.admin.set_queue(f"{project.prefix}workers", attempts=2, retry_s=(0.01, 0.01))
+    project.run(f"evaluates.enqueue({expression!r})")
+    [[status, [found]]] = project.work(attempts, "--processes", "1")[0]
+    assert (status, found.rpartition(".")[2]) == ("FAILED", error)
+
+
+TRACED = """
+from opentelemetry import trace
+from opentelemetry.sdk.trace import TracerProvider
+trace.set_tracer_provider(TracerProvider())
+with transaction.atomic():
+    with trace.get_tracer("shop").start_as_current_span("order") as span:
+        plain.enqueue()
+say(f"{span.get_span_context().trace_id:032x}")
+"""
+
+
+@pytest.mark.parametrize("outbox", [True])
+def test_a_job_is_in_the_trace_of_its_enqueue(project, outbox):
+    project.options["outbox"] = outbox
+    project.keep_finished_tasks()
+    project.manage("migrate")
+    [[trace_id]], _ = project.run(TRACED)
+    (project.directory / "relay.toml").write_text('[outbox]\nuse = "outbox-source"\nurl = "db.sqlite3"\n')
+    with project.started("ottla.cli.main", "connect", "run", "relay.toml"):
+        [job] = project.records(f"{project.prefix}default", 1)
+    assert [value.split(b"-")[1].decode() for name, value in job.headers if name == "traceparent"] == [trace_id]
 
 
 @pytest.mark.real_system

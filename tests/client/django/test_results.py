@@ -53,8 +53,10 @@ def test_a_task_that_kills_its_worker_fails_and_can_be_retried(project):
     set_queue(project, attempts=1, lock_s=5)
     [[name]], _ = project.run('say(evaluates.enqueue(\'os.path.isdir("p") or os.mkdir("p") or os._exit(7)\').id)')
     project.manage("ottla_worker", code=7)
-    with project.started("django", "ottla_worker"), sync.connect(project.servers) as client:
+    project.environment["SAYS_FINISHED"] = "1"
+    with project.started("django", "ottla_worker") as worker, sync.connect(project.servers) as client:
         assert project.run(f"say(*ended(evaluates.get_result({name!r})))")[0] == [["FAILED", None, 1, ["WorkerLost"]]]
+        assert next_output(worker) == ["FAILED", ["ottla.client.django.results.WorkerLost"]]
         client.admin.retry_dead_letters(f"{project.prefix}default", f"{project.prefix}workers")
         project.run(f"while status_of({name!r}) != 'SUCCESSFUL': time.sleep(0.02)")
 
@@ -177,7 +179,7 @@ def test_mistakes_in_a_schedule_are_named(project):
     for cron, warnings in (("0 9 1-7 * MON", 1), ("0 9 * * MON#1", 0)):
         project.options["schedules"]["s"]["cron"] = cron
         assert project.manage("check")[1].count("ottla.W002") == warnings
-    project.options = {"prefix": "a b."}
+    project.options = {"prefix": "a b.", "outbox": False}
     assert 'would be "a b.default"' in project.manage("check", code=1)[1]
 
 
