@@ -32,6 +32,7 @@ from .produce.encoding import (
     encode_columns,
 )
 from .produce.failures import FailureReporter, calling_task
+from .produce.moved_batches import lost_schema
 from .produce.options import ProducerOptions, with_delivery
 from .produce.partitioner import StickyChoice, partition_for_key
 from .produce.record_placement import EncodedRecord, EncodedRecords, Placement, ProducerTopic, Staging, TopicPruner
@@ -244,6 +245,7 @@ class Producer(SendsColumns[K, V]):
                 successor=self._placement.successor,
                 on_stored=self._on_stored,
                 on_failed=self._on_failed,
+                after_loss=self._fail_lost_schemas,
                 transaction=self._transaction,
                 wait_for_space=self._options.wait_for_space,
             )
@@ -692,6 +694,18 @@ class Producer(SendsColumns[K, V]):
             self._report_split(topic, batch, batch.split)
         self._appender.note_resolved(topic, batch)
         self._progress.note()
+
+    async def _fail_lost_schemas(self) -> None:
+        """After a failover, fail the buffered records whose schema id the new primary may give to another schema."""
+        names, accumulator = self._placement.names, self._accumulator
+        for name in sorted({names[each.topic_id] for each in accumulator.unfinished()}):
+            if (
+                error := await lost_schema(self._cluster, self._encoding, name, self._options.delivery_timeout_s)
+            ) is None:
+                continue
+            for batch in accumulator.unresolved():
+                if names[batch.target.topic_id] == name and accumulator.give_up(batch):
+                    self._on_failed(batch, error)
 
     @inspect.markcoroutinefunction
     def flush(self) -> Coroutine[Any, Any, None]:

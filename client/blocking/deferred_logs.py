@@ -49,11 +49,16 @@ def deferring_logs() -> Iterator[None]:
         wait_for_logs()
 
 
+def is_inside_logging() -> bool:
+    """Return whether this thread may hold a lock of ``logging``."""
+    return any(frame.f_globals.get("__package__") == "logging" for frame, _ in traceback.walk_stack(sys._getframe()))
+
+
 def wait_for_logs() -> None:
     """Wait until the handlers have had the records so far, unless this thread is inside ``logging`` itself."""
     if not _calls.pending or not (pending := _calls.pending.copy()) or _overdue[0] in pending:
         return
-    if any(frame.f_globals.get("__package__") == "logging" for frame, _ in traceback.walk_stack(sys._getframe())):
+    if is_inside_logging():
         return
     until_s = _monotonic() + WAIT_S
     while pending[-1] in _calls.pending:

@@ -7,19 +7,24 @@ result. So ``CallFuture`` replaces these methods by ones that use only atomic op
 The event loop stores the outcome, and then reads the listeners. A caller adds its listener, and then reads the outcome.
 So at least one of them sees the other, and whoever removes a listener from the deque calls it.
 
+For the same reason, the program's callbacks run in another thread: they may log, or take any other lock.
+
 ``concurrent.futures.wait`` and ``as_completed`` use a future's private attributes, which ``_WaitState`` provides.
 """
 
 import logging
+import os
 import threading
 from _thread import RLock
+from asyncio import _get_running_loop
 from collections import deque
 from collections.abc import Callable
 from concurrent.futures import CancelledError, Future, _base
 from functools import partial
 from typing import Any, TypeVar
 
-from ..runtime.native_threads import SerialCalls, in_callers_thread, is_under_gevent
+from ..runtime.native_threads import SerialCalls, in_callers_thread, is_under_gevent, native_local
+from .deferred_logs import is_inside_logging
 
 log = logging.getLogger("ottla.client")
 
@@ -29,6 +34,12 @@ UNRESOLVED: Any = object()
 CANCELLED: Any = object()
 
 Listener = Callable[[Any], object]
+
+due_callbacks = SerialCalls()
+"""The callbacks of the futures that event loops have settled."""
+_thread = native_local()
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=due_callbacks.forget)
 
 
 class CallFuture(Future[T]):
@@ -140,7 +151,7 @@ class CallFuture(Future[T]):
         return self.cancelled()
 
     def add_done_callback(self, fn: "Callable[[Future[T]], object]") -> None:
-        _run_callback(fn, self) if self.done() else self._listen(partial(_run_callback, fn))
+        _run_callback(fn, self) if self.done() else self._listen(partial(_begin_callback, fn))
 
     def _get_snapshot(self) -> tuple[bool, bool, T | None, BaseException | None]:
         """Return whether it is done and cancelled, its result and its error, as ``asyncio.wrap_future`` reads them."""
@@ -162,6 +173,36 @@ class CallFuture(Future[T]):
     _condition: Any = property(_wait_state)
     _state: Any = property(lambda self: self._wait_state().name)
     _waiters: Any = property(lambda self: self._wait_state().waiters)
+
+
+def _begin_callback(callback: Listener, future: "Future[Any]") -> None:
+    if _get_running_loop() is None:
+        _run_callback(callback, future)
+    else:
+        due_callbacks.add(partial(_run_due_callback, callback, future))
+
+
+def _run_due_callback(callback: Listener, future: "Future[Any]") -> None:
+    _thread.is_in_callback = True
+    try:
+        _run_callback(callback, future)
+    except BaseException:  # it would keep all later callbacks from running
+        log.exception("The callback of a future has tried to exit.")
+    finally:
+        _thread.is_in_callback = False
+
+
+def is_in_callback() -> bool:
+    """Return whether this is the thread that runs the callbacks."""
+    return getattr(_thread, "is_in_callback", False)
+
+
+def wait_for_callbacks(timeout_s: float | None) -> None:
+    """Wait for the callbacks that are due, unless they may be waiting for this thread. Raises TimeoutError."""
+    if due_callbacks.pending and not is_in_callback() and not is_inside_logging():
+        reached = CallFuture[None]()
+        due_callbacks.add(partial(reached.settle, None))
+        reached.result(timeout_s)
 
 
 def _run_callback(callback: Listener, future: "Future[Any]") -> None:

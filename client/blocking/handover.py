@@ -21,7 +21,7 @@ from ..errors import BufferFull, OttlaError
 from ..produce.waiters import LazyWaiter, Receipt, Waiter
 from ..producer import Encoded, HandedOver, RecordMetadata
 from ..runtime.native_threads import SimpleQueue, SteadyClock
-from .futures import CANCELLED, UNRESOLVED, CallFuture
+from .futures import CANCELLED, UNRESOLVED, CallFuture, due_callbacks, is_in_callback
 from .threads import STOP_TIMEOUT_S, LoopThread, flush_if_terminated, has_exited
 
 log = logging.getLogger("ottla.client")
@@ -197,6 +197,7 @@ class Handover:
         """
         while True:
             is_full, progress = self._inner._backlog()
+            is_full = is_full or (len(due_callbacks.pending) >= UNRESOLVED_MAX and not is_in_callback())
             now_s, unresolved = _monotonic(), self.sent - self.resolved
             if progress != self._progress[0] or not unresolved:
                 self._progress = progress, now_s

@@ -36,7 +36,7 @@ from ..runtime.native_threads import (
 from ..runtime.signals import flush_at_sigterm
 from .deferred_logs import defer_logs, to_stderr, wait_for_logs
 from .event_loop import DirectLoop, create_loop
-from .futures import CANCELLED, CallFuture
+from .futures import CANCELLED, CallFuture, wait_for_callbacks
 
 log = logging.getLogger("ottla.client")
 
@@ -83,7 +83,9 @@ class LoopThread:
         call = _LoopCall(make)
         try:
             self._submit(call)
-            return call.result(timeout_s)
+            call.exception(timeout_s)
+            wait_for_callbacks(timeout_s)
+            return call.result()
         except BaseException:
             call.cancel()
             raise
@@ -118,7 +120,7 @@ class LoopThread:
             raise
 
     def is_caller(self) -> bool:
-        """Whether the current code runs inside this event loop, as a future's callback does."""
+        """Whether the current code runs inside this event loop, as a partitioner does."""
         return asyncio._get_running_loop() is self._loop is not None
 
     def check_caller(self) -> None:
@@ -487,7 +489,7 @@ def _check_blocking(*, is_own_loop: bool) -> None:
     is_coroutine = code is not None and code.co_flags & (inspect.CO_COROUTINE | inspect.CO_ASYNC_GENERATOR)
     if is_own_loop:
         raise OttlaError(
-            "the blocking SDK was called in its own event loop, as from a future's callback.",
+            "the blocking SDK was called in its own event loop, as from a partitioner.",
             code="OTTLA-BLOCKING-IN-LOOP",
             hint="Use only send_nowait there, or pass the work to another thread.",
         )

@@ -247,11 +247,28 @@ class Cluster:
 
     # --- refreshing ---------------------------------------------------------------------------------------------------
 
+    async def topic_within(self, timeout_s: float, name: str, *, auto_create: bool) -> TopicMetadata:
+        """Return a topic's metadata as ``topic`` does, but at the timeout do not wait for the request in flight.
+
+        Raises the last error then, or TimeoutError if there was none.
+        """
+        errors: list[OttlaError] = []
+        try:
+            async with asyncio.timeout(timeout_s):
+                return await self._topic(name, auto_create, timeout_s, errors)
+        except TimeoutError:
+            if not errors:
+                raise
+        raise errors[0]
+
     async def topic(self, name: str, *, auto_create: bool = False, timeout_s: float = 30.0) -> TopicMetadata:
         """Return a topic's metadata, from the cache or a node. ``auto_create`` lets the node create the topic.
 
         Raises TopicNotFound, ConnectFailed, or another OttlaError if the name is invalid or creation fails.
         """
+        return await self._topic(name, auto_create, timeout_s, [])
+
+    async def _topic(self, name: str, auto_create: bool, timeout_s: float, last: list[OttlaError]) -> TopicMetadata:
         self.check_loop()
         started_s = self.clock.monotonic()
         attempt = 0
@@ -262,12 +279,14 @@ class Cluster:
             try:
                 await self.refresh((name,), auto_create=auto_create)
                 return self._require(name)
-            except TopicNotFound:
+            except TopicNotFound as error:
                 if self.clock.monotonic() - started_s > min(NOT_FOUND_TIMEOUT_S, timeout_s):
                     raise
+                last[:] = [error]
             except OttlaError as error:
                 if not error.retriable or self.clock.monotonic() - started_s > timeout_s:
                     raise
+                last[:] = [error]
             await asyncio.sleep(backoff_s(attempt, self.rng))
             attempt += 1
 

@@ -194,8 +194,10 @@ class FetchBuffer:
         partition.buffered_bytes -= size
         return items
 
-    def largest_paused(self) -> PartitionState:
-        return max(self._paused, key=attrgetter("buffered_bytes"))
+    def paused_with_several(self) -> list[PartitionState]:
+        """Return the paused partitions that have more than one batch, the largest first."""
+        several = [partition for partition, items in self._paused.items() if len(items) > 1]
+        return sorted(several, key=attrgetter("buffered_bytes"), reverse=True)
 
     def _sort(self) -> None:
         self._items = deque(sorted(self._items, key=_ORDER))

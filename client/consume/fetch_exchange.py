@@ -1,5 +1,6 @@
 """Sends Fetch requests and applies their responses to the partitions."""
 
+from bisect import bisect_right
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from typing import NamedTuple
@@ -258,6 +259,7 @@ class FetchExchange:
             if partition.window is not None:
                 partition.window = 2 * partition.window if 2 * partition.window < self.partition_bytes else None
         where = partition.fetch_offset
+        ranges = sorted([(each.producer_id, each.first_offset, each.last_offset) for each in aborted])
         try:
             for batch in batches_in(part):
                 assert where is not None
@@ -267,7 +269,7 @@ class FetchExchange:
                     return
                 if self._options.check_crc:
                     batch.verify_crc()
-                is_aborted, order = _is_aborted(batch, aborted), self._read_ahead.next_order()
+                is_aborted, order = _is_aborted(batch, ranges), self._read_ahead.next_order()
                 self._read_ahead.add(FetchedBatch(partition, partition.generation, batch, where, order, is_aborted))
                 if is_aborted or batch.is_control:
                     markers = partition.markers
@@ -333,10 +335,10 @@ class FetchExchange:
             partition.jump(end_offset)
 
 
-def _is_aborted(batch: RecordBatch, aborted: Sequence[AbortedRange]) -> bool:
-    if not aborted or not batch.is_transactional:
+def _is_aborted(batch: RecordBatch, ranges: Sequence[tuple[int, int, int]]) -> bool:
+    """``ranges`` has the sorted producer ids, first offsets and last offsets. Those of one producer do not overlap."""
+    if not ranges or not batch.is_transactional:
         return False
-    return any(
-        each.producer_id == batch.producer_id and each.first_offset <= batch.base_offset <= each.last_offset
-        for each in aborted
-    )
+    after = bisect_right(ranges, (batch.producer_id, batch.base_offset + 1))
+    producer_id, _, last_offset = ranges[after - 1]
+    return after > 0 and producer_id == batch.producer_id and batch.base_offset <= last_offset

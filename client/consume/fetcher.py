@@ -26,7 +26,8 @@ begins with the partitions whose last records are the oldest, because a broker f
 A batch is fetched once. Unfinished records return to the buffer (``go_to``), and paused and revoked partitions keep
 their batches. If these exceed ``prefetch_bytes`` while others need a fetch, the largest are dropped. So that this does
 not repeat, each partition then gets a ``window``: an equal share of the buffer, which is fetched only when the
-partition has no batch left, and doubles with each response, as in TCP's slow start.
+partition has no batch left, and doubles with each response, as in TCP's slow start. A partition with a single
+batch keeps it, since no fetch can be smaller, and each turn of that partition would fetch it again.
 """
 
 import asyncio
@@ -661,8 +662,10 @@ class Fetcher:
         self._expire_revoked(math.inf)
         if self.read_ahead.paused_bytes > self._options.prefetch_bytes:
             self._narrow(self.partitions.values())
-        while self.read_ahead.paused_bytes > self._options.prefetch_bytes:
-            self._drop((self.read_ahead.largest_paused(),))
+        for partition in self.read_ahead.paused_with_several():
+            if self.read_ahead.paused_bytes <= self._options.prefetch_bytes:
+                return
+            self._drop((partition,))
 
     def _narrow(self, partitions: Iterable[PartitionState]) -> None:
         share = max(1, self._options.prefetch_bytes // (2 * len(self.partitions)))

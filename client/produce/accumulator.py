@@ -568,6 +568,9 @@ class Accumulator:
     def acknowledged_ends(self) -> dict[TopicIdPartition, int]:
         return {target: queue.acknowledged_end for target, queue in self._queues.items()}
 
+    def unresolved(self) -> list[PendingBatch]:
+        return list(self._unresolved.values())
+
     def maybe_stored(self) -> list[PendingBatch]:
         """Return the batches of which an attempt has an unknown outcome."""
         return [batch for batch in self._unresolved.values() if batch.maybe_stored]

@@ -16,7 +16,7 @@ from ottla.protocol.metadata import TopicMetadata
 from ..cluster.deadline import Deadline
 from ..cluster.grants import advise_grants, to_produce
 from ..cluster.metadata import Cluster
-from ..errors import BufferFull, OttlaError, RecordTooLarge, TopicNotFound, no_partition
+from ..errors import BufferFull, DeliveryTimeout, OttlaError, RecordTooLarge, TopicNotFound, no_partition
 from ..serializers import Unframed
 from .accumulator import (
     Accumulator,
@@ -349,8 +349,7 @@ class Staging:
     async def _open_topic(self, topic: ProducerTopic) -> None:
         deadline = Deadline(self._cluster, self._options.delivery_timeout_s)
         try:
-            creates = topic.name not in self._cluster.never_created
-            await self._cluster.topic(topic.name, auto_create=creates, timeout_s=self._options.delivery_timeout_s)
+            await self._look_up(topic.name)
             await self._append_staged(topic, deadline)
         except OttlaError as error:
             self.fail(topic, advise_grants(error, to_produce(topic.name)))
@@ -359,6 +358,14 @@ class Staging:
             raise
         finally:
             topic.opening = None
+
+    async def _look_up(self, name: str) -> None:
+        timeout_s = self._options.delivery_timeout_s
+        try:
+            await self._cluster.topic_within(timeout_s, name, auto_create=name not in self._cluster.never_created)
+        except TimeoutError:
+            message = f"no node has described {name} within {timeout_s:g} s; the record was never sent."
+            raise DeliveryTimeout(message) from None
 
     async def _append_staged(self, topic: ProducerTopic, deadline: Deadline) -> None:
         while topic.staged:

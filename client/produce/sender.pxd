@@ -21,7 +21,7 @@ cdef class Sender:
     cdef dict _problems, _connections, _fenced_from, _requests
     cdef list _moves
     cdef object _wait_for_space, _cluster, _acks, _request_timeout_s, _max_in_flight, _topic_name, _successor, _new_ids
-    cdef object _on_stored, _on_failed, _transaction, _loop, _jobs, _timer
+    cdef object _after_loss, _on_stored, _on_failed, _transaction, _loop, _jobs, _timer
     cdef object __weakref__
 
     cdef dict _ready_by_leader(self, double now_s)

@@ -121,6 +121,7 @@ class Sender:
         successor: Callable[[TopicIdPartition], TopicIdPartition | None],
         on_stored: Callable[[PendingBatch, int | None, int | None], None],
         on_failed: Callable[[PendingBatch, OttlaError], None],
+        after_loss: Callable[[], Awaitable[None]],
         transaction: CurrentTransaction | None = None,
         wait_for_space: bool = True,
     ) -> None:
@@ -137,6 +138,7 @@ class Sender:
         self._new_ids = cluster.new_ids
         self._on_stored = on_stored
         self._on_failed = on_failed
+        self._after_loss = after_loss  # awaited after a failover that may have lost data, before anything is sent
         self._transaction = transaction
         self._problems: dict[TopicIdPartition, str] = {}  # the last error of each partition that is retried
         self._logged = False  # whether one of them was logged
@@ -593,6 +595,8 @@ class Sender:
         while self._moves:
             if self._transaction is None:
                 await self._fail_batches_in_doubt(*self._moves[0])
+                if not self._moves[0][0].is_lossless:
+                    await self._after_loss()
                 self._accumulator.restart(None)
             elif await self._transaction.has_continued():
                 self._accumulator.restart(self._transaction.identity)

@@ -294,6 +294,9 @@ class BoundCodec(ClusterCodec[T]):
         self._topics: dict[str, SchemaTopicCodec[T]] = {}
         self._prune_at = UNCHECKED_MIN
 
+    async def has_lost_id(self, topic: str) -> bool:
+        return await self.for_topic(topic).has_lost_id()
+
     def for_topic(self, topic: str) -> "SchemaTopicCodec[T]":
         found = self._topics.get(topic)
         if found is None:
@@ -359,7 +362,13 @@ class SchemaTopicCodec[T]:
     def site_changed(self, move: Move | None) -> None:
         """Look the id up again after a failover, which may have lost its registration."""
         if move is not None and not move.is_lossless:
-            self._former_prefix, self._prefix = self._prefix, b""
+            self._former_prefix, self._prefix = self._prefix or self._former_prefix, b""
+
+    async def has_lost_id(self) -> bool:
+        """Return whether the last failover has changed the id that earlier records have. Raises OttlaError."""
+        if self._former_prefix:
+            await self._know_id()
+        return self._former_prefix not in (b"", self._prefix)
 
     def encode(self, value: T, /) -> bytes:
         """Encode a key or value. Raises TypeError or ValueError.
@@ -418,11 +427,6 @@ class SchemaTopicCodec[T]:
         else:
             schema_id = await self._id_of(form.schema)
         self._prefix = prefix_of(schema_id)
-        if self._former_prefix not in (b"", self._prefix):
-            log.warning(
-                "Since the failover, the schema of %s has the id %d. Records that were buffered before have the id %d.",
-                *(self._subject, schema_id, int.from_bytes(self._former_prefix[1:], "big")),
-            )
 
     async def _id_of(self, schema: str) -> int:
         """Return the id of ``schema`` in the subject. If the subject refuses it, try the format's ``former_schema``."""

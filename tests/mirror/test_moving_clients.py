@@ -184,6 +184,24 @@ async def test_a_schema_that_a_failover_has_lost_is_registered_again(sites, clie
 
 
 @with_a_standby
+async def test_buffered_records_fail_if_a_failover_has_lost_their_schema_id(sites, client):
+    async with client.producer(value=Json(Parcel), linger_ms=60_000) as parcels:
+        await parcels.send("keys", Parcel("copied"), b"k")
+        for _ in range(2):
+            await sites.b.next_cut()
+        silence(sites.a, "mirror")
+        async with client.producer(value=Json(Order), linger_ms=60_000, on_error="log") as orders:
+            await orders.send("t", Order(1))
+            lost, kept = orders.send_nowait("t", Order(2)), parcels.send_nowait("keys", Parcel("kept"), b"k")
+            await fail_over(sites, client)
+            with pytest.raises(OttlaError, match="lost the schema id"):
+                await lost
+            await orders.send("t", Order(3))
+        await kept
+    assert [int.from_bytes(value[:5]) for value in (await sites.b.values("t"))[2:]] == [100_001]
+
+
+@with_a_standby
 async def test_a_producer_creates_a_lost_topic_again_only_if_that_had_no_configs(sites, client):
     silence(sites.a, "mirror")
     await client.admin.create_topic("state", config={"cleanup.policy": "compact"})

@@ -338,10 +338,30 @@ def test_a_callback_may_send(client, topic):
         wait_until(lambda: producer.metrics().records_acknowledged == 2)
 
 
-def test_a_callback_that_would_wait_for_the_loop_gets_an_error(client, topic, caplog):
-    with client.producer(on_error="log") as producer, loop_blocked(client):
-        producer.send_nowait(topic, b"a").add_done_callback(lambda _: producer.send_nowait(topic, b"b").result())
-    assert "called in its own event loop" in caplog.text
+def test_a_callback_may_wait_for_the_loop_and_flush_waits_for_the_callback(client, topic):
+    stored = []
+    with client.producer() as producer:
+        with loop_blocked(client):
+            producer.send_nowait(topic, b"a").add_done_callback(lambda _: stored.append(producer.send(topic, b"b")))
+        producer.flush()
+        assert [each.topic for each in stored] == [topic]
+
+
+def test_a_callback_may_log_while_a_log_handler_flushes(client, topic):
+    logger, handler, emitted = logging.Logger("shop"), logging.Handler(), []
+
+    def emit(record):
+        if record.msg == "first":
+            with loop_blocked(client):
+                producer.send_nowait(topic, b"a").add_done_callback(lambda _: logger.warning("second"))
+        producer.flush()
+        emitted.append(record.msg)
+
+    handler.emit = emit
+    logger.addHandler(handler)
+    with client.producer() as producer:
+        logger.warning("first")
+    assert emitted == ["first", "second"]
 
 
 @pytest.mark.parametrize("linked", ["never", "before", "meanwhile", "meanwhile, and resolved later"])

@@ -250,6 +250,15 @@ async def test_paused_partitions_that_do_not_fit_into_the_buffer(client, traffic
     traffic.check(2 * buffer)
 
 
+async def test_paused_partitions_whose_single_batches_do_not_fit_into_the_buffer(client, traffic):
+    async with consumer_of(client, "alone", prefetch_bytes=6_000, partition_bytes=1_000) as consumer:
+        for turn in range(3 * HANDLED):
+            consumer.pause()
+            consumer.resume(turn % PARTITIONS)
+            traffic.note(await consumer.poll(SECONDS_MAX))
+    assert traffic.bytes <= 1.5 * traffic.handled * SIZE
+
+
 @both_apis
 async def test_random_pauses_and_seeks_lose_and_repeat_nothing(client, traffic, seed):
     random, positions = Random(seed), traffic.positions

@@ -120,6 +120,16 @@ async def test_a_record_waits_for_its_schema_until_the_delivery_timeout(servers,
                 assert (await anext(consumer)).value == event
 
 
+async def test_the_first_lookup_ends_at_the_delivery_timeout(servers):
+    async with ottla.connect(servers) as client, client.producer(delivery_timeout_s=0.05) as producer:
+        servers.pause(1)
+        try:
+            with pytest.raises(ottla.DeliveryTimeout, match="never sent"):
+                await producer.send("t", b"v")
+        finally:
+            servers.resume(1)
+
+
 async def test_the_exception_of_the_block_is_not_replaced(servers, caplog):
     async def fail():
         async with ottla.connect(servers) as client, client.producer() as producer:
