@@ -648,21 +648,29 @@ class Accumulator:
 # Waiting for acknowledgements, which free space in a producer's buffer.
 
 T = TypeVar("T")
+TIMER_SLACK_S = 0.001
+"""An event loop may run a timer slightly before its time."""
 
 
 class DeliveryProgress:
-    """Lets callers wait for batches to be delivered or to fail, and queues sends while the buffer is full."""
+    """Lets callers wait for batches to be delivered or to fail, and queues sends while the buffer is full.
+
+    Free space is given to all queued sends that fit, in one step, so that their records form large batches.
+    """
 
     def __init__(self) -> None:
         self._changed = asyncio.Event()
         self._is_awaited = False
-        self._turn = asyncio.Lock()
-        self.held_back = 0  # the calls that wait for space in the buffer
+        # The sends that wait for space, in the order of the calls, with their futures, deadlines and timeouts.
+        self.held_back: deque[tuple[Callable[[], Any], asyncio.Future[Any], float, float]] = deque()
+        self._next_admission: asyncio.Handle | None = None
 
     def note(self) -> None:
         if self._is_awaited:
             self._is_awaited = False
             self._changed.set()
+        if self.held_back:
+            self._admit_soon()
 
     async def wait(self) -> None:
         self._is_awaited = True
@@ -671,29 +679,44 @@ class DeliveryProgress:
 
     async def with_backpressure(self, send: Callable[[], T], timeout_s: float) -> T:
         """Call ``send``. While it raises BufferFull, wait for free space and retry. Raises DeliveryTimeout."""
-        self.held_back += 1
+        loop = asyncio.get_running_loop()
+        future: asyncio.Future[T] = loop.create_future()
+        self.held_back.append((send, future, loop.time() + timeout_s, timeout_s))
+        if len(self.held_back) == 1:
+            self._admit()
         try:
-            async with asyncio.timeout(timeout_s), self._turn:  # in the order of the calls
-                while True:
-                    try:
-                        return send()
-                    except BufferFull:
-                        await self.wait()
-        except TimeoutError:
-            raise DeliveryTimeout(
-                f"the producer's buffer was full for {timeout_s:g} s; the record was never sent."
-            ) from None
-        finally:
-            self.held_back -= 1
+            return await future
+        except asyncio.CancelledError:
+            self.note()  # the next send may be smaller
+            raise
+
+    def _admit_soon(self) -> None:
+        if self._next_admission is not None:
+            self._next_admission.cancel()
+        self._next_admission = self.held_back[0][1].get_loop().call_soon(self._admit)
+
+    def _admit(self) -> None:
+        if self._next_admission is not None:
+            self._next_admission.cancel()
+        while self.held_back:
+            send, future, until_s, timeout_s = self.held_back[0]
+            try:
+                if not future.done():
+                    future.set_result(send())
+            except BufferFull:
+                if (loop := future.get_loop()).time() < until_s:
+                    self._next_admission = loop.call_at(until_s + TIMER_SLACK_S, self._admit)
+                    return
+                message = f"the producer's buffer was full for {timeout_s:g} s; the record was never sent."
+                future.set_exception(DeliveryTimeout(message))
+            except Exception as error:
+                future.set_exception(error)
+            self.held_back.popleft()
 
     async def until_buffered(self) -> None:
         """Wait until the sends that are now waiting for buffer space have buffered their records, or have failed."""
         if self.held_back:
-            async with self._turn:
-                pass
-
-
-# --- results ----------------------------------------------------------------------------------------------------------
+            await self.with_backpressure(lambda: None, 0)
 
 
 class SharedResult:

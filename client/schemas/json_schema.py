@@ -52,18 +52,31 @@ class JsonFormat(RecordFormatCodec[Any]):
         return data
 
     def encoder(self, schema: KnownSchema) -> Callable[[Any], bytes]:
-        validate = validator(schema)
+        from ottla.schemas.json_schema.common_keywords import certainly_valid
 
-        def encode(value: Any) -> bytes:
-            data = msgspec.json.encode(value)
+        validate, is_certain = validator(schema), certainly_valid(json.loads(schema.text))
+
+        def checked(value: Any) -> bytes:
             try:
-                return validate(data)
+                return validate(msgspec.json.encode(value))
             except ValueError as error:
                 if has_non_finite(value):
                     raise ValueError(f"{error} (NaN and the infinities become null in JSON)") from None
                 raise
 
-        return reporting_non_finite(encode)
+        encode_slowly = reporting_non_finite(checked)
+
+        def encode(value: Any) -> bytes:
+            data = msgspec.json.encode(value)
+            # Without a null, which may stand for NaN, the value equals its JSON, so that need not be decoded.
+            try:
+                if data.find(b"null") < 0 and is_certain(value):
+                    return data
+            except RecursionError:
+                pass
+            return encode_slowly(value)
+
+        return encode
 
     def decode(self, data: bytes, written: KnownSchema) -> Any:
         return self._decode(data)

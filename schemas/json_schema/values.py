@@ -8,6 +8,7 @@ from typing import Any
 from urllib.parse import urljoin
 
 from ..model import SchemaText
+from .common_keywords import certainly_valid
 from .documents import loaded, parts_of
 
 _TOKEN = re.compile(r"\\[pP]\{[^}]*\}|\\k<\w+>|\\c[A-Za-z]|\\.|\(\?<(?![=!])|.", re.DOTALL)
@@ -32,8 +33,11 @@ def value_checker(text: SchemaText) -> Callable[[Any], str]:
         [pair for name, other in others.items() for pair in ((name, other), (urljoin(address, name), other))]
     )
     validator = validator_for(root, default=Draft7Validator)(root, registry=known)
+    is_certain = certainly_valid(root)
 
     def check(value: Any) -> str:
+        if is_certain(value):
+            return ""
         try:
             error = best_match(validator.iter_errors(value))
         except Unresolvable as missing:

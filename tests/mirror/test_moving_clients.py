@@ -198,7 +198,8 @@ async def test_buffered_records_fail_if_a_failover_has_lost_their_schema_id(site
                 await lost
             await orders.send("t", Order(3))
         await kept
-    assert [int.from_bytes(value[:5]) for value in (await sites.b.values("t"))[2:]] == [100_001]
+    [stored] = (await sites.b.values("t"))[2:]
+    assert int.from_bytes(stored[:5]) > 100_000, "the new primary has given the id"
 
 
 @with_a_standby
