@@ -399,7 +399,7 @@ class Transaction(SendsColumns[K, V]):
         except OttlaError as error:
             for waiter, topic, *_ in records:
                 if not waiter.is_raised:
-                    self._refuse(topic, waiter.record_count, error)
+                    self._refuse(waiter.caller, topic, waiter.record_count, error)
                 waiter.settle(error)
             return
         self._is_empty = self._is_empty and not records

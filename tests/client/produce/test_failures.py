@@ -168,6 +168,14 @@ def test_a_blocking_transaction_does_not_commit_without_a_refused_record(servers
         send()
 
 
+def test_a_record_for_a_blocking_transaction_that_has_ended_fails(servers, caplog):
+    with sync.connect(servers) as client:
+        with client.transaction("ended") as transaction:
+            pass
+        assert isinstance(transaction.send_nowait("t", b"v").exception(60), ottla.OttlaError)
+    assert "was not sent" in caplog.text
+
+
 # --- shared producers -------------------------------------------------------------------------------------------------
 
 REFUSED = {
