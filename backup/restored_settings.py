@@ -17,6 +17,7 @@ from ottla.common.messages import eprint, some_of
 from ottla.common.randomness import new_id
 from ottla.common.tasks import bounded_gather
 from ottla.protocol.admin import AlterConfigsRequest, ConfigOp, ConfigsAltered
+from ottla.protocol.jobs import PAUSED_KEYS
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.requests import Request, Response
 from ottla.protocol.topic_names import MAX_TOPIC_NAME
@@ -187,10 +188,12 @@ async def restore_group_settings(
     for group in sorted(groups):
         configs = dict(image.group_configs.get(group, {}))
         before = present.group_configs.get(prefix + group, {})
-        paused = {prefix + name for name in groups_of(configs.pop(PAUSED, "")) if prefix + name in topics}
-        paused |= {name for name in groups_of(before.get(PAUSED, "")) if name not in topics}
-        if paused:
-            configs[PAUSED] = ",".join(sorted(paused))
+        for pauses in (PAUSED, PAUSED_KEYS):  # each element of both lists begins with its topic
+            restored = (prefix + each for each in groups_of(configs.pop(pauses, "")))
+            paused = {each for each in restored if each.partition(":")[0] in topics}
+            paused |= {each for each in groups_of(before.get(pauses, "")) if each.partition(":")[0] not in topics}
+            if paused:
+                configs[pauses] = ",".join(sorted(paused))
         if prefix and configs.get(TOPIC_CONFIG):  # its name must keep its beginning
             old = configs[TOPIC_CONFIG]
             name = old.removeprefix(DEAD_LETTERS_PREFIX)

@@ -562,26 +562,28 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         application: str | None = None,
         connector: str | None = None,
         limit: int | None = None,
+        key: str | bytes | None = None,
     ) -> list[DeadLetterDescription]:
         """Return the dead letters of a queue, a Streams ``application`` or a ``connector``, except retried ones.
 
         Each has the ``topic``, ``partition``, ``offset``, ``key`` and ``value`` of what failed, the ``reason`` and the
-        ``attempts``, where known. ``record`` is the record in the dead-letter topic. At most ``limit`` are read. Raises
-        TopicNotFound, and ConfigError if a queue's group has no dead-letter topic.
+        ``attempts``, where known. ``record`` is the record in the dead-letter topic. At most ``limit`` are read.
+        ``key`` selects a queue's jobs with that key. Raises TopicNotFound, and ConfigError if a queue's group has no
+        dead-letter topic.
         """
         from .dead_letters import list_dead_letters
 
-        return await list_dead_letters(self._cluster, topic, group, application, connector, limit=limit)
+        return await list_dead_letters(self._cluster, topic, group, application, connector, limit=limit, key=key)
 
-    async def retry_dead_letters(self, topic: str, group: str) -> RetriedJobs:
-        """Deliver the dead jobs of a queue to its group again, each with the full number of attempts.
+    async def retry_dead_letters(self, topic: str, group: str, *, key: str | bytes | None = None) -> RetriedJobs:
+        """Deliver the dead jobs of a queue, or those with ``key``, to its group again, each with all its attempts.
 
         The result counts the jobs that were ``retried``, that were ``not_dead`` any more, and that retention had
         ``deleted``. ``failed`` counts the others by error. Raises as ``list_dead_letters`` does.
         """
         from .dead_letters import QueueDeadJobs
 
-        jobs = QueueDeadJobs(self._cluster, topic, group)
+        jobs = QueueDeadJobs(self._cluster, topic, group, key=key)
         return await jobs.retry(await jobs.read(bytes_max=0))
 
     async def group_config(self, group: str) -> tuple[ConfigEntry, ...]:

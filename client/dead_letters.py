@@ -3,17 +3,20 @@
 A dead letter is a record in a dead-letter topic, whose headers say where it came from and why it failed. A retry
 deletes none. It commits offsets of a *retry group* in that topic instead: dead letters below them count as retried. A
 queue needs a retry group too, since a share partition cannot tell done jobs from dead ones below its start offset.
+A retry for one key cannot pass the dead letters of other keys, so it leaves a ``RetryMark`` in the offset's metadata.
 
 An application's dead letters are retried by its own steps, and a connector's by the rules of ``connect.dead_letters``.
 """
 
 import asyncio
+import re
 import shlex
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
 from contextlib import aclosing
+from hashlib import blake2b
 from itertools import groupby
-from typing import Any
+from typing import Any, NamedTuple
 
 from ottla.common.dead_letters import (
     CONNECT_HEADER,
@@ -32,13 +35,14 @@ from ottla.protocol.message import pieces
 from ottla.protocol.security.requests import Operation
 
 from .administration.configs import describe_configs
-from .administration.group_admin import GroupAdmin
+from .administration.group_admin import GroupAdmin, set_commits
 from .administration.permissions import Need, require_all
 from .administration.queues import (
     RETENTION_GROUPS,
     DeadLetterDescription,
     RetriedJobs,
     describe_queue,
+    key_bytes,
     revive_jobs,
 )
 from .cluster.grants import advising_grants
@@ -55,20 +59,55 @@ from .records import ConsumerRecord
 StoredDeadLetter = ConsumerRecord[bytes, bytes]
 Warn = Callable[[str], object]
 RECORDS_PER_TURN = 500
+MARKED_KEYS_MAX = 128
+"""The keys of a ``RetryMark``, which fit into the 4,096 bytes that a node allows for metadata by default."""
+SPARE_MARKS = 16
+"""Further room for retries of the oldest dead letter, which let the offset pass other keys."""
+_MARK = re.compile(r"([0-9a-f]{16}):([0-9]{1,19})")
 
 
 # --- all owners -------------------------------------------------------------------------------------------------------
 
 
-async def retried_offsets(cluster: Cluster, topic: str, group: str) -> dict[int, int]:
-    """Return a retry group's offsets by partition, below which all dead letters were retried. Raises OttlaError."""
+class RetryMark(NamedTuple):
+    """How far one partition's dead letters were retried: all below ``offset``, and those of some ``keys`` further.
+
+    ``keys`` has these further offsets, by a hash of the key. They are stored as ``HASH:OFFSET``, separated by blanks.
+    """
+
+    offset: int
+    keys: Mapping[str, int]
+
+    def covers(self, offset: int, key: bytes | None) -> bool:
+        return offset < self.offset or (bool(self.keys) and key is not None and offset < self.keys.get(_hash(key), 0))
+
+    def committed_at(self, offset: int) -> tuple[int, str]:
+        """Return the offset and the metadata to commit if all dead letters below ``offset`` are retried."""
+        return offset, " ".join(f"{name}:{end}" for name, end in self.keys.items() if end > offset)
+
+
+def _hash(key: bytes) -> str:
+    return blake2b(key, digest_size=8).hexdigest()
+
+
+async def retry_marks(cluster: Cluster, topic: str, group: str) -> dict[int, RetryMark]:
+    """Return how far a retry group has retried each partition of a dead-letter topic. Raises OttlaError."""
     try:
         partitions = (await GroupAdmin(cluster).describe_group(group)).partitions
     except OttlaError as error:
         if error.code != ErrorCode.GROUP_ID_NOT_FOUND.stable_code:
             raise
         return {}
-    return {each.partition: each.committed or 0 for each in partitions if each.topic == topic}
+    return {
+        each.partition: RetryMark(each.committed or 0, {name: int(end) for name, end in _MARK.findall(each.metadata)})
+        for each in partitions
+        if each.topic == topic
+    }
+
+
+async def retried_offsets(cluster: Cluster, topic: str, group: str) -> dict[int, int]:
+    """Return a retry group's offsets by partition, below which all dead letters were retried. Raises OttlaError."""
+    return {number: mark.offset for number, mark in (await retry_marks(cluster, topic, group)).items()}
 
 
 async def _read_from(cluster: Cluster, topic: str, retried: Mapping[int, int]) -> AsyncGenerator[StoredDeadLetter]:
@@ -152,21 +191,22 @@ async def list_dead_letters(
     *,
     limit: int | None = None,
     bytes_max: int | None = None,
+    key: str | bytes | None = None,
 ) -> list[DeadLetterDescription]:
     """Return the dead letters, not retried yet, of a queue (``topic`` and ``group``), application or connector.
 
-    ``bytes_max`` truncates keys and values, and leaves out headers.
+    ``bytes_max`` truncates keys and values, and leaves out headers. ``key`` selects among a queue's dead letters.
     """
     check_limit(limit, "dead letters")
     match topic, group, application, connector:
         case str(topic), str(group), None, None:
-            return newest_of_each_job(await QueueDeadJobs(cluster, topic, group).read(limit, bytes_max))
-        case None, None, str(name), None:
+            return newest_of_each_job(await QueueDeadJobs(cluster, topic, group, key=key).read(limit, bytes_max))
+        case None, None, str(name), None if key is None:
             stored_in, retried = application_topic(name), retry_group(name)
-        case None, None, None, str(name):
+        case None, None, None, str(name) if key is None:
             stored_in, retried = connector_topic(name), retry_group(connector_topic(name))
         case _:
-            hint = "Give a topic and a group, or application=NAME, or connector=NAME."
+            hint = "Give a topic and a group, or application=NAME, or connector=NAME. Only a queue takes a key."
             raise ConfigError("it is not clear whose dead letters are meant.", hint=hint)
     records = _read_from(cluster, stored_in, await retried_offsets(cluster, stored_in, retried))
     return await _collect(records, describe_dead_letter, limit, bytes_max)
@@ -189,10 +229,14 @@ class NoDeadLetterTopic(ConfigError):
 class QueueDeadJobs:
     """Lists and retries the dead jobs of one topic and group. The methods raise OttlaError.
 
-    If ``warn`` is given, a missing permission on the retry group causes only a warning that jobs may be retried twice.
+    If ``warn`` is given, a missing permission on the retry group causes only a warning that retried jobs are listed.
+    With a ``key``, all other jobs are left out.
     """
 
-    def __init__(self, cluster: Cluster, topic: str, group: str, warn: Warn | None = None) -> None:
+    def __init__(
+        self, cluster: Cluster, topic: str, group: str, warn: Warn | None = None, key: str | bytes | None = None
+    ) -> None:
+        self._key = None if key is None else key_bytes(key)
         self._cluster = cluster
         self._topic = topic
         self._group = group
@@ -213,7 +257,7 @@ class QueueDeadJobs:
             Need("describe-configs", "group", self._group),
             Need(operation, "topic", self._topic, is_optional=True),
             Need(operation, "group", self._group, is_optional=not retries),
-            Need(operation, "group", self._retry_group, is_optional=retries or self._warn is not None),
+            Need(operation, "group", self._retry_group, is_optional=self._warn is not None),
             *([Need("read", "topic", stored_in)] if stored_in else []),
         ]
         await require_all(self._cluster, f"the dead letters of {self._topic}", needs)
@@ -228,11 +272,25 @@ class QueueDeadJobs:
             )
         found = []
         if await self._exists(stored_in):
-            records = _read_from(self._cluster, stored_in, await self._retried(stored_in))
-            found = await _collect(records, self._describe, limit, bytes_max)
+            found = await self._unretried(stored_in, await self._retried(stored_in), self._key, limit, bytes_max)
         if not found:  # the topic may be mistyped. The dead letters of a deleted topic are still listed
             await self._cluster.topic(self._topic)
         return found
+
+    async def _unretried(
+        self,
+        stored_in: str,
+        marks: Mapping[int, RetryMark],
+        key: bytes | None,
+        limit: int | None,
+        bytes_max: int | None,
+    ) -> list[DeadLetterDescription]:
+        def describe(record: StoredDeadLetter) -> DeadLetterDescription | None:
+            is_retried = record.partition in marks and marks[record.partition].covers(record.offset, record.key)
+            return None if is_retried or key not in (None, record.key) else self._describe(record)
+
+        records = _read_from(self._cluster, stored_in, {number: mark.offset for number, mark in marks.items()})
+        return await _collect(records, describe, limit, bytes_max)
 
     async def _exists(self, topic: str) -> bool:
         try:
@@ -241,9 +299,9 @@ class QueueDeadJobs:
             return False
         return True
 
-    async def _retried(self, stored_in: str) -> dict[int, int]:
+    async def _retried(self, stored_in: str) -> dict[int, RetryMark]:
         try:
-            return await retried_offsets(self._cluster, stored_in, self._retry_group)
+            return await retry_marks(self._cluster, stored_in, self._retry_group)
         except (NotAuthorized, ConfigError) as error:
             if self._warn is None:
                 raise
@@ -266,10 +324,8 @@ class QueueDeadJobs:
 
     async def retry(self, letters: Sequence[DeadLetterDescription]) -> RetriedJobs:
         """Deliver the jobs of these dead letters again, and record the retry. Jobs that are not dead are unchanged."""
-        admin = GroupAdmin(self._cluster)
-        if self._warn is None and letters:  # a retry that is not recorded would be repeated by the next one
-            last = letters[-1].record
-            await admin.set_offsets(self._retry_group, {(last.topic, last.partition): "latest"}, validate_only=True)
+        if letters:  # a retry that is not recorded would be repeated by the next one
+            await self._check_recording(letters)
         jobs = [
             DeadJob(each.partition or 0, each.offset or 0, each.acquisition) for each in newest_of_each_job(letters)
         ]
@@ -309,14 +365,34 @@ class QueueDeadJobs:
                     if (letter := trimmed.get((record.partition, record.offset))) is not None:
                         results[letter.partition, letter.offset] = await _resend(producer, letter, record)
 
+    async def _check_recording(self, letters: Sequence[DeadLetterDescription]) -> None:
+        last = letters[-1].record
+        offsets = {(last.topic, last.partition): "latest"}
+        await GroupAdmin(self._cluster).set_offsets(self._retry_group, offsets, validate_only=True)
+        if self._key is None:
+            return
+        marks = await retry_marks(self._cluster, last.topic, self._retry_group)
+        for number in {each.record.partition for each in letters} & marks.keys():
+            is_oldest = any(each.record[1:3] == (number, marks[number].offset) for each in letters)
+            if len(marks[number].keys.keys() - {_hash(self._key)}) >= MARKED_KEYS_MAX + SPARE_MARKS * is_oldest:
+                raise ConfigError(
+                    f"{MARKED_KEYS_MAX} keys were retried singly while older dead letters of {self._topic} still wait.",
+                    hint="Retry the keys of the oldest dead letters first, or retry all keys together.",
+                )
+
     async def _record(self, letters: Sequence[DeadLetterDescription], results: JobResults) -> None:
-        try:
-            if offsets := offsets_after_retry(letters, results):
-                await GroupAdmin(self._cluster).set_offsets(self._retry_group, offsets)
-        except OttlaError as error:
-            if self._warn is None:
-                raise
-            self._warn(f"warning: this retry was not recorded, so the next one runs these jobs again: {error.args[0]}")
+        if not (ends := {number: end for (_, number), end in offsets_after_retry(letters, results).items()}):
+            return
+        stored_in = letters[0].record.topic
+        marks = dict.fromkeys(ends, RetryMark(0, {})) | await retry_marks(self._cluster, stored_in, self._retry_group)
+        if self._key is not None:
+            for number, end in ends.items():
+                marks[number] = RetryMark(marks[number].offset, {**marks[number].keys, _hash(self._key): end})
+            others = await self._unretried(stored_in, marks, None, None, 0)
+            firsts = {each.record.partition: each.record.offset for each in reversed(others)}
+            ends = {number: firsts.get(number, max(marks[number].keys.values())) for number in ends}
+        commits = {(stored_in, number): marks[number].committed_at(end) for number, end in ends.items()}
+        await set_commits(self._cluster, self._retry_group, commits)
 
 
 async def _removed_by_compaction(cluster: Cluster, topic: str, jobs: Iterable[DeadJob]) -> set[tuple[int, int]]:

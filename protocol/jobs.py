@@ -5,7 +5,9 @@ the creation time of the share partition's state, it identifies one lock permane
 can acknowledge the job.
 """
 
+from hashlib import blake2b
 from typing import Annotated
+from urllib.parse import quote, unquote_to_bytes
 
 import msgspec
 
@@ -26,12 +28,11 @@ PATH_HEADER = "ottla-dead-letter-path"
 """A header of a dead letter: the dead-letter topics that the job has reached, separated by commas, this one last."""
 REASON_LOST = "the reason was lost when the partition's leader changed"
 """The message of a dead letter for a job that a release before 0.4.0 has stored without its reason."""
-BLOCKED_MAX = 20_000
-"""The most jobs of a partition in an ordered queue that wait for earlier ones with their keys. Later records stall."""
-DELAYED_MAX = 20_000
-"""With so many individually tracked delayed jobs and buckets of others, later records of the partition stall."""
+KEYS_MAX = 25_000
+"""With so many keys that have unfinished jobs, a partition's leader reads no further records."""
 KEYS_SHOWN, KEY_BYTES_SHOWN = 10, 100
-"""The most blocking keys in the description of a queue, and the most bytes shown of each."""
+"""The most keys in the description of a queue, and the most bytes shown of each."""
+PAUSED_KEYS = "share.paused.keys"
 DEFAULT_ATTEMPTS, DEFAULT_RETRY_S = 20, (1.0, 3600.0)
 """The attempts of a job, and the first and the longest delay between them. Together they take four to eight hours."""
 JOBS_MAX = 10_000
@@ -41,7 +42,29 @@ TAKE_TIMEOUT_S = 10.0
 Int64 = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
 ACK, RETRY, REJECT, RENEW, GIVE_BACK = "ack", "retry", "reject", "renew", "give_back"
 POSTPONE = "postpone"
-How = Annotated[str, msgspec.Meta(pattern="^(ack|retry|reject|renew|give_back|postpone)$")]
+WHOLE_KEY = "_key"
+How = Annotated[str, msgspec.Meta(pattern="^(ack|reject|renew|give_back|(retry|postpone)(_key)?)$")]
+
+
+def key_name(key: bytes) -> bytes:
+    """Return the name by which a queue knows a key: the key, or if it is long its beginning and a hash."""
+    return key if len(key) <= KEY_BYTES_SHOWN else key[:KEY_BYTES_SHOWN] + blake2b(key, digest_size=16).digest()
+
+
+def paused_entry(topic: str, key: bytes) -> str:
+    """Return the element of the group config PAUSED_KEYS that pauses a key."""
+    return f"{topic}:{quote(key_name(key), safe='')}"
+
+
+def paused_key(entry: str) -> tuple[str, bytes]:
+    """Return the topic and the key's name in an element of the group config PAUSED_KEYS."""
+    topic, _, name = entry.partition(":")
+    return topic, unquote_to_bytes(name)
+
+
+def retry_type(*, counts: bool, whole_key: bool) -> str:
+    """Return the ``how`` of an acknowledgement that asks for another delivery."""
+    return (RETRY if counts else POSTPONE) + (WHOLE_KEY if whole_key else "")
 
 
 class SettledJobs(Message):
@@ -49,7 +72,8 @@ class SettledJobs(Message):
 
     ``how`` is "ack", "retry" (after ``delay_ms``, or the group's default delay), "reject" (to the dead letters, with a
     reason), "renew" (the lock's timeout restarts), "give_back" (the acquisition does not count as an attempt) or
-    "postpone" (the same, with the delay of "retry").
+    "postpone" (the same, with the delay of "retry"). "retry_key" and "postpone_key" also delay all other jobs with
+    the same key.
     """
 
     partition: Int32
@@ -176,13 +200,21 @@ class HeldJob(Message):
 
 
 class BlockingKey(Message):
-    """A key of an ordered queue: ``blocked`` jobs wait for its job at ``offset``. A long key is truncated."""
+    """A key with ``waiting`` jobs, which are unfinished and not ``running``. A long key is truncated.
+
+    Its first unfinished job is at ``offset``, and has the timestamp ``oldest_ms``. ``blocked`` jobs wait for the key
+    and not for a worker. ``reason`` says why: "ordered", "paused", "postponed", "concurrency", "rate" or "retries".
+    """
 
     topic: str
     partition: int
     key: bytes
     offset: Offset
     blocked: int
+    waiting: int = 0
+    running: int = 0
+    oldest_ms: int | None = None
+    reason: str = ""
 
 
 class DescribedJobs(Message):
@@ -191,8 +223,8 @@ class DescribedJobs(Message):
     ``waiting`` jobs can be taken now, ``delayed`` ones later. ``dying`` ones await their dead letter. ``oldest_ms`` is
     the timestamp of the first unfinished job. ``held`` has the jobs with the oldest locks.
 
-    In an ordered queue, ``blocked`` counts the waiting and delayed jobs that are known to wait for an earlier job with
-    the same key. ``is_stalled`` means that BLOCKED_MAX or DELAYED_MAX is reached, which holds up later jobs.
+    ``blocked`` counts the waiting and delayed jobs that are known to wait for their key. ``is_stalled`` means that a
+    limit such as KEYS_MAX is reached, which holds up later jobs.
     """
 
     partition: int
@@ -213,7 +245,7 @@ class DescribedJobs(Message):
 class DescribeJobsResponse(Message, tag="describe_jobs"):
     """Response to DescribeJobsRequest. The partitions are in the order of the request.
 
-    For an ordered queue, ``keys`` has the record keys that block the most jobs, if the user may read the topic.
+    ``keys`` has the record keys with the most waiting jobs, if the user may read the topic.
     """
 
     partitions: tuple[DescribedJobs, ...]

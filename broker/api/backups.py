@@ -242,7 +242,7 @@ class BackupApi:
         if epoch is None:
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_ID, f"this node does not know the topic {request.topic_id}")
         key = SharePartitionKey(request.group_id, request.topic_id, request.partition)
-        await write_progress(self._states, key, epoch, snapshot_in(key, request.progress))
+        await write_progress(self._states, key, epoch, snapshot_in(key, request.progress, self._controller.level))
         return QueueRestored()
 
     async def _begin_hold(self, request: HoldForBackupRequest) -> HeldForBackup:

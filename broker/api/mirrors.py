@@ -118,7 +118,7 @@ class MirrorApi:
             SharePartitionKey(request.group_id, each.topic_id, each.partition): each for each in request.progress
         }
         snapshots = {
-            key: snapshot_in(key, progress[key].snapshot)
+            key: snapshot_in(key, progress[key].snapshot, self._controller.level)
             async for some in in_turns(progress, SNAPSHOTS_AT_ONCE)
             for key in some
             if progress[key].snapshot

@@ -27,7 +27,12 @@ from .controller_client import ControllerClient
 
 log = structlog.get_logger(__name__)
 
-NOT_IN_KAFKA = ("share.key.ordering.enable", "share.delivery.rate.limit")
+NOT_IN_KAFKA = (
+    "share.key.ordering.enable",
+    "share.delivery.rate.limit",
+    "share.key.concurrency.limit",
+    "share.key.rate.limit",
+)
 START = "share.auto.offset.reset"
 ATTEMPTS = "share.delivery.count.limit"
 RETRIES = {
@@ -93,11 +98,7 @@ class QueueDefaults:
         if not request.topics or (is_for_kafka and known.keys().isdisjoint(NOT_IN_KAFKA)):
             return has_dead_letters
         is_new = group not in self._coordinator.shard_of(group).state
-        values = {
-            name: value
-            for name, value in self._retries.items()
-            if (name in automatic and known[name] != value) or (name not in known and (is_new or automatic))
-        }
+        values = self._retries_for(known, automatic) if is_new or automatic else {}
         if is_new and START not in known:
             values[START] = request.start or EARLIEST
         if is_new and TOPIC_CONFIG not in known:
@@ -111,6 +112,14 @@ class QueueDefaults:
                 raise
             log.warning("queue.configs_kept", group=group, problem=str(refused))  # its workers need no controller
         return is_new or has_dead_letters
+
+    def _retries_for(self, known: Mapping[str, str], automatic: list[str]) -> dict[str, str]:
+        """Return the default retry configs that a group lacks, or has with an earlier release's automatic values."""
+        return {
+            name: value
+            for name, value in self._retries.items()
+            if name not in known or (name in automatic and known[name] != value)
+        }
 
     async def remove(self, group: str) -> None:
         """Remove the automatic configs of a group that no longer exists. After an error, ``run`` does it later."""

@@ -1,5 +1,6 @@
 """Handles the SDK's requests for the jobs of queues (share groups)."""
 
+import asyncio
 from heapq import nlargest
 
 from ottla.common.cluster_clock import observed_s
@@ -8,6 +9,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import (
     KEYS_SHOWN,
     TAKE_TIMEOUT_S,
+    WHOLE_KEY,
     BlockingKey,
     DeadJob,
     DescribedJobs,
@@ -32,12 +34,15 @@ from ..errors import ApiError
 from ..metrics.client_traffic import ClientName, acting_client
 from ..peers.coordinator_messages import SharePartitionKey
 from ..replication.replica_manager import ReplicaManager
+from ..share.key_descriptions import count_blocked, describe_keys
 from ..share.record_states import AcknowledgeType
 from ..share.share_partition import SharePartition
 from ..share.share_partition_manager import AcknowledgementBatch, ShareFetch, ShareFetchResult, SharePartitionManager
 
 RESPONSE_BYTES_MAX = 4 << 20
 HELD_SHOWN = 100
+SCAN_S = 1.0
+"""How long a description waits for the scan of the keys. The next description continues it."""
 TRANSIT_S = 1.0
 """The part of a worker's timeout that is left for its request and the response to travel."""
 
@@ -64,8 +69,9 @@ class ShareApi:
                 return WaitingStopped(), []
             case DescribeJobsRequest():
                 keys_found: list[BlockingKey] = []
-                described = [await self._describe(request, partition, keys_found) for partition in request.partitions]
-                longest = nlargest(KEYS_SHOWN, keys_found, key=lambda each: each.blocked)
+                until_s = asyncio.get_running_loop().time() + SCAN_S
+                described = [await self._describe(request, each, keys_found, until_s) for each in request.partitions]
+                longest = nlargest(KEYS_SHOWN, keys_found, key=lambda each: each.waiting)
                 return DescribeJobsResponse(tuple(described), tuple(longest)), []
             case ReviveJobsRequest():
                 return ReviveJobsResponse(await self._revive_all(request)), []
@@ -111,16 +117,17 @@ class ShareApi:
 
     # --- administration ----------------------------------------------------------------------------------------------
 
-    async def _describe(self, request: DescribeJobsRequest, partition: int, keys: list[BlockingKey]) -> DescribedJobs:
-        """Return the state of one partition's jobs. Adds the keys that block jobs of an ordered queue to ``keys``."""
+    async def _describe(
+        self, request: DescribeJobsRequest, partition: int, keys: list[BlockingKey], until_s: float
+    ) -> DescribedJobs:
+        """Return the state of one partition's jobs. Adds the keys with the most waiting jobs to ``keys``."""
         try:
             share_partition = self.queues.share_partition(
                 SharePartitionKey(request.group_id, request.topic_id, partition)
             )
-            order = (await share_partition.loaded()).order
-            if order is not None and order.blocked:
-                topic = share_partition.replica.name.topic
-                keys += (BlockingKey(topic, partition, *each) for each in order.longest(KEYS_SHOWN))
+            await share_partition.loaded()
+            await share_partition.scan_keys(until_s)
+            keys += await share_partition.replica.loader.read(describe_keys, share_partition)
             return await share_partition.replica.loader.read(_described, share_partition)
         except ApiError as refused:
             return DescribedJobs(partition, refused.error, str(refused))
@@ -149,8 +156,6 @@ class ShareApi:
                     results.append(ErrorCode.NONE)
                 else:
                     results.append(ErrorCode.INVALID_RECORD_STATE)
-            if in_flight.order is not None and ErrorCode.NONE in results:
-                in_flight.scan_again()
             share_partition.state_changed()
             await share_partition.committed()
         except ApiError as refused:
@@ -164,12 +169,13 @@ def _acknowledgements(request: TakeJobsRequest | SettleJobsRequest) -> list[Ackn
             SharePartitionKey(request.group_id, request.topic_id, item.partition),
             item.first,
             item.last,
-            AcknowledgeType(item.how),
+            AcknowledgeType(item.how.removesuffix(WHOLE_KEY)),
             item.taking,
             item.made_ms,
             None,
             item.delay_ms,
             item.reason,
+            item.how.endswith(WHOLE_KEY),
         )
         for item in request.settled
     ]
@@ -202,7 +208,6 @@ def _described(share_partition: SharePartition) -> DescribedJobs:
         dying=len(jobs.archiving),
         oldest_ms=share_partition.reader.timestamp_ms(share_partition.first_unfinished),
         held=tuple(sorted(held, key=lambda each: each.left_ms)[:HELD_SHOWN]),
-        blocked=0 if jobs.order is None else jobs.order.blocked,
-        is_stalled=(jobs.is_look_ahead_full or jobs.has_too_many_delays)
-        and (jobs.end < share_partition.replica.high_watermark or jobs.buckets.size > 0),
+        blocked=count_blocked(jobs.keys),
+        is_stalled=jobs.is_full and (jobs.end < share_partition.replica.high_watermark or jobs.buckets.size > 0),
     )

@@ -22,7 +22,7 @@ from ottla.client.schemas.labelled import Labelled
 from ottla.common.clock import Clock
 from ottla.common.text_files import read_text
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.jobs import ACK, GIVE_BACK, POSTPONE, REJECT, RENEW, RETRY
+from ottla.protocol.jobs import ACK, GIVE_BACK, REJECT, RENEW, retry_type
 from ottla.protocol.json_text import documents
 from ottla.protocol.offsets import EARLIEST
 from ottla.protocol.schemas import id_in
@@ -61,12 +61,16 @@ class LeaseBody(msgspec.Struct, forbid_unknown_fields=True):
 
 
 class RetriedJob(msgspec.Struct, forbid_unknown_fields=True):
-    """A job that is retried later. If ``counts`` is false, the failed delivery does not count as an attempt."""
+    """A job that is retried later. If ``counts`` is false, the failed delivery does not count as an attempt.
+
+    With ``whole_key``, all other jobs with its key wait for the delay too.
+    """
 
     lease: str
     delay_s: DelaySeconds | None = None
     reason: str = ""
     counts: bool = True
+    whole_key: bool = False
 
 
 class RejectedJob(msgspec.Struct, forbid_unknown_fields=True):
@@ -229,7 +233,7 @@ def _acknowledgements(body: SettleBody) -> list[LeaseAcknowledgement]:
     for retried in body.retry:
         given = RetriedJob(retried) if isinstance(retried, str) else retried
         delay_ms = None if given.delay_s is None else int(given.delay_s * 1000)
-        how = RETRY if given.counts else POSTPONE
+        how = retry_type(counts=given.counts, whole_key=given.whole_key)
         acknowledgements.append(LeaseAcknowledgement(Lock.parse(given.lease), how, delay_ms, given.reason))
     for rejected in body.reject:
         refused = RejectedJob(rejected) if isinstance(rejected, str) else rejected

@@ -27,7 +27,7 @@ OPERATIONS_MAX = 10_000
 
 
 class StoredState(IntEnum):
-    """The stored state of a job, with Kafka's numbers. Kafka has no buckets: see ``share.delay_buckets``."""
+    """The stored state of a job, with Kafka's numbers. Kafka has none from 64 on, which are entries of other kinds."""
 
     AVAILABLE = 0
     DONE = 2
@@ -35,9 +35,13 @@ class StoredState(IntEnum):
     DEAD = 4
     BUCKET = 64
     KEYLESS_BUCKET = 65
+    PARKED_KEY = 66
+    POSTPONED_KEY = 67
 
 
 BUCKET_STATES = frozenset({StoredState.BUCKET, StoredState.KEYLESS_BUCKET})
+KEY_STATES = frozenset({StoredState.PARKED_KEY, StoredState.POSTPONED_KEY})
+"""These exist from KEY_STATES_LEVEL on."""
 
 
 class StateBatch(msgspec.Struct, frozen=True, array_like=True, omit_defaults=True):
@@ -49,6 +53,8 @@ class StateBatch(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     ``failures`` counts the attempts that are known to have ended without an expired lock.
 
     A bucket overlaps the other ranges. It has ``taking`` jobs, the first of which is due at ``not_before_ms``.
+    So does a parked ``key`` with ``count`` jobs; see ``share.parked_keys``. A postponed ``key`` has no offsets, and
+    gets no deliveries until ``not_before_ms``.
     """
 
     first: Offset
@@ -60,6 +66,9 @@ class StateBatch(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     uncounted: int = 0
     reason: str = ""
     failures: int = 0
+    key: bytes | None = None
+    count: int = 0
+    bound_ms: int = 0
 
     def between(self, first: Offset, last: Offset) -> "StateBatch":
         """Return the part of the range within these offsets."""

@@ -11,7 +11,7 @@ At 8:00, offset 12 becomes an ordinary available job, and the bucket is (10 to 1
 | bucket   | meaning                                                                                     |
 |----------|---------------------------------------------------------------------------------------------|
 | open     | the newest one, to which the scan adds jobs                                                 |
-| loaded   | the offsets and times of its jobs are in memory, in 16 bytes each                           |
+| loaded   | the offsets, times and keys of its jobs are in memory, in 24 bytes each and once each key   |
 | unloaded | it was restored, or is not due soon. A ``BucketScan`` reads its range again when it is due  |
 
 In an ordered queue a delayed job blocks its key, so buckets are *keyless*: they ignore all records with a key. Other
@@ -40,11 +40,13 @@ BUCKET_OFFSETS_MAX = 50_000
 """Limits how much of the log is read to load a bucket."""
 LOADED_MS = 600_000
 """A full bucket stays loaded if its first job is due within this time."""
+LOADED_JOBS_MAX = 100_000
+"""With more jobs than this in all buckets, no further full bucket stays loaded."""
 
 
 @dataclass(slots=True, eq=False)
 class Bucket:
-    """``size`` delayed jobs. If it is loaded, ``times`` has their sorted times, and ``offsets`` the same order."""
+    """``size`` delayed jobs. If it is loaded, ``times`` has their sorted times, which order the other lists too."""
 
     first: Offset
     last: Offset
@@ -53,19 +55,23 @@ class Bucket:
     size: int = 0
     times: "array[int]" = field(default_factory=lambda: array("q"))
     offsets: "array[int]" = field(default_factory=lambda: array("q"))
+    keys: list[bytes | None] = field(default_factory=list)
+    _names: dict[bytes | None, bytes | None] = field(default_factory=dict)  # so that equal keys are one object
     is_trimmed: bool = False  # retention has deleted a part of it, so ``size`` is too high until it is loaded
 
     @property
     def wake_ms(self) -> int:
         return 0 if self.is_trimmed else self.due_ms
 
-    def insert(self, offset: Offset, due_ms: int) -> None:
+    def insert(self, offset: Offset, due_ms: int, key: bytes | None) -> None:
         at = bisect_right(self.times, due_ms)
         self.times.insert(at, due_ms)
         self.offsets.insert(at, offset)
+        self.keys.insert(at, self._names.setdefault(key, key))
 
     def unload(self) -> None:
-        del self.times[:], self.offsets[:]
+        del self.times[:], self.offsets[:], self.keys[:]
+        self._names.clear()
 
     def stored(self) -> StateBatch:
         state = StoredState.KEYLESS_BUCKET if self.is_keyless else StoredState.BUCKET
@@ -76,7 +82,6 @@ class BucketScan:
     """Collects the jobs of an unloaded bucket from the log, as the ``ScanTarget`` of a ``ShareLogReader``."""
 
     has_available = False
-    needs_keys = True
 
     def __init__(self, bucket: Bucket) -> None:
         self.bucket = bucket
@@ -100,10 +105,11 @@ class BucketScan:
     ) -> None:
         found = self.found
         for index, offset in enumerate(offsets if delayed else ()):
-            is_ignored = found.is_keyless and keys and keys[index] is not None
+            key = keys[index] if keys else None
+            is_ignored = found.is_keyless and key is not None
             is_new = self.next_scan_offset <= offset <= found.last
             if is_new and not is_ignored and delayed.get(offset, 0) >= found.due_ms:
-                found.insert(offset, delayed[offset])
+                found.insert(offset, delayed[offset], key)
         self.next_scan_offset = end
 
 
@@ -165,14 +171,15 @@ class DelayBuckets:
 
     # --- changes -----------------------------------------------------------------------------------------------------
 
-    def add(self, offset: Offset, due_ms: int, now_ms: int) -> bool:
+    def add(self, offset: Offset, due_ms: int, now_ms: int, key: bytes | None) -> bool:
         """Offer a scanned job. Returns False if it stays outside, which only a due job does.
 
-        While there is a bucket, each job with a delivery time must be offered, unless buckets ignore it.
+        While there is a bucket, each job with a delivery time must be offered or passed over, unless buckets
+        ignore it.
         """
         bucket = self._open
         if bucket is not None and (bucket.size >= BUCKET_JOBS_MAX or offset - bucket.first >= BUCKET_OFFSETS_MAX):
-            if bucket.due_ms > now_ms + LOADED_MS:
+            if bucket.due_ms > now_ms + LOADED_MS or self.size > LOADED_JOBS_MAX:
                 bucket.unload()
             bucket = self._open = None
         if due_ms <= now_ms and (bucket is None or due_ms < bucket.due_ms):
@@ -184,22 +191,28 @@ class DelayBuckets:
         if not bucket.size or due_ms < bucket.due_ms:
             bucket.due_ms = due_ms
             self._schedule(bucket)
-        bucket.insert(offset, due_ms)
+        bucket.insert(offset, due_ms, key)
         bucket.last = offset
         bucket.size += 1
         self.size += 1
         self.changed[bucket.first] = bucket
         return True
 
-    def take(self, bucket: Bucket, now_ms: int) -> list[tuple[int, int]]:
-        """Remove the due jobs of a loaded bucket, or all jobs of a barrier. Returns their offsets and times."""
+    def pass_over(self, due_ms: int) -> None:
+        """Keep a scanned job with this delivery time out of all buckets."""
+        if self._open is not None and due_ms >= self._open.due_ms:
+            self._open = None
+        self._passed_ms = max(self._passed_ms, due_ms)
+
+    def take(self, bucket: Bucket, now_ms: int) -> list[tuple[int, bytes | None]]:
+        """Remove the due jobs of a loaded bucket, or all jobs of a barrier. Returns their offsets and keys."""
         end = bucket.size if bucket in self.barriers else bisect_right(bucket.times, now_ms)
-        offsets, times = bucket.offsets[:end], bucket.times[:end]
-        del bucket.offsets[:end], bucket.times[:end]
+        offsets, times, keys = bucket.offsets[:end], bucket.times[:end], bucket.keys[:end]
+        del bucket.offsets[:end], bucket.times[:end], bucket.keys[:end]
         if bucket is self._open:
             self._passed_ms = max(self._passed_ms, times[-1])
         self._update(bucket, has_first=bucket.first not in offsets)
-        return sorted(zip(offsets, times, strict=True))
+        return sorted(zip(offsets, keys, strict=True))
 
     def _update(self, bucket: Bucket, *, has_first: bool = False) -> None:
         """Derive a bucket's stored fields from its loaded jobs, and delete it if there are none."""
@@ -222,7 +235,7 @@ class DelayBuckets:
         assert self.scan is not None
         bucket, found, self.scan = self.scan.bucket, self.scan.found, None
         deleted = max(0, bucket.size - len(found.times)) if bucket.is_trimmed else 0
-        bucket.times, bucket.offsets, bucket.is_trimmed = found.times, found.offsets, False
+        bucket.times, bucket.offsets, bucket.keys, bucket.is_trimmed = found.times, found.offsets, found.keys, False
         self._update(bucket)
         return deleted
 

@@ -17,7 +17,8 @@ these states. Kafka calls held *acquired*, done *acknowledged*, and dead *archiv
 | dead      | revive                       | available, with all its attempts                        |
 
 A job whose record is removed from the log is done, unless it is archiving. If many jobs were sent with a delay, they
-wait in ``DelayBuckets``, and enter this table when they are due.
+wait in ``DelayBuckets``, and enter this table when they are due. A key's backlog likewise waits in ``ParkedKeys``.
+``KeyTurns`` chooses among the available jobs.
 
 Invariants:
 
@@ -26,27 +27,28 @@ Invariants:
   ACK of a job that this leader remembers as dead is refused there too.
 * ``start`` passes only finished jobs, and only ``revive`` lowers it.
 * No job is acquired while ``locks_max`` jobs are held or archiving.
-* In an ordered queue, only the first unfinished job of a key is acquired, and only while no other one is held. So
-  nothing is acquired until the scan has shown the keys of all held jobs. See ``KeyOrder``.
+* Only jobs that the scan has passed are acquired. If keys have a limit of running jobs, nothing is acquired until the
+  scan has shown the keys of all held jobs.
 * An event changes this state at once, and ``write`` returns the changes for the share coordinator. ``SharePartition``
   responds only when they are committed.
 """
 
 from bisect import bisect_left
 from collections import Counter, OrderedDict
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from heapq import heappop, heappush
-from itertools import chain, islice
+from itertools import batched, chain, groupby, islice, repeat
 from math import inf
 
 from ottla.common.backoff import exponential_s
 from ottla.log.model import Offset
-from ottla.protocol.jobs import BLOCKED_MAX, DELAYED_MAX
+from ottla.protocol.jobs import KEYS_MAX
 
-from ..peers.coordinator_messages import BUCKET_STATES, StateBatch, StateResult, StoredState, merged
+from ..peers.coordinator_messages import BUCKET_STATES, KEY_STATES, StateBatch, StateResult, StoredState, merged
 from .delay_buckets import BUCKET_JOBS_MAX, Bucket, BucketScan, DelayBuckets
-from .key_order import KeyOrder
+from .key_turns import READY_MAX, Key, KeyTurns
 from .limits import ShareLimits
+from .parked_keys import KeyName, ParkedKey
 from .record_states import (
     AcknowledgeType,
     AcquiredRange,
@@ -56,13 +58,19 @@ from .record_states import (
     InFlightRecord,
     RecordState,
     StateUpdate,
-    UndeliveredRanges,
 )
 
 GRACE_S = 1.0
 """A lock expires this much later than the worker expects, to allow for the response's latency."""
 REASON_BYTES_MAX = 1_000
 """A dead letter's stored reason is cut to this size, so that the largest possible snapshot fits into a batch."""
+FULL_REASONS_MAX = 2_000
+"""With more archiving jobs than this, a stored reason is cut to a tenth of that size."""
+LINE_MAX = 10_000
+"""With so many keys in line the scan pauses, since any further key would get its turn only after them."""
+BUCKETS_MAX = 20_000
+TRACKED_MAX, UNPARKED_MAX = 110_000, 20_000
+"""The scan stops at so many jobs aside and ranges of ready jobs. The second applies while no key may be parked."""
 ACQUISITIONS_MAX = 32_767
 """Kafka's delivery count has 16 bits. A job that reaches this is dead, even if most acquisitions did not count."""
 BUCKETS_FROM = 1_000
@@ -84,6 +92,7 @@ class InFlightRecords:
 
     ``limits`` returns the group's current configs, and ``jitter`` a random number from 0 to 1. ``counts`` counts the
     events "taken", each ``AcknowledgeType``, "timeout", "dead" and "expired" (removed by retention while unfinished).
+    ``stores_keys`` must be set to False while the cluster's feature level has no stored entries for keys.
     """
 
     def __init__(
@@ -92,7 +101,9 @@ class InFlightRecords:
         limits: Callable[[], ShareLimits],
         jitter: Callable[[], float],
         counts: Counter[str] | None = None,
+        topic: str = "",
     ) -> None:
+        self.stores_keys = True
         self.start = start
         self.end = start
         # The sequence number of the last write to the share coordinator. It continues from that of the previous leader.
@@ -115,23 +126,23 @@ class InFlightRecords:
         self._jobs: dict[Offset, InFlightRecord] = {}
         self._finished = FinishedRanges()
         # Ranges of jobs in their first acquisition, which need no object each. ``_job`` moves one to ``_jobs`` when its
-        # state begins to differ. Invariant: no offset is in more than one of ``_jobs``, ``_finished``, ``_runs`` and
-        # ``new``.
+        # state begins to differ. Invariant: no offset is in more than one of ``_jobs``, ``_finished`` and ``_runs``.
         self._runs = AcquiredRuns()
-        self.new = UndeliveredRanges()
-        # Three heaps: jobs of ``_jobs`` that can be acquired, the ends of delays, and the ends of locks. An entry stays
-        # when its job changes, so each use checks the job's state again.
-        self._available: list[Offset] = []
+        self._run_keys: dict[int, Key] = {}  # of the jobs in ``_runs`` that have a key
+        self._topic, self._configured = topic, limits()
+        # Invariant: parked jobs are in ``_finished`` as done, and ``start`` does not pass them.
+        self.keys = KeyTurns(self._configured.of_keys(topic))
+        self._turns: list[Key] = []  # of the last call of ``acquire``
+        # Two heaps: the ends of delays, and the ends of locks. An entry stays when its job changes, so each use checks
+        # the job's state again.
         self._times: list[tuple[int, Offset]] = []
         self._locks: list[tuple[float, int, Sequence[int]]] = []  # the end, a number that breaks ties, and the offsets
         self._locks_begun = 0
         self._changed: list[tuple[Offset, Offset]] = []
         self._also_changed: list[StateBatch] = []
         self._loaded_end = start  # jobs below it may be known from the stored state, or from an earlier scan
-        # Invariant: with an order, ``new`` and ``_runs`` are empty, and a blocked job is in ``_jobs`` only if it has a
-        # delay or was acquired before.
-        self.order = KeyOrder() if limits().ordered else None
-        self._held_end = start  # with an order, the keys of the held jobs are known once the scan has reached it
+        # The ends of the held and of the parked jobs when the scan last began.
+        self._held_end = self._parked_end = start
 
     def acquired_records(self) -> Iterator[tuple[Offset, InFlightRecord]]:
         for offset, job in self._jobs.items():
@@ -140,6 +151,13 @@ class InFlightRecords:
         for run in self._runs:
             for number in range(run.first, run.last + 1):
                 yield Offset(number), _job_of(run)
+
+    def running_of(self, key: Key) -> list[int]:
+        """Return the offsets of the held jobs of a key."""
+        if not key.running:
+            return []
+        single = (offset for offset, job in self._jobs.items() if job.key is key and job.stage is RecordState.HELD)
+        return [*single, *(offset for offset, each in self._run_keys.items() if each is key)]
 
     def _job(self, offset: Offset) -> InFlightRecord | None:
         """Return a job's own state object, or None if the job is finished or needs none yet.
@@ -150,6 +168,7 @@ class InFlightRecords:
         if job is None and (run := self._runs.find(offset)) is not None:
             self._runs.cut(run, offset, offset)
             job = self._jobs[offset] = _job_of(run)
+            job.key = self._run_keys.pop(offset, None) or self.keys.get(None)
         return job
 
     # --- steps that several events share -----------------------------------------------------------------------------
@@ -170,7 +189,19 @@ class InFlightRecords:
             heappush(self._times, (not_before_ms, offset))
         else:
             job.not_before_ms = 0
-            heappush(self._available, offset)
+        self._place(offset, job)
+
+    def _place(self, offset: Offset, job: InFlightRecord) -> None:
+        """Tell a job's key, if that is known, of the job's new state."""
+        if job.key is None:
+            return
+        if job.stage is RecordState.HELD:
+            job.key.running += 1
+            self.keys.update(job.key)
+        elif job.stage is RecordState.ARCHIVING or job.not_before_ms:
+            self.keys.set_aside(job.key, offset)
+        else:
+            self.keys.add(job.key, offset, offset + 1)
 
     def _end_later(self, until_s: float, offsets: Sequence[int]) -> None:
         self._locks_begun += 1
@@ -187,9 +218,10 @@ class InFlightRecords:
         self.held -= 1
         job.until_s = None
         job.member = ""
-        if self.order is not None and (first := self.order.unlock(offset)) is not None:
-            self._change(offset)  # also an expiry, or the next leader would restore two locks of this key
-            self._offer(first)
+        if job.key is not None:
+            job.key.running -= 1
+        if self.keys.limits.running_max:
+            self._change(offset)  # also an expiry, or the next leader would restore more locks than a key may have
 
     def _dead_letter(self, offset: Offset, job: InFlightRecord, reason: str) -> None:
         """Give up on a job. It becomes dead once its dead letter is written, or at once without a dead-letter topic."""
@@ -202,133 +234,155 @@ class InFlightRecords:
         self._end_dead(offset)
 
     def _end_dead(self, offset: Offset) -> None:
-        del self._jobs[offset]
+        if (key := self._jobs.pop(offset).key) is not None:
+            self.keys.update(key)
         self._finished.add(offset, offset, is_dead=True)
         self._latest_dead[offset] = None
         if len(self._latest_dead) > DEAD_REMEMBERED:
             self._latest_dead.popitem(last=False)
-        self._release_key(offset)
-        self._advance()
+        self.advance()
 
     def _begin_archiving(self, offset: Offset, job: InFlightRecord, reason: str) -> None:
         job.stage, job.reason = RecordState.ARCHIVING, reason
         self.archiving[offset] = job
+        self._place(offset, job)
 
     def _finish(self, offset: Offset, job: InFlightRecord | None) -> None:
+        """Make a job done. It must be held, unless the scan has not passed it."""
         if job is not None:
             del self._jobs[offset]
+            if job.key is not None:
+                assert job.stage is RecordState.HELD
+                job.key.running -= 1
+                self.keys.update(job.key)
             if job.stage is RecordState.HELD:
                 self.held -= 1
             elif job.not_before_ms:
                 self.delayed -= 1
         self._change(offset)
         self._finished.add(offset, offset)
-        self._release_key(offset)
 
-    def _advance(self) -> None:
+    def advance(self) -> None:
         """Move ``start`` forward to the first unfinished job."""
         after = self._finished.end_of(self.start)
         if self.buckets.size:
             after = min(after, next(iter(self.buckets.all)).first)
+        if self.keys.parked.size:
+            after = min(after, self.keys.parked.first)
         if after > self.start:
             self.start = after
             self._finished.drop_below(after)
             self.end = max(self.end, after)
 
-    # --- the order of keys -------------------------------------------------------------------------------------------
+    # --- keys --------------------------------------------------------------------------------------------------------
 
-    def _offer(self, offset: Offset) -> None:
-        """Queue the first unfinished job of a key for acquisition. It is acquired only once it is available."""
-        if offset not in self._jobs:
-            self._jobs[offset] = InFlightRecord()
-        heappush(self._available, offset)
-
-    def _release_key(self, offset: Offset) -> None:
-        """In an ordered queue, unblock the next job that has the same key as the finished job at ``offset``."""
-        if self.order is not None:
-            following = self.order.finish(offset, self._is_finished)
-            for first in {following, self.order.unlock(offset)} - {None}:
-                self._offer(first)  # type: ignore[arg-type]
-
-    def _is_finished(self, offset: Offset) -> bool:
-        return offset < self.start or self._finished.state_of(offset) is not None
+    def refresh(self, now_ms: int) -> None:
+        """Apply the present time, and any change of the group's configs, to the keys."""
+        self.keys.wake(now_ms)
+        if (limits := self._limits()) is not self._configured:
+            self._configured = limits
+            if limits.ordered != self.keys.limits.ordered:
+                self.scan_again()
+            elif (of_keys := limits.of_keys(self._topic)) != self.keys.limits:
+                self.keys.configure(of_keys)
 
     def scan_again(self) -> None:
-        """Restart the scan at the start offset with the group's current ordering setting. Stored job states stay."""
+        """Restart the scan at the start offset with the group's current configs. Stored job states stay."""
         for run in list(self._runs):
             for offset in range(run.first, run.last + 1):
                 self._job(Offset(offset))
-        self.order = KeyOrder() if self._limits().ordered else None
-        self.buckets.set_ordered(is_ordered=self.order is not None)
-        self.new, self._available = UndeliveredRanges(), [] if self.order is not None else sorted(self._jobs)
+        for job in self._jobs.values():
+            job.key = None
+        self.keys.forget_jobs()
+        self.keys.configure(self._limits().of_keys(self._topic))
+        self.buckets.set_ordered(is_ordered=self.keys.limits.ordered)
         self._loaded_end, self.end = max(self._loaded_end, self.end), self.start
         self._held_end = Offset(max((offset + 1 for offset, _ in self.acquired_records()), default=self.start))
+        self._parked_end = self.keys.parked.end
 
     @property
-    def is_look_ahead_full(self) -> bool:
-        return self.order is not None and self.order.blocked >= BLOCKED_MAX
+    def _awaits_scan(self) -> bool:
+        """Whether a key may have held jobs, or jobs before its parked ones, that it does not know of yet."""
+        end = max(self._parked_end, self._held_end) if self.keys.limits.running_max else self._parked_end
+        return self.end < end and self.next_scan_offset < end
 
     @property
-    def needs_keys(self) -> bool:
-        return self.order is not None
+    def is_full(self) -> bool:
+        """Whether a limit of the memory and the stored state is reached, so that later jobs must wait."""
+        keys = self.keys
+        return (
+            len(keys.all) >= KEYS_MAX
+            or keys.aside + keys.ranges >= (TRACKED_MAX if self.stores_keys else UNPARKED_MAX)
+            or len(self.buckets.all) - len(self.buckets.barriers) >= BUCKETS_MAX
+        )
+
+    @property
+    def _has_room(self) -> bool:
+        return self.keys.in_line < LINE_MAX and not self.is_full
+
+    def _park(self, key: Key, first: int, end: int, due_ms: int, now_ms: int) -> None:
+        self.keys.parked.add(key.name, first, end, due_ms, now_ms)
+        self._finished.add(Offset(first), Offset(end - 1))
+        self._change_range(Offset(first), Offset(end - 1))
+        if key.place != key.running:
+            self.keys.update(key)
 
     # --- delay buckets -----------------------------------------------------------------------------------------------
 
     @property
     def has_delays(self) -> bool:
-        return bool(self.delayed or self.buckets.size)
-
-    @property
-    def has_too_many_delays(self) -> bool:
-        return self.delayed + len(self.buckets.all) - len(self.buckets.barriers) >= DELAYED_MAX
+        return bool(self.delayed or self.buckets.size or self.keys.timers)
 
     def count_delayed(self, now_ms: int) -> int:
         """Return the number of jobs that are known not to be due."""
         return self.delayed + self.buckets.count_delayed(now_ms)
 
-    def _add_to_bucket(self, offset: Offset, due_ms: int, now_ms: int) -> bool:
+    def _add_to_bucket(self, offset: Offset, due_ms: int, now_ms: int, key: Key) -> bool:
         """Put a job that is scanned for the first time into a bucket, if it belongs there."""
-        uses_buckets = self.buckets.size or self.delayed >= BUCKETS_FROM
-        if not (uses_buckets and self.buckets.add(offset, due_ms, now_ms)):
+        parked = self.keys.parked.all.get(key.name)
+        if parked is not None and parked.bound_ms <= due_ms <= now_ms and self.keys.ranges >= READY_MAX:
+            now_ms = 0  # it is due, but can be neither parked nor ready
+        elif not (self.buckets.size or self.delayed >= BUCKETS_FROM):
+            return False
+        if not self.buckets.add(offset, due_ms, now_ms, key.name):
             return False
         self._finished.add(offset, offset)
         self._change(offset)
         return True
 
-    def release_due(self, now_ms: int, wanted: int) -> bool:
-        """Move due jobs out of their buckets until ``wanted`` jobs are available. Returns whether it made progress.
+    def release_due(self, now_ms: int) -> bool:
+        """Move some due jobs out of their buckets, and to their keys. Returns whether it made progress.
 
         It stops at an unloaded bucket. The caller then completes ``buckets.scan``, and calls this again.
         """
         buckets, left, self._woken_ms = self.buckets, BUCKET_JOBS_MAX, now_ms
         if has_loaded := buckets.scan is not None and not buckets.scan.may_scan_further:
             self._count_trimmed(buckets.finish_scan())
-        while left > 0 and (bucket := self._needed_bucket(now_ms, wanted)) is not None:
+        while left > 0 and (bucket := self._needed_bucket(now_ms)) is not None:
             if not bucket.times:
                 buckets.scan = buckets.scan or BucketScan(bucket)
                 break
-            for number, due_ms in buckets.take(bucket, now_ms):
+            scanned = self.next_scan_offset
+            for number, name in buckets.take(bucket, now_ms):
                 self._finished.remove(offset := Offset(number))
-                job = self._jobs[offset] = InFlightRecord()
                 self._change(offset)
-                self._make_available(offset, job, due_ms, now_ms)
-                if self.order is not None and bucket.is_keyless:
-                    self.order.add(offset, None, is_locked=False)
+                if offset < scanned:  # otherwise the scan will find it
+                    self.keys.add(self.keys.get(name), offset, offset + 1)
                 left -= 1
-        self._advance()
+        self.advance()
         return has_loaded or left < BUCKET_JOBS_MAX
 
-    def _needed_bucket(self, now_ms: int, wanted: int) -> Bucket | None:
-        self._drop_unavailable()
-        has_demand = len(self._available) < wanted
-        if self.buckets.barriers and self.next_scan_offset >= self._barrier:
-            has_room = not (self.has_too_many_delays or self.is_look_ahead_full)
-            if (has_demand and has_room) or self.end < self._held_end:
-                return next(iter(self.buckets.barriers))
-        if self.delayed >= DELAYED_MAX:  # each further job that fails would enlarge the stored state
-            return None
+    def has_due_bucket(self, now_ms: int) -> bool:
+        return self.buckets.scan is None and self._needed_bucket(now_ms) is not None
+
+    def _needed_bucket(self, now_ms: int) -> Bucket | None:
+        keys = self.keys
+        has_room = keys.in_line < LINE_MAX and len(keys.all) < KEYS_MAX and keys.ranges < 2 * READY_MAX + len(keys.all)
+        is_at_barrier = self.buckets.barriers and self.next_scan_offset >= self._barrier
+        if is_at_barrier and ((has_room and self.delayed < UNPARKED_MAX) or self._awaits_scan):
+            return next(iter(self.buckets.barriers))
         bucket = self.buckets.earliest
-        return bucket if has_demand and bucket is not None and bucket.wake_ms <= now_ms else None
+        return bucket if has_room and bucket is not None and bucket.wake_ms <= now_ms else None
 
     @property
     def _barrier(self) -> Offset:
@@ -340,7 +394,7 @@ class InFlightRecords:
     @property
     def is_changed(self) -> bool:
         """Whether there are changes that the last write did not contain."""
-        return bool(self._changed or self._also_changed or self.buckets.changed)
+        return bool(self._changed or self._also_changed or self.buckets.changed or self.keys.is_changed)
 
     def write(self) -> StateUpdate:
         """Return the changes since the last call, as the next numbered write for the share coordinator."""
@@ -350,30 +404,31 @@ class InFlightRecords:
         for first, last in sorted(self._changed):
             at = max(at, first)
             while at <= last:
-                now = self._stored(at, last)
-                if now is not None:
-                    jobs.append(now)
-                at = Offset(at + 1 if now is None else now.last + 1)
-        jobs = self._also_changed + merged(jobs) + self.buckets.write()
+                jobs.append(self._stored(at, last))
+                at = Offset(jobs[-1].last + 1)
+        keys = self.keys.write()
+        jobs = self._also_changed + merged(jobs) + self.buckets.write() + (keys if self.stores_keys else [])
         self._changed, self._also_changed = [], []
         return StateUpdate(self.number, self.start, tuple(jobs), self._finished_count)
 
     @property
     def _finished_count(self) -> int:
-        return max(0, len(self._finished) - self.buckets.size)
+        return max(0, len(self._finished) - self.buckets.size - self.keys.parked.size)
 
-    def _stored(self, first: Offset, last: Offset) -> StateBatch | None:
-        """Return a StateBatch for the jobs from ``first`` to at most ``last``. None if ``first`` was never acquired."""
+    def _stored(self, first: Offset, last: Offset) -> StateBatch:
+        """Return a StateBatch for the jobs from ``first`` to at most ``last``."""
         run = self._runs.find(first)
         if run is not None:
             return StateBatch(first, min(last, run.last), StoredState.AVAILABLE, 1, held=True)
         job = self._jobs.get(first)
         if job is None:
             state = self._finished.state_of(first)
-            end = Offset(min(last + 1, self._finished.end_of_range(first)))
-            return None if state is None else StateBatch(first, Offset(end - 1), state, 1)
+            if state is None:  # it was never acquired, but may have counted as done in a bucket or a parked key
+                return StateBatch(first, first, StoredState.AVAILABLE, 0)
+            return StateBatch(first, Offset(min(last, self._finished.end_of_range(first) - 1)), state, 1)
         if job.stage is RecordState.ARCHIVING:
-            reason = job.reason.encode()[:REASON_BYTES_MAX].decode(errors="ignore")
+            size = REASON_BYTES_MAX if len(self.archiving) <= FULL_REASONS_MAX else REASON_BYTES_MAX // 10
+            reason = job.reason.encode()[:size].decode(errors="ignore")
             return StateBatch(
                 first, first, StoredState.ARCHIVING, job.acquisition, uncounted=job.uncounted, reason=reason
             )
@@ -399,7 +454,11 @@ class InFlightRecords:
         From ``cut`` on, the log has diverged from that leader's, so the stored state of these offsets is discarded.
         """
         self.number = stored.number
+        self.keys.wake(now_ms)
         for jobs in stored.jobs:
+            if jobs.state in KEY_STATES:
+                self.keys.restore(jobs, cut)
+                continue
             if jobs.state in BUCKET_STATES:
                 self.buckets.restore(jobs, cut)
                 continue
@@ -416,7 +475,9 @@ class InFlightRecords:
                 self._restore_one(Offset(offset), jobs, now_s, now_ms)
         if self.buckets.size:
             self._loaded_end = max(self._loaded_end, Offset(next(reversed(self.buckets.all)).last + 1))
-        self._advance()
+        self._parked_end = self.keys.parked.end
+        self._loaded_end = max(self._loaded_end, self._parked_end)
+        self.advance()
 
     def _restore_one(self, offset: Offset, stored: StateBatch, now_s: float, now_ms: int) -> None:
         job = self._jobs[offset] = InFlightRecord(stored.taking, stored.uncounted)
@@ -444,11 +505,11 @@ class InFlightRecords:
     def may_scan_further(self) -> bool:
         """Whether the log may be scanned for more jobs.
 
-        Too many delayed or blocked jobs stop the scan, once it has passed all restored or previously scanned offsets.
+        The limits stop the scan only once it has passed all restored or previously scanned offsets.
         """
         if self.buckets.barriers:
             return self.end < self._barrier
-        return not (self.has_too_many_delays or self.is_look_ahead_full) or self.end < self._loaded_end
+        return self._has_room or self.end < self._loaded_end
 
     def add_scanned(
         self,
@@ -456,12 +517,12 @@ class InFlightRecords:
         offsets: Sequence[Offset],
         delayed: dict[Offset, int],
         now_ms: int,
-        keys: Sequence[bytes | None] = (),
+        keys: Sequence[KeyName] = (),
     ) -> None:
         """Add the result of a log scan from ``next_scan_offset`` up to ``end``.
 
         The records at ``offsets`` become jobs. The other offsets have nothing to deliver, and count as done.
-        ``delayed`` has the delivery time (ms) of each delayed record. Only an ordered queue needs ``keys``.
+        ``delayed`` has the delivery time (ms) of each delayed record. ``keys`` is empty if none has a key.
         """
         at = self.end
         if self.buckets.barriers:
@@ -472,9 +533,8 @@ class InFlightRecords:
             and offsets[0] == at >= self._loaded_end
             and offsets[-1] + 1 == end == at + len(offsets)
             and not delayed
-            and self.order is None
         ):
-            self.new.add(at, end)
+            self._add_adjacent(at, keys or repeat(None, len(offsets)), now_ms)
             self.end = end
             return
         for index, offset in enumerate(offsets):
@@ -488,21 +548,54 @@ class InFlightRecords:
         if end > at:
             self._nothing_at(at, Offset(end - 1))
         self.end = end
-        self._advance()
+        self.advance()
 
-    def _add_job(self, offset: Offset, not_before_ms: int, now_ms: int, key: bytes | None) -> None:
-        fits_bucket = not_before_ms and offset >= self._loaded_end and (key is None or self.order is None)
-        if fits_bucket and self._add_to_bucket(offset, not_before_ms, now_ms):
+    def _add_adjacent(self, first: int, names: Iterable[KeyName], now_ms: int) -> None:
+        """Add adjacent jobs without a delivery time, which are scanned for the first time."""
+        keys, parked = self.keys, self.keys.parked.all
+        for name, equal in groupby(names):
+            key, end = keys.get(name), first + len([*equal])
+            if name in parked or ((key.waiting or key.aside) and self.stores_keys and keys.is_crowded(key, first)):
+                self._park(key, first, end, 0, now_ms)
+            else:
+                keys.add(key, first, end)
+            first = end
+
+    def _add_job(self, offset: Offset, due_ms: int, now_ms: int, name: KeyName) -> None:
+        key = self.keys.get(name)
+        if offset >= self._loaded_end and self._put_away(offset, due_ms, now_ms, key):
             return
-        job = self._jobs.get(offset)
-        if job is None and not_before_ms > now_ms:
-            self._jobs[offset] = job = InFlightRecord()
-            self._make_available(offset, job, not_before_ms, now_ms)
-        if self.order is not None:
-            if self.order.add(offset, key, is_locked=job is not None and job.stage is RecordState.HELD):
-                self._offer(offset)
-        elif job is None:
-            self.new.add(offset, Offset(offset + 1))
+        if (job := self._jobs.get(offset)) is not None:
+            job.key = key
+            self.keys.postpone(key, job.postpones_key_ms)
+            self._place(offset, job)
+            self.keys.update(key)
+        elif due_ms > now_ms:
+            self._jobs[offset] = job = InFlightRecord(key=key)
+            self._make_available(offset, job, due_ms, now_ms)
+        else:
+            self.keys.add(key, offset, offset + 1)
+
+    def _put_away(self, offset: Offset, due_ms: int, now_ms: int, key: Key) -> bool:
+        """Park a job that is scanned for the first time, or put it into a bucket. Returns False if it does neither."""
+        keys, parked = self.keys, self.keys.parked.all.get(key.name)
+        fits_bucket = bool(due_ms) and (key.name is None or not keys.limits.ordered)
+        if parked is not None and due_ms <= parked.latest_ms:
+            if fits_bucket:
+                self.buckets.pass_over(due_ms)
+            self._park(key, offset, offset + 1, due_ms, now_ms)
+            return True
+        is_in_bucket = fits_bucket and self._add_to_bucket(offset, due_ms, now_ms, key)
+        # A parked job that is not due holds back its key, which is right only in an ordered queue.
+        may_park = self.stores_keys and not is_in_bucket and (due_ms <= now_ms or not fits_bucket)
+        if may_park and (keys.is_crowded(key, offset) if parked is None else due_ms < parked.bound_ms):
+            self._park(key, offset, offset + 1, due_ms, now_ms)
+            return True
+        if parked is not None:
+            keys.parked.pass_over(parked, due_ms)
+        if is_in_bucket:
+            keys.update(key)
+        return is_in_bucket
 
     def _nothing_at(self, first: Offset, last: Offset) -> None:
         """Mark the offsets from ``first`` to ``last`` as done, because they have no record to deliver."""
@@ -511,7 +604,7 @@ class InFlightRecords:
             for offset in [Offset(each) for each in among if first <= each <= last and each in self._jobs]:
                 self.gone(offset)
         self._finished.fill(first, last, keep=self.archiving)
-        if self.has_delays:  # ``start`` will stay for long, and each transaction marker would split the stored ranges
+        if first > self.start:  # ``start`` may stay for long, and each transaction marker would split the stored ranges
             self._change_range(first, last)
 
     def gone(self, offset: Offset) -> None:
@@ -523,27 +616,25 @@ class InFlightRecords:
     def removed(self, offset: Offset) -> None:
         """Count a just acquired job as done, because its record was removed, and advance the start offset."""
         self.gone(offset)
-        self._advance()
+        self.advance()
 
     def trim(self, log_start: Offset) -> int:
         """Count all jobs below ``log_start`` as done, since they are deleted. Returns how many were unfinished."""
         if log_start <= self.start:
             return 0
-        waiting = log_start - self.start - self._finished.count_below(log_start) + self.buckets.trim(log_start)
-        gone = [offset for offset in self._jobs if offset < log_start and offset not in self.archiving]
+        waiting = log_start - self.start - self._finished.count_below(log_start)
+        waiting += self.buckets.trim(log_start) + self.keys.parked.trim(log_start)
         expired = max(0, waiting - sum(offset < log_start for offset in self.archiving))
         self._count_trimmed(expired)
-        if expired and self.order is not None:
-            self.scan_again()
-        for offset in gone:
+        if expired:
+            self.scan_again()  # it also moves the jobs of all runs to ``_jobs``
+        for offset in [offset for offset in self._jobs if offset < log_start and offset not in self.archiving]:
             self._finish(offset, self._jobs[offset])
-        self.held -= self._runs.drop_below(log_start)
-        self.new.drop_below(log_start)
         if self.start < log_start:
             self._finished.fill(self.start, Offset(log_start - 1), keep=self.archiving)
             self._change(Offset(log_start - 1))
         self.end = max(self.end, log_start)
-        self._advance()
+        self.advance()
         return expired
 
     def _count_trimmed(self, count: int) -> None:
@@ -559,52 +650,44 @@ class InFlightRecords:
     def backlog(self, log_start: Offset, log_end: Offset) -> tuple[int, int]:
         """Return the number of unfinished jobs in the log, and of those that were deleted and await ``trim``."""
         expired = log_start - self.start - self._finished.count_below(log_start) if log_start > self.start else 0
-        expired += self.buckets.count_below(log_start)
+        if log_start > self.start:
+            expired += self.buckets.count_below(log_start) + self.keys.parked.count_below(log_start)
         return max(0, log_end - self.start - self._finished_count - expired), expired
 
     def first_due(self, now_ms: int) -> Offset:
         """Return the first job that is held or may be acquired, or else the first one that is not scanned yet."""
-        self._drop_unavailable()
         held = (offset for offset, job in self._jobs.items() if job.stage is RecordState.HELD) if self.held else ()
         firsts = [
-            *self._available[:1],
+            *self.keys.first_in_line(),
             *islice(
                 (each.offsets[0] if each.offsets else each.first for each in self.buckets.all if each.due_ms <= now_ms),
                 1,
             ),
             *islice((run.first for run in self._runs), 1),
-            *islice(self.new.next if self.new else (), 1),
         ]
         return Offset(min(chain(held, firsts), default=self._finished.end_of(self.end)))
 
     # --- acquisition --------------------------------------------------------------------------------------------------
 
     @property
+    def _capacity(self) -> int:
+        return self._limits().locks_max - self.held - len(self.archiving)
+
+    @property
     def has_available(self) -> bool:
         """Whether a job can be acquired now."""
-        if heap := self._available:
-            self._drop_unavailable()
-        if self.order is not None and self.next_scan_offset < self._held_end:
-            return False
-        return bool(heap or self.new) and self.held + len(self.archiving) < self._limits().locks_max
+        return self.keys.in_line > 0 and self._capacity > 0 and not self._awaits_scan
 
     def has_enough(self, wanted: int) -> bool:
-        """Return whether scanning can stop: ``wanted`` jobs are available, or an ordered queue is at ``locks_max``."""
-        if self.order is None:
-            return len(self.new) >= wanted
-        is_at_limit = self.held + len(self.archiving) >= self._limits().locks_max
-        return is_at_limit or (self.has_available and len(self._available) >= wanted)
+        """Return whether a fetch of ``wanted`` jobs need not wait for a further scan. This is an estimate."""
+        keys = self.keys
+        offered = keys.in_line if keys.limits.running_max or keys.limits.rate else keys.waiting + keys.parked.size
+        return self._capacity <= 0 or (offered >= wanted and self.has_available)
 
-    def _drop_unavailable(self) -> None:
-        heap = self._available
-        while heap and not self._is_available(heap[0]):
-            heappop(heap)
-
-    def _is_available(self, offset: Offset) -> bool:
-        job = self._jobs.get(offset)
-        if job is None or job.stage is not RecordState.AVAILABLE or job.not_before_ms:
-            return False
-        return self.order is None or self.order.may_acquire(offset)
+    @property
+    def took_turns(self) -> bool:
+        """Whether the last call of ``acquire`` chose among several keys."""
+        return any(key is not self._turns[0] for key in self._turns)
 
     def acquire(
         self,
@@ -614,63 +697,97 @@ class InFlightRecords:
         careful: bool = False,
         batch_end: Callable[[Offset], Offset] | None = None,
     ) -> list[AcquiredRange]:
-        """Acquire up to ``count`` available jobs for a worker, the lowest offsets first.
+        """Acquire up to ``count`` available jobs for a worker, as their keys take turns. The result is sorted.
 
         A job whose locks have expired is delivered with few others, to any worker: see ``_together_after_expiries``.
         With ``careful``, each attempt from half of the limit on halves the number of jobs, and a last attempt comes
         alone, because some workers release all their jobs when a single one fails. ``batch_end`` returns the end of the
         batch that contains a job. If it is given, the worker may get more than ``count`` jobs, to complete a batch.
         """
-        limits = self._limits()
+        limits, keys, before = self._limits(), self.keys, self.held
         acquired_ranges: list[AcquiredRange] = []
-        left = count
-        while left > 0 and self.has_available:
-            if self.new and not (self._available and self._available[0] < self.new.next.start):
-                acquired_ranges.append(self._acquire_new(member, left, limits, batch_end))
-                left -= acquired_ranges[-1].size
-                continue
-            offset = heappop(self._available)
-            job = self._jobs[offset]
-            if self._is_spent(job):
-                self._dead_letter(offset, job, "it was tried as often as the group allows")
-                continue
-            allowed = together = _together_after_expiries(job, limits.attempts_max)
-            if careful and job.attempts:
-                allowed = min(together or TOGETHER_MAX, _together(job.attempts + 1, limits.attempts_max))
-            if allowed:
-                if count - left >= allowed:
-                    heappush(self._available, offset)
+        new: list[tuple[int, int]] = []
+        self._turns = []
+        count = count if self.has_available else 0
+        while keys.in_line and (left := min(count + before, limits.locks_max - len(self.archiving)) - self.held) > 0:
+            key = keys.next
+            offset = keys.next_offset(key)
+            assert offset is not None
+            job = self._jobs.get(Offset(offset))
+            if job is None:
+                if keys.in_line == 1 and batch_end is not None:
+                    left = self._to_end_of_batch(key, offset, left, batch_end)
+                self._acquire_new(key, offset, left, new)
+            elif self._is_spent(job):
+                keys.take(key, 1)
+                self._dead_letter(Offset(offset), job, "it was tried as often as the group allows")
+            else:
+                together = _together_after_expiries(job, limits.attempts_max)
+                if careful and job.attempts:
+                    count = min(count, together or TOGETHER_MAX, _together(job.attempts + 1, limits.attempts_max))
+                if self.held - before >= (count := min(count, together or count)):
                     break
-                left -= max(0, count - allowed)
-                count = min(count, allowed)
-            job.acquisition += 1
-            job.stage, job.until_s, job.member = RecordState.HELD, None, member
-            self.held += 1
-            self._change(offset)
-            acquired_ranges.append(
-                AcquiredRange(
-                    offset, offset, job.acquisition, job.attempts, job.attempts >= limits.attempts_max, together
-                )
-            )
-            left -= 1
-        return acquired_ranges
+                acquired_ranges.append(self._acquire_again(key, Offset(offset), job, member, together))
+        for first, last in _joined(new):
+            self._runs.add(AcquiredRun(first, last, member))
+            self._changed.append((first, last))
+            acquired_ranges.append(AcquiredRange(first, last, 1, 1, limits.attempts_max <= 1))
+        return sorted(acquired_ranges)
 
-    def _acquire_new(
-        self, member: str, count: int, limits: ShareLimits, batch_end: Callable[[Offset], Offset] | None
-    ) -> AcquiredRange:
-        """Acquire one range of never delivered jobs. The caller has checked that ``locks_max`` allows at least one."""
-        new, capacity = self.new.next, limits.locks_max - self.held - len(self.archiving)
-        first, end = Offset(new.start), min(new.stop, new.start + min(count, capacity))
-        if batch_end is not None and end < new.stop:
-            whole = batch_end(Offset(end - 1))
-            if whole - first <= capacity and whole - end <= count // 2:
-                end = min(new.stop, whole)
-        self.new.acquire(end)
-        last = Offset(end - 1)
+    def _to_end_of_batch(self, key: Key, first: int, count: int, batch_end: Callable[[Offset], Offset]) -> int:
+        """Return ``count``, or a little more if so many jobs from ``first`` on end with a batch."""
+        parked = self.keys.parked.all.get(key.name)
+        ranges = parked.cached if parked is not None and parked.first == first else key.ready
+        if first + count >= ranges[1]:
+            return count
+        whole = batch_end(Offset(first + count - 1)) - first
+        return whole if whole <= self._capacity and whole - count <= count // 2 else count
+
+    def _acquire_new(self, key: Key, offset: int, most: int, new: list[tuple[int, int]]) -> None:
+        """Give a key one turn with its never delivered jobs from ``offset`` on, and append their range to ``new``."""
+        keys = self.keys
+        most = 1 if keys.in_line > 1 else keys.room(key, most)
+        if key.waiting and key.ready[0] == offset:
+            if most > 1 and self._jobs:
+                following = range(offset + 1, min(offset + most, key.ready[1]))
+                most = next(filter(self._jobs.__contains__, following), offset + most) - offset
+            first, end = keys.take(key, most)
+        else:
+            first, end = self._unpark(key, keys.parked.all[key.name], most)
+            if first == end:
+                return
+        if key.name is not None:
+            for number in range(first, end):
+                self._run_keys[number] = key
         self.held += end - first
-        self._runs.add(AcquiredRun(first, last, member))
-        self._changed.append((first, last))
-        return AcquiredRange(first, last, 1, 1, limits.attempts_max <= 1)
+        keys.begin(key, end - first)
+        self._turns.append(key)
+        new.append((first, end))
+
+    def _unpark(self, key: Key, parked: ParkedKey, most: int) -> tuple[int, int]:
+        """Remove adjacent jobs from a parked key, and return their range. A job that is not due is delayed instead."""
+        due_ms = parked.times.get(parked.first, 0)
+        first, end = self.keys.parked.take(parked, most)
+        self._finished.remove(offset := Offset(first), end - first)
+        if due_ms <= self.keys.now_ms:
+            return first, end
+        self._change(offset)
+        self._jobs[offset] = job = InFlightRecord(key=key)
+        self._make_available(offset, job, due_ms, self.keys.now_ms)
+        return first, first
+
+    def _acquire_again(
+        self, key: Key, offset: Offset, job: InFlightRecord, member: str, together: int
+    ) -> AcquiredRange:
+        self.keys.take(key, 1)
+        self.keys.begin(key, 1)
+        self._turns.append(key)
+        job.acquisition += 1
+        job.stage, job.until_s, job.member = RecordState.HELD, None, member
+        self.held += 1
+        self._change(offset)
+        is_last = job.attempts >= self._limits().attempts_max
+        return AcquiredRange(offset, offset, job.acquisition, job.attempts, is_last, together)
 
     def _is_spent(self, job: InFlightRecord) -> bool:
         """Return whether a job has used all its attempts. The limit may have been lowered since its last one."""
@@ -679,18 +796,21 @@ class InFlightRecords:
     def unacquire(self, jobs: Sequence[AcquiredRange]) -> None:
         """Undo acquisitions whose jobs will not be sent. There must be no await between ``acquire`` and this call."""
         for acquired in reversed(jobs):
-            run = self._runs.find(acquired.first)
-            if run is not None:
+            self.held -= acquired.size
+            if (run := self._runs.find(acquired.first)) is not None:
                 self._runs.cut(run, acquired.first, acquired.last)
-                self.held -= acquired.size
-                self.new.put_back(acquired.first, acquired.last)
-                continue
             for offset in map(Offset, range(acquired.first, acquired.last + 1)):
-                job = self._jobs[offset]
-                job.acquisition -= 1
-                job.stage = RecordState.AVAILABLE
-                self.held -= 1
-                heappush(self._available, offset)
+                if run is None:
+                    job = self._jobs[offset]
+                    job.acquisition -= 1
+                    job.stage, key = RecordState.AVAILABLE, job.key
+                else:
+                    key = self._run_keys.pop(offset, None) or self.keys.get(None)
+                assert key is not None
+                self.keys.add(key, offset, offset + 1)
+                self.keys.begin(key, -1)
+        if jobs:
+            self.keys.to_front(reversed(self._turns))
 
     def begin_locks(self, jobs: Sequence[AcquiredRange], now_s: float) -> None:
         """Start the lock timeouts of acquired jobs, now that their response is being sent."""
@@ -726,10 +846,12 @@ class InFlightRecords:
         member: str | None = None,
         delay_ms: int | None = None,
         reason: str = "",
+        whole_key: bool = False,
     ) -> bool:
         """Apply a worker's acknowledgement of one job. Returns False if it is refused, because the lock was lost.
 
         The worker identifies itself by ``acquisition`` or by ``member``. A delay of None means the group's backoff.
+        With ``whole_key``, the delay of RETRY or POSTPONE also applies to all other jobs with the same key.
         """
         if offset < self.start:
             return offset not in self._latest_dead if how is AcknowledgeType.ACK else how is not AcknowledgeType.RENEW
@@ -745,12 +867,39 @@ class InFlightRecords:
             return False
         if member is not None and member != job.member:
             return False
+        if whole_key:
+            delay_ms = self._backoff_ms(job.attempts) if delay_ms is None else delay_ms
+            if self._postpone_key(job, now_ms, now_ms + delay_ms):
+                how = AcknowledgeType.POSTPONE
+        self._apply(offset, job, how, now_s, now_ms, delay_ms, reason)
+        return True
+
+    def _postpone_key(self, job: InFlightRecord, now_ms: int, until_ms: int) -> bool:
+        """Postpone a job's key. Returns whether it was postponed already, so that another job has used an attempt."""
+        self.keys.wake(now_ms)
+        if job.key is None:
+            job.postpones_key_ms = until_ms
+            return False
+        was_postponed = job.key.name in self.keys.postponed
+        self.keys.postpone(job.key, until_ms)
+        return was_postponed
+
+    def _apply(
+        self,
+        offset: Offset,
+        job: InFlightRecord,
+        how: AcknowledgeType,
+        now_s: float,
+        now_ms: int,
+        delay_ms: int | None,
+        reason: str,
+    ) -> None:
         self.counts[how.value] += 1
         if how is AcknowledgeType.RENEW:
             self._lock(offset, job, now_s)
         elif how is AcknowledgeType.ACK:
             self._finish(offset, job)
-            self._advance()
+            self.advance()
         elif how is AcknowledgeType.REJECT:
             self._let_go(offset, job)
             self._dead_letter(offset, job, reason or "the worker has rejected it")
@@ -759,7 +908,6 @@ class InFlightRecords:
             self._fail(offset, job, now_ms, delay_ms, reason or "its last attempt failed")
         else:
             self._release_uncounted(offset, job, now_ms, delay_ms if how is AcknowledgeType.POSTPONE else 0)
-        return True
 
     def _release_uncounted(self, offset: Offset, job: InFlightRecord, now_ms: int, delay_ms: int | None) -> None:
         delay_ms = self._backoff_ms(job.attempts) if delay_ms is None else delay_ms
@@ -793,16 +941,29 @@ class InFlightRecords:
             at = Offset(at + 1)
         for run, begin, end in runs:
             self._runs.cut(run, begin, end)
+            self._end_running(begin, end)
         for offset in single:
-            del self._jobs[offset]
+            if (key := self._jobs.pop(offset).key) is not None:
+                key.running -= 1
+                self.keys.update(key)
         self.held -= last - first + 1
         self.counts[AcknowledgeType.ACK.value] += last - first + 1
         self._changed.append((first, last))
         self._finished.add(first, last)
-        for offset in single:
-            self._release_key(offset)
-        self._advance()
+        self.advance()
         return True
+
+    def _end_running(self, first: Offset, last: Offset) -> None:
+        """Tell their keys that these jobs of a run are finished."""
+        keys, keyless = self.keys, last + 1 - first
+        for key in map(self._run_keys.pop, range(first, last + 1) if self._run_keys else (), repeat(None)):
+            if key is not None:
+                keyless -= 1
+                key.running -= 1
+                keys.update(key)
+        if keyless:
+            keys.get(None).running -= keyless
+            keys.update(keys.get(None))
 
     def _fail(self, offset: Offset, job: InFlightRecord, now_ms: int, delay_ms: int | None, reason: str) -> None:
         self._let_go(offset, job)
@@ -821,10 +982,11 @@ class InFlightRecords:
     def expire(self, now_s: float, now_ms: int, delays_max: float = inf) -> None:
         """Release the jobs whose locks have expired, and make up to ``delays_max`` due delayed jobs available.
 
-        A lock's expiry is written to the share coordinator only after a job's last attempt, or if the job had overtaken
-        another one with its key. Otherwise the write of the next acquisition implies the expiry.
+        A lock's expiry is written to the share coordinator only after a job's last attempt, or if keys have a limit of
+        running jobs. Otherwise the write of the next acquisition implies the expiry.
         """
         self._woken_ms = now_ms
+        self.keys.wake(now_ms)
         while self._locks and self._locks[0][0] <= now_s:
             for offset in map(Offset, heappop(self._locks)[2]):
                 job = self._job(offset) if offset >= self.start else None
@@ -843,7 +1005,10 @@ class InFlightRecords:
             if job is not None and job.stage is RecordState.AVAILABLE and job.not_before_ms == time_ms:
                 job.not_before_ms = 0
                 self.delayed -= 1
-                heappush(self._available, offset)
+                if job.key is not None:
+                    self.keys.end_aside(job.key, offset)
+                    self.keys.add(job.key, offset, offset + 1)
+                    self.keys.update(job.key)
 
     @property
     def next_lock_s(self) -> float:
@@ -853,8 +1018,7 @@ class InFlightRecords:
     def next_event(self, now_s: float, now_ms: int) -> float | None:
         """Return the monotonic time of the next lock or delay timer, when ``expire`` is due, or None without timers."""
         times = [self._locks[0][0]] if self._locks else []
-        if self._times:
-            times.append(now_s + max(0, self._times[0][0] - now_ms) / 1000)
+        times += [now_s + max(0, heap[0][0] - now_ms) / 1000 for heap in (self._times, self.keys.timers) if heap]
         if (bucket := self.buckets.earliest) is not None and bucket.wake_ms > self._woken_ms:
             times.append(now_s + max(0, bucket.wake_ms - now_ms) / 1000)
         return min(times, default=None)
@@ -865,26 +1029,29 @@ class InFlightRecords:
         """Mark an archiving job as dead, because its dead letter is committed."""
         job = self.archiving.pop(offset, None)
         if job is not None:
+            if job.key is not None:
+                self.keys.end_aside(job.key, offset)
             self._change(offset)
             self._end_dead(offset)
 
     def revive(self, offset: Offset, acquisition: int, now_ms: int) -> bool:
         """Make a dead job available again, and reset its attempt count. Returns False if it is not dead.
 
-        ``acquisition`` is the number of times that it was acquired, from its dead letter. In an ordered queue, the job
-        is not delivered before ``scan_again``.
+        ``acquisition`` is the number of times that it was acquired, from its dead letter. The scan begins again, to
+        find the job's key.
         """
-        if offset in self._jobs:
+        if offset in self._jobs or (offset >= self.start and self._finished.state_of(offset) is not StoredState.DEAD):
             return False
+        if self.end > self.start:
+            self.scan_again()
+        self._loaded_end = max(self._loaded_end, self.end)
         if offset < self.start:
             # The jobs in between were finished only by being below ``start``. They must not be delivered again,
             # and count as dead, since any of them may be revived next.
             if offset + 1 < self.start:
                 self._finished.add(Offset(offset + 1), Offset(self.start - 1), is_dead=True)
                 self._also_changed.append(StateBatch(Offset(offset + 1), Offset(self.start - 1), StoredState.DEAD, 1))
-            self.start = offset
-        elif self._finished.state_of(offset) is not StoredState.DEAD:
-            return False
+            self.start = self.end = offset
         else:
             self._finished.remove(offset)
         self._latest_dead.pop(offset, None)
@@ -892,6 +1059,17 @@ class InFlightRecords:
         self._change(offset)
         self._make_available(offset, job, 0, now_ms)
         return True
+
+
+def _joined(ranges: list[tuple[int, int]]) -> list[tuple[Offset, Offset]]:
+    """Sort ranges that are given by their first offsets and ends, and join adjacent ones. Returns firsts and lasts."""
+    bounds: list[int] = []
+    for first, end in sorted(ranges):
+        if bounds and bounds[-1] == first:
+            bounds[-1] = end
+        else:
+            bounds += first, end
+    return [(Offset(first), Offset(end - 1)) for first, end in batched(bounds, 2, strict=True)]
 
 
 def _job_of(run: AcquiredRun) -> InFlightRecord:

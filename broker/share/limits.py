@@ -1,14 +1,25 @@
 """Resolves a share group's limits and timeouts from the group's configs and the node's settings. No I/O."""
 
 from collections.abc import Mapping
+from typing import NamedTuple
 
 import msgspec
 
 from ottla.common.dead_letters import PER_TOPIC_CONFIG, TOPIC_CONFIG
+from ottla.protocol.jobs import PAUSED_KEYS, paused_key
 from ottla.raft.metadata.config_rules import canonical
 from ottla.raft.metadata.group_configs import NEWEST_GROUP_CONFIGS
 
 from ..settings import Settings
+
+
+class KeyLimits(NamedTuple):
+    """The limits of each key in one topic. 0 means no limit."""
+
+    ordered: bool = False
+    running_max: int = 0
+    rate: float = 0.0
+    paused: frozenset[bytes] = frozenset()
 
 
 class ShareLimits(msgspec.Struct, frozen=True, kw_only=True):
@@ -20,7 +31,8 @@ class ShareLimits(msgspec.Struct, frozen=True, kw_only=True):
     ``dlq.`` topic with ``dead_letters_per_topic``, or else to ``dead_letter_topic``, or else nowhere.
 
     No records of the ``paused`` topics are delivered. An ``ordered`` group gets one record
-    of a key at a time. ``rate`` limits the records per second of the whole group, unless it is 0.
+    of a key at a time. ``rate`` limits the records per second of the whole group, unless it is 0. ``key_concurrency``
+    and ``key_rate`` likewise limit each key, and ``paused_keys`` has pairs of a topic and a key's name.
     """
 
     lock_s: float = 30.0
@@ -38,6 +50,13 @@ class ShareLimits(msgspec.Struct, frozen=True, kw_only=True):
     paused: frozenset[str] = frozenset()
     ordered: bool = False
     rate: float = 0.0
+    key_concurrency: int = 0
+    key_rate: float = 0.0
+    paused_keys: frozenset[tuple[str, bytes]] = frozenset()
+
+    def of_keys(self, topic: str) -> KeyLimits:
+        paused = frozenset(name for each, name in self.paused_keys if each == topic)
+        return KeyLimits(self.ordered, 1 if self.ordered else self.key_concurrency, self.key_rate, paused)
 
 
 def value_for_all_groups(settings: Settings, name: str) -> str:
@@ -76,4 +95,7 @@ def share_limits(configs: Mapping[str, str], settings: Settings) -> ShareLimits:
         renew_enabled=text("share.renew.acknowledge.enable") == "true",
         ordered=text("share.key.ordering.enable") == "true",
         rate=float(text("share.delivery.rate.limit")),
+        key_concurrency=int(text("share.key.concurrency.limit")),
+        key_rate=float(text("share.key.rate.limit")),
+        paused_keys=frozenset(map(paused_key, filter(None, text(PAUSED_KEYS).split(",")))),
     )

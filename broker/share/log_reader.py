@@ -17,7 +17,7 @@ from ottla.log.environment.page_cache import ReadPending
 from ottla.log.errors import CorruptBatch, CorruptLog, LogError
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.jobs import DELIVER_AT
+from ottla.protocol.jobs import DELIVER_AT, KEY_BYTES_SHOWN, key_name
 
 from ..errors import ApiError
 from ..replication.replica import Replica
@@ -30,7 +30,7 @@ SCAN_BYTES = 256 << 10
 SCANS_MAX = 8
 """The most reads of the log in one call of ``scan``."""
 DELAYS_AT_ONCE = 2_000
-"""Records with a delivery time, or of ordered queues, that a broker scans in one turn. Each takes microseconds."""
+"""Records with a delivery time, or with a key, that a broker scans in one turn. Each takes microseconds."""
 SCAN_ITEMS_MAX = 30_000
 """A step ends, also within a batch, once it has decoded so many records and headers. A kilobyte counts as one."""
 WINDOW_BYTES = 2 << 20
@@ -38,7 +38,7 @@ WINDOW_BYTES = 2 << 20
 
 
 class ScanTarget(Protocol):
-    """Receives the result of a scan: ``InFlightRecords``, which explains the members, or a ``BucketScan``."""
+    """Receives the result of a scan: ``InFlightRecords``, which explains the members, or a scan that reads again."""
 
     @property
     def next_scan_offset(self) -> Offset: ...
@@ -48,9 +48,6 @@ class ScanTarget(Protocol):
 
     @property
     def has_available(self) -> bool: ...
-
-    @property
-    def needs_keys(self) -> bool: ...
 
     def has_enough(self, wanted: int) -> bool: ...
 
@@ -114,7 +111,7 @@ class ShareLogReader:
     """Reads the records of one share partition from the leader's log.
 
     Call its methods through the replica's PageLoader, except for ``end_of_batch`` and ``sample_timestamp_ms``.
-    ``delays`` limits how many delayed records and ordering keys all readers scan in one turn of the event loop.
+    ``delays`` limits how many delayed records and keys all readers scan in one turn of the event loop.
     """
 
     def __init__(self, replica: Replica, delays: TurnLimit) -> None:
@@ -125,14 +122,15 @@ class ShareLogReader:
         self._bases: list[Offset] = []  # of the window, sorted
         self._sampled_ms: int | None = None
         self._items_left = 0  # of this step
+        self._looks_ahead = False  # the batches of this step are not needed as soon as those in the window
         self._parsed_items = 0  # since ``cut`` began
         self._unfinished: tuple[Offset, _Parsed, Iterator[Piece]] | None = None  # where a scan continues in a batch
 
     def scan(self, target: ScanTarget, now_ms: int, *, committed: bool, wanted: int = 1, max_bytes: int = 0) -> bool:
-        """Scan the log for more jobs. Returns True if none is available yet, but another call may find one.
+        """Scan the log for more jobs. Returns True if another call may find further ones.
 
-        It stops at ``wanted`` jobs, or after ``max_bytes`` once there is at least one. With ``committed``, records of
-        open transactions are left for later, and aborted ones are skipped. Raises ApiError.
+        After its first read, it stops at ``wanted`` jobs, or after ``max_bytes`` once there is at least one. With
+        ``committed``, records of open transactions are left for later, and aborted ones are skipped. Raises ApiError.
         """
         log = self._replica.log
         high_watermark = self._replica.high_watermark
@@ -140,21 +138,22 @@ class ShareLogReader:
         size, self._items_left = 0, SCAN_ITEMS_MAX
         for _ in range(SCANS_MAX):
             start = target.next_scan_offset
-            is_enough = target.has_enough(wanted) or (size >= max_bytes and target.has_available)
-            if is_enough or start >= limit or not target.may_scan_further:
+            if start >= limit or not target.may_scan_further:
                 return False
-            if self._is_step_over:
+            self._looks_ahead = target.has_enough(wanted)
+            if self._is_step_over or (size and (self._looks_ahead or (size >= max_bytes and target.has_available))):
                 break
             unfinished, self._unfinished = self._unfinished, None
             if unfinished is not None and unfinished[0] == start:
                 self._add_pieces(target, *unfinished[1:], now_ms)
+                size += 1
                 continue
             data = self._read(start, SCAN_BYTES, limit)
             if not data:
                 return False
             size += len(data)
             self._add(target, start, data, now_ms, committed=committed)
-        return not target.has_available
+        return target.next_scan_offset < limit and target.may_scan_further
 
     @property
     def _is_step_over(self) -> bool:
@@ -185,7 +184,7 @@ class ShareLogReader:
             if batch.is_control or transactions.is_aborted(batch):
                 target.add_scanned(batch.next_offset, (), {}, now_ms)
                 continue
-            parsed = self._parse(batch)
+            parsed = self._parse(batch, keeps=not self._looks_ahead or self._window_bytes < WINDOW_BYTES // 2)
             # No worker may get a record that it cannot read, so all are decoded.
             self._add_pieces(target, parsed, decoded_pieces(batch, parsed.data), now_ms)
             self._items_left -= len(parsed.data) >> 10
@@ -204,9 +203,9 @@ class ShareLogReader:
                 if times := _delayed(parsed, columns):
                     delayed |= times
                     self._delays.count(len(times))
-                if target.needs_keys and columns.keys:
-                    keys += columns.keys
-                    self._delays.count(len(columns.keys))
+                if keyed := len(columns.keys) - columns.keys.count(None):
+                    self._delays.count(keyed)
+                keys += _names(columns.keys) if keyed else columns.keys
                 self._items_left -= len(columns.offsets) + sum(map(len, columns.headers))
                 if self._is_step_over:
                     break
@@ -217,7 +216,7 @@ class ShareLogReader:
         if end < parsed.batch.next_offset and end <= target.next_scan_offset:  # it may have stopped at a barrier
             self._unfinished = target.next_scan_offset, parsed, pieces
 
-    def _parse(self, batch: RecordBatch) -> _Parsed:
+    def _parse(self, batch: RecordBatch, *, keeps: bool = True) -> _Parsed:
         try:
             batch.verify_crc()
             batch.buffer = bytes(batch.buffer)  # not a view, which would keep everything that was read with it
@@ -225,7 +224,7 @@ class ShareLogReader:
         except CorruptBatch as error:
             raise self._corrupt(batch, error) from error
         self._parsed_items += batch.record_count + (len(parsed.data) >> 10)
-        if batch.base_offset not in self._window:
+        if keeps and batch.base_offset not in self._window:
             self._window[batch.base_offset] = parsed
             self._window_bytes += len(parsed.data)
             insort(self._bases, batch.base_offset)
@@ -371,6 +370,12 @@ def _close(result: SlicedBatches, parsed: _Parsed, spans: list[RecordSpan]) -> N
         result.batches.append(bytes(parsed.batch.buffer))
     else:
         result.batches.append(rebuilt(parsed.batch, parsed.data, spans, compressed=False))
+
+
+def _names(keys: list[bytes | None]) -> list[bytes | None]:
+    if max(map(len, filter(None, keys)), default=0) <= KEY_BYTES_SHOWN:
+        return keys
+    return [key and key_name(key) for key in keys]
 
 
 def _delayed(parsed: _Parsed, columns: DecodedColumns) -> dict[Offset, int]:

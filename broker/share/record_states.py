@@ -1,15 +1,18 @@
 """The states of a share partition's records (jobs), and compact collections of ranges of them. No I/O."""
 
+from array import array
 from bisect import bisect_left, bisect_right, insort
-from collections import deque
 from collections.abc import Container, Iterator
 from dataclasses import dataclass
 from enum import Enum
-from typing import NamedTuple
+from typing import TYPE_CHECKING, NamedTuple
 
 from ottla.log.model import Offset
 
 from ..peers.coordinator_messages import StateBatch, StoredState
+
+if TYPE_CHECKING:
+    from .key_turns import Key
 
 
 class RecordState(Enum):
@@ -36,7 +39,7 @@ class InFlightRecord:
     """The delivery state of an individually tracked job. Jobs never acquired, or in an ``AcquiredRun``, need none.
 
     ``until_s`` is the end of its lock; None while the response with the job is pending. ``expiries`` is the number of
-    its locks that have expired, perhaps because the job killed its worker.
+    its locks that have expired, perhaps because the job killed its worker. ``key`` is None until the scan has found it.
     """
 
     acquisition: int = 0
@@ -47,6 +50,8 @@ class InFlightRecord:
     member: str = ""
     reason: str = ""
     expiries: int = 0
+    key: "Key | None" = None
+    postpones_key_ms: int = 0  # until when, if its worker asked for that before the key was known
 
     @property
     def attempts(self) -> int:
@@ -169,18 +174,24 @@ class FinishedRanges:
                 self.add(at, Offset(stop - 1))
             at = Offset(stop + 1)
 
-    def remove(self, offset: Offset) -> None:
-        """Remove a job, which must be in one of the ranges."""
+    def remove(self, begin: Offset, jobs: int = 1) -> None:
+        """Remove so many jobs from the offset ``begin`` on, which must all be in one of the ranges."""
         firsts, lasts, dead = self._firsts, self._lasts, self._dead
-        at = bisect_right(firsts, offset) - 1
-        first, last, kind = firsts[at], lasts[at], dead[at]
-        assert first <= offset <= last, "the job is finished"
-        del firsts[at], lasts[at], dead[at]
-        self._count -= last - first + 1
-        if offset < last:
-            self.add(Offset(offset + 1), last, is_dead=kind)
-        if first < offset:
-            self.add(first, Offset(offset - 1), is_dead=kind)
+        at, end = bisect_right(firsts, begin) - 1, Offset(begin + jobs)
+        first, last = firsts[at], lasts[at]
+        assert first <= begin, "the jobs are finished"
+        assert end <= last + 1, "the jobs are finished"
+        self._count -= jobs
+        if first < begin:
+            lasts[at] = Offset(begin - 1)
+            if end <= last:
+                firsts.insert(at + 1, end)
+                lasts.insert(at + 1, last)
+                dead.insert(at + 1, dead[at])
+        elif end <= last:
+            firsts[at] = end
+        else:
+            del firsts[at], lasts[at], dead[at]
 
     def drop_below(self, end: Offset) -> None:
         self._count -= self.count_below(end)
@@ -240,62 +251,36 @@ class AcquiredRuns:
         else:
             del self._runs[bisect_left(self._runs, run.first, key=_first)]
 
-    def drop_below(self, end: Offset) -> int:
-        """Remove all jobs below ``end``, and return how many there were."""
-        dropped = 0
-        while self._runs and self._runs[0].first < end:
-            run = self._runs[0]
-            last = min(run.last, Offset(end - 1))
-            dropped += last - run.first + 1
-            self.cut(run, run.first, last)
-        return dropped
-
 
 def _first(run: AcquiredRun) -> Offset:
     return run.first
 
 
-# --- undelivered jobs -------------------------------------------------------------------------------------------------
+# --- waiting jobs -----------------------------------------------------------------------------------------------------
+# The jobs that a key offers are sorted ranges of offsets in one flat array: first, end, first, end, and so on.
 
 
-class UndeliveredRanges:
-    """Jobs that were never acquired, as ranges in the order of their offsets. Its length is the number of jobs."""
+def add_range(ranges: array[int], first: int, end: int) -> int:
+    """Add the offsets from ``first`` to ``end`` (exclusive), which it lacks. Returns the growth in ranges."""
+    if not ranges or ranges[-1] < first:
+        ranges.append(first)
+        ranges.append(end)
+        return 1
+    if ranges[-1] == first:
+        ranges[-1] = end
+        return 0
+    at = bisect_right(ranges, first)
+    assert at % 2 == 0, "a job waits only once"
+    joins_before, joins_next = at > 0 and ranges[at - 1] == first, ranges[at] == end
+    ranges[at - joins_before : at + joins_next] = array("q", (first, end)[joins_before : 2 - joins_next])
+    return 1 - joins_before - joins_next
 
-    def __init__(self) -> None:
-        self._ranges: deque[range] = deque()
-        self._count = 0
 
-    def __len__(self) -> int:
-        return self._count
-
-    @property
-    def next(self) -> range:
-        """The offsets of the first range of adjacent undelivered jobs."""
-        return self._ranges[0]
-
-    def add(self, first: Offset, end: Offset) -> None:
-        """Append the offsets from ``first`` to ``end`` (exclusive). They must be above all existing ranges."""
-        self._count += end - first
-        if self._ranges and self._ranges[-1].stop == first:
-            self._ranges.append(range(self._ranges.pop().start, end))
-        else:
-            self._ranges.append(range(first, end))
-
-    def acquire(self, end: int) -> None:
-        """Remove the offsets below ``end`` from the first range, because those jobs have been acquired."""
-        found = self._ranges.popleft()
-        self._count -= end - found.start
-        if end < found.stop:
-            self._ranges.appendleft(range(end, found.stop))
-
-    def put_back(self, first: Offset, last: Offset) -> None:
-        """Put the jobs from ``first`` to ``last`` back at the front, because their acquisition was undone."""
-        self._count += last + 1 - first
-        if self._ranges and self._ranges[0].start == last + 1:
-            self._ranges.appendleft(range(first, self._ranges.popleft().stop))
-        else:
-            self._ranges.appendleft(range(first, last + 1))
-
-    def drop_below(self, end: Offset) -> None:
-        while self._ranges and self._ranges[0].start < end:
-            self.acquire(min(end, self._ranges[0].stop))
+def take_range(ranges: array[int], most: int) -> tuple[int, int]:
+    """Remove up to ``most`` adjacent offsets from the front. Returns the first one and their end."""
+    first, end = ranges[0], ranges[1]
+    if end - first > most:
+        ranges[0] = end = first + most
+    else:
+        del ranges[:2]
+    return first, end

@@ -96,6 +96,7 @@ class SharePartitionContext(NamedTuple):
     permits: Callable[[str, float], Permits]
     catch_up: Callable[[], Awaitable[None]]
     admits_work: Callable[[], bool]  # by the cluster's role
+    stores_keys: Callable[[], bool]  # by its feature level
 
 
 class SharePartition:
@@ -135,7 +136,9 @@ class SharePartition:
         self._commit_waiters: deque[tuple[int, asyncio.Future[None]]] = deque()
         self._awaits_load = False  # the records of the next jobs are not cached
         self._bucket_reader: tuple[BucketScan, ShareLogReader] | None = None
+        self._parked_reader: ShareLogReader | None = None
         self._continues = False  # a further step of a scan is scheduled
+        self._has_scanned = False  # since the last such step began
         self._writing = False
         self._pending_write = 0  # number of the write that is not committed yet
         self._waiters: dict[FetchWaiter, None] = {}
@@ -160,9 +163,17 @@ class SharePartition:
     @property
     def is_idle(self) -> bool:
         """Whether this share partition can be unloaded, and loaded again later, without any loss."""
-        return not (self._waiters or self._commit_waiters or self._writing or self._dead_lettering) and (
-            self.in_flight is None or not (self.in_flight.held or self.in_flight.archiving or self.in_flight.is_changed)
+        if self._waiters or self._commit_waiters or self._writing or self._dead_lettering:
+            return False
+        jobs = self.in_flight
+        return jobs is None or not (
+            jobs.held or jobs.archiving or jobs.is_changed or (jobs.keys.limits.rate and jobs.keys.timers)
         )
+
+    @property
+    def least_running(self) -> int:
+        """The number of running jobs of the key whose turn it is, by which a fetch chooses among partitions."""
+        return 0 if self.in_flight is None else self.in_flight.keys.least_running
 
     # --- loading -----------------------------------------------------------------------------------------------------
 
@@ -185,7 +196,9 @@ class SharePartition:
             self.limits,
             lambda: self._context.rng.randbelow(1000) / 1000,
             self._counts(),
+            self.replica.name.topic,
         )
+        in_flight.stores_keys = self._context.stores_keys()
         in_flight.restore(stored, cut, now_s, now_ms)
         self.state_epoch, self.made_ms = stored.state_epoch, stored.made_ms
         self.in_flight, self.committed_start = in_flight, start
@@ -299,51 +312,77 @@ class SharePartition:
     def has_jobs(self, wanted: int = 1, max_bytes: int = 0) -> bool:
         """Scan the log if needed, and return whether a job may be delivered now. See ``ShareLogReader.scan``."""
         in_flight, limits, self.is_throttled = self.in_flight, self.limits(), False
-        if in_flight is None or self.is_draining or self._awaits_load or self.replica.name.topic in limits.paused:
+        if in_flight is None or not self._may_deliver(limits):
             return False
-        if not self._context.admits_work():
-            return False
-        if limits.ordered is (in_flight.order is None):
-            in_flight.scan_again()
-        trimmed = in_flight.trimmed
-        in_flight.trim(self.replica.log.log_start_offset)
-        is_enough = in_flight.has_available and (wanted == 1 or in_flight.has_enough(wanted))
-        if not is_enough:
-            self._scan(self.reader, in_flight, limits, wanted, max_bytes)
-        if in_flight.has_delays:
-            self._release_due(in_flight, limits, wanted)
-            self._write_soon()
-            self._arm()
-        if deleted := in_flight.trimmed - trimmed:
-            self.deleted += deleted
-            log.warning("queue.jobs_deleted", group=self.key.group, partition=str(self.replica.name), offsets=deleted)
-        if not (is_enough or in_flight.has_available):
+        if self._scan_step(in_flight, limits, wanted, max_bytes):
+            self._continue_soon()
+        if not in_flight.has_available:
             return False
         if limits.rate:
             self.is_throttled = not self._context.permits(self.key.group, limits.rate).are_available(self._try_complete)
         return not self.is_throttled
 
-    def _release_due(self, in_flight: InFlightRecords, limits: ShareLimits, wanted: int) -> None:
+    async def scan_keys(self, until_s: float) -> None:
+        """Scan the log until all its keys are known, or until this time of the event loop. It needs no workers."""
+        while self.leads and self.in_flight is not None and self._context.admits_work():
+            if not self._scan_step(self.in_flight, self.limits()) or asyncio.get_running_loop().time() >= until_s:
+                return
+            await asyncio.sleep(0.001)
+
+    def _scan_step(self, in_flight: InFlightRecords, limits: ShareLimits, wanted: int = 1, max_bytes: int = 0) -> bool:
+        """Do one step of each kind of scan that is needed. Returns whether a further step may find more jobs.
+
+        The log is scanned even if enough jobs are available, since it may have a key whose turn comes before theirs.
+        """
+        in_flight.stores_keys = in_flight.stores_keys or self._context.stores_keys()
+        in_flight.refresh(self.clock.now_ms())
+        trimmed, has_more = in_flight.trimmed, False
+        in_flight.trim(self.replica.log.log_start_offset)
+        if in_flight.buckets.size:
+            has_more |= self._release_due(in_flight, limits)
+        if in_flight.keys.parked.size:
+            has_more |= self._read_parked(in_flight, limits)
+        if in_flight.end < self.replica.high_watermark:
+            has_more |= self._scan(self.reader, in_flight, limits, wanted, max_bytes)
+            has_more |= bool(in_flight.buckets.size) and in_flight.has_due_bucket(self.clock.now_ms())
+        if in_flight.has_delays or in_flight.keys.is_changed:
+            self._write_soon()
+            self._arm()
+        if deleted := in_flight.trimmed - trimmed:
+            self.deleted += deleted
+            log.warning("queue.jobs_deleted", group=self.key.group, partition=str(self.replica.name), offsets=deleted)
+        return has_more
+
+    def _release_due(self, in_flight: InFlightRecords, limits: ShareLimits) -> bool:
         """Do one step of moving due jobs out of their delay buckets, or of loading a bucket for that."""
-        has_progressed = in_flight.release_due(self.clock.now_ms(), wanted)
+        has_more = in_flight.release_due(self.clock.now_ms())
         if (scan := in_flight.buckets.scan) is not None:
             if self._bucket_reader is None or self._bucket_reader[0] is not scan:
                 self._bucket_reader = scan, ShareLogReader(self.replica, self._context.delays)
-            self._scan(self._bucket_reader[1], scan, limits)
+            has_more |= self._scan(self._bucket_reader[1], scan, limits)
             if not scan.may_scan_further:
                 self._bucket_reader = None
-                has_progressed = in_flight.release_due(self.clock.now_ms(), wanted)
-        if has_progressed:
-            self._continue_soon()
+                has_more = in_flight.release_due(self.clock.now_ms())
+        return has_more
+
+    def _read_parked(self, in_flight: InFlightRecords, limits: ShareLimits) -> bool:
+        """Do one step of reading the next jobs of parked keys."""
+        if (scan := in_flight.keys.parked.scan()) is None:
+            self._parked_reader = None
+            return False
+        self._parked_reader = self._parked_reader or ShareLogReader(self.replica, self._context.delays)
+        has_more = self._scan(self._parked_reader, scan, limits)
+        in_flight.advance()
+        return has_more or not scan.may_scan_further
 
     def _scan(
         self, reader: ShareLogReader, target: ScanTarget, limits: ShareLimits, wanted: int = 1, max_bytes: int = 0
-    ) -> None:
+    ) -> bool:
         now_ms, committed = self.clock.now_ms(), limits.isolation_committed
         scan = partial(reader.scan, target, now_ms, committed=committed, wanted=wanted, max_bytes=max_bytes)
+        before = target.next_scan_offset
         try:
-            if self.replica.loader.attempt(scan):
-                self._continue_soon()
+            return self.replica.loader.attempt(scan)
         except ReadPending as pending:
             pending.call_when_ready(self._continue_soon)
         except ApiError as refused:
@@ -351,16 +390,35 @@ class SharePartition:
             if self._rescan is not None:
                 self._rescan.cancel()
             self._rescan = asyncio.get_running_loop().call_later(RESCAN_S, self._try_complete)
+        finally:
+            self._has_scanned |= target.next_scan_offset > before
+        return False
 
     def _continue_soon(self) -> None:
-        """Schedule one further step, however many scans ask for it."""
+        """Schedule one further step, however many scans ask for it.
+
+        All partitions share one limit for each turn of the event loop. So one that has just scanned uses a timer,
+        which lets those that found the limit reached go first.
+        """
         if not self._continues:
-            self._continues = True
-            asyncio.get_running_loop().call_soon(self._continue)
+            self._continues, loop = True, asyncio.get_running_loop()
+            if self._has_scanned:
+                loop.call_later(0, self._continue)
+            else:
+                loop.call_soon(self._continue)
 
     def _continue(self) -> None:
-        self._continues = False
-        self._try_complete()
+        self._continues = self._has_scanned = False
+        if self._waiters:
+            self._try_complete()
+            return
+        in_flight, limits = self.in_flight, self.limits()
+        if self.leads and in_flight is not None and self._may_deliver(limits) and self._scan_step(in_flight, limits):
+            self._continue_soon()
+
+    def _may_deliver(self, limits: ShareLimits) -> bool:
+        is_stopped = self.is_draining or self._awaits_load or self.replica.name.topic in limits.paused
+        return not is_stopped and self._context.admits_work()
 
     # --- acquisition and acknowledgement ------------------------------------------------------------------------------
 
@@ -390,6 +448,10 @@ class SharePartition:
             except ApiError:
                 self.in_flight.unacquire(acquired_ranges)
                 raise
+            if cut.surplus and self.in_flight.took_turns:  # the lowest offsets have fitted, and not the first turns
+                self.in_flight.unacquire(acquired_ranges)
+                count, batch_end = max(1, sum(each.size for each in cut.acquired_ranges)), None
+                continue
             self.in_flight.unacquire(cut.surplus)
             for offset in cut.gone:
                 self.in_flight.removed(offset)

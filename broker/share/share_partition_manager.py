@@ -8,6 +8,7 @@ from collections import Counter
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
+from operator import attrgetter
 from typing import NamedTuple
 
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
@@ -20,6 +21,7 @@ from ottla.common.tasks import wait_at_most
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import JOBS_MAX
+from ottla.raft.metadata.feature_levels import KEY_STATES_LEVEL, level_to_use
 
 from ..errors import ApiError
 from ..peers.coordinator_messages import (
@@ -77,6 +79,7 @@ class AcknowledgementBatch(NamedTuple):
     member: str | None = None
     delay_ms: int | None = None
     reason: str = ""
+    whole_key: bool = False
 
 
 class ShareFetchResult(NamedTuple):
@@ -149,7 +152,7 @@ def acquire_now(
     left, size = fetch.jobs_max, fetch.max_bytes
     acquired_records: list[AcquiredRecords] = []
     available = []
-    for share_partition in found:
+    for share_partition in sorted(found, key=attrgetter("least_running")):
         if not fetch.jobs_max:
             if share_partition.has_jobs():
                 available.append(share_partition.key)
@@ -209,6 +212,7 @@ def acknowledge(share_partition: SharePartition, acknowledgements: Acknowledgeme
             member=acknowledgements.member,
             delay_ms=acknowledgements.delay_ms,
             reason=acknowledgements.reason,
+            whole_key=acknowledgements.whole_key,
         )
     return ErrorCode.NONE if ok else ErrorCode.INVALID_RECORD_STATE
 
@@ -325,7 +329,7 @@ class QueueMetrics:
             delayed[name] += in_flight.count_delayed(now_ms)
             oldest_s[name] = max(oldest_s.get(name, 0.0), self._age_s(share_partition))
         for metric, about, values in (
-            ("ottla_queue_waiting", "Jobs that wait for a worker, or for an earlier job of their key", waiting),
+            ("ottla_queue_waiting", "Jobs that wait for a worker, or for their key", waiting),
             ("ottla_queue_held", "Jobs locked by workers", held),
             ("ottla_queue_delayed", "Jobs that wait for their delivery time", delayed),
             ("ottla_queue_oldest_seconds", "Age of the first unfinished job", oldest_s),
@@ -386,6 +390,7 @@ class SharePartitionManager:
             self._permits_of,
             catch_up,
             lambda: manager.image.site.admits_work,
+            lambda: level_to_use(manager.image) >= KEY_STATES_LEVEL,
         )
         self.schedule = RateSchedule()
         self._reserve = reserve

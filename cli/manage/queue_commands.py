@@ -10,6 +10,7 @@ from ..output import Output
 from ..records.commands import RawInputOption
 
 Group = Annotated[str, typer.Option("-g", "--group", description="Name of the group that consumes the queue.")]
+Key = Annotated[str | None, typer.Option("--key", metavar="KEY", description="Only the jobs with this key.")]
 
 
 def queue_app() -> typer.Typer:
@@ -25,7 +26,7 @@ def queue_app() -> typer.Typer:
     )(_ls)
     app.command(
         "show",
-        description="Show the workers and the jobs of a queue: waiting, held, delayed, dead.",
+        description="Show the workers, the jobs and the keys with the most waiting jobs of a queue.",
         epilog=examples("ottla queue show jobs -g workers -w"),
     )(_show)
     app.command(
@@ -47,7 +48,9 @@ def queue_app() -> typer.Typer:
     app.command(
         "dead",
         description="List the dead letters of a queue: jobs that failed permanently. --retry redelivers them.",
-        epilog=examples("ottla queue dead jobs -g workers --retry"),
+        epilog=examples(
+            "ottla queue dead jobs -g workers --retry", "ottla queue dead jobs -g workers --key tenant-7 --retry"
+        ),
     )(_dead)
     app.command(
         "set",
@@ -55,12 +58,13 @@ def queue_app() -> typer.Typer:
         epilog=examples(
             "ottla queue set -g workers --attempts 3 --lock 2m --retry 5s,10m",
             "ottla queue set -g workers --ordered --rate 20",
+            "ottla queue set -g workers --key-concurrency 5 --key-rate 10",
         ),
     )(_set)
     app.command(
         "pause",
         description="Pause delivery. Workers finish their running jobs.",
-        epilog=examples("ottla queue pause jobs -g workers"),
+        epilog=examples("ottla queue pause jobs -g workers", "ottla queue pause jobs -g workers --key tenant-7"),
     )(_pause)
     app.command("resume", description="Resume delivery.", epilog=examples("ottla queue resume jobs -g workers"))(
         _resume
@@ -159,6 +163,7 @@ def _dead(
     retry: Annotated[
         bool, typer.Option("--retry", description="Redeliver the jobs to this group, with their attempts reset.")
     ] = False,
+    key: Key = None,
     servers: Servers = DEFAULT_SERVERS,
     yes: Yes = False,
     output: OutputOption = Output.table,
@@ -166,9 +171,9 @@ def _dead(
     from .queues import list_dead, retry_dead
 
     if retry:
-        retry_dead(servers, topic, group, yes=yes)
+        retry_dead(servers, topic, group, key, yes=yes)
     else:
-        list_dead(servers, topic, group, output)
+        list_dead(servers, topic, group, key, output)
 
 
 def _set(
@@ -209,6 +214,16 @@ def _set(
         float | None,
         typer.Option(metavar="N", description="Deliver at most N jobs per second to all workers. 0: no limit."),
     ] = None,
+    key_concurrency: Annotated[
+        int | None,
+        typer.Option(
+            ge=0, le=10_000, metavar="N", description="Run at most N jobs of each key at a time. 0: no limit."
+        ),
+    ] = None,
+    key_rate: Annotated[
+        float | None,
+        typer.Option(metavar="N", description="Deliver at most N jobs of each key per second. 0: no limit."),
+    ] = None,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from .queues import change
@@ -223,16 +238,18 @@ def _set(
         start=start,
         ordered=ordered,
         rate=rate,
+        key_concurrency=key_concurrency,
+        key_rate=key_rate,
     )
 
 
-def _pause(topic: Topic, group: Group, servers: Servers = DEFAULT_SERVERS) -> None:
+def _pause(topic: Topic, group: Group, key: Key = None, servers: Servers = DEFAULT_SERVERS) -> None:
     from .queues import pause
 
-    pause(servers, topic, group, paused=True)
+    pause(servers, topic, group, key, paused=True)
 
 
-def _resume(topic: Topic, group: Group, servers: Servers = DEFAULT_SERVERS) -> None:
+def _resume(topic: Topic, group: Group, key: Key = None, servers: Servers = DEFAULT_SERVERS) -> None:
     from .queues import pause
 
-    pause(servers, topic, group, paused=False)
+    pause(servers, topic, group, key, paused=False)

@@ -2,6 +2,7 @@
 
 import asyncio
 import time
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
@@ -15,6 +16,7 @@ from ottla.common.dead_letters import PER_TOPIC
 from ottla.common.messages import counted, eprint, some_of
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.jobs import KEY_BYTES_SHOWN
 from ottla.protocol.message import SHARE, pieces
 
 from ..cluster.status import updates
@@ -33,7 +35,7 @@ if TYPE_CHECKING:
 LIST_COLUMNS = ("topic", "group", "unfinished", "members", "dead_letters")
 WORKER_COLUMNS = ("worker", "client", "host")
 COLUMNS = ("partition", "waiting", "held", "delayed", "dying", "blocked", "oldest_s", "problem")
-KEY_COLUMNS = ("key", "blocked", "partition", "offset")
+KEY_COLUMNS = ("key", "waiting", "running", "oldest_s", "dead_letters", "reason", "partition", "offset")
 JOB_COLUMNS = ("partition", "offset", "attempt", "lock_s", "worker")
 PROGRESS_TIMEOUT_S = 5.0
 LIST_HINT = "List all queues: ottla queue ls"
@@ -90,7 +92,7 @@ def show(servers: str, topic: str, group: str, watch: bool, output: Output) -> N
 
 async def _describe(client: "Client", topic: str, group: str) -> dict[str, Any]:
     from ottla.client.administration.group_requests import measured_progress
-    from ottla.client.administration.queues import queue_document
+    from ottla.client.administration.queues import key_text, queue_document
     from ottla.protocol.progress import total
 
     document = queue_document(await client.admin.describe_queue(topic, group), int(time.time() * 1000))
@@ -99,11 +101,11 @@ async def _describe(client: "Client", topic: str, group: str) -> dict[str, Any]:
         async with asyncio.timeout(PROGRESS_TIMEOUT_S):
             parts = [each for key, each in (await measured_progress(client.cluster, group)).items() if key[0] == topic]
         progress = total(parts) if parts else None
-    return {
-        **document,
-        "progress": progress_json(progress),
-        "dead_letters": await count_dead_letters(client, topic, group),
-    }
+    letters = await _first_dead_letters(client, topic, group, KEY_BYTES_SHOWN)
+    of_keys = Counter(key_text(each.key) for each in letters or () if each.key is not None)
+    for row in document["keys"]:
+        row["dead_letters"] = None if letters is None else of_keys[row["key"]]
+    return {**document, "progress": progress_json(progress), "dead_letters": None if letters is None else len(letters)}
 
 
 def _show_table(document: dict[str, Any]) -> None:
@@ -121,12 +123,17 @@ def _show_table(document: dict[str, Any]) -> None:
         if name not in ("blocked", "problem") or any(row[name] for row in document["partitions"])
     ]
     show_table(document["partitions"], columns)
+    if document["dead_letters"] == COUNTED_MAX:
+        document = {
+            **document,
+            "keys": [{**row, "dead_letters": f"{row['dead_letters']}+"} for row in document["keys"]],
+        }
     for name, own_columns in (("workers", WORKER_COLUMNS), ("jobs", JOB_COLUMNS), ("keys", KEY_COLUMNS)):
         if document[name]:
             print()
             show_table(document[name], own_columns)
     if stalled := [str(row["partition"]) for row in document["partitions"] if row["stalled"]]:
-        eprint(f"So many jobs are blocked or delayed that later ones wait behind them. Partitions: {some_of(stalled)}")
+        eprint(f"So many keys have unfinished jobs that later ones wait behind them. Partitions: {some_of(stalled)}")
 
 
 def change(servers: str, group: str, retry: str | None, **settings: Any) -> None:
@@ -167,20 +174,19 @@ def _pauses(text: str) -> tuple[float, float]:
     raise UsageProblem(f"--retry is {text!r}", hint="Give one or two durations, such as 5s or 1s,10m.")
 
 
-def pause(servers: str, topic: str, group: str, *, paused: bool) -> None:
-    """Pause or resume the delivery of a queue's jobs."""
+def pause(servers: str, topic: str, group: str, key: str | None, *, paused: bool) -> None:
+    """Pause or resume the delivery of a queue's jobs, or of those with one key."""
 
     async def apply(client: "Client") -> bool:
-        changed = await client.admin.pause_queue(topic, group, paused=paused)
+        changed = await client.admin.pause_queue(topic, group, paused=paused, key=key)
         await _warn_if_unknown(client, group)
         return changed
 
     needs = [Need("describe", "topic", topic), Need("alter-configs", "group", group)]
     changed = with_client(servers, apply, needs=[*needs, Need("describe", "group", group, is_optional=True)])
     state = "paused" if paused else "delivered again"
-    eprint(
-        f"The jobs of {topic} are {state} for {group}." if changed else f"Nothing changed: they were {state} before."
-    )
+    jobs = f"The jobs of {topic}" if key is None else f"The jobs of {topic} with the key {key!r}"
+    eprint(f"{jobs} are {state} for {group}." if changed else f"Nothing changed: they were {state} before.")
 
 
 # --- Dead letters -----------------------------------------------------------------------------------------------------
@@ -193,13 +199,20 @@ COUNTED_MAX = 1_000
 
 async def count_dead_letters(client: "Client", topic: str, group: str) -> int | None:
     """Count a queue's dead letters, up to COUNTED_MAX. Returns None if they cannot be read."""
+    letters = await _first_dead_letters(client, topic, group, 0)
+    return None if letters is None else len(letters)
+
+
+async def _first_dead_letters(
+    client: "Client", topic: str, group: str, bytes_max: int
+) -> "list[DeadLetterDescription] | None":
     from ottla.client.dead_letters import QueueDeadJobs, newest_of_each_job
 
     try:
-        found = await QueueDeadJobs(client.cluster, topic, group).read(COUNTED_MAX, bytes_max=0)
+        found = await QueueDeadJobs(client.cluster, topic, group).read(COUNTED_MAX, bytes_max)
     except OttlaError:
         return None
-    return COUNTED_MAX if len(found) == COUNTED_MAX else len(newest_of_each_job(found))
+    return found if len(found) == COUNTED_MAX else newest_of_each_job(found)
 
 
 def dead_letters_text(count: int | None) -> str:
@@ -208,13 +221,13 @@ def dead_letters_text(count: int | None) -> str:
 
 
 def _read_dead_letters(
-    servers: str, topic: str, group: str, bytes_max: int, *, retries: bool = False
+    servers: str, topic: str, group: str, key: str | None, bytes_max: int, *, retries: bool = False
 ) -> "list[DeadLetterDescription]":
     """Return the dead letters of a queue that were not retried. Raises NotFound."""
     from ottla.client.dead_letters import NoDeadLetterTopic, QueueDeadJobs
 
     async def read(client: "Client") -> "list[DeadLetterDescription]":
-        jobs = QueueDeadJobs(client.cluster, topic, group, eprint)
+        jobs = QueueDeadJobs(client.cluster, topic, group, None if retries else eprint, key)
         await jobs.require_permissions(retries=retries)
         return await jobs.read(bytes_max=bytes_max)
 
@@ -225,11 +238,11 @@ def _read_dead_letters(
         raise NotFound(str(error.args[0]), hint=error.hint) from error
 
 
-def list_dead(servers: str, topic: str, group: str, output: Output) -> None:
+def list_dead(servers: str, topic: str, group: str, key: str | None, output: Output) -> None:
     """Print the dead letters of a queue, the oldest first."""
     from ottla.client.dead_letters import newest_of_each_job
 
-    dead_letters = _read_dead_letters(servers, topic, group, 4 * (VALUE_MAX + 1))  # a character has up to 4 bytes
+    dead_letters = _read_dead_letters(servers, topic, group, key, 4 * (VALUE_MAX + 1))  # a character has up to 4 bytes
     show_rows([_row(each) for each in newest_of_each_job(dead_letters)], DEAD_LETTER_COLUMNS, output, ("died",))
 
 
@@ -252,16 +265,16 @@ def _shortened(content: bytes | None) -> str | None:
     return text if text is None or len(text) <= VALUE_MAX else text[: VALUE_MAX - 3] + "..."
 
 
-def retry_dead(servers: str, topic: str, group: str, *, yes: bool) -> None:
+def retry_dead(servers: str, topic: str, group: str, key: str | None, *, yes: bool) -> None:
     """Redeliver dead jobs to the group's workers. Jobs that are no longer dead are left unchanged."""
     from ottla.client.dead_letters import QueueDeadJobs, newest_of_each_job
 
-    dead_letters = _read_dead_letters(servers, topic, group, 0, retries=True)
+    dead_letters = _read_dead_letters(servers, topic, group, key, 0, retries=True)
     if not dead_letters:
-        eprint(f"{topic} has no dead letters of {group}.")
+        eprint(f"{topic} has no dead letters of {group}{'' if key is None else f' with the key {key!r}'}.")
         return
     confirm(f"Give {counted(len(newest_of_each_job(dead_letters)), 'dead job')} back to the workers of {group}?", yes)
-    jobs = with_client(servers, lambda client: QueueDeadJobs(client.cluster, topic, group, eprint).retry(dead_letters))
+    jobs = with_client(servers, lambda client: QueueDeadJobs(client.cluster, topic, group, key=key).retry(dead_letters))
     eprint(f"{counted(jobs.retried, 'job')} can be taken again.")
     if jobs.not_dead:
         eprint(f"{counted(jobs.not_dead, 'job')} had been given back before.")

@@ -8,13 +8,14 @@ from ottla.client.administration.queues import PAUSED
 from ottla.common.command_errors import UsageProblem
 from ottla.common.owners import OWNER
 from ottla.common.units import as_duration, as_size, plain_setting
+from ottla.protocol.jobs import PAUSED_KEYS
 from ottla.raft.metadata.config_rules import ConfigRule, canonical
 from ottla.raft.metadata.config_tables import NOT_RESTORED, RESTORE_BACKUP
 from ottla.raft.metadata.group_configs import AUTOMATIC
 
 from .document import Table
 
-OPERATIONAL = frozenset({*NOT_RESTORED, RESTORE_BACKUP, PAUSED, AUTOMATIC, OWNER})
+OPERATIONAL = frozenset({*NOT_RESTORED, RESTORE_BACKUP, PAUSED, PAUSED_KEYS, AUTOMATIC, OWNER})
 """These are the owner, and the state of a move, a mirror, a restore or a pause. A manifest leaves them alone."""
 Rules = Mapping[str, ConfigRule]
 

@@ -5,7 +5,7 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from ottla.client.administration.configs import alter_group_configs
-from ottla.client.administration.queues import ORDERED
+from ottla.client.administration.queues import KEY_CONCURRENCY, KEY_RATE, ORDERED
 from ottla.client.administration.requests import ask
 from ottla.client.client import Client
 from ottla.common.dead_letters import PER_TOPIC, PER_TOPIC_CONFIG, TOPIC_CONFIG, configured_topic
@@ -25,6 +25,8 @@ ALIASES = {
     "start": "share.auto.offset.reset",
     "ordered": ORDERED,
     "rate": "share.delivery.rate.limit",
+    "key_concurrency": KEY_CONCURRENCY,
+    "key_rate": KEY_RATE,
 }
 _SHORT = {name: short for short, name in ALIASES.items()}
 

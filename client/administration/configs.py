@@ -121,6 +121,14 @@ async def alter_group_configs(
     await change(cluster, request, ConfigsAltered)
 
 
+async def alter_group_list(cluster: Cluster, group: str, name: str, element: str, *, is_present: bool) -> None:
+    """Add an element to a group's config that is a list, or remove it. Concurrent changes of the list are kept."""
+    ops = (ConfigOp(name, "append" if is_present else "subtract", element),)
+    await change(
+        cluster, AlterConfigsRequest(None, "", ops, change_id=new_id(cluster.rng), group=group), ConfigsAltered
+    )
+
+
 async def describe_configs(
     cluster: Cluster, *, topic: str | None = None, broker: BrokerId | None = None, group: str | None = None
 ) -> tuple[ConfigEntry, ...]:

@@ -12,7 +12,9 @@ from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import (
     JOBS_MAX,
+    KEY_BYTES_SHOWN,
     KEYS_SHOWN,
+    PAUSED_KEYS,
     BlockingKey,
     DeadJob,
     DescribedJobs,
@@ -21,6 +23,7 @@ from ottla.protocol.jobs import (
     HeldJob,
     ReviveJobsRequest,
     ReviveJobsResponse,
+    paused_entry,
 )
 from ottla.protocol.message import pieces
 from ottla.protocol.offsets import AT_TIME, LATEST
@@ -33,7 +36,7 @@ from ..consume.offsets import list_offsets, send_to_leaders
 from ..consume.starts import Start, share_group_start
 from ..errors import ConfigError, OttlaError, RequestFailed, error_for
 from ..records import ConsumerRecord
-from .configs import alter_group_configs, describe_configs
+from .configs import alter_group_configs, alter_group_list, describe_configs
 from .group_descriptions import GroupMember
 from .requests import ask_broker, topic_id_with
 from .share_groups import queue_workers
@@ -41,6 +44,7 @@ from .share_groups import queue_workers
 TIMEOUT_S = 10.0
 WORKERS_TIMEOUT_S = 3.0
 PAUSED, ORDERED = "share.paused.topics", "share.key.ordering.enable"
+KEY_CONCURRENCY, KEY_RATE = "share.key.concurrency.limit", "share.key.rate.limit"
 RETENTION_GROUPS = "retention.groups"
 
 
@@ -51,9 +55,8 @@ class QueuePartition(NamedTuple):
     given up but have no dead letter yet. ``oldest_ms`` is the timestamp of the first unfinished job (ms since 1970).
     ``error`` is the reason if the other fields are unknown.
 
-    In an ordered queue, ``blocked`` counts the waiting and delayed jobs that are known to be behind an earlier job with
-    their key. ``is_stalled`` means that the leader has stopped looking for deliverable jobs, because too many are
-    blocked or wait for a retry.
+    ``blocked`` counts the waiting and delayed jobs that are known to wait for their key, and not for a worker.
+    ``is_stalled`` means that the leader has stopped looking for deliverable jobs, because it has too many keys.
     """
 
     partition: int
@@ -77,7 +80,9 @@ class _QueueElements(NamedTuple):
 class QueueDescription(_QueueElements):
     """The jobs of one topic for one group.
 
-    In an ordered queue, ``keys`` has the record keys that block the most jobs, if the user may read them.
+    ``keys`` has the ten record keys with the most waiting jobs, if the user may read them. Each has the ``key``, the
+    numbers of its ``waiting`` and ``running`` jobs, the ``oldest_ms`` of its first job, and the ``reason`` if it gets
+    no deliveries.
 
     ``workers`` is None if the group's coordinator did not respond.
     """
@@ -108,7 +113,7 @@ class QueueDescription(_QueueElements):
 
     @property
     def blocked(self) -> int:
-        """The number of jobs that are known to wait for an earlier one with their key."""
+        """The number of jobs that are known to wait for their key, and not for a worker."""
         return sum(each.blocked for each in self.partitions)
 
     @property
@@ -177,7 +182,7 @@ async def describe_queue(cluster: Cluster, topic: str, group: str) -> QueueDescr
             workers = await queue_workers(cluster, topic, group)
     partitions = tuple(_partition(number, responses[number]) for number in numbers)
     queue = QueueDescription(topic, group, partitions)
-    queue.keys, queue.workers = tuple(sorted(keys, key=lambda key: -key.blocked)[:KEYS_SHOWN]), workers
+    queue.keys, queue.workers = tuple(sorted(keys, key=lambda key: -key.waiting)[:KEYS_SHOWN]), workers
     return queue
 
 
@@ -286,6 +291,8 @@ class QueueAdmin:
         start: Start | None = None,
         ordered: bool | None = None,
         rate: float | None = None,
+        key_concurrency: int | None = None,
+        key_rate: float | None = None,
     ) -> None:
         """Change how jobs are delivered to a group's workers. None leaves a setting as it is.
 
@@ -296,7 +303,8 @@ class QueueAdmin:
         at ``start`` in topics that it has not read yet, as with ``Client.queue``.
 
         In an ``ordered`` queue, jobs with equal keys run one at a time, in the order in which they were sent. ``rate``
-        limits the jobs per second of all workers together; 0 removes the limit. Raises ConfigError.
+        limits the jobs per second of all workers together. ``key_concurrency`` limits the running jobs of each key,
+        and ``key_rate`` its jobs per second. 0 removes a limit. Raises ConfigError.
         """
         changes: dict[str, object] = {}
         if attempts is not None:
@@ -314,23 +322,35 @@ class QueueAdmin:
             changes |= {PER_TOPIC_CONFIG: True} if dead_letters == PER_TOPIC else {TOPIC_CONFIG: dead_letters}
         if start is not None:
             changes["share.auto.offset.reset"] = share_group_start(start)
-        if ordered is not None:
-            changes[ORDERED] = ordered
-        if rate is not None:
-            changes["share.delivery.rate.limit"] = rate
+        limits = {
+            ORDERED: ordered,
+            "share.delivery.rate.limit": rate,
+            KEY_CONCURRENCY: key_concurrency,
+            KEY_RATE: key_rate,
+        }
+        changes |= {name: value for name, value in limits.items() if value is not None}
         if changes:
             await alter_group_configs(self._cluster, group, changes)
 
-    async def pause_queue(self, topic: str, group: str, *, paused: bool = True) -> bool:
-        """Pause or resume the delivery of a topic's jobs to a group. Returns False if that changes nothing."""
+    async def pause_queue(self, topic: str, group: str, *, paused: bool = True, key: str | bytes | None = None) -> bool:
+        """Pause or resume the delivery of a topic's jobs to a group, or only of those with ``key``.
+
+        Returns False if that changes nothing. A key stays paused when its whole queue is resumed.
+        """
         await self._cluster.current_topic(topic)
+        name, element = (PAUSED, topic) if key is None else (PAUSED_KEYS, paused_entry(topic, key_bytes(key)))
         configs = {entry.name: entry.value for entry in await describe_configs(self._cluster, group=group)}
-        before = [name for name in configs[PAUSED].split(",") if name]
-        if (topic in before) == paused:
+        if (element in configs.get(name, "").split(",")) == paused:
             return False
-        after = [*before, topic] if paused else [name for name in before if name != topic]
-        await alter_group_configs(self._cluster, group, {PAUSED: after})
+        await alter_group_list(self._cluster, group, name, element, is_present=paused)
         return True
+
+
+def key_bytes(key: str | bytes) -> bytes:
+    """Return a key as it is stored. Text is encoded as UTF-8. Raises ConfigError."""
+    if not isinstance(key, str | bytes):
+        raise ConfigError(f"key is {key!r:.100}.", hint="Give the key as it is stored: as text or as bytes.")
+    return key.encode(errors="surrogateescape") if isinstance(key, str) else key
 
 
 def _ms(name: str, given: Duration) -> int:
@@ -382,14 +402,23 @@ def queue_document(found: QueueDescription, now_ms: int) -> dict[str, Any]:
         ],
         "keys": [
             {
-                "key": each.key.decode(errors="backslashreplace"),
+                "key": key_text(each.key),
                 "partition": each.partition,
                 "offset": each.offset,
                 "blocked": each.blocked,
+                "waiting": each.waiting,
+                "running": each.running,
+                "oldest_s": _age_s(each.oldest_ms, now_ms),
+                "reason": each.reason or None,
             }
             for each in found.keys
         ],
     }
+
+
+def key_text(key: bytes) -> str:
+    """Return a key as the description of a queue shows it."""
+    return key[:KEY_BYTES_SHOWN].decode(errors="backslashreplace")
 
 
 def _worker_document(worker: GroupMember) -> dict[str, Any]:

@@ -33,8 +33,9 @@ def fresh_connections(job: object = None) -> Iterator[None]:
 def with_key[T](task: T, key: str | int | UUID) -> T:
     """Return the task with a key: ``with_key(send_receipt, customer.pk).enqueue(2)``.
 
-    The tasks of a queue that have equal keys run one at a time, in the order of ``enqueue``. The backend needs the
-    option ``ordered``. Other backends, such as those of tests, ignore the key.
+    Keys take turns. With the backend's option ``ordered``, the tasks of a queue that have equal keys run one at a time,
+    in the order of ``enqueue``. The options ``key_concurrency`` and ``key_rate`` limit each key. The backend needs one
+    of these three. Other backends, such as those of tests, ignore the key.
     """
     from .tasks import KeyedTask  # it needs the settings
 

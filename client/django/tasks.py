@@ -56,6 +56,8 @@ _OPTIONS: dict[str, Any] = {
     "database": str,
     "prefix": str,
     "ordered": bool,
+    "key_concurrency": int,
+    "key_rate": int | float,
     RESULTS: int | float | str | timedelta,
     SCHEDULES: Mapping,
 }
@@ -160,8 +162,8 @@ class OttlaBackend(BaseTaskBackend):
             if not isinstance(value, _OPTIONS.get(name, ())):
                 raise ImproperlyConfigured(
                     f'TASKS["{alias}"]["OPTIONS"] has {name}={value!r:.100}. The options are servers, database and '
-                    "prefix, which are strings; outbox and ordered, which are True or False; results, which is True or "
-                    "a duration; and schedules, which is a dict."
+                    "prefix, which are strings; outbox and ordered, which are True or False; key_concurrency and "
+                    "key_rate, which are numbers; results, which is True or a duration; and schedules, which is a dict."
                 )
         if missing := [advice for name, advice in _REQUIRED.items() if self.options.get(name, "") == ""]:
             raise ImproperlyConfigured(f'TASKS["{alias}"]["OPTIONS"] is incomplete. {" ".join(missing)}')
@@ -169,6 +171,7 @@ class OttlaBackend(BaseTaskBackend):
         self._database: str = self.options.get("database", DEFAULT_DB_ALIAS)
         self._outbox = AutocommitOutbox(key=str, value=str) if self.options["outbox"] else None
         self.is_ordered: bool = self.options.get("ordered", False)
+        self.key_limits = {name: self.options[name] for name in ("key_concurrency", "key_rate") if name in self.options}
         expiry = self.options.get(RESULTS, False)
         self.supports_get_result = expiry is not False
         try:
@@ -243,10 +246,14 @@ class OttlaBackend(BaseTaskBackend):
     def _key_of(self, task: Any) -> str | None:
         if not isinstance(task, KeyedTask):
             return None
-        if not self.is_ordered:
-            raise InvalidTask(f'A key needs "ordered": True in TASKS["{self.alias}"]["OPTIONS"].')
+        if "ordered" not in self.options and not self.key_limits:  # the caller may expect an order
+            raise InvalidTask(
+                f'A key needs "ordered": True in TASKS["{self.alias}"]["OPTIONS"], or False if keys only take turns.'
+            )
         if task.priority:
-            raise InvalidTask("A task with a key cannot have a priority, which would change the order of that key.")
+            raise InvalidTask(
+                "A task with a key cannot have a priority, since a key's order and limits hold in one topic."
+            )
         return task.key
 
     def _call_of(self, task: Any, name: str, args: Any, kwargs: Any, enqueued_at: datetime) -> Call:

@@ -23,7 +23,7 @@ from ottla.protocol.jobs import ACQUISITION_HEADER, DEAD_LETTER_HEADER
 from ..admin import create_missing
 from ..administration.configs import describe_configs
 from ..administration.permissions import require_all
-from ..administration.queues import ORDERED, RETENTION_GROUPS
+from ..administration.queues import KEY_CONCURRENCY, KEY_RATE, ORDERED, RETENTION_GROUPS
 from ..blocking.deferred_logs import deferring_logs
 from ..client import Client, connect
 from ..cluster.grants import Need, advising_grants, to_consume, to_produce
@@ -100,9 +100,15 @@ class TaskWorker:
         await require_all(client.cluster, "this worker", await self._needs(client))
         for topic in self._queue_of:
             await self._delete_finished(client, topic)
-        if backend.is_ordered and (await _group_configs(client, group)).get(ORDERED) != "true":
+        if backend.is_ordered or backend.key_limits:
+            configs, names = (
+                await _group_configs(client, group),
+                {"key_concurrency": KEY_CONCURRENCY, "key_rate": KEY_RATE},
+            )
+            changes = {name: it for name, it in backend.key_limits.items() if float(configs.get(names[name], 0)) != it}
+            changes |= {"ordered": True} if backend.is_ordered and configs.get(ORDERED) != "true" else {}
             with advising_grants([Need("alter-configs", "group", group)]):
-                await client.admin.set_queue(group, ordered=True)
+                await client.admin.set_queue(group, **changes)
 
     async def _needs(self, client: Client) -> list[Need]:
         """Return all permissions, so that one refusal names them.
@@ -117,7 +123,7 @@ class TaskWorker:
         for topic in (backend.topic_of(name) + end for name in backend.queue_names for end in SUFFIXES):
             needs += [need._replace(is_optional=True) for need in to_produce(topic)]
         needs += [Need("alter-configs", "topic", topic, is_optional=True) for topic in self._queue_of]
-        if backend.is_ordered:
+        if backend.is_ordered or backend.key_limits:
             needs += [Need("describe-configs", "group", group), Need("alter-configs", "group", group, is_optional=True)]
         if backend.result_topics is not None:
             needs += [need for topic in backend.result_topics.configs() for need in to_configure(topic)]

@@ -11,7 +11,7 @@ from ottla.log.batch.batch_format import Header
 from ottla.log.batch.records import batches_in
 from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.jobs import ACK, POSTPONE, REJECT, RENEW, RETRY, TakeResult
+from ottla.protocol.jobs import ACK, REJECT, RENEW, RETRY, TakeResult, retry_type
 
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError, TopicNotFound
@@ -58,15 +58,20 @@ class Retry(Exception):
     """Raise this in a worker to get the job again after ``delay_s``. Without a delay, the group's back-off applies.
 
     The attempt counts as failed, so after the last one the job is a dead letter. With ``counts=False`` it uses no
-    attempt, as suits a job that only waits for a rate limit.
+    attempt, as suits a job that only waits for a rate limit. With ``whole_key=True``, the queue's other jobs with the
+    same key wait for the delay too.
     """
 
     counts = True  # also for a subclass that does not call this constructor
+    whole_key = False
 
-    def __init__(self, reason: str = "", *, delay_s: Duration | None = None, counts: bool = True) -> None:
+    def __init__(
+        self, reason: str = "", *, delay_s: Duration | None = None, counts: bool = True, whole_key: bool = False
+    ) -> None:
         super().__init__(reason)
         self.delay_s = delay_s
         self.counts = counts
+        self.whole_key = whole_key
 
 
 class Reject(Exception):
@@ -184,13 +189,16 @@ class Job(JobFields[K, V]):
         """Acknowledge the job. Raises LockLost if its lock has ended, unless the job is finished already."""
         await self._acknowledger.settle(self, ACK, None, "")
 
-    async def retry(self, *, delay_s: Duration | None = None, reason: str = "", counts: bool = True) -> None:
+    async def retry(
+        self, *, delay_s: Duration | None = None, reason: str = "", counts: bool = True, whole_key: bool = False
+    ) -> None:
         """Give the job back, to be tried again after ``delay_s``. None is the group's back-off. Raises LockLost.
 
         After the last attempt it goes to the dead letters, with the reason. With ``counts=False`` this attempt does not
-        count.
+        count. With ``whole_key=True``, the other jobs with its key wait for the delay too.
         """
-        await self._acknowledger.settle(self, RETRY if counts else POSTPONE, delay_ms_of(delay_s), reason)
+        how = retry_type(counts=counts, whole_key=whole_key)
+        await self._acknowledger.settle(self, how, delay_ms_of(delay_s), reason)
 
     async def reject(self, reason: str = "") -> None:
         """Reject the job. It goes to the dead letters, with the reason. Raises LockLost."""
@@ -232,7 +240,7 @@ class Job(JobFields[K, V]):
         delay_ms = None
         if isinstance(error, Retry):
             try:
-                delay_ms, how = delay_ms_of(error.delay_s), RETRY if error.counts else POSTPONE
+                delay_ms, how = delay_ms_of(error.delay_s), retry_type(counts=error.counts, whole_key=error.whole_key)
                 await self._acknowledger.settle(self, how, delay_ms, describe(error, named=False))
                 return
             except ConfigError as refused:
@@ -262,9 +270,9 @@ class JobInThread(Job[Any, Any]):
         return self._noted(super().ack())
 
     def retry(
-        self, *, delay_s: Duration | None = None, reason: str = "", counts: bool = True
+        self, *, delay_s: Duration | None = None, reason: str = "", counts: bool = True, whole_key: bool = False
     ) -> Coroutine[Any, Any, None]:
-        return self._noted(super().retry(delay_s=delay_s, reason=reason, counts=counts))
+        return self._noted(super().retry(delay_s=delay_s, reason=reason, counts=counts, whole_key=whole_key))
 
     def reject(self, reason: str = "") -> Coroutine[Any, Any, None]:
         return self._noted(super().reject(reason))

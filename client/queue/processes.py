@@ -61,15 +61,22 @@ class JobFailure(NamedTuple):
     is_rejected: bool = False
     delay_s: Duration | None = None
     counts: bool = True
+    whole_key: bool = False
 
     @classmethod
     def of(cls, error: BaseException) -> "JobFailure":
         if isinstance(error, Retry):
-            return cls(describe(error, named=False), delay_s=error.delay_s, counts=error.counts)
+            return cls(
+                describe(error, named=False), delay_s=error.delay_s, counts=error.counts, whole_key=error.whole_key
+            )
         return cls(describe(error, named=not isinstance(error, Reject)), isinstance(error, Reject))
 
     def exception(self) -> Exception:
-        return Reject(self.reason) if self.is_rejected else Retry(self.reason, delay_s=self.delay_s, counts=self.counts)
+        return (
+            Reject(self.reason)
+            if self.is_rejected
+            else Retry(self.reason, delay_s=self.delay_s, counts=self.counts, whole_key=self.whole_key)
+        )
 
 
 async def run_until_failure(

@@ -45,6 +45,8 @@ ANCESTRY_LEVEL = 7
 """The origin of a copy has the timelines of the topic that it was copied from."""
 GROWTH_OFFSETS_LEVEL = 7
 """The command that adds partitions has the end offsets of the existing ones."""
+KEY_STATES_LEVEL = 7
+"""The stored state of a queue has parked and postponed keys."""
 
 _COMMANDS: Mapping[type, int] = {
     **COMMAND_LEVELS,

@@ -6,6 +6,7 @@ Error messages are stored in the results of commands, so they are part of the re
 from collections.abc import Mapping, Sequence
 
 from ottla.common.dead_letters import PER_TOPIC_CONFIG, TOPIC_CONFIG
+from ottla.protocol.jobs import PAUSED_KEYS
 from ottla.protocol.share_groups import START_SHOWN, is_start
 
 from .commands import AlterGroupConfigs, ConfigChange
@@ -54,6 +55,16 @@ class _Topics(ConfigRule):
         if not value or all(topic_name_error(name) is None for name in value.split(",")):
             return None
         return "is a list of topics, separated by commas"
+
+
+class _Keys(ConfigRule):
+    __slots__ = ()
+
+    def validation_error(self, value: str) -> str | None:
+        entries = [entry.partition(":") for entry in value.split(",")] if value else []
+        if all(colon and topic_name_error(topic) is None for topic, colon, _ in entries):
+            return None
+        return "is a list of entries such as jobs:tenant-7, with percent-encoded keys, separated by commas"
 
 
 class _ConfigNames(ConfigRule):
@@ -142,6 +153,11 @@ _LEVEL_6: Mapping[str, ConfigRule] = {
 # The level that is not released yet: add new configs here.
 _LEVEL_7: Mapping[str, ConfigRule] = {
     **_LEVEL_6,
+    "share.key.concurrency.limit": ConfigRule(
+        "int", "0", 0, 10_000, description="records with one key that all workers can have at a time; 0: no limit"
+    ),
+    "share.key.rate.limit": _Rate("double", "0.0", description="records per second with one key; 0: no limit"),
+    PAUSED_KEYS: _Keys("list", "", description="keys of which no records are currently delivered, each as TOPIC:KEY"),
 }
 
 GROUP_TABLES = {1: _LEVEL_2, 3: _LEVEL_3, 5: _LEVEL_5, 6: _LEVEL_6, 7: _LEVEL_7}

@@ -42,7 +42,6 @@ def play(story):
 @pytest.mark.parametrize("becomes_ordered", [False, True])
 def test_due_jobs_pass_any_number_of_delayed_ones(monkeypatch, becomes_ordered):
     monkeypatch.setattr(in_flight_state, "BUCKETS_FROM", 5)
-    monkeypatch.setattr(in_flight_state, "DELAYED_MAX", 50)
     monkeypatch.setattr(delay_buckets, "BUCKET_JOBS_MAX", 30)
     monkeypatch.setattr(log_reader, "SCAN_ITEMS_MAX", 20)
 
@@ -83,7 +82,7 @@ def test_other_jobs_run_beside_a_third_attempt(has_crashed, expected):
             await asyncio.sleep(0.2)
             running.remove(job)
 
-        await client.admin.set_queue("workers", lock_s=1, retry_s=(0, 0))
+        await client.admin.set_queue("workers", attempts=5, lock_s=1, retry_s=(0, 0))
         await producer.send("jobs", b"export")
         async with client.queue("jobs", group="workers") as queue:
             for _ in range(2):

@@ -8,10 +8,12 @@ from ottla.common.tasks import TaskSet
 from ottla.log.model import BrokerId, LeaderEpoch, Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.primitives import Malformed
+from ottla.raft.metadata.feature_levels import KEY_STATES_LEVEL
 
 from ...errors import ApiError
 from ...peers.controller_channel import LinkLost
 from ...peers.coordinator_messages import (
+    KEY_STATES,
     DeleteState,
     InitializeState,
     ReadState,
@@ -188,14 +190,20 @@ def _fail(futures: "list[asyncio.Future[StateResult]]", error: ApiError) -> None
 # --- progress from a backup, a mirror or the trash --------------------------------------------------------------------
 
 
-def snapshot_in(key: SharePartitionKey, progress: bytes) -> ShareSnapshot:
-    """Decode ``progress``, an encoded ShareSnapshot from a backup or a mirror. Raises ApiError if it is invalid."""
+def snapshot_in(key: SharePartitionKey, progress: bytes, level: int) -> ShareSnapshot:
+    """Decode ``progress``, an encoded ShareSnapshot from a backup or a mirror.
+
+    Raises ApiError if it is invalid, or if a cluster at the feature level ``level`` cannot store it.
+    """
     try:
         record = decode_record(encode_record(StateRecord(key, None))[0], progress)
     except (Malformed, ValueError) as error:
         raise ApiError(ErrorCode.INVALID_REQUEST, f"the progress of {key.group} cannot be read: {error}") from error
     assert record is not None
     assert isinstance(record.value, ShareSnapshot)
+    if level < KEY_STATES_LEVEL and any(each.state in KEY_STATES for each in record.value.jobs):
+        problem = f"the progress of {key.group} has parked or postponed keys, which need level {KEY_STATES_LEVEL}"
+        raise ApiError(ErrorCode.UNSUPPORTED_VERSION, f"{problem}. In this cluster, type: ottla upgrade finalize")
     return record.value
 
 

@@ -16,6 +16,7 @@ from ottla.protocol.primitives import Malformed, topic_id_bytes
 
 from ...peers.coordinator_messages import (
     BUCKET_STATES,
+    KEY_STATES,
     DeleteState,
     InitializeState,
     ReadState,
@@ -46,12 +47,14 @@ from ..state_machine import Timers
 # them: 1003 of a value is the number of the leader's last write (i64), and 1004 the epoch of that leader (i32), if it
 # is not the value's leader epoch. 1000 of a batch says that the jobs are held (i8), 1001 is the time before which they
 # are not available (ms, i64), 1002 the number of acquisitions that do not count (i16), 1005 the reason for their
-# dead letters (UTF-8), and 1006 the number of attempts that failed without an expired lock (i16).
+# dead letters (UTF-8), and 1006 the number of attempts that failed without an expired lock (i16). The entry of
+# a key has the tags 1007 for the key (absent for the jobs without one), 1008 for its count (i64) and 1009 for its bound
+# (ms, i64).
 
 _SNAPSHOT, _UPDATE = 0, 1
 _VERSION = 0
 _FINISHED, _HELD, _NOT_BEFORE, _UNCOUNTED, _NUMBER, _WRITTEN, _REASON = 0, 1000, 1001, 1002, 1003, 1004, 1005
-_FAILURES = 1006
+_FAILURES, _KEY, _COUNT, _BOUND = 1006, 1007, 1008, 1009
 _UNCHANGED = -1
 
 
@@ -130,6 +133,12 @@ def _encode_range(jobs: StateBatch) -> bytes:
         tagged[_REASON] = jobs.reason.encode()
     if jobs.failures:
         tagged[_FAILURES] = i16(jobs.failures)
+    if jobs.key is not None:
+        tagged[_KEY] = jobs.key
+    if jobs.count:
+        tagged[_COUNT] = i64(jobs.count)
+    if jobs.bound_ms:
+        tagged[_BOUND] = i64(jobs.bound_ms)
     return i64(jobs.first) + i64(jobs.last) + i8(jobs.state) + i16(jobs.taking) + tags(tagged)
 
 
@@ -194,6 +203,9 @@ def _decode_range(reader: RecordCursor) -> StateBatch:
         uncounted,
         reason,
         _number(tagged, _FAILURES),
+        bytes(tagged[_KEY]) if _KEY in tagged else None,
+        _number(tagged, _COUNT),
+        _number(tagged, _BOUND),
     )
 
 
@@ -207,27 +219,35 @@ def _number(tagged: dict[int, bytes], tag: int) -> int:
 class StateBatches:
     """The states of jobs, as sorted ranges of offsets that do not overlap. Other offsets were never acquired.
 
-    The buckets of delayed jobs follow these ranges.
+    The buckets of delayed jobs follow these ranges, and then the entries of keys.
     """
 
     def __init__(self, ranges: Iterable[StateBatch] = ()) -> None:
         self._ranges: list[StateBatch] = []
         self._buckets: dict[Offset, StateBatch] = {}
+        self._keys: dict[tuple[StoredState, bytes | None], StateBatch] = {}
         for each in ranges:
             if each.state in BUCKET_STATES:
                 self._buckets[each.first] = each
+            elif each.state in KEY_STATES:
+                self._keys[each.state, each.key] = each
             else:
                 self._ranges.append(each)
 
     def __iter__(self) -> Iterator[StateBatch]:
-        return chain(self._ranges, sorted(self._buckets.values(), key=_last))
+        return chain(self._ranges, sorted(self._buckets.values(), key=_last), sorted(self._keys.values(), key=_place))
 
     def __len__(self) -> int:
-        return len(self._ranges) + len(self._buckets)
+        return len(self._ranges) + len(self._buckets) + len(self._keys)
 
     def put(self, new: StateBatch) -> None:
         """Set the state of a range of jobs. Jobs that are available, undelayed and never acquired get no entry."""
-        if new.state not in BUCKET_STATES:
+        if new.state in KEY_STATES:
+            if new.count:
+                self._keys[new.state, new.key] = new
+            else:
+                self._keys.pop((new.state, new.key), None)
+        elif new.state not in BUCKET_STATES:
             self._put_range(new)
         elif new.taking:
             self._buckets[new.first] = new
@@ -265,6 +285,10 @@ class StateBatches:
 
 def _last(jobs: StateBatch) -> Offset:
     return jobs.last
+
+
+def _place(entry: StateBatch) -> tuple[Offset, bytes]:
+    return entry.first, entry.key or b""
 
 
 # --- shard ------------------------------------------------------------------------------------------------------------

@@ -1,10 +1,12 @@
 """Counts and lists the waiting dead letters of connectors, applications and queues, and retries those of queues."""
 
+from collections import Counter
 from typing import Annotated, NamedTuple
 
 import msgspec
 
-from ottla.client.dead_letters import QueueDeadJobs, list_dead_letters, retried_offsets
+from ottla.client.administration.queues import key_text
+from ottla.client.dead_letters import QueueDeadJobs, list_dead_letters, retry_marks
 from ottla.client.records import ConsumerRecord
 from ottla.common.dead_letters import configured_topic, queue_retry_group
 from ottla.protocol.jobs import DEAD_LETTER_HEADER
@@ -24,17 +26,20 @@ class _DeadLetter(NamedTuple):
     partition: int
     offset: int
     job: tuple[bytes | None, ...]
+    key: bytes | None
 
 
 class QueueDeadLetters(msgspec.Struct, kw_only=True):
     """How many of a queue's dead jobs were not retried. ``topic`` is its dead-letter topic, or null if it has none.
 
     Unless ``exact``, ``count`` is an upper bound, because the topic is large or the caller lacks a permission.
+    ``keys`` has the count for each key, by its first 100 bytes, and is null unless the count is exact.
     """
 
     topic: str | None
     count: int
     exact: bool = True
+    keys: dict[str, int] | None = None
 
 
 async def count_dead_jobs(context: RestContext, query: Nothing, *, topic: str, group: str) -> QueueDeadLetters:
@@ -50,8 +55,9 @@ async def count_dead_jobs(context: RestContext, query: Nothing, *, topic: str, g
             return QueueDeadLetters(topic=stored_in, count=found.records, exact=False)
     knows_retries = context.may_see("group", retried)
     waiting = await _not_retried(context, stored_in, retried if knows_retries else None)
-    jobs = {each.job for each in waiting if each.job[:2] == (topic.encode(), group.encode())}
-    return QueueDeadLetters(topic=stored_in, count=len(jobs), exact=knows_retries or not jobs)
+    jobs = {each.job: each.key for each in waiting if each.job[:2] == (topic.encode(), group.encode())}
+    is_exact, keys = knows_retries or not jobs, Counter(key_text(key) for key in jobs.values() if key is not None)
+    return QueueDeadLetters(topic=stored_in, count=len(jobs), exact=is_exact, keys=dict(keys) if is_exact else None)
 
 
 async def waiting_dead_letters(context: RestContext, now: ClusterSample, topic: str, retried: str) -> int:
@@ -72,14 +78,18 @@ async def waiting_dead_letters(context: RestContext, now: ClusterSample, topic: 
 
 async def _not_retried(context: RestContext, topic: str, retried: str | None) -> list[_DeadLetter]:
     dead_letters: list[_DeadLetter] = await context.follow(topic, list, _note)
-    done = await retried_offsets((await context.client()).cluster, topic, retried) if dead_letters and retried else {}
-    return [each for each in dead_letters if each.offset >= done.get(each.partition, 0)]
+    done = await retry_marks((await context.client()).cluster, topic, retried) if dead_letters and retried else {}
+    return [
+        each
+        for each in dead_letters
+        if each.partition not in done or not done[each.partition].covers(each.offset, each.key)
+    ]
 
 
 def _note(dead_letters: list[_DeadLetter], record: ConsumerRecord[bytes, bytes]) -> None:
     headers = dict(record.headers)
     job = tuple(headers.get(DEAD_LETTER_HEADER + name) for name in ("topic", "group", "partition", "offset"))
-    dead_letters.append(_DeadLetter(record.partition, record.offset, job))
+    dead_letters.append(_DeadLetter(record.partition, record.offset, job, record.key))
 
 
 # --- lists and retries ------------------------------------------------------------------------------------------------
@@ -92,6 +102,12 @@ class DeadLetterQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     """How many of the dead letters are listed."""
 
     limit: Annotated[int, msgspec.Meta(ge=1, le=1_000)] = 100
+
+
+class RetryQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
+    """The key whose dead jobs are retried. Without one, all are."""
+
+    key: str | None = None
 
 
 class DeadLetterRow(msgspec.Struct):
@@ -152,9 +168,9 @@ async def list_connector_dead_letters(
     return await _listed(context, query, connector=connector)
 
 
-async def retry_dead_jobs(context: RestContext, query: Nothing, *, topic: str, group: str) -> DeadJobsRetried:
+async def retry_dead_jobs(context: RestContext, query: RetryQuery, *, topic: str, group: str) -> DeadJobsRetried:
     """Deliver up to 5,000 dead jobs of a queue to its group again."""
-    jobs = QueueDeadJobs((await context.client()).cluster, topic, group)
+    jobs = QueueDeadJobs((await context.client()).cluster, topic, group, key=query.key)
     letters = await jobs.read(RETRIED_MAX, bytes_max=0)
     done = await jobs.retry(letters)
     return DeadJobsRetried(done.retried, done.not_dead, done.deleted, dict(done.failed), len(letters) == RETRIED_MAX)

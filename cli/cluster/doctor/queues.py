@@ -8,7 +8,6 @@ from typing import TYPE_CHECKING
 from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.common.dead_letters import PER_TOPIC, configured_topic
 from ottla.common.messages import counted, some_of, visible
-from ottla.protocol.jobs import BLOCKED_MAX
 from ottla.protocol.message import SHARE
 
 from ...sdk import advise
@@ -91,11 +90,13 @@ def _problems(queue: "QueueDescription", now_ms: int) -> Iterator[QueueProblem]:
     show = f"ottla queue show {visible(quote(queue.topic))} -g {visible(quote(queue.group))}"
     age_s = 0.0 if queue.oldest_ms is None else (now_ms - queue.oldest_ms) / 1000
     stalled = [each for each in queue.partitions if each.is_stalled]
-    if any(each.blocked >= BLOCKED_MAX for each in stalled):
-        what = (
-            f"{name} has {BLOCKED_MAX:,} jobs in a partition that wait for their keys, so other keys wait behind them."
+    if stalled:
+        what = f"{name} has so many keys with unfinished jobs, or delayed jobs, that later ones wait behind them."
+        yield (
+            True,
+            what,
+            f"If jobs wait for retries, find out why they fail. Otherwise use more partitions. See: {show}",
         )
-        yield True, what, f"Find the keys that block, and let their jobs finish or reject them: {show}"
     if queue.dying:
         what = f"{counted(queue.dying, 'dead job')} of {name} cannot be written to the dead-letter topic."
         yield True, what, f"Find out if that topic can be written: {show}"
@@ -104,6 +105,3 @@ def _problems(queue: "QueueDescription", now_ms: int) -> Iterator[QueueProblem]:
         # Deleting the group would let its other topics deliver their finished jobs again.
         skip = f"ottla group seek {visible(quote(queue.group))} -t {visible(quote(queue.topic))} --to end"
         yield False, what, f"Start a worker. If nobody needs the jobs, stop the group's workers, and skip them: {skip}"
-    if any(each.blocked < BLOCKED_MAX for each in stalled):
-        what = f"{name} has so many delayed jobs that later ones wait behind them."
-        yield True, what, "If they wait for retries, find out why they fail. Otherwise use more partitions."

@@ -3,16 +3,10 @@
 import random
 
 import pytest
-from msgspec.structs import replace
 
-from ottla.broker.coordinator.share.shard import ShareCoordinatorShard, decode_record, encode_record
-from ottla.broker.peers.coordinator_messages import InitializeState, ReadState, WriteState
-from ottla.broker.share import delay_buckets, in_flight_state
-from ottla.broker.share.in_flight_state import InFlightRecords
-from ottla.broker.share.limits import ShareLimits
-from ottla.broker.share.record_states import AcknowledgeType
+from ottla.broker.share import delay_buckets, in_flight_state, key_turns
 
-from .histories import KEY
+from .keyed_partition import RETRY, Partition
 
 
 @pytest.fixture(autouse=True)
@@ -22,76 +16,8 @@ def small_buckets(monkeypatch):
     monkeypatch.setattr(delay_buckets, "LOADED_MS", 20)
 
 
-class Partition:
-    """A leader and its share coordinator. ``log`` has each job's key and time, or None for a transaction marker."""
-
-    def __init__(self, log=(), *, ordered=False):
-        self.log, self.log_start, self.now_ms = list(log), 0, 1_000
-        self.limits = ShareLimits(ordered=ordered)
-        self.coordinator = ShareCoordinatorShard()
-        self.execute(InitializeState(KEY, 1, 0))
-        self.fail_over()
-
-    @property
-    def stored(self):
-        return self.coordinator.states[KEY]
-
-    def replay(self, records):
-        for record in records:
-            self.coordinator.replay(decode_record(*encode_record(record)), 0)
-
-    def execute(self, operation):
-        outcome = self.coordinator.decide((operation,), "waiter", 0)
-        self.replay(outcome.records)
-        return outcome.replies[0][1][0]
-
-    def write(self):
-        self.execute(WriteState(KEY, 1, 0, *self.jobs.write()))
-
-    def fail_over(self, cut=None):
-        self.replay(self.coordinator.old_snapshots(1 << 60, 1 << 60, [KEY], 1))
-        stored = self.execute(ReadState(KEY, 0))
-        start = stored.start if cut is None else min(cut, stored.start)
-        self.jobs = InFlightRecords(start, lambda: self.limits, lambda: 0.0, None)
-        self.jobs.restore(stored, cut, 0.0, self.now_ms)
-
-    def scan(self, target):
-        """Scan one batch of seven offsets, and return whether there was one."""
-        if target is None or (start := target.next_scan_offset) >= len(self.log) or not target.may_scan_further:
-            return False
-        end = min(len(self.log), start // 7 * 7 + 7)
-        found = {offset: self.log[offset] for offset in range(start // 7 * 7, end) if self.log[offset]}
-        times = {offset: due_ms for offset, (_, due_ms) in found.items() if due_ms}
-        target.add_scanned(end, list(found), times, self.now_ms, [key for key, _ in found.values()])
-        return True
-
-    def step(self):
-        self.jobs.trim(self.log_start)
-        self.jobs.expire(0.0, self.now_ms)
-        return self.scan(self.jobs) | self.jobs.release_due(self.now_ms, 1) | self.scan(self.jobs.buckets.scan)
-
-    def take(self):
-        while self.step() and not self.jobs.has_available:
-            pass
-        taken = [each.first for each in self.jobs.acquire("worker", 1)]
-        self.write()
-        return taken
-
-    def finish(self, offset):
-        assert self.jobs.acknowledge(offset, AcknowledgeType.ACK, 0.0, self.now_ms)
-        self.write()
-
-    def work_off(self):
-        done = []
-        while taken := self.take():
-            self.finish(*taken)
-            done += taken
-        return done
-
-
 @pytest.mark.parametrize("ordered", [False, True])
-def test_the_state_grows_with_the_buckets_and_not_with_the_jobs(ordered, monkeypatch):
-    monkeypatch.setattr(in_flight_state, "DELAYED_MAX", 50)
+def test_the_state_grows_with_the_buckets_and_not_with_the_jobs(ordered):
     partition = Partition([(None, 5_000), None, (b"k", 0)] * 200, ordered=ordered)
     assert partition.work_off() == list(range(2, 600, 3))
     assert (len(partition.stored.jobs), partition.stored.finished) == (22, 400)
@@ -99,20 +25,20 @@ def test_the_state_grows_with_the_buckets_and_not_with_the_jobs(ordered, monkeyp
     partition.fail_over()
     assert partition.work_off() == []
     assert [partition.jobs.count_waiting(0, 600, now_ms) for now_ms in (4_999, 5_000)] == [0, 198]
-    partition.now_ms = 5_000
+    partition.wait(4_000)
     assert sorted(partition.work_off()) == list(range(0, 600, 3))
     assert (len(partition.stored.jobs), partition.stored.start) == (0, 600)
 
 
-def test_due_jobs_stay_in_their_buckets_while_too_many_wait_for_a_retry(monkeypatch):
-    monkeypatch.setattr(in_flight_state, "DELAYED_MAX", 30)
+def test_due_jobs_wait_while_too_many_wait_for_a_retry(monkeypatch):
+    monkeypatch.setattr(key_turns, "ASIDE_MAX", 60)
     partition = Partition([(None, 5_000)] * 200)
     partition.work_off()
-    partition.now_ms = 5_000
-    while taken := partition.take():
-        partition.jobs.acknowledge(*taken, AcknowledgeType.RETRY, 0.0, 5_000, delay_ms=1)
+    partition.wait(4_000)
+    while taken := partition.take(1):
+        partition.settle(*taken, RETRY, delay_ms=1)
     assert partition.jobs.delayed < 40
-    partition.now_ms += 1
+    partition.wait(1)
     assert sorted(partition.work_off()) == list(range(200))
 
 
@@ -123,7 +49,7 @@ def test_a_clock_that_is_set_back_repeats_no_finished_job():
     partition.log.append((None, 800))
     assert partition.work_off() == []
     partition.fail_over()
-    partition.now_ms = 1_000
+    partition.wait(300)
     assert partition.work_off() == [4]
 
 
@@ -135,7 +61,8 @@ def test_retention_reports_exactly_the_delayed_jobs_that_it_deletes():
 
 
 @pytest.mark.parametrize("seed", [0])
-def test_random_histories(seed):
+def test_random_histories(seed, monkeypatch):
+    monkeypatch.setattr(key_turns, "KEY_READY_MAX", 3)
     for number in range(25):
         check_history(random.Random(f"{seed}-{number}"))
 
@@ -159,7 +86,7 @@ def check_history(rng):
                     log.append((rng.choice([None, None, b"a", b"b"]), due_ms) if rng.random() < 0.9 else None)
             case 1:
                 waiting = set(unfinished()) - held
-                if taken := partition.take():
+                if taken := partition.take(1, steps=1):
                     assert taken[0] in waiting
                     assert log[taken[0]][1] <= latest_ms
                     assert is_free(*taken)
@@ -167,19 +94,18 @@ def check_history(rng):
                 else:
                     assert not [each for each in waiting if log[each][1] <= partition.now_ms and is_free(each)]
             case 2 if held:
-                partition.finish(offset := rng.choice(sorted(held)))
+                partition.settle(offset := rng.choice(sorted(held)))
                 held.remove(offset)
                 done.add(offset)
             case 3:
-                partition.now_ms += rng.randrange(-8, 16)
+                partition.wait(rng.randrange(-8, 16))
                 latest_ms = max(latest_ms, partition.now_ms)
             case 4:
                 partition.fail_over()
             case 5:
                 partition.step()
             case 6:
-                partition.limits = replace(partition.limits, ordered=not partition.limits.ordered)
-                partition.jobs.scan_again()
+                partition.change(ordered=not partition.limits.ordered)
             case 7:
                 partition.log_start = rng.randint(partition.log_start, len(log))
             case 8:  # an unclean election
@@ -188,7 +114,7 @@ def check_history(rng):
                 partition.fail_over(cut=len(log))
                 partition.write()
     for offset in held:
-        partition.finish(offset)
-    partition.now_ms = latest_ms + 100
+        partition.settle(offset)
+    partition.wait(latest_ms + 100 - partition.now_ms)
     assert sorted(partition.work_off()) == sorted(set(unfinished()) - held)
     assert (partition.stored.start, len(partition.stored.jobs)) == (len(log), 0)

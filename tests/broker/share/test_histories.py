@@ -80,17 +80,12 @@ def locks_end_with_leader(patch):
     )
 
 
-def starts_with(new, offset):
-    return len(new) > 0 and new.next.start == offset
-
-
 def start_skips_held(patch):
     def advance(self):
-        while self.start < self.end and self.start not in self._available and not starts_with(self.new, self.start):
-            self.start += 1
+        self.start = max(self.start, min([*self.keys.first_in_line(), self.end]))
         self._finished.drop_below(self.start)
 
-    patch.setattr(in_flight_state.InFlightRecords, "_advance", advance)
+    patch.setattr(in_flight_state.InFlightRecords, "advance", advance)
 
 
 def dying_forgotten(patch):

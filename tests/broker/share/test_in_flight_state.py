@@ -54,6 +54,7 @@ def test_a_late_acknowledgement_of_a_dead_job_is_refused() -> None:
     assert not jobs.acknowledge(second, AcknowledgeType.ACK, 15.0, 0, acquisition=1), "below the start offset"
     assert (jobs.counts["dead"], jobs.counts[AcknowledgeType.ACK.value]) == (1, 1)
     assert jobs.revive(second, 1, 0)
+    jobs.add_scanned(2, [second], {}, 0)
     jobs.acquire("worker", 1)
     assert all(jobs.acknowledge(second, AcknowledgeType.ACK, 15.0, 0, acquisition=2) for _ in range(2))
 
@@ -170,9 +171,11 @@ def test_retention_takes_jobs_from_workers_and_from_those_that_wait() -> None:
     jobs = jobs_with(10)
     jobs.acquire("worker", 6)
     jobs.trim(Offset(3))
-    assert (jobs.start, jobs.held, len(jobs.new)) == (3, 3, 4)
+    jobs.add_scanned(10, list(range(3, 10)), {}, 0)
+    assert (jobs.start, jobs.held, jobs.keys.waiting) == (3, 3, 4)
     jobs.trim(Offset(8))
-    assert (jobs.start, jobs.held, len(jobs.new)) == (8, 0, 2)
+    jobs.add_scanned(10, [8, 9], {}, 0)
+    assert (jobs.start, jobs.held, jobs.keys.waiting) == (8, 0, 2)
     assert offsets_of(jobs.acquire("worker", 9)) == [8, 9]
 
 
@@ -185,6 +188,7 @@ def test_a_postponed_job_keeps_its_delay_and_its_attempts_with_the_next_leader(d
     written = jobs.write()
     jobs = InFlightRecords(Offset(0), lambda: limits, lambda: 0.0)
     jobs.restore(StateResult(ErrorCode.NONE, number=written.number, jobs=written.jobs), None, 0.0, 0)
+    jobs.add_scanned(1, [0], {}, 0)
     jobs.expire(0.0, until_ms - 1)
     assert not jobs.acquire("worker", 1)
     jobs.expire(0.0, until_ms)

@@ -31,7 +31,7 @@ def test_what_needs_somebody_is_named():
     assert "delayed" in found(delayed=20_000, is_stalled=True)[0]
     assert found(delayed=1_000_000) == []
     [stalled] = found(waiting=30_000, blocked=20_000, is_stalled=True, age_h=3)
-    assert "other keys wait behind them" in stalled
+    assert "so many keys with unfinished jobs" in stalled
 
 
 @pytest.mark.parametrize(("counts", "expected"), [([1, 1, 0], 0), ([1] * 4, 1)])

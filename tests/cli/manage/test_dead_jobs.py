@@ -59,7 +59,7 @@ def test_a_retry_does_not_repeat_the_jobs_of_an_earlier_one(capsys, monkeypatch)
     def listed(group):
         values = sorted(row["value"] for row in json.loads(dead(group, "-o", "json")))
         with urlopen(f"http://{servers.servers[0]}/v1/queues/mails/groups/{group}/dead-letters") as response:
-            assert json.load(response) == {"topic": "dlq.mails", "count": len(values), "exact": True}
+            assert json.load(response) == {"topic": "dlq.mails", "count": len(values), "exact": True, "keys": {}}
         assert shown("queue", "show", "mails", "-g", group)["dead_letters"] == len(values)
         assert shown("group", "show", group)["dead_letters"] == {"mails": len(values)}
         assert [row["dead_letters"] for row in shown("queue", "ls") if row["group"] == group] == [len(values)]
@@ -121,7 +121,7 @@ def test_a_dead_letter_stays_listed_while_its_retry_can_succeed(results, offset)
 
 async def test_a_user_who_cannot_record_retries_is_told_the_grant(capsys, monkeypatch):
     refused = NotAuthorized(ErrorCode.GROUP_AUTHORIZATION_FAILED, "refused")
-    monkeypatch.setattr(dead_letters, "retried_offsets", AsyncMock(side_effect=refused))
+    monkeypatch.setattr(dead_letters, "retry_marks", AsyncMock(side_effect=refused))
     assert await dead_letters.QueueDeadJobs(None, "mails", "senders", print)._retried("dlq.mails") == {}
     assert "ottla acl grant USER read group:senders:mails-retried" in capsys.readouterr().out
     with pytest.raises(NotAuthorized):  # a program reads no warnings

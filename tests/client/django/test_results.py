@@ -129,6 +129,15 @@ def test_tasks_with_one_key_run_in_order(project):
     assert sorted((n for [n] in lines), key=lambda n: n % 2) == [*range(0, 12, 2), *range(1, 12, 2)]
 
 
+def test_a_worker_sets_the_limits_of_keys(project):
+    project.options |= {"key_concurrency": 2, "key_rate": 50}
+    project.run("with_key(evaluates, 7).enqueue('say(7)')")
+    assert project.work(1)[0] == [[7]]
+    with sync.connect(project.servers) as client:
+        configs = {each.name: each.value for each in client.admin.group_config(f"{project.prefix}workers")}
+    assert (configs["share.key.concurrency.limit"], configs["share.key.rate.limit"]) == ("2", "50.0")
+
+
 def test_a_schedule_of_the_settings_runs_its_task(project):
     tick = {"task": "jobs.evaluates", "args": ["say(context.task_result.id)"], "every": 0.2, "queue_name": "mail"}
     project.options["schedules"] = {"tick": tick}

@@ -3,7 +3,6 @@ both.
 """
 
 from collections.abc import Iterator
-from heapq import heappush
 from typing import Any
 
 from msgspec.structs import replace
@@ -96,13 +95,12 @@ def _ends_locks_of_finished_jobs(
         if offset >= jobs.start and jobs._finished.state_of(offset) is StoredState.DONE:
             jobs._finished.remove(offset)
             jobs._jobs[offset] = InFlightRecord(acquisition=1)
-            heappush(jobs._available, offset)
+            jobs.scan_again()
 
 
 def _skips_what_is_held(jobs: InFlightRecords) -> None:
-    is_new = {jobs.new.next.start} if jobs.new else set()
-    while jobs.start < jobs.end and jobs.start not in jobs._available and jobs.start not in is_new:
-        jobs.start += 1  # type: ignore[assignment]
+    waiting = [key.ready[0] for key in jobs.keys.all.values() if key.ready]
+    jobs.start = max(jobs.start, min([*waiting, jobs.end]))  # type: ignore[assignment]
     jobs._finished.drop_below(jobs.start)
 
 
@@ -117,9 +115,12 @@ def _deletes_too_much(context: ShareCoordinatorContext) -> Iterator[None]:
 
 def _releases_key_at_failure(jobs: InFlightRecords, offset: Any, *rest: Any, fail: Any = InFlightRecords._fail) -> None:
     fail(jobs, offset, *rest)
-    if jobs.order is not None and offset in jobs._jobs:
-        jobs._release_key(offset)
-        jobs.order.add(offset, None, is_locked=False)
+    job = jobs._jobs.get(offset)
+    if job is not None and job.key is not None and job.not_before_ms:
+        key, job.key = job.key, jobs.keys.get(None)
+        jobs.keys.end_aside(key, offset)
+        jobs.keys.set_aside(job.key, offset)
+        jobs.keys.update(key)
 
 
 def _skips_keys_of_restored_jobs(
@@ -176,7 +177,7 @@ QUEUES: dict[str, Bug] = {
         "KAFKA-18084",
     ),
     "start_skips_held": Bug(
-        put(InFlightRecords, "_advance", _skips_what_is_held), "The progress passes only finished jobs", "NATS #8102"
+        put(InFlightRecords, "advance", _skips_what_is_held), "The progress passes only finished jobs", "NATS #8102"
     ),
     "give_back_counts": Bug(
         put(InFlightRecords, "acknowledge", _counts_what_was_given_back),
