@@ -194,6 +194,10 @@ class BaseConsumer[K = bytes, V = bytes](ABC):
         return await self._next_record(self._holder(), seconds_from_zero("timeout_s", timeout_s))
 
     async def _next_record(self, holder: Holder | None, timeout_s: float | None) -> ConsumerRecord[K, V] | None:
+        if timeout_s is not None and not self._fetcher.first_start.is_done:
+            timeout_s = await self._fetcher.first_start.time_left(self.start, timeout_s)
+            if timeout_s is None:
+                return None
         await self._ready()
         record = self._reader.take()
         if record is None:
@@ -258,6 +262,10 @@ class BaseConsumer[K = bytes, V = bytes](ABC):
         self, max_records: int, max_wait: float | None, timeout_s: float | None, *, is_ahead: bool = False
     ) -> Delivery:
         """Collect the next records as a pending Delivery. It is empty if none arrives within ``timeout_s``."""
+        if timeout_s is not None and not self._fetcher.first_start.is_done:
+            timeout_s = await self._fetcher.first_start.time_left(self.start, timeout_s)
+            if timeout_s is None:
+                return Delivery([])
         await self._ready()
         with self._collecting(delivery := Delivery([])):
             if (first := self._reader.take() or await self._reader.poll(timeout_s)) is not None:

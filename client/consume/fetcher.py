@@ -54,6 +54,7 @@ from ..cluster.tasks import TaskSupervisor
 from ..errors import AuthenticationFailed, NotAuthorized, OttlaError, TopicNotFound
 from .fetch_buffer import FetchBuffer
 from .fetch_exchange import METADATA_AGE_S, FetchExchange, FetchTarget
+from .first_poll import BackgroundStart
 from .offsets import learn_ends, list_offsets_of
 from .options import ConsumerOptions, FetchedBatch, FetchFailure, LogTruncated, PartitionState, consumer_closed
 
@@ -100,6 +101,7 @@ class Fetcher:
         self.partitions: dict[TopicPartition, PartitionState] = {}
         self.growing: dict[str, TopicId] = {}
         self.needs: list[Need] = []  # the permissions of a consumer in a group, for the hint of a refusal
+        self.first_start = BackgroundStart()
         self.read_ahead = FetchBuffer(options.prefetch_bytes)
         self.takes_turns = False  # whether partitions have had to wait for the handlers of the current ``run``
         self._revoked: dict[TopicIdPartition, tuple[PartitionState, float]] = {}  # with the time of expiry
@@ -195,6 +197,7 @@ class Fetcher:
 
     async def close(self) -> None:
         self.shut()
+        await self.first_start.stop()
         await self._jobs.close()
         self.read_ahead.clear()
 
