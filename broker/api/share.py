@@ -125,8 +125,9 @@ class ShareApi:
             share_partition = self.queues.share_partition(
                 SharePartitionKey(request.group_id, request.topic_id, partition)
             )
-            await share_partition.loaded()
+            in_flight = await share_partition.loaded()
             await share_partition.scan_keys(until_s)
+            in_flight.count_keys()
             keys += await share_partition.replica.loader.read(describe_keys, share_partition)
             return await share_partition.replica.loader.read(_described, share_partition)
         except ApiError as refused:

@@ -68,6 +68,8 @@ FULL_REASONS_MAX = 2_000
 """With more archiving jobs than this, a stored reason is cut to a tenth of that size."""
 LINE_MAX = 10_000
 """With so many keys in line the scan pauses, since any further key would get its turn only after them."""
+FRESH_MAX = 1_000
+"""The most scanned jobs that wait for a fetch without being handed to their keys."""
 BUCKETS_MAX = 20_000
 TRACKED_MAX, UNPARKED_MAX = 110_000, 20_000
 """The scan stops at so many jobs aside and ranges of ready jobs. The second applies while no key may be parked."""
@@ -132,6 +134,11 @@ class InFlightRecords:
         self._topic, self._configured = topic, limits()
         # Invariant: parked jobs are in ``_finished`` as done, and ``start`` does not pass them.
         self.keys = KeyTurns(self._configured.of_keys(topic))
+        # The fast path of a queue without a backlog: if one fetch takes all jobs, there is no turn to decide. So the
+        # keys of the latest adjacent jobs, and of such runs, are only noted, until ``count_keys`` needs them.
+        self._fresh: list[KeyName] = []
+        self._fresh_from = start
+        self._has_uncounted_runs = False
         self._turns: list[Key] = []  # of the last call of ``acquire``
         # Two heaps: the ends of delays, and the ends of locks. An entry stays when its job changes, so each use checks
         # the job's state again.
@@ -168,7 +175,11 @@ class InFlightRecords:
         if job is None and (run := self._runs.find(offset)) is not None:
             self._runs.cut(run, offset, offset)
             job = self._jobs[offset] = _job_of(run)
-            job.key = self._run_keys.pop(offset, None) or self.keys.get(None)
+            if run.names is None:
+                job.key = self._run_keys.pop(offset, None) or self.keys.get(None)
+            else:
+                job.key = self.keys.get(run.names[offset - run.names_from])
+                self._place(offset, job)
         return job
 
     # --- steps that several events share -----------------------------------------------------------------------------
@@ -284,7 +295,22 @@ class InFlightRecords:
             if limits.ordered != self.keys.limits.ordered:
                 self.scan_again()
             elif (of_keys := limits.of_keys(self._topic)) != self.keys.limits:
+                self.count_keys()
                 self.keys.configure(of_keys)
+
+    def count_keys(self) -> None:
+        """Leave the fast path: tell the keys of all their running and ready jobs."""
+        for run in self._runs if self._has_uncounted_runs else ():
+            if run.names is not None:
+                for offset in range(run.first, run.last + 1):
+                    key = self.keys.get(name := run.names[offset - run.names_from])
+                    key.running += 1
+                    self.keys.update(key)
+                    if name is not None:
+                        self._run_keys[offset] = key
+                run.names = None
+        names, self._fresh, self._has_uncounted_runs = self._fresh, [], False
+        self._add_adjacent(self._fresh_from, names)
 
     def scan_again(self) -> None:
         """Restart the scan at the start offset with the group's current configs. Stored job states stay."""
@@ -293,6 +319,7 @@ class InFlightRecords:
                 self._job(Offset(offset))
         for job in self._jobs.values():
             job.key = None
+        self._fresh = []
         self.keys.forget_jobs()
         self.keys.configure(self._limits().of_keys(self._topic))
         self.buckets.set_ordered(is_ordered=self.keys.limits.ordered)
@@ -534,9 +561,11 @@ class InFlightRecords:
             and offsets[-1] + 1 == end == at + len(offsets)
             and not delayed
         ):
-            self._add_adjacent(at, keys or repeat(None, len(offsets)), now_ms)
+            self._add_fresh(at, keys or [None] * len(offsets))
             self.end = end
             return
+        if offsets:
+            self.count_keys()
         for index, offset in enumerate(offsets):
             if offset < at:
                 continue
@@ -550,13 +579,26 @@ class InFlightRecords:
         self.end = end
         self.advance()
 
-    def _add_adjacent(self, first: int, names: Iterable[KeyName], now_ms: int) -> None:
+    def _add_fresh(self, first: Offset, names: Sequence[KeyName]) -> None:
         """Add adjacent jobs without a delivery time, which are scanned for the first time."""
+        if not self._fresh:
+            self._fresh_from = first
+        if (
+            first == self._fresh_from + len(self._fresh)
+            and len(self._fresh) + len(names) <= FRESH_MAX
+            and self.keys.is_quiet
+        ):
+            self._fresh += names
+        else:
+            self.count_keys()
+            self._add_adjacent(first, names)
+
+    def _add_adjacent(self, first: int, names: Iterable[KeyName]) -> None:
         keys, parked = self.keys, self.keys.parked.all
         for name, equal in groupby(names):
             key, end = keys.get(name), first + len([*equal])
             if name in parked or ((key.waiting or key.aside) and self.stores_keys and keys.is_crowded(key, first)):
-                self._park(key, first, end, 0, now_ms)
+                self._park(key, first, end, 0, 0)
             else:
                 keys.add(key, first, end)
             first = end
@@ -659,6 +701,7 @@ class InFlightRecords:
         held = (offset for offset, job in self._jobs.items() if job.stage is RecordState.HELD) if self.held else ()
         firsts = [
             *self.keys.first_in_line(),
+            *([self._fresh_from] if self._fresh else []),
             *islice(
                 (each.offsets[0] if each.offsets else each.first for each in self.buckets.all if each.due_ms <= now_ms),
                 1,
@@ -676,13 +719,13 @@ class InFlightRecords:
     @property
     def has_available(self) -> bool:
         """Whether a job can be acquired now."""
-        return self.keys.in_line > 0 and self._capacity > 0 and not self._awaits_scan
+        return bool(self.keys.in_line or self._fresh) and self._capacity > 0 and not self._awaits_scan
 
     def has_enough(self, wanted: int) -> bool:
         """Return whether a fetch of ``wanted`` jobs need not wait for a further scan. This is an estimate."""
         keys = self.keys
         offered = keys.in_line if keys.limits.running_max or keys.limits.rate else keys.waiting + keys.parked.size
-        return self._capacity <= 0 or (offered >= wanted and self.has_available)
+        return self._capacity <= 0 or (offered + len(self._fresh) >= wanted and self.has_available)
 
     @property
     def took_turns(self) -> bool:
@@ -708,7 +751,11 @@ class InFlightRecords:
         acquired_ranges: list[AcquiredRange] = []
         new: list[tuple[int, int]] = []
         self._turns = []
-        count = count if self.has_available else 0
+        if not self.has_available:
+            return []
+        if keys.is_quiet and len(self._fresh) <= min(count, self._capacity):
+            return [self._acquire_fresh(member)]
+        self.count_keys()
         while keys.in_line and (left := min(count + before, limits.locks_max - len(self.archiving)) - self.held) > 0:
             key = keys.next
             offset = keys.next_offset(key)
@@ -733,6 +780,14 @@ class InFlightRecords:
             self._changed.append((first, last))
             acquired_ranges.append(AcquiredRange(first, last, 1, 1, limits.attempts_max <= 1))
         return sorted(acquired_ranges)
+
+    def _acquire_fresh(self, member: str) -> AcquiredRange:
+        names, self._fresh, self._has_uncounted_runs = self._fresh, [], True
+        first, last = self._fresh_from, Offset(self._fresh_from + len(names) - 1)
+        self.held += len(names)
+        self._runs.add(AcquiredRun(first, last, member, None, names, first))
+        self._changed.append((first, last))
+        return AcquiredRange(first, last, 1, 1, self._limits().attempts_max <= 1)
 
     def _to_end_of_batch(self, key: Key, first: int, count: int, batch_end: Callable[[Offset], Offset]) -> int:
         """Return ``count``, or a little more if so many jobs from ``first`` on end with a batch."""
@@ -795,6 +850,9 @@ class InFlightRecords:
 
     def unacquire(self, jobs: Sequence[AcquiredRange]) -> None:
         """Undo acquisitions whose jobs will not be sent. There must be no await between ``acquire`` and this call."""
+        if not jobs:
+            return
+        self.count_keys()
         for acquired in reversed(jobs):
             self.held -= acquired.size
             if (run := self._runs.find(acquired.first)) is not None:
@@ -809,8 +867,7 @@ class InFlightRecords:
                 assert key is not None
                 self.keys.add(key, offset, offset + 1)
                 self.keys.begin(key, -1)
-        if jobs:
-            self.keys.to_front(reversed(self._turns))
+        self.keys.to_front(reversed(self._turns))
 
     def begin_locks(self, jobs: Sequence[AcquiredRange], now_s: float) -> None:
         """Start the lock timeouts of acquired jobs, now that their response is being sent."""
@@ -941,7 +998,8 @@ class InFlightRecords:
             at = Offset(at + 1)
         for run, begin, end in runs:
             self._runs.cut(run, begin, end)
-            self._end_running(begin, end)
+            if run.names is None:
+                self._end_running(begin, end)
         for offset in single:
             if (key := self._jobs.pop(offset).key) is not None:
                 key.running -= 1

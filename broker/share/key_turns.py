@@ -20,7 +20,7 @@ became ordered, or when an earlier one was revived.
 Only postponements are stored. The rest follows from the log and the states of the jobs, so a new leader scans again.
 
 Invariant: each unfinished job that the scan has passed, unless it is in a delay bucket, is either ``running``,
-``ready``, ``aside`` or parked in its key.
+``ready``, ``aside`` or parked in its key, once ``InFlightRecords.count_keys`` has been called.
 """
 
 from array import array
@@ -126,6 +126,13 @@ class KeyTurns:
         if not self._line or (self.in_line == 1 and self.next.name is None):
             return 0
         return min(self._line)
+
+    @property
+    def is_quiet(self) -> bool:
+        """Whether no key is in line, and every key would get a new job at once."""
+        limits = self.limits
+        is_limited = limits.running_max or limits.rate or limits.paused or self.postponed or self._next_ms
+        return not (self.in_line or self.parked.size or is_limited) and self.aside < ASIDE_MAX // (ASIDE_SHARE + 1)
 
     @property
     def next(self) -> Key:

@@ -210,13 +210,16 @@ class FinishedRanges:
 class AcquiredRun:
     """A range of consecutive jobs that one worker holds, all in their first delivery.
 
-    ``until_s`` is when their lock expires. It is None while the response that delivers them is pending.
+    ``until_s`` is when their lock expires. It is None while the response that delivers them is pending. If their keys
+    do not count them as running yet, ``names`` has the key of each offset from ``names_from`` on.
     """
 
     first: Offset
     last: Offset
     member: str
     until_s: float | None = None
+    names: list[bytes | None] | None = None
+    names_from: int = 0
 
 
 class AcquiredRuns:
@@ -242,7 +245,7 @@ class AcquiredRuns:
     def cut(self, run: AcquiredRun, first: Offset, last: Offset) -> None:
         """Remove the jobs from ``first`` to ``last``, which must lie within ``run``."""
         if first > run.first and last < run.last:
-            self.add(AcquiredRun(Offset(last + 1), run.last, run.member, run.until_s))
+            self.add(AcquiredRun(Offset(last + 1), run.last, run.member, run.until_s, run.names, run.names_from))
             run.last = Offset(first - 1)
         elif first > run.first:
             run.last = Offset(first - 1)

@@ -267,6 +267,13 @@ class Model:
         assert all(getattr(keys, name) == count for name, count in totals.items())
         assert keys.parked.size == sum(each.size for each in keys.parked.all.values())
 
+    def check_running(self):
+        jobs = self.partition.jobs
+        jobs.count_keys()
+        running = Counter({name: key.running for name, key in jobs.keys.all.items()})
+        assert running >= Counter(self.key(offset) for offset in self.locks if offset < jobs.end)
+        assert running <= Counter(map(self.key, self.locks))
+
     def run(self):
         events = {
             self.send: 6,
@@ -277,6 +284,7 @@ class Model:
             self.write_dead_letters: 3,
             self.fail_over: 2,
             self.undo: 2,
+            self.check_running: 1,
             self.configure: 1,
             self.revive: 0.5,
             self.trim: 0.3,

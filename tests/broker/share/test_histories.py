@@ -82,6 +82,7 @@ def locks_end_with_leader(patch):
 
 def start_skips_held(patch):
     def advance(self):
+        self.count_keys()
         self.start = max(self.start, min([*self.keys.first_in_line(), self.end]))
         self._finished.drop_below(self.start)
 

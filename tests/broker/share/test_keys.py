@@ -25,7 +25,7 @@ def small_limits(monkeypatch):
     for module, values in {
         key_turns: {"KEY_READY_MAX": 3, "READY_MAX": 5},
         parked_keys: {"KEY_CACHED_MIN": 1, "KEY_CACHED_MAX": 3, "CACHED_MAX": 4, "SCAN_OFFSETS_MAX": 17},
-        in_flight_state: {"BUCKETS_FROM": 2, "READY_MAX": 1_000},
+        in_flight_state: {"BUCKETS_FROM": 2, "READY_MAX": 1_000, "FRESH_MAX": 9},
         delay_buckets: {"BUCKET_JOBS_MAX": 6, "LOADED_MS": 500},
     }.items():
         for name, value in values.items():
@@ -130,6 +130,7 @@ def test_failing_keys_stop_using_attempts_and_hold_up_no_other(monkeypatch):
 
 def test_at_the_limit_of_keys_later_jobs_wait(monkeypatch):
     monkeypatch.setattr(in_flight_state, "KEYS_MAX", 3)
+    monkeypatch.setattr(in_flight_state, "FRESH_MAX", 0)
     partition = Partition(jobs(b"a", b"b", b"c", b"d"), batch=1)
     assert (partition.take(), partition.jobs.is_full) == ([0, 1, 2], True)
     partition.settle(1)

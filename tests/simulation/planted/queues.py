@@ -99,6 +99,7 @@ def _ends_locks_of_finished_jobs(
 
 
 def _skips_what_is_held(jobs: InFlightRecords) -> None:
+    jobs.count_keys()
     waiting = [key.ready[0] for key in jobs.keys.all.values() if key.ready]
     jobs.start = max(jobs.start, min([*waiting, jobs.end]))  # type: ignore[assignment]
     jobs._finished.drop_below(jobs.start)
