@@ -162,7 +162,7 @@ class Job(JobFields[K, V]):
     and the job is retried. Raising Retry or Reject chooses the outcome.
     """
 
-    __slots__ = ("_acknowledger", "_calls", "rank", "settled", "together", "until_s")
+    __slots__ = ("_acknowledger", "_calls", "rank", "settled", "together", "turn", "until_s")
 
     def __init__(
         self,
@@ -183,6 +183,7 @@ class Job(JobFields[K, V]):
         self.until_s = until_s
         self.rank = rank  # the number of its topic, if the queue has several
         self.together = together  # the most jobs that the worker may have at once with this one, or 0
+        self.turn = 0  # among the worker's prefetched jobs
         self.settled = False
 
     async def ack(self) -> None:

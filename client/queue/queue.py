@@ -33,6 +33,7 @@ from .job_fetcher import RENEWAL_FORBIDDEN, OnAcknowledged
 from .runner import GRACE_S, JobSource, Outcomes, Runner, grace_of, run_options
 from .shared_fetcher import QueueCallbacks, SharedFetcher, SharedFetchers
 from .sigterm import finishing_at_sigterm, let_others_finish
+from .turns import PrefetchTurns
 
 log = logging.getLogger("ottla.client")
 
@@ -92,6 +93,7 @@ class Queue[K = bytes, V = bytes]:
         self._coordinator = GroupCoordinatorClient(cluster, group)
         self._fetcher: SharedFetcher | None = None  # None until the queue is open
         self._ready: deque[Job[K, V]] = deque()
+        self._turns = PrefetchTurns(self._ready)
         self._waiting: deque[asyncio.Future[Job[K, V] | None]] = deque()
         self._in_progress: dict[Job[K, V], float] = {}  # and since when
         self._holders: dict[Job[K, V], Holder] = {}  # of the jobs of loops, and of interrupted blocks
@@ -298,9 +300,11 @@ class Queue[K = bytes, V = bytes]:
                 self._acknowledge(job, ACK)
                 continue
             job.record = result
-            self._ready.append(job)
+            self._turns.append(job, record.key)
             if together:
                 self._suspects[job] = inf
+        if len(self._ready) > len(self._waiting):
+            self._turns.sort()
         self._moved_s = self._cluster.clock.monotonic()
         self._note_running(self._moved_s)
         if self._stopped or self._moved_s < self._resumed_s + RESUMED_S:

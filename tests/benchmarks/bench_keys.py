@@ -40,8 +40,8 @@ async def filled(client: Client, keys) -> str:
     return name
 
 
-async def others_p99_ms(client: Client, name: str) -> float:
-    """Return the p99 wait of 1,000 keys that send a job each, at 100 a second, to 20 handlers with jobs of 20 ms."""
+async def others_p99_ms(client: Client, name: str, job_s: float, key_concurrency: int) -> float:
+    """Return the p99 wait of 1,000 keys that send a job each, at 100 a second, to 20 handlers."""
     waits = []
 
     async def handle(job) -> None:
@@ -49,10 +49,12 @@ async def others_p99_ms(client: Client, name: str) -> float:
             waits.append(time.perf_counter() - float(job.value))
         if len(waits) == 1_000:
             queue.stop()
-        await asyncio.sleep(0.02)
+        await asyncio.sleep(job_s)
 
+    await client.admin.set_queue(name, key_concurrency=key_concurrency)
     async with client.queue(name, group=name) as queue, client.producer(linger_ms=0) as producer:
         running = asyncio.create_task(queue.run(handle, concurrency=20))
+        await asyncio.sleep(0.5)
         for number in range(1_000):
             await asyncio.sleep(0.01)
             producer.send_nowait(name, b"%f" % time.perf_counter(), key=b"%d" % number)
@@ -73,10 +75,13 @@ async def backlog(jobs: int, rounds: int) -> None:
                 f"{count:9,} jobs of {tenants} keys: scanned in {time.perf_counter() - began:.1f} s, with "
                 f"{node.cpu_seconds() - cpu_s:.1f} s of CPU and {(node.rss_bytes() - rss) / 1e6:.1f} MB more memory"
             )
-            for _ in range(rounds if (count, tenants) == (jobs, 1) else 0):
-                alone_ms = await others_p99_ms(client, await filled(client, ()))
-                beside_ms = await others_p99_ms(client, name)
-                print(f"p99 wait: {alone_ms:.1f} ms alone, {beside_ms:.1f} ms beside it: {beside_ms / alone_ms:.2f}")
+            for case in [(0.02, 5), (0.02, 0), (0.001, 0)] * (rounds if (count, tenants) == (jobs, 1) else 0):
+                alone_ms = await others_p99_ms(client, await filled(client, ()), *case)
+                beside_ms = await others_p99_ms(client, name, *case)
+                print(
+                    f"p99 wait with jobs of {case[0]} s and the limit {case[1]}: {alone_ms:.1f} ms alone, and "
+                    f"{beside_ms:.1f} ms beside the backlog, which is {beside_ms / alone_ms:.2f} times as much"
+                )
 
 
 async def limit(jobs: int, rounds: int) -> None:
