@@ -189,7 +189,7 @@ class KeyTurns:
             most = min(most, self.limits.running_max - key.running)
         if key.name is not None and self.limits.rate:
             most = min(most, 1 + int((self.now_ms - self._rate_ms(key.name)) * self.limits.rate / 1000))
-        return most
+        return max(1, most)  # the clock may have been set back since the key entered the line
 
     def reason(self, key: Key) -> str:
         """Return why a key gets no jobs although workers may be free, or "" if it does. See ``BlockingKey``."""

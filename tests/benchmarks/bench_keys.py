@@ -1,13 +1,14 @@
 """What one key's backlog costs the other keys of a queue, and its leader. It uses one node and one partition.
 
-    python -m tests.benchmarks.bench_keys [backlog] [limit] [cost] [--jobs 1000000] [--rounds 3]
+    python -m tests.benchmarks.bench_keys [backlog] [limit] [cost] [drain] [--jobs 1000000] [--rounds 3]
 
-Nothing is asserted. ``cost`` also runs with earlier releases.
+Nothing is asserted. ``cost`` and ``drain`` also run with earlier releases.
 """
 
 import argparse
 import asyncio
 import itertools
+import random
 import statistics
 import tempfile
 import time
@@ -131,15 +132,36 @@ async def cost(jobs: int, rounds: int) -> None:
             print(f"{label:20} {node_us:5.1f} µs in the node, and {own_us:5.1f} µs in the program")
 
 
+async def drain(jobs: int, rounds: int) -> None:
+    """The node's CPU time for each job of a backlog of 100,000."""
+
+    async def handle(job) -> None:
+        pass
+
+    shapes = {
+        "no keys": lambda number: None,
+        "a key for each job": lambda number: b"%d" % number,
+        "200 keys in random order": lambda number: b"%d" % random.randrange(200),
+        "200 keys, one after another": lambda number: b"%d" % (number // 500),
+    }
+    async with new_node() as (node, client):
+        for label, key_of in shapes.items():
+            name = await filled(client, map(key_of, range(100_000)))
+            async with client.queue(name, group=name) as queue:
+                node_s = node.cpu_seconds()
+                await queue.run(handle, concurrency=100, limit=100_000)
+            print(f"{label:30} {(node.cpu_seconds() - node_s) * 10:5.1f} µs in the node")
+
+
 async def main(parts: list[str], jobs: int, rounds: int) -> None:
-    for part in (backlog, limit, cost):
+    for part in (backlog, limit, cost, drain):
         if not parts or part.__name__ in parts:
             await part(jobs, rounds)
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("parts", nargs="*", choices=["backlog", "limit", "cost"])
+    parser.add_argument("parts", nargs="*", choices=["backlog", "limit", "cost", "drain"])
     parser.add_argument("--jobs", type=int, default=1_000_000)
     parser.add_argument("--rounds", type=int, default=3)
     uvloop.run(main(**vars(parser.parse_args())))
