@@ -42,6 +42,7 @@ nav:
       - guides/streams.md
       - guides/windows.md
       - guides/joins.md
+      - guides/fleet.md
       - guides/streams-releases.md
       - guides/tables.md
   - Copy data in and out:

@@ -110,7 +110,8 @@ async def retried_offsets(cluster: Cluster, topic: str, group: str) -> dict[int,
     return {number: mark.offset for number, mark in (await retry_marks(cluster, topic, group)).items()}
 
 
-async def _read_from(cluster: Cluster, topic: str, retried: Mapping[int, int]) -> AsyncGenerator[StoredDeadLetter]:
+async def read_from(cluster: Cluster, topic: str, retried: Mapping[int, int]) -> AsyncGenerator[StoredDeadLetter]:
+    """Yield the dead letters from the offsets ``retried`` on. Raises OttlaError."""
     consumer: Consumer[bytes, bytes] = Consumer(cluster, topic, "earliest", None, ConsumerOptions())
     try:
         async with consumer:
@@ -130,7 +131,7 @@ async def _read_from(cluster: Cluster, topic: str, retried: Mapping[int, int]) -
 
 async def waiting_records(cluster: Cluster, topic: str, group: str) -> list[StoredDeadLetter]:
     """Return the dead letters that were not retried yet, in order within each partition. Raises OttlaError."""
-    return [record async for record in _read_from(cluster, topic, await retried_offsets(cluster, topic, group))]
+    return [record async for record in read_from(cluster, topic, await retried_offsets(cluster, topic, group))]
 
 
 def error_headers(record: ConsumerRecord[Any, Any], *prefixes: str) -> dict[str, str]:
@@ -208,7 +209,7 @@ async def list_dead_letters(
         case _:
             hint = "Give a topic and a group, or application=NAME, or connector=NAME. Only a queue takes a key."
             raise ConfigError("it is not clear whose dead letters are meant.", hint=hint)
-    records = _read_from(cluster, stored_in, await retried_offsets(cluster, stored_in, retried))
+    records = read_from(cluster, stored_in, await retried_offsets(cluster, stored_in, retried))
     return await _collect(records, describe_dead_letter, limit, bytes_max)
 
 
@@ -289,7 +290,7 @@ class QueueDeadJobs:
             is_retried = record.partition in marks and marks[record.partition].covers(record.offset, record.key)
             return None if is_retried or key not in (None, record.key) else self._describe(record)
 
-        records = _read_from(self._cluster, stored_in, {number: mark.offset for number, mark in marks.items()})
+        records = read_from(self._cluster, stored_in, {number: mark.offset for number, mark in marks.items()})
         return await _collect(records, describe, limit, bytes_max)
 
     async def _exists(self, topic: str) -> bool:
@@ -358,7 +359,7 @@ class QueueDeadJobs:
         # If a send fails, the retry group must not pass the remaining dead letters.
         results |= {(each.partition, each.offset): ErrorCode.OPERATION_NOT_ATTEMPTED for each in trimmed.values()}
         producer: Producer[bytes, bytes] = Producer(self._cluster, ProducerOptions(linger_ms=0))
-        records = _read_from(self._cluster, letters[0].record.topic, dict(sorted(trimmed, reverse=True)))
+        records = read_from(self._cluster, letters[0].record.topic, dict(sorted(trimmed, reverse=True)))
         with advising_grants([Need("write", "topic", self._topic)]):
             async with producer, aclosing(records):
                 async for record in records:  # ``letters`` may be truncated

@@ -14,6 +14,14 @@ _TOPIC_NAME_MAX = 249
 CONNECT_HEADER = "__connect.errors."
 STREAMS_HEADERS = ("__streams.errors.", "ottla.streams.")
 """The prefixes of the headers that describe why a record failed. Those with underscores are Kafka's."""
+STREAMS_GRACE_HEADER = "ottla.streams.grace"
+"""The header of a late record's dead letter with the grace period that would have included it, in milliseconds."""
+
+
+def grace_text(grace_ms: int) -> str:
+    """Return a grace period as a program writes it, such as ``"3m"``, rounded up."""
+    unit, size_ms = next((it for it in (("h", 3_600_000), ("m", 60_000)) if grace_ms > 2 * it[1]), ("s", 1_000))
+    return f'"{-(-grace_ms // size_ms)}{unit}"'
 
 
 def queue_topic(topic: str) -> str:

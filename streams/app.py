@@ -21,7 +21,7 @@ from .errors import OnError, check_on_error
 from .joins.global_table import GlobalTableSpec
 from .queries.in_process import Queries, QueryTime
 from .runtime.schedules import Schedule
-from .runtime.watermarks import MARGIN_MS, IdlePolicy
+from .runtime.watermarks import IdlePolicy
 from .state.codecs import store_codec
 from .steps.source import InputTopic
 from .steps.topic_limits import TopicLimits
@@ -44,13 +44,6 @@ is_loading: ContextVar[bool] = ContextVar("is_loading", default=False)
 """True while `ottla streams` imports the user's file. The command runs the application, so the file must not."""
 
 
-class _Default(float):
-    """A default value that can be distinguished from the same number given explicitly."""
-
-
-DEFAULT_IDLE = _Default(MARGIN_MS / 1000)
-
-
 class EventTimeOptions[V](TypedDict, total=False):
     """The options of ``App.stream`` for event time."""
 
@@ -64,10 +57,10 @@ class App(Queries):
     ``on_error`` determines what happens to a record for which a function raises an error: "stop" the worker, "skip" it,
     or send it to the topic ``dlq.streams-NAME`` ("dead_letter"). It may also be a function that returns one of these.
 
-    A window closes when the watermark passes its end plus its grace. If an input partition with live data is silent for
-    ten seconds, its watermark follows the wall clock. That of one with historical data may stand still. With ``idle``,
-    any partition that is silent for that long follows the wall clock. With ``wall_clock=False`` no partition does; if
-    ``idle`` is also given, a partition that is silent for that long follows the newest event time of the others.
+    A window closes when the watermark passes its end plus its grace, and only records move the watermark. A partition
+    that holds back others follows the newest event time of its topic once it has been silent for a minute. With
+    ``idle`` or ``wall_clock=True``, a partition that is silent for that long follows the wall clock instead. With
+    ``wall_clock=False`` it waits; if ``idle`` is also given, it follows the topics that it is joined or merged with.
 
     Outputs, stores and read positions are committed in one transaction, so each record takes effect exactly once. That
     satisfies either ``guarantee``.
@@ -88,8 +81,8 @@ class App(Queries):
         name: str,
         *,
         on_error: OnError = "stop",
-        idle: Duration = DEFAULT_IDLE,
-        wall_clock: bool = True,
+        idle: Duration | None = None,
+        wall_clock: bool | None = None,
         guarantee: Literal["at_least_once", "exactly_once"] = "exactly_once",
         store: Literal["disk", "memory"] = "disk",
         memory_bytes: int = MEMORY_BYTES,
@@ -97,7 +90,7 @@ class App(Queries):
     ) -> None:
         check_name("name", name)
         check_on_error(on_error)
-        if type(wall_clock) is not bool:
+        if wall_clock is not None and type(wall_clock) is not bool:
             raise ConfigError(f"wall_clock is {wall_clock!r:.100}.", hint="Give True or False.")
         if guarantee not in GUARANTEES:
             raise ConfigError(f"guarantee is {guarantee!r:.100}.", hint=f"Give {' or '.join(GUARANTEES)}.")
@@ -112,8 +105,7 @@ class App(Queries):
         super().__init__(name)
         self.on_error = on_error
         self.guarantee = guarantee
-        self.idle_ms = duration_ms("idle", idle)
-        self.idle_policy = IdlePolicy(self.idle_ms, idle is not DEFAULT_IDLE, wall_clock)
+        self.idle_policy = IdlePolicy.of(None if idle is None else duration_ms("idle", idle), wall_clock)
         self.has_files = store == "disk"
         self.memory_bytes = memory_bytes
         self.standbys = standbys

@@ -20,6 +20,17 @@ def duration_ms(name: str, given: Duration) -> int:
     return max(1, round(seconds_of(name, given) * 1000))
 
 
+def grace_ms(given: Duration | None, what: str = "a window") -> int:
+    """Return a grace period, which has no default. Raises ConfigError."""
+    if given is None:
+        raise ConfigError(
+            f"{what} needs a grace period.",
+            hint='Add grace="1m", or however long it should wait for delayed records after its end. A longer period '
+            "delays the final results, and a record that misses it becomes a dead letter.",
+        )
+    return duration_or_zero_ms("grace", given)
+
+
 def duration_or_zero_ms(name: str, given: Duration) -> int:
     """Return a duration in milliseconds, which may be 0. Raises ConfigError, which names the option."""
     is_zero = given in (0, "0", "0s", timedelta(0)) and not isinstance(given, bool)

@@ -4,6 +4,7 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 from ottla.client import ConfigError, OttlaError
+from ottla.common.dead_letters import grace_text
 from ottla.common.durations import Duration, seconds_of
 
 from .rows import InputRecordOrigin
@@ -48,7 +49,19 @@ class StepFailed(OttlaError):
 
 
 class MissingKey(TypeError):
-    """A record without a key has reached a stateful step. Even on_error="stop" only drops and counts the record."""
+    """A record without a key has reached a stateful step. Even with on_error="stop" it becomes a dead letter."""
+
+
+class LateRecord(Exception):
+    """The reason in the dead letter of a late record. A grace period of ``grace_ms`` would have included it."""
+
+    def __init__(self, cause: str, grace_ms: int | None = None) -> None:
+        super().__init__(cause if grace_ms is None else f"{cause}; grace={grace_text(grace_ms)} would have included it")
+        self.grace_ms = grace_ms
+
+
+class NoMatch(Exception):
+    """The reason in the dead letter of a record that has found no row in a table."""
 
 
 class StateRefused(TypeError):

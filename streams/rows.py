@@ -1,7 +1,7 @@
 """Records on their way through an application: columns of keys, values, times and headers, and single records."""
 
 from collections import defaultdict
-from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Iterable, Iterator, Mapping, Sequence
 from itertools import accumulate, chain, compress, islice
 from typing import Any, NamedTuple
 
@@ -207,7 +207,6 @@ class MergedRun:
         self.batches = batches
         self.topics = topics
         self.written: Sequence[int] = ()  # at each record, when the newest one so far was written
-        self.at_end: list[Callable[[], None]] = []  # called once all steps have processed the run
         self._times = times
         self._ahead = ahead or {}
         odd = range(1, 2 * len(topics), 2)

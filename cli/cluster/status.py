@@ -1,13 +1,16 @@
 """`ottla status` and `ottla node ls`: show the nodes, the quorum, and unhealthy partitions."""
 
+import asyncio
 import sys
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
 from ottla.client.cluster.reachability import CODE, REMEDY
 from ottla.client.errors import OttlaError
-from ottla.common.messages import counted, show_duration
+from ottla.common.dead_letters import application_topic
+from ottla.common.messages import counted, show_duration, visible
 from ottla.protocol.balance import REASONS, TURN_ON
 from ottla.protocol.health import CANNOT_VOTE
 from ottla.protocol.nodes import SECURE_REMEDY, describe_unprotected
@@ -40,6 +43,7 @@ NODE_COLUMNS: tuple[str, ...] = (
 SPARE_COLUMNS = ("version", "holds", "rack", "log", "quorum", "leads", "free")
 HIDDEN_TOPICS = "This user may not see all topics, so the counts of topics and partitions are incomplete."
 REDRAW_S = 1.0
+LATE_RECORDS_S = 3.0
 CLEAR = "\x1b[H\x1b[2J"
 
 
@@ -89,10 +93,25 @@ def with_machine(columns: Sequence[str], rows: Sequence[Mapping[str, Any]]) -> t
 
 async def _fetch_status(client: "Client") -> "tuple[dict[str, Any], OttlaError | None]":
     cluster, refusal = await describe_after_fencing(client), await missing_permission(client, "describe", "topic")
-    document = describe_all(cluster, await client.admin.list_topics(), sees_all=refusal is None)
+    topics = await client.admin.list_topics()
+    document = describe_all(cluster, topics, sees_all=refusal is None)
+    document["late_records"] = await _late_records(client, topics)
     if unreachable := unreachable_nodes(cluster):
         return document, OttlaError(next(iter(unreachable.values())), code=CODE, hint=REMEDY)
     return document, refusal
+
+
+async def _late_records(client: "Client", topics: "Sequence[TopicMetadata]") -> list[dict[str, Any]]:
+    """Return a row for each step of a Streams application with late records, as far as they can be read quickly."""
+    from ottla.client.late_records import late_records
+
+    prefix, rows = application_topic(""), []
+    with suppress(OttlaError, TimeoutError):  # the state of the nodes matters most when partitions are unavailable
+        async with asyncio.timeout(LATE_RECORDS_S):
+            for name in sorted(topic.name.removeprefix(prefix) for topic in topics if topic.name.startswith(prefix)):
+                found = await late_records(client.cluster, name)
+                rows += [{"application": name, **each._asdict(), "text": each.describe()} for each in found]
+    return rows
 
 
 def describe_all(
@@ -318,6 +337,8 @@ def _show(document: dict[str, Any], output: Output) -> None:
     if document["balance"] is not None:
         first, *others = _balance_lines(document["balance"], document["problems"])
         print(f"balance     {first}", *(f"{'':<12}{line}" for line in others), sep="\n")
+    for late in document.get("late_records", ()):
+        print(f"streams     {visible(late['application'])}: {visible(late['text'])}")
     print()
     show_table(_readable(document["nodes"]), _node_columns(document["nodes"]), SPARE_COLUMNS)
     for problem in document["problems"]:

@@ -5,6 +5,7 @@ from typing import TYPE_CHECKING, Any
 import msgspec
 
 from ottla.client import OttlaError
+from ottla.client.late_records import LateRecords, late_records
 from ottla.common.command_errors import NotFound, UsageProblem, check_complete
 from ottla.common.messages import counted, eprint, visible
 from ottla.streams.registry.entries import STANDBY
@@ -55,19 +56,19 @@ def _known_lag(found: Application) -> int | None:
 def top(servers: str, name: str, watch: bool, output: Output) -> None:
     """Print a row for each task of an application. With ``watch``, repeat this every second. Raises NotFound."""
 
-    async def describe(client: "Client") -> Application:
+    async def describe(client: "Client") -> tuple[Application, list[LateRecords]]:
         try:
-            return await application(client, name)
+            return await application(client, name), await late_records(client.cluster, name)
         except OttlaError as error:
             if error.code in ("OTTLA-NOT-FOUND", "OTTLA-GROUP-ID-NOT-FOUND"):
                 raise NotFound(str(error.args[0]), hint="List all applications: ottla streams ls") from error
             raise
 
-    for found in updates(lambda: with_client(servers, describe), watch):
-        _show(found, output)
+    for found, late in updates(lambda: with_client(servers, describe), watch):
+        _show(found, late, output)
 
 
-def _show(found: Application, output: Output) -> None:
+def _show(found: Application, late: list[LateRecords], output: Output) -> None:
     if output is not Output.table:
         workers = [msgspec.to_builtins(worker) for worker in found.workers]
         show_document(
@@ -76,12 +77,15 @@ def _show(found: Application, output: Output) -> None:
                 "lag": _known_lag(found),
                 "progress": progress_json(found.progress),
                 "workers": workers,
+                "late_records": [each._asdict() for each in late],
             },
             output,
         )
         return
     print(f"{visible(found.name)}  lag {lag_text(found.progress)}  {counted(len(found.workers), 'worker')}")
     print_progress(found.progress)
+    for each in late:
+        print(visible(each.describe()))
     rows = [
         {"worker": worker.address or worker.worker, "host": worker.host, **msgspec.to_builtins(task)}
         for worker in found.workers

@@ -31,7 +31,7 @@ def with_window(record: Record[Any, Any]) -> Iterator[list[Any]]:
     yield [*record.window, record.value]
 
 
-app = App("nexmark")
+app = App("nexmark", idle="10s")  # so that the last windows close when the events end
 people = app.stream("people", key=int, value=Person)
 auctions = app.stream("auctions", key=int, value=Auction)
 bids = app.stream("bids", key=int, value=Bid)
@@ -56,7 +56,7 @@ by_seller.filter(lambda auction: auction.category == 10).join(
 sold = (
     bids.join(auctions.table("auctions"), lambda bid, auction: Offer(auction, bid.price, bid.time_ms))
     .filter(lambda offer: offer.bid_ms < offer.auction.expires)
-    .window(until(lambda offer: offer.auction.expires))
+    .window(until(lambda offer: offer.auction.expires, grace=0))
     .reduce("highest", lambda best, offer: offer if offer.price > best.price else best, value=Offer)
     .final()
 )
@@ -65,7 +65,9 @@ sold = (
 sold.key_by(lambda offer: offer.auction.category, key=int).agg("categories", price=Mean("price")).to("q4")
 
 # 5: the auctions with the most bids in the last 10 seconds, every 2 seconds.
-bids.window(hopping("10s", every="2s")).count("bids").top("hot", 1, ties=True).final().process(with_window).to("q5")
+bids.window(hopping("10s", every="2s", grace=0)).count("bids").top("hot", 1, ties=True).final().process(with_window).to(
+    "q5"
+)
 
 # 6: the average selling price of the last 10 auctions of each seller.
 sellers = sold.key_by(lambda offer: offer.auction.seller, key=int)
@@ -73,14 +75,17 @@ last_ten = sellers.agg("sellers", prices=Top(10, "price", by=lambda offer: offer
 last_ten.map(lambda figures: {"price": mean(figures["prices"])}).to("q6")
 
 # 7: the highest bids of each 10 seconds.
-highest = bids.window_all(tumbling("10s")).agg("highest-bids", bids=Top(1, by="price", ties=True))
+highest = bids.window_all(tumbling("10s", grace=0)).agg("highest-bids", bids=Top(1, by="price", ties=True))
 highest.final().process(with_window).to("q7")
 
 # 8: the auctions of people who have registered in the same 10 seconds.
 people.join(
-    by_seller, lambda person, auction: [person.name, auction.id, auction.reserve], window=tumbling("10s"), name="q8"
+    by_seller,
+    lambda person, auction: [person.name, auction.id, auction.reserve],
+    window=tumbling("10s", grace=0),
+    name="q8",
 ).process(with_window).to("q8")
 
 # 11: the number of bids in each session of a bidder.
-sessions = bids.key_by(lambda bid: bid.bidder, key=int).window(session(gap="10s")).count("sessions")
+sessions = bids.key_by(lambda bid: bid.bidder, key=int).window(session(gap="10s", grace=0)).count("sessions")
 sessions.final().process(with_window).to("q11")

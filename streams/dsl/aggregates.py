@@ -361,7 +361,8 @@ def aggregates_fold(aggregates: Mapping[str, Aggregate]) -> Fold:
 
     names = (f"{name}={type(aggregate).__name__}" for name, aggregate in aggregates.items())
     fold = Fold(add, merge, _codec(functions), result, name=f"agg {', '.join(names)}", result_codec=ExactCodec(dict))
-    return fold._replace(arguments=tuple(map(_argument, functions)))
+    commutes = all(type(function) in (Count, Sum, Mean, Min, Max) for function in functions)
+    return fold._replace(arguments=tuple(map(_argument, functions)), commutes=commutes)
 
 
 def _argument(aggregate: Aggregate) -> str:

@@ -7,7 +7,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ottla.client import ConfigError
 from ottla.common.durations import Duration
 
-from ..arguments import duration_ms, duration_or_zero_ms
+from ..arguments import duration_ms, duration_or_zero_ms, grace_ms
 from ..awaitables import synchronous
 from ..errors import OnError, check_on_error
 from ..joins.buffer import FRAMING, waiting_codec
@@ -15,6 +15,7 @@ from ..joins.steps import (
     LookupJoinStep,
 )
 from ..joins.streams import JoinSpec, SideSpec, StreamJoinStep, StreamSide
+from ..joins.views import VERSIONS
 from ..state.own_bytes import OwnBytes
 from ..state.store import JOIN
 from ..windows.kinds import Calendar, FixedKind, WindowKind
@@ -34,15 +35,16 @@ class JoinOptions(NamedTuple):
 
     on: Callable[[Any], Any] | None
     within: Duration | None
-    grace: Duration
+    grace: Duration | None
     name: str | None
     on_error: OnError | None
     window: WindowKind | None = None
+    unmatched: str | None = None
 
 
 def join_options(given: dict[str, Any]) -> JoinOptions:
     """Return the keyword arguments of a join as its options. Raises ConfigError for an unknown one."""
-    known: dict[str, Any] = dict.fromkeys(JoinOptions._fields) | {"grace": 0}
+    known: dict[str, Any] = dict.fromkeys(JoinOptions._fields)
     if unknown := set(given) - set(known):
         raise ConfigError(f"join has no option {min(unknown)}.", hint=f"It has {', '.join(sorted(known))}.")
     return JoinOptions(**(known | given))
@@ -64,6 +66,10 @@ def join(
     function = synchronous(function, "join")
     if given.on_error is not None:
         check_on_error(given.on_error)
+    if given.unmatched is not None and (keeps[0] or not isinstance(other, Table)):
+        raise ConfigError("unmatched is for an inner join with a table.", hint="Leave it out.")
+    if given.unmatched not in (None, "dead_letter", "drop"):
+        raise ConfigError(f"unmatched is {given.unmatched!r:.100}.", hint='Give "dead_letter" or "drop".')
     if isinstance(other, Table):
         if given.within is not None or given.window is not None:
             option = "window" if given.within is None else "within"
@@ -83,14 +89,19 @@ def _with_table(
         function=function,
         on=None if given.on is None else synchronous(given.on, "on"),
         keeps_all=keeps_all,
+        drops=given.unmatched == "drop",
         on_error=given.on_error,
     )
     name = given.name or f"join {table.name}"
     if table.node is None:
-        return stream._with(name, make, stream._types._replace(value=UNKNOWN), may_mask=True)
-    partitioned = _partitioned(stream, given.name, f"join with the table {table.name}")
-    stream._graph.join(str(partitioned._types.topic), str(table.types.topic))
-    return partitioned._with(name, make, partitioned._types._replace(value=UNKNOWN), table.specs, may_mask=True)
+        joined = stream._with(name, make, stream._types._replace(value=UNKNOWN), may_mask=True)
+    else:
+        partitioned = _partitioned(stream, given.name, f"join with the table {table.name}")
+        stream._graph.join(str(partitioned._types.topic), str(table.types.topic))
+        joined = partitioned._with(name, make, partitioned._types._replace(value=UNKNOWN), table.specs, may_mask=True)
+    if (not keeps_all and given.unmatched != "drop") or any(spec.meaning == VERSIONS for spec in table.specs):
+        stream._graph.keeping.add(joined._node.name)
+    return joined
 
 
 def _with_stream(
@@ -101,7 +112,7 @@ def _with_stream(
         raise ConfigError(f"{right!r:.100} is no stream or table of this application.")
     if given.on is not None:
         raise ConfigError("on is for global tables.", hint="Use key_by before the join of two streams.")
-    reach, grace_ms = _reach(given, keeps)
+    reach, waits_ms = _reach(given, keeps)
     topics = left._types.topic, right._types.topic
     name = given.name or (f"{topics[0]}-{topics[1]}" if all(topics) else None)
     what = "join of two streams"
@@ -125,8 +136,10 @@ def _with_stream(
         stores.append(SideSpec(spec, key, value if own is None else own.codec_for(spec.name), own is not None))
     graph.join(str(partitioned[0]._types.topic), str(partitioned[1]._types.topic))
     graph.follows_time = True
-    spec = JoinSpec(function, (stores[0], stores[1]), keeps, reach, grace_ms, given.on_error)
+    spec = JoinSpec(function, (stores[0], stores[1]), keeps, reach, waits_ms, given.on_error)
     node = TopologyNode(graph.name(f"join {name}"), partial(StreamJoinStep, spec=spec), may_mask=True)
+    if reach is not None:
+        graph.keeping.add(node.name)
     for number, stream in enumerate(partitioned):
         entry = TopologyNode(
             graph.name(f"{('left', 'right')[number]} of {name}"), partial(StreamSide, side=number), [node]
@@ -137,27 +150,29 @@ def _with_stream(
 
 def _reach(given: JoinOptions, keeps: tuple[bool, bool]) -> tuple[int | FixedKind | Calendar | None, int]:
     """Return the window of a stream-stream join (see ``JoinSpec.reach``) and its grace in ms. Raises ConfigError."""
-    window, grace_ms = given.window, duration_or_zero_ms("grace", given.grace)
+    window, own_grace_ms = given.window, duration_or_zero_ms("grace", given.grace or 0)
     if window is not None:
         if given.within is not None:
             raise ConfigError("a join has both within and window.", hint="Leave out one of them.")
         if not isinstance(window, Calendar | FixedKind) or (
             isinstance(window, FixedKind) and window.every_ms < window.size_ms
         ):
-            raise ConfigError("a join needs tumbling or calendar windows.", hint='Write window=tumbling("1m").')
-        return window, max(grace_ms, window.grace_ms)
+            raise ConfigError(
+                "a join needs tumbling or calendar windows.", hint='Write window=tumbling("1m", grace="10s").'
+            )
+        return window, max(own_grace_ms, window.grace_ms)
     if given.within is None:
         raise ConfigError(
             "two streams need within, the largest distance in time, or a window.",
-            hint='Add within="10m", window=tumbling("1m"), or within="forever" to keep all records.',
+            hint='Add within="10m" and a grace, window=tumbling(...), or within="forever" to keep all records.',
         )
     if given.within != "forever":
-        return duration_ms("within", given.within), grace_ms
+        return duration_ms("within", given.within), grace_ms(given.grace, "a join of two streams")
     if any(keeps):
         raise ConfigError(
             'with within="forever", no record is ever known to stay unmatched.', hint="Use join, or a duration."
         )
-    return None, grace_ms
+    return None, own_grace_ms
 
 
 def _partitioned(

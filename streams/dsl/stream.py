@@ -7,7 +7,7 @@ modules of their own, which import Stream only for annotations.
 
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from functools import partial
-from typing import Any, NamedTuple, TypeVar, Unpack, overload
+from typing import Any, Literal, NamedTuple, TypeVar, Unpack, overload
 
 from ottla.client import Codec, ConfigError
 from ottla.common.durations import Duration
@@ -180,6 +180,7 @@ class Stream[K, V]:
         on: Callable[[V], Any] | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
+        unmatched: Literal["dead_letter", "drop"] = "dead_letter",
     ) -> "Stream[K, W]": ...
 
     @overload
@@ -190,7 +191,7 @@ class Stream[K, V]:
         *,
         within: Duration | None = None,
         window: WindowKind | None = None,
-        grace: Duration = 0,
+        grace: Duration | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
     ) -> "Stream[K, W]": ...
@@ -202,6 +203,9 @@ class Stream[K, V]:
         of order may find a newer one. A global table has its current values, and ``on`` returns the key to look up. In
         a stream, matches have the same key, and are either at most ``within`` apart (which may be "forever") or in the
         same tumbling or calendar ``window``. Records without a value are dropped.
+
+        A record that finds no row in a table becomes a dead letter, since its row may arrive just after it. With
+        ``unmatched="drop"`` it is only counted. A duration for ``within`` needs a ``grace``, as a window does.
 
         ``name`` names the topics and stores of the join. It is needed for a second join of the same two streams, and
         if the join must repartition, as after ``key_by``, ``process`` or ``merge``. A global table needs none.
@@ -233,7 +237,7 @@ class Stream[K, V]:
         *,
         within: Duration | None = None,
         window: WindowKind | None = None,
-        grace: Duration = 0,
+        grace: Duration | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
     ) -> "Stream[K, W]": ...
@@ -252,7 +256,7 @@ class Stream[K, V]:
         *,
         within: Duration | None = None,
         window: WindowKind | None = None,
-        grace: Duration = 0,
+        grace: Duration | None = None,
         name: str | None = None,
         on_error: OnError | None = None,
     ) -> "Stream[K, W]":
@@ -365,7 +369,7 @@ class Stream[K, V]:
         return self._folded(store, aggregates_fold(given), {}, ttl)
 
     def window(self, kind: WindowKind) -> "Windowed[K, V]":
-        """Collect the records of each key in windows: ``window(tumbling("1m")).count("views").final()``.
+        """Collect the records of each key in windows: ``window(tumbling("1m", grace="10s")).count("n").final()``.
 
         Example:
 

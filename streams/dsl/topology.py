@@ -70,6 +70,7 @@ class Topology:
         self.tables: set[str] = set()
         self.global_tables: dict[str, GlobalTableSpec] = {}
         self.codecs: list[Codec[Any] | None] = []  # of all topics
+        self.keeping: set[str] = set()  # the steps whose late or unmatched records become dead letters
         self.follows_time = False
         self.disorder_ms = 0  # the largest of all inputs
         self._expiries: dict[str, TopologyNode] = {}  # the steps that delete expired entries, by store

@@ -79,6 +79,8 @@ class Results[K, V, W]:
             source._graph.name(name), lambda name, context: make(name, context, self._spec, kind)
         )
         source._node.outputs.append(self._window)
+        if not isinstance(kind, CountedKind):
+            source._graph.keeping.add(self._window.name)
 
     def final(self) -> "Stream[K, W]":
         """Emit each result once, when its window closes. Its timestamp is 1 ms before the window's end."""
@@ -129,14 +131,17 @@ class Results[K, V, W]:
             PROCESS, lambda record: [(record.key, record.value)], {"name": f"pairs for {store}"}, StreamTypes()
         )
         make = partial(FixedWindows, starts_of=window_of_final(kind))
-        return Windowed(with_one_key(pairs, pair), kind._replace(grace_ms=0))._folded(store, fold, options, make=make)
+        ranked = Windowed(with_one_key(pairs, pair), kind._replace(grace_ms=0))._folded(store, fold, options, make=make)
+        self._source._graph.keeping.discard(ranked._window.name)  # final results are never late
+        return ranked
 
     def late(self) -> "Stream[K, V]":
-        """Return the records that arrived after all their windows had closed.
+        """Return the records that arrived after one of their windows had closed. They then become no dead letters.
 
         The header ``ottla.streams.late`` has a lower bound for the milliseconds by which each was behind the watermark.
         """
         self._late.are_wanted = True
+        self._source._graph.keeping.discard(self._window.name)
         late = self._port("late", partial(LateValuesOutput, late=self._late))
         types = self._source._types
         return late._at(late._node, types._replace(value=self._late) if self._without_values else types)
@@ -154,7 +159,7 @@ class Windowed[K, V]:
 
     def __init__(self, stream: "Stream[K, V]", kind: WindowKind) -> None:
         if type(kind) not in STEPS:
-            raise ConfigError(f"{kind!r:.100} is no kind of window.", hint='Write window(tumbling("1m")).')
+            raise ConfigError(f"{kind!r:.100} is no kind of window.", hint='Write window(tumbling("1m", grace="10s")).')
         self._stream = stream
         self._kind = kind
 
@@ -221,7 +226,12 @@ class Windowed[K, V]:
         without_values = without_values and stream._types.topic is None and not isinstance(kind, Until)
         commutes = isinstance(kind, FixedKind | Calendar) and fold.counts
         late = LateValues()
-        partitioned = stream._partitioned((spec,), without_values=without_values, commutes=commutes, late=late)
+        partitioned = stream._partitioned(
+            (spec,),
+            without_values=without_values,
+            commutes=commutes,
+            late=None if isinstance(kind, CountedKind) else late,
+        )
         label, window = str(options.get("name", name)), WindowSpec(spec, key, fold, on_error)
         return Results(partitioned, label, window, kind, make or step, late, without_values=without_values)
 

@@ -1,18 +1,19 @@
 """Steps that materialize and transform tables, and the stream-table, table-table and foreign-key joins."""
 
+import logging
 from collections.abc import Callable, Sequence
 from heapq import heappop, heappush
 from itertools import count
 from typing import Any, NamedTuple
 
-from ..errors import MissingKey, OnError, StoreUnreadable
+from ..errors import LateRecord, MissingKey, NoMatch, OnError, StoreUnreadable
 from ..rows import Rows, synthetic_rows
 from ..state.own_bytes import with_records
 from ..state.store import StoreSpec
+from ..steps.failures import KEPT
 from ..steps.plain import FLAT_MAP, MAP, PlainStep
 from ..steps.step import Step, TaskContext
 from ..values import copied
-from .misses import Misses, misses_of
 from .views import (
     END_OF_TIME,
     VERSIONS,
@@ -25,6 +26,8 @@ from .views import (
     has_source,
     horizon_of,
 )
+
+log = logging.getLogger("ottla.streams")
 
 UNKNOWN_VALUE: Any = object()
 """The value before a change if it is not known, for example because a function fails for it. It equals no value."""
@@ -96,7 +99,6 @@ class TableStep(PlainStep):
     def __init__(self, name: str, context: TaskContext, spec: StoreSpec, keeps_records: bool) -> None:
         super().__init__(name, context, MAP, self._update)
         self._store = context.store(spec)
-        self._misses = misses_of(context, spec)
         self._keeps_records = keeps_records
 
     def _update(self, row: tuple[Any, Any, Any, int]) -> TableChange:
@@ -113,10 +115,7 @@ class TableStep(PlainStep):
         self._counts.records += len(rows.values)
         stored = with_records(rows) if self._keeps_records else rows.values
         results, rows = self._results(list(zip(rows.keys, rows.values, stored, rows.times, strict=True)), rows)
-        changes = rows._replace(values=results)
-        for misses in self._misses:
-            misses.note_changes(changes)
-        self.pass_on(changes)
+        self.pass_on(rows._replace(values=results))
 
 
 class VersionedTableStep(TableStep):
@@ -219,7 +218,11 @@ class _Unmatched(list[Any]):
 
 
 class LookupJoinStep(PlainStep):
-    """A stream-table join: combines each row with its match. ``specs`` are the stores behind the table."""
+    """A stream-table join: combines each row with its match. ``specs`` are the stores behind the table.
+
+    In an inner join, a row without a match becomes a dead letter, unless the join ``drops`` it. The join cannot know
+    whether the match is about to arrive, and its input may be gone by then.
+    """
 
     store_access = "read"
 
@@ -234,11 +237,12 @@ class LookupJoinStep(PlainStep):
         function: Callable[[Any, Any], Any],
         on: Callable[[Any], Any] | None,
         keeps_all: bool,
+        drops: bool,
         on_error: OnError | None,
     ) -> None:
         versioned = [spec for spec in specs if spec.meaning == VERSIONS or spec.ttl_ms]
         table, self._has_history = view(context), bool(versioned)
-        self._misses = Misses(name, context, specs)
+        self._drops = drops
         for spec in versioned:
             horizon_of(context, spec).delays.append((self, 0))
 
@@ -269,17 +273,34 @@ class LookupJoinStep(PlainStep):
         self._counts.records += len(rows.values)
         rows = with_values(self, rows)
         results, rows = self._results(list(zip(rows.keys, rows.values, rows.times, strict=True)), rows)
-        unmatched = []
+        reasons: dict[int, Exception] = {}
         for index, result in enumerate(results):
-            if type(result) is _Unmatched:
-                unmatched.append(index)
-            elif type(result) is str:
-                detail = "it is older than the history of the table" if result == "late" else ""
-                self.dropped(result, 1, rows.origin(index), detail)
-                results[index] = []
-        if unmatched:
-            self._misses.note(rows, unmatched)
+            if type(result) is not list:
+                if (reason := self._reason_to_keep(result, rows, index)) is not None:
+                    reasons[index] = reason
+                results[index] = [] if type(result) is str else result
+        if reasons:
+            self.keep(rows, reasons)
         self.pass_on(self._operation.combine(results, rows))
+
+    def _reason_to_keep(self, result: _Unmatched | str, rows: Rows, index: int) -> Exception | None:
+        """Count a row without a match, and return the reason for its dead letter if it needs one."""
+        if result == "late":
+            self.dropped("late", 1, rows.origin(index), KEPT)
+            return LateRecord("it is older than the history of the table")
+        if result == "no_key":
+            self.dropped("no_key", 1, rows.origin(index), "" if self._drops else KEPT)
+            return None if self._drops else MissingKey("a record without a key has no row in a table")
+        self._counts.unmatched += 1
+        if result or self._drops:
+            return None
+        if self._counts.may_log("unmatched"):
+            log.warning(
+                "%s: records that find no row in the table become dead letters, such as that of the key %.100r. Their "
+                'rows may have been written after them. If no row is expected, give the join unmatched="drop".',
+                *(self.name, rows.keys[index]),
+            )
+        return NoMatch("the table had no row for it")
 
 
 class Side(Step):

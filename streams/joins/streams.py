@@ -14,11 +14,12 @@ from typing import Any, NamedTuple
 
 from ottla.client import Codec
 
-from ..errors import MissingKey, OnError
+from ..errors import LateRecord, MissingKey, OnError
 from ..rows import END, START, Headers, MixedBatch, Rows, TimedBatch, Window, synthetic_rows
 from ..runtime.watermarks import NEVER
 from ..state.own_bytes import ValueAndRecord
 from ..state.store import TIME_BYTES, StoreSpec
+from ..steps.failures import KEPT
 from ..steps.plain import MAP, PlainStep
 from ..steps.source import WRITTEN
 from ..steps.step import INCOMPLETE, REACH, Step, TaskContext
@@ -90,7 +91,7 @@ class StreamJoinStep(PlainStep):
 
     A record is evicted once the watermark passes the end of its join window plus the grace. Left and outer joins then
     emit the unmatched records, ordered by time, encoded key and side. A record is late if one of its matches may
-    already be evicted. A late record is counted, and still joined with the records that remain buffered.
+    already be evicted. A late record becomes a dead letter, and is still joined with the records that remain buffered.
     """
 
     is_stateless = True  # it needs no savepoints, because a row changes the stores only after all that can fail
@@ -195,6 +196,7 @@ class StreamJoinStep(PlainStep):
             headers = _in_window(headers, begin_ms, end_ms)
         stored = ValueAndRecord(value, batch.values[index]) if spec.sides[side].keeps_records else value
         data = own.encode_value(raw_key, stored) if time_ms >= kept_ms else None  # before a function can change it
+        before = copied(value) if begin_ms < kept_ms else None  # likewise, for a dead letter
         other_key = raw_key if self._has_one_key_codec else other.encode_key(key, time_ms)
         near = other.between(other_key[TIME_BYTES:], begin_ms if begin_ms > kept_ms else kept_ms, end_ms)
         results: list[JoinRow] = []
@@ -206,15 +208,21 @@ class StreamJoinStep(PlainStep):
                     results.append(
                         (watermark_ms, position, key, pair, max(time_ms, other_ms), headers, batch, index, 0)
                     )
-        if data is not None:
-            own.add(raw_key, time_ms, data, bool(results))
-        elif not results and spec.keeps[side] and not self._has_windows and not self._withholds(time_ms):
-            results.append((*row[:3], self._combined(side, value, None), *row[4:]))
+        is_late = begin_ms < kept_ms
+        if data is not None:  # a late record is never reported as unmatched, since its match may be evicted
+            own.add(raw_key, time_ms, data, bool(results) or is_late)
         for _, other_key, entry in near:
             other.match(other_key, entry)
-        if begin_ms < kept_ms:
-            self.dropped("late", 1, batch.record(index), "some of its partners may be forgotten")
+        if is_late:
+            self._keep_late(row, before)
         return results
+
+    def _keep_late(self, row: JoinRow, value: Any) -> None:
+        _, _, key, _, time_ms, headers, batch, index, _ = row
+        closes_ms = self._spec.span(time_ms)[1] if self._has_windows else time_ms + 1
+        reason = LateRecord("some of its partners may have been evicted", self.time_ms + 1 - closes_ms)
+        self.dropped("late", 1, batch.record(index), KEPT)
+        self._context.failures.keep(self.name, [(batch.record(index), (key, value, time_ms, headers), reason)])
 
     def _combined(self, side: int, value: Any, other: Any) -> Any:
         return self._spec.function(value, other) if side == 0 else self._spec.function(other, value)

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+from collections.abc import Container
 from typing import NamedTuple
 
 import msgspec
@@ -11,10 +12,9 @@ from ottla.client.spi.cluster import check_permission
 from ottla.common.legacy import is_compacted
 from ottla.common.owners import OWNER, has_registry
 
-from ..runtime.watermarks import InputProgress, MaxEventTime
+from ..runtime.watermarks import NEVER, InputProgress
 from ..steps.output_formats import combined
 from .entries import (
-    FEED,
     LINEAGE,
     NEWEST,
     OUTPUT_FORMAT,
@@ -40,8 +40,7 @@ class WorkerRegistry:
         self.stores: dict[str, str] = {}
         self.lineage: dict[str, StoreEntry] = {}
         self.program: tuple[SubtopologyEntry, ...] = ()
-        self.newest: dict[str, MaxEventTime] = {}  # as it was written last
-        self.feeds: dict[str, int] = {}  # likewise
+        self.newest: dict[str, int] = {}  # as it was written last
         self.output_formats: dict[str, str] = {}  # the first entry of each counts
         self.progress = InputProgress()  # also with what this worker has seen
 
@@ -60,12 +59,8 @@ class WorkerRegistry:
                 self.lineage[record.key.removeprefix(LINEAGE).decode()] = entry
             elif record.key.startswith(NEWEST):
                 topic = record.key.removeprefix(NEWEST).decode()
-                self.newest[topic] = msgspec.json.decode(record.value or b"", type=MaxEventTime)
+                self.newest[topic] = msgspec.json.decode(record.value or b"", type=int)
                 self.progress.note(topic, self.newest[topic])
-            elif record.key.startswith(FEED):
-                topic = record.key.removeprefix(FEED).decode()
-                self.feeds[topic] = msgspec.json.decode(record.value or b"", type=int)
-                self.progress.note_feed(topic, self.feeds[topic])
             elif record.key.startswith(OUTPUT_FORMAT) and record.value:
                 name, proposed = record.key.removeprefix(OUTPUT_FORMAT).decode(), record.value.decode()
                 known = self.output_formats.get(name, proposed)
@@ -91,22 +86,10 @@ class WorkerRegistry:
         tasks = (task for entry in self.entries.values() for task in entry.tasks)
         return {(task.topic, task.partition) for task in tasks if task.state == STANDBY}
 
-    def time_updates(self, *, with_times: bool) -> dict[bytes, object]:
-        """Return the records, by key, that would bring the registry up to date with the inputs' event times.
-
-        Unless ``with_times`` is true, a topic's largest event time is included only if the registry has none yet, or if
-        its ``is_live`` has changed.
-        """
-        known = {topic: self.newest.get(topic) for topic in self.progress.newest}
-        updates: dict[bytes, object] = {
-            NEWEST + topic.encode(): newest
-            for topic, newest in self.progress.newest.items()
-            if (old := known[topic]) is None or old.is_live != newest.is_live or (with_times and old != newest)
-        }
-        feeds = self.progress.feeds.items()
-        return updates | {
-            FEED + topic.encode(): time_ms for topic, time_ms in feeds if time_ms != self.feeds.get(topic)
-        }
+    def time_updates(self, topics: Container[str]) -> dict[bytes, object]:
+        """Return the records, by key, that would bring the registry up to date with the event times of these inputs."""
+        newer = (it for it in self.progress.newest.items() if it[0] in topics and it[1] > self.newest.get(it[0], NEVER))
+        return {NEWEST + topic.encode(): time_ms for topic, time_ms in newer}
 
     async def follow(self, client: Client, app: str) -> None:
         while True:

@@ -1,6 +1,6 @@
-"""Keeps in the worker registry what time needs after a restart: which inputs are live, and the last periods.
+"""Keeps the last periods of an application's periodic functions in the worker registry.
 
-A changelog cannot have these, because a task or a whole application may have no store.
+A changelog cannot have these, because an application may have no store.
 """
 
 import asyncio
@@ -15,33 +15,14 @@ import msgspec
 from ottla.client import Client, DeliveryTimeout, OttlaError, Producer, TopicNotFound
 
 from ..runtime.schedules import LastPeriod, accept
-from ..runtime.watermarks import InputProgress
 from .announcer import create_registry
-from .entries import NEWEST, SUFFIX
-from .formats import WRITE_S
+from .entries import SUFFIX
 
 log = logging.getLogger("ottla.streams")
 
 PERIOD = b"period "
 """The key prefix of a record with the LastPeriod of a function, as JSON."""
 PAUSE_S = 1.0
-
-
-async def record_liveness(client: Client, app: str, progress: InputProgress) -> None:
-    """Write the inputs that have become live or stopped being so. Call this before their records are committed.
-
-    Errors are only logged, since the Announcer writes the same a little later.
-    """
-    names, progress.unrecorded = progress.unrecorded, set()
-    if not names:
-        return
-    try:
-        async with asyncio.timeout(WRITE_S), AsyncExitStack() as opened:
-            producer = await _open_producer(client, app + SUFFIX, opened)
-            records = [(msgspec.json.encode(progress.newest[name]), NEWEST + name.encode()) for name in sorted(names)]
-            await asyncio.gather(*(producer.send(app + SUFFIX, value, key) for value, key in records))
-    except (OttlaError, TimeoutError) as error:
-        log.warning("The worker registry of %s lacks which inputs are live, which a restart needs: %r", app, error)
 
 
 async def _open_producer(client: Client, topic: str, opened: AsyncExitStack) -> Producer[bytes, bytes]:

@@ -30,7 +30,7 @@ from ..runtime.app_definition import AppDefinition
 from ..runtime.input_merge import Inbox
 from ..runtime.repartition import NONE_PENDING, WatermarkRecord, channel_of
 from ..runtime.stateful_task import StatefulTask, TaskInputs
-from ..runtime.watermarks import NEVER, IdlePolicy, InputProgress, TimeContext
+from ..runtime.watermarks import NEVER, Follows, IdlePolicy, InputProgress, TimeContext
 from ..state.changelog import ClusterChangelogs
 from ..state.store import Store
 from ..state.task_file import TaskFile
@@ -141,9 +141,7 @@ class Replay:
         self._queues = _Queues(file, {topic: partitions[topic] for topic in graph.repartition_topics})
         self._broadcast = dict.fromkeys(graph.repartition_topics, 1)  # ``send_mark`` writes to all partitions
         self._global_tables = {topic: GlobalTable(spec) for topic, spec in graph.global_tables.items()}
-        self._counts: dict[str, Counts] = {
-            it.name: _Counts(has_warned_of_misses=True) for it in deployment.lineage.nodes
-        }
+        self._counts: dict[str, Counts] = {it.name: _Counts() for it in deployment.lineage.nodes}
         self._failed_before = checkpoint.failed
         self._moved = asyncio.Event()
         self._inboxes: dict[StatefulTask, Inbox] = {}
@@ -174,7 +172,7 @@ class Replay:
         changelogs = CopiedChangelogs(ClusterChangelogs(self._deployment.client), copied, self._file)
         graph, progress = self._graph, InputProgress()
         time = TimeContext(
-            IdlePolicy(wall_clock=False), progress, {}, (), is_watched=False, disorder_ms=graph.disorder_ms
+            IdlePolicy(Follows.NOTHING), progress, {}, (), is_watched=False, disorder_ms=graph.disorder_ms
         )
 
         def make_context(stores: dict[str, Store[Any, Any]], times: dict[str, int]) -> TaskContext:

@@ -1,9 +1,8 @@
 """Connects a worker to a cluster: reads, writes and commits go through the SDK."""
 
-import asyncio
 from collections import deque
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping, Sequence
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager
 from functools import partial
 
 from ottla.client import (
@@ -11,7 +10,6 @@ from ottla.client import (
     Client,
     ConsumerRecord,
     GroupConsumer,
-    OttlaError,
     Transaction,
     TransactionAborted,
 )
@@ -24,8 +22,6 @@ from ..rows import InputBatch, Rows, batches_of
 from ..state.changelog import ClusterChangelogs
 
 RECORDS_AT_ONCE = 2_000
-STARTS_S = 30.0
-"""How often a worker checks whether retention has emptied a partition."""
 TRANSACTION_S = 15.0
 """The transaction timeout. The cluster then aborts a dead worker's transaction, and others can take over."""
 
@@ -90,7 +86,6 @@ class ClusterTransactionalIO:
         hand_records_on(consumer)
         self._columns = consumer.columns(RECORDS_AT_ONCE)
         self._recorder = recorder
-        self._starts: dict[TopicPartitionKey, int] = {}  # the first offsets that retention has left
         self._partitions = partitions
         self._client = client
         self._transactional_id = transactional_id
@@ -133,18 +128,6 @@ class ClusterTransactionalIO:
         except TransactionAborted:
             self._read = None
             raise
-
-    def is_empty(self, topic_partition: TopicPartitionKey) -> bool:
-        start = self._starts.get(topic_partition, 0)
-        return self.is_at_end(topic_partition) and self._consumer.position(*topic_partition) == start
-
-    async def follow_starts(self) -> None:
-        """Poll the log start offsets of the assigned partitions, for ``is_empty``, until cancelled."""
-        while True:
-            await asyncio.sleep(STARTS_S)
-            with suppress(OttlaError):  # the next round tries again
-                starts = await self._consumer.beginning_offsets()
-                self._starts = {(topic, number): offset for (topic, number), offset in starts.items()}
 
     async def partitions(self) -> Mapping[str, int]:
         return await self._partitions()

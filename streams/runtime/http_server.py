@@ -110,20 +110,15 @@ class StreamsMetrics:
         restamped = CounterMetricFamily(
             "ottla_streams_restamped", "Records written with the wall clock as their timestamp", labels=labels
         )
-        misplaced = CounterMetricFamily(
-            "ottla_streams_misplaced_keys", "Sampled keys of an input that is not co-partitioned", labels=labels
-        )
         unmatched = CounterMetricFamily(
             "ottla_streams_unmatched", "Records of a stream-table join that found no row", labels=labels
         )
         for step, counts in self._measured.counts.items():
             if counts.unmatched:
                 unmatched.add_metric([self._app, step], counts.unmatched)
-            if counts.misplaced:
-                misplaced.add_metric([self._app, step], counts.misplaced)
             if counts.restamped:
                 restamped.add_metric([self._app, step], counts.restamped)
-        yield from (restamped, misplaced, unmatched)
+        yield from (restamped, unmatched)
         lag = GaugeMetricFamily("ottla_streams_lag", "Records that this worker has still to read", labels=["app"])
         lag.add_metric([self._app], self._lag())
         yield lag

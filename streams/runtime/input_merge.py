@@ -59,7 +59,7 @@ from .repartition import (
     read_mark,
 )
 from .task import Task
-from .watermarks import AHEAD_MS, NEVER, InputProgress, not_ahead
+from .watermarks import AHEAD_MS, NEVER, InputProgress, not_ahead, plausible
 
 log = logging.getLogger("ottla.streams")
 
@@ -609,7 +609,8 @@ class InputMerger:
             stamps = not_ahead(unread.batch.times, unread.read_ms)
             unread.keys = unread.written = list(accumulate(stamps, max))
             if self._task.has_own_times(unread.batch.topic):
-                unread.keys = list(accumulate(not_ahead(self._task.event_times(unread.batch), unread.read_ms), max))
+                times = plausible(self._task.event_times(unread.batch), unread.batch.times, unread.read_ms)
+                unread.keys = list(accumulate(times, max))
                 unread.written = list(map(max, unread.keys, unread.written))
         return unread
 
@@ -767,7 +768,7 @@ class InputMerger:
                 ]
             elif self._task.has_due_times:  # as in ``_before_due``
                 next_ms = self._with_keys(queue[0]).keys[queue[0].at] if queue else NEVER
-                ahead[topic] = [*compress(times, map(topic.__eq__, topics)), next_ms]
+                ahead[topic] = self._task.past_only([*compress(times, map(topic.__eq__, topics)), next_ms])
         self._task.feed_run(MergedRun([*map(concatenated, parts.values()), *timed.values()], topics, times, ahead))
         if topics[-1] in self._channels:
             self._advance(topics[-1])

@@ -360,8 +360,6 @@ class Interleaver:
         for segment in self._segments:
             segment.advance(segment.head, segment.watermarks[-1] if segment.watermarks else NEVER)
             segment.watermarks = ()
-        for callback in run.at_end:
-            callback()
 
     def _set_watermarks(self, run: MergedRun) -> None:
         """Compute, for each record of the run, the watermarks of the segments that need them, and ``run.written``."""

@@ -20,7 +20,7 @@ from ..steps.step import TaskContext
 from .input_merge import Channels, Inbox, InputMerger
 from .repartition import WatermarkRecord, channel_of
 from .task import BatchSizer, Task
-from .watermarks import IdlePolicy, InputProgress, TimeContext
+from .watermarks import Follows, IdlePolicy, InputProgress, TimeContext
 
 
 class TaskInputs(NamedTuple):
@@ -73,14 +73,13 @@ class StatefulTask:
         graph, inputs = self._graph, self._inputs
         self._context = context = self._make_context(stores, dict(self._times))
         context.channel = channel_of(self.subtopology, self.number)
-        context.partition, context.progress = self.number, inputs.progress if graph.stores else None
         if self._store_positions is not None and (catch_up := self._store_positions.catch_up) is not None:
             # The records are old, so they must not affect the task's times, or what other tasks know of its inputs.
             graph, inputs = catch_up.graph, TaskInputs(catch_up.inbox, lambda _: True, inputs.senders, InputProgress())
-            context.times, context.progress = {}, None
+            context.times = {}
             context.on_error = "skip" if catch_up.skips_failures else context.on_error
             context.time = context.time and TimeContext(
-                IdlePolicy(wall_clock=False), inputs.progress, {}, (), is_watched=False
+                IdlePolicy(Follows.NOTHING), inputs.progress, {}, (), is_watched=False
             )
             catch_up.start(self._store_positions.history, context.now_ms, context.moved)
         self.steps = Task(graph, self.subtopology, context)
@@ -113,6 +112,15 @@ class StatefulTask:
     def changelog_position(self, topic: str) -> int:
         """Return an offset of a changelog before which the committed entries of its store reflect all records."""
         return self._positions[topic]
+
+    def is_due(self, now_ms: int) -> bool:
+        """Whether a step has work that is due by the wall clock."""
+        return (due_ms := self.steps.due_ms) is not None and due_ms <= now_ms
+
+    def note_handled(self, now_ms: int) -> None:
+        """Tell the steps up to when their input is processed, since timers of the wall clock wait for that."""
+        if self.is_due(now_ms):
+            self._context.handled_ms = self.merge.progress(now_ms)[0]
 
     # --- restoration --------------------------------------------------------------------------------------------------
 
@@ -196,7 +204,9 @@ class StatefulTask:
     def write_changes(self, outputs: Outputs) -> None:
         """Send the changes of the stores since the last commit to their changelogs."""
         times, self._is_in_transaction = self.times, True
+        self.steps.save()
         self.merge.save()
+        self.note_handled(self._context.now_ms())
         if self._store_positions is not None:
             self._store_positions.prepare(self.steps, self._context.now_ms())
         if times != self._times:

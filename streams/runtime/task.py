@@ -12,6 +12,7 @@ from ..steps.send import SendStep
 from ..steps.source import SourceStep, event_times_of
 from ..steps.step import Step, TaskContext
 from .interleaving import Interleaver, Segment, plan_runs
+from .watermarks import NEVER
 
 
 class Task:
@@ -52,6 +53,13 @@ class Task:
         heads: list[SourceStep | Segment] = [*chain.from_iterable(self._entries.values()), *segments]
         for head in heads:
             head.timed = list(dict.fromkeys(_timed_steps(head, positioned, is_direct=True)))
+            if isinstance(head, SourceStep) and len(head.timed) == 1 and not self.has_calls:
+                head.timed[0].takes_batches = head.timed[0].is_direct and head.timed[0].can_take_batches
+
+    def past_only(self, times: Iterable[int]) -> list[int]:
+        """Return event times with NEVER in place of those in the future, which must not advance a watermark."""
+        now_ms = self._context.now_ms()
+        return [time if time <= now_ms else NEVER for time in times]
 
     def reads(self, topic: str) -> bool:
         return topic in self._entries
@@ -126,7 +134,8 @@ class Task:
 
         The watermark becomes ``next_ms`` minus the allowed disorder, but at most ``until_ms``.
         """
-        if len(sources := self._entries[topic]) == 1:  # others might have other times
+        # Other source steps might have other times, and a time in the future comes from a wrong clock.
+        if len(sources := self._entries[topic]) == 1 and next_ms <= self._context.now_ms():
             sources[0].advance(sources[0], min(until_ms, next_ms - sources[0].given.disorder_ms))
 
     @property
@@ -139,12 +148,12 @@ class Task:
         times = (step.next_result_ms(output) for step, output in _edges_before(self._steps, topic))
         return min((time_ms for time_ms in times if time_ms is not None), default=None)
 
-    def notice_idle(self, now_ms: int, is_at_end: Callable[[str], bool], is_empty: Callable[[str], bool]) -> None:
+    def notice_idle(self, now_ms: int, is_at_end: Callable[[str], bool]) -> None:
         """Move the watermarks of the inputs that are idle."""
         for topic, steps in self._entries.items():
             if is_at_end(topic):
                 for step in steps:
-                    step.seen_at_end(now_ms, is_empty=is_empty(topic))
+                    step.seen_at_end(now_ms)
 
     def tick(self) -> None:
         """Run the work of each step that is due by wall-clock time."""
@@ -175,6 +184,13 @@ class Task:
     def is_full(self) -> bool:
         """Whether the task should get no more records until it has handled some."""
         return self._context.run is not None or any(step.is_full for step in self._calls)
+
+    def save(self) -> None:
+        """Let the steps write their state to the stores. Raises StepFailed."""
+        for step in self._steps:
+            step.save()
+        if self.failures.stopped is not None:
+            raise self.failures.stopped
 
     def drop(self) -> None:
         """End the task, and discard the records that it has not finished processing."""

@@ -111,9 +111,6 @@ class TransactionalIO(Protocol):
     def is_at_end(self, topic_partition: TopicPartitionKey) -> bool:
         """Whether all records of a partition were read, as far as is known."""
 
-    def is_empty(self, topic_partition: TopicPartitionKey) -> bool:
-        """Whether a partition is known to have no records, neither read nor unread ones."""
-
     def uncommitted(self) -> Mapping[TopicPartitionKey, int]:
         """Return the uncommitted positions, which also advance over transaction markers and aborted records."""
 
@@ -192,7 +189,8 @@ class TransactionalEngine:
     """Runs the tasks of one worker, with exactly-once processing.
 
     ``partitions`` has the number of partitions of each topic that the application reads. ``storages`` returns the
-    storage for the stores of a task. ``progress`` has the event times of other workers' inputs.
+    storage for the stores of a task. ``progress`` has the event times of other workers' inputs, and
+    ``copartitioning`` the keys that were checked before the start.
 
     In a test the engine does not poll the clock, so that virtual time can pass at once: see ``refresh``.
     """
@@ -207,6 +205,7 @@ class TransactionalEngine:
         *,
         is_test: bool = False,
         progress: InputProgress | None = None,
+        copartitioning: CopartitionCheck | None = None,
         positions: Callable[[Sequence[str], int], TaskPositions | None] = lambda topics, number: None,
     ) -> None:
         self._positions = positions
@@ -245,6 +244,7 @@ class TransactionalEngine:
         self._is_slow = False  # whether the last transaction was aborted, perhaps for taking too long
         self._has_lost = False  # whether results of a task that is gone wait for the commit
         self._ticked_s = -inf
+        self._have_timers_waited = False  # whether due timers have waited for input at the last tick of a test
         self._owned: set[TopicPartitionKey] = set()
         self._paused: set[TopicPartitionKey] = set()
         self._inboxes: dict[TopicPartitionKey, Inbox] = {}
@@ -254,7 +254,7 @@ class TransactionalEngine:
         self._awaiting_marks: set[TopicPartitionKey] = set()  # those that are not pending, but have waiting records
         self._collected = 0  # how many records have reached the inboxes since the last turns
         self.counts: dict[str, Counts] = {}
-        self._copartitioning = CopartitionCheck(self._graph, self.counts)
+        self._copartitioning = copartitioning or CopartitionCheck(self._graph)
         self._global_tables = {topic: GlobalTable(spec) for topic, spec in self._graph.global_tables.items()}
         self._following: list[asyncio.Task[None]] = []
         self.is_ending = False
@@ -379,7 +379,7 @@ class TransactionalEngine:
     def is_idle(self) -> bool:
         """Whether nothing waits to be handled or committed."""
         has_read = bool(self._read) or (self._reading is not None and self._reading.done())
-        is_due = self._time is not None and self._ticked_s == -inf
+        is_due = self._time is not None and (self._ticked_s == -inf or self._have_timers_waited)
         return self._current.is_over.is_set() and not (
             has_read or is_due or self._has_work() or self._waits_for_marks()
         )
@@ -597,9 +597,6 @@ class TransactionalEngine:
     def _has_handled_all(self, topic_partition: TopicPartitionKey, topic: str) -> bool:
         return not self._inbox(topic_partition).counts[topic] and not self._may_have_more(topic_partition[1], topic)
 
-    def _is_empty(self, number: int, topic: str) -> bool:
-        return self._transactional_io.is_empty((topic, number))
-
     def _tick(self) -> None:
         """Run the tasks' time-driven steps and check for idle partitions, at most once per TICK_S."""
         now_s, now_ms = asyncio.get_running_loop().time(), self._now_ms()
@@ -612,19 +609,27 @@ class TransactionalEngine:
             if now_ms != self._marked_ms:
                 self._marked_ms = now_ms
                 self._want_marks()
+        self._have_timers_waited = False
         for task in self._loaded():
-            try:
-                if checks_idleness:
-                    is_at_end = partial(self._has_handled_all, (task.subtopology, task.number))
-                    task.steps.notice_idle(now_ms, is_at_end, partial(self._is_empty, task.number))
-                task.steps.tick()
-            except OttlaError:
-                if not task.must_start_again:
-                    raise
-            if task.steps.failures.stopped is not None and not task.must_start_again:
-                raise task.steps.failures.stopped
-            if _needs_commit(task):
-                self._touched[task.subtopology, task.number] = task
+            self._tick_task(task, now_ms if checks_idleness else None)
+
+    def _tick_task(self, task: StatefulTask, idle_ms: int | None) -> None:
+        """``idle_ms`` is the time at which to check for idle partitions, or None."""
+        try:
+            if idle_ms is not None:
+                task.steps.notice_idle(idle_ms, partial(self._has_handled_all, (task.subtopology, task.number)))
+            task.note_handled(self._now_ms())
+            task.steps.tick()
+            if self._is_test and task.is_due(self._now_ms()):  # on a cluster, watermark records come regularly
+                self._have_timers_waited = True
+                self._progress.request_marks()
+        except OttlaError:
+            if not task.must_start_again:
+                raise
+        if task.steps.failures.stopped is not None and not task.must_start_again:
+            raise task.steps.failures.stopped
+        if _needs_commit(task):
+            self._touched[task.subtopology, task.number] = task
 
     # --- transactions ------------------------------------------------------------------------------------------------
 

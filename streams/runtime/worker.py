@@ -44,7 +44,7 @@ from ..queries.service import OtherWorkers, QueryService
 from ..registry.announcer import Announcer, Description, task_lags
 from ..registry.formats import FormatRecorder, FormatTaken
 from ..registry.reader import WorkerRegistry
-from ..registry.times import RegistryPeriods, record_liveness
+from ..registry.times import RegistryPeriods
 from ..registry.topologies import program_of, until_no_moved_stores, until_no_older_format
 from ..releases.deployment import Deployment
 from ..releases.history import History
@@ -59,6 +59,7 @@ from ..tools.start import check_start
 from .app_definition import AppDefinition
 from .assignor import TaskAssignor, WorkerSubscription
 from .cluster_io import ClusterTransactionalIO
+from .copartitioning import CopartitionCheck
 from .http_server import Listener, StreamsMetrics, http_port, parse_address
 from .internal_topics import PartitionWatch, create_internal_topics, internal_configs, trim_forever, waited_for_undelete
 from .schedules import Scheduler, run_beside, run_together, wall_clock_ms
@@ -168,6 +169,7 @@ class ApplicationWorker:
         self._scheduler: Scheduler | None = None
         self._standbys: Standbys | None = None
         self._watch: PartitionWatch | None = None
+        self._copartitioning: CopartitionCheck | None = None
         self._first_limits: Mapping[str, RecordLimits] = {}  # as they were when the engine started
         self.engine: TransactionalEngine | None = None
         self.address: str | None = None  # of the open port
@@ -223,7 +225,7 @@ class ApplicationWorker:
             if self._identity is None:
                 self._claim_identity(opened)
             await until_no_moved_stores(client, app.graph)
-            deployment = await check_start(client, app, self._name)
+            deployment, self._copartitioning = await check_start(client, app, self._name)
             registry, self._program = deployment.registry, program_of(app.graph)
             recorder = FormatRecorder(client, app.name, registry.output_formats)
             partitions = await create_internal_topics(client, app.graph)
@@ -267,7 +269,7 @@ class ApplicationWorker:
                 client,
                 lambda: description.entry(engine, standbys.ready if standbys else (), has_tls=tls.context is not None),
                 stores,
-                partial(self._registry.time_updates, with_times=not app.idle_policy.wall_clock),
+                partial(self._registry.time_updates, app.graph.partners),
             )
             run_beside(self._announcer.run(), opened)
             await until_no_older_format(client, app.graph)
@@ -378,24 +380,25 @@ class ApplicationWorker:
             )
             run_beside(standbys.run(), opened)
             storages = standbys.storage
+        assert self._watch is not None
         transactional_io = ClusterTransactionalIO(
-            client, consumer, self._name, partial(self._before_commit, client), recorder, codecs
+            client, consumer, self._name, self._watch.before_commit, recorder, codecs
         )
-        if app.graph.has_watermarks and app.graph.partners:
-            run_beside(transactional_io.follow_starts(), opened)
         await deployment.identify_stores()  # now that all exist
         positions = partial(TaskPositions, deployment.release, History(client, codecs), partial(last_commit, consumer))
         now_ms, progress = client.cluster.time.now_ms, self._registry.progress
         engine = TransactionalEngine(
-            app, transactional_io, partitions, now_ms, storages, progress=progress, positions=positions
+            app,
+            transactional_io,
+            partitions,
+            now_ms,
+            storages,
+            progress=progress,
+            copartitioning=self._copartitioning,
+            positions=positions,
         )
         decide_commits(consumer, engine.to_commit)
         return engine
-
-    async def _before_commit(self, client: Client) -> Mapping[str, int]:
-        assert self._watch is not None
-        await record_liveness(client, self._app.name, self._registry.progress)
-        return await self._watch.before_commit()
 
     def _make_query_service(
         self, engine: TransactionalEngine, partitions: Mapping[str, int], opened: AsyncExitStack

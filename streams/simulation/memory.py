@@ -200,9 +200,6 @@ class MemoryTransactionalIO:
     async def partitions(self) -> Mapping[str, int]:
         return dict.fromkeys(self._names, self._topics.partitions)
 
-    def is_empty(self, topic_partition: TopicPartitionKey) -> bool:
-        return not self._topics.logs[topic_partition]
-
     def consumed_up_to(self, positions: Mapping[TopicPartitionKey, int]) -> None:
         self._up_to = positions
 

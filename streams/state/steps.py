@@ -36,6 +36,7 @@ class Fold(NamedTuple):
     name: str = ""
     result_codec: Codec[Any] | None = None  # if results are not states
     arguments: tuple[str, ...] = ()  # the name of the field that each aggregate reads, or ""
+    commutes: bool = False  # its states are immutable, and numbers may be added and merged in any order
 
     @property
     def records(self) -> Codec[Any] | None:
@@ -45,7 +46,9 @@ class Fold(NamedTuple):
 
 def counting() -> Fold:
     """Return the Fold that counts values."""
-    return Fold(lambda count, _: (count or 0) + 1, operator.add, codec_for(int), counts=True, name="count")
+    return Fold(
+        lambda count, _: (count or 0) + 1, operator.add, codec_for(int), counts=True, name="count", commutes=True
+    )
 
 
 def reducing(function: Callable[[Any, Any], Any], value: Any) -> Fold:

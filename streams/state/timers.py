@@ -149,7 +149,8 @@ class TimedProcess(PlainStep):
         self._fire_until(EVENT, self.time_ms)
 
     def tick(self) -> None:
-        self._fire_until(WALL, self._context.now_ms())
+        # A record in a backlog may replace a timer, so the clock alone would report a silence that never was.
+        self._fire_until(WALL, min(self._context.now_ms(), max(self._context.handled_ms, self.time_ms)))
 
     def _fire_until(self, clock: int, now_ms: int) -> None:
         heap = self._due[clock]

@@ -14,9 +14,10 @@ from typing import Any
 
 from ottla.client import RecordTooLarge
 from ottla.client.spi.records import codec_for
+from ottla.common.dead_letters import STREAMS_GRACE_HEADER
 
 from ..awaitables import refuse_awaitables
-from ..errors import ACTIONS, MissingKey, OnError, ProgramError, StepFailed
+from ..errors import ACTIONS, LateRecord, MissingKey, NoMatch, OnError, ProgramError, StepFailed
 from ..outputs import Outputs
 from ..rows import Headers, InputRecordOrigin, synthetic_rows
 from .topic_limits import TIMESTAMP, RecordLimits, TopicLimits
@@ -28,6 +29,7 @@ log = logging.getLogger("ottla.streams")
 
 LOG_INTERVAL_S = 60.0
 """Each step logs each reason at most once in this time."""
+KEPT = "it is kept as a dead letter"
 REASONS = {
     "late": "it is later than disorder and grace allow",
     "skipped": 'the step failed, and on_error is "skip"',
@@ -46,9 +48,7 @@ class Counts:
     seconds: float = 0.0
     is_slow: bool = False
     restamped: int = 0  # records written with another timestamp than their event time
-    misplaced: int = 0  # sampled keys that were in another partition than a join or store needs
     unmatched: int = 0  # records of a stream-table join that found no row
-    has_warned_of_misses: bool = False
     dropped: Counter[str] = field(default_factory=Counter)
     _logged_s: dict[str, float] = field(default_factory=dict)
     _unlogged: dict[str, str] = field(default_factory=dict)  # by subject, the message with a total that the log lacks
@@ -177,27 +177,35 @@ class FailureHandler:
             if action not in ACTIONS:
                 error, action = TypeError(f"on_error returned {action!r:.100}, not one of {', '.join(ACTIONS)}"), "stop"
         if isinstance(error, MissingKey) and (on_error == "stop" or action == "skip"):
-            self._counts.setdefault(step, Counts()).drop(step, "no_key", 1, record)
-        elif action == "skip":
+            kept = "" if action == "skip" else KEPT
+            self._counts.setdefault(step, Counts()).drop(step, "no_key", 1, record, kept)
+            action = "dead_letter" if kept else ""
+        if action == "skip":
             self._counts.setdefault(step, Counts()).drop(step, "skipped", 1, record, f"{type(error).__name__}: {error}")
         elif action == "dead_letter":
-            if is_replaced := bool(row) and step in self.behind_masks:
-                record = record._replace(key=row[0], value=row[1], headers=row[3])
-            self._write_dead_letter(step, record, error, attempts, is_input=not is_replaced)
+            self.keep(step, [(record, row, error)], attempts)
         elif action == "stop" and self.stopped is None:
             self.stopped = StepFailed(step, record, error)
             self.stopped.__cause__ = error
         if self.undoing is not None and not isinstance(error, MissingKey):
             raise RecordFailed
 
-    def _write_dead_letter(
-        self, step: str, record: InputRecordOrigin, error: Exception, attempts: int, *, is_input: bool
-    ) -> None:
-        """Send a record to the dead-letter topic, adding Kafka Streams' error headers and some of Ottla's."""
+    def keep(self, step: str, records: Sequence[tuple[InputRecordOrigin, Row, Exception]], attempts: int = 1) -> None:
+        """Send records to the dead-letter topic. Each comes with the row that the step has got, and the reason."""
+        letters = [self._dead_letter(step, *each, attempts) for each in records]
+        rows = synthetic_rows(records[0][0].topic, *zip(*letters, strict=True))
+        self._outputs.send(self._dead_letters, rows, rows)
+
+    def _dead_letter(self, step: str, record: InputRecordOrigin, row: Row, error: Exception, attempts: int) -> Row:
+        """Return the dead letter of a record, with Kafka Streams' error headers and some of Ottla's."""
+        is_input = not row or step not in self.behind_masks
+        if not is_input:
+            record = record._replace(key=row[0], value=row[1], headers=row[3])
+        trace = "" if isinstance(error, LateRecord | NoMatch) else "".join(traceback.format_exception(error))
         about: dict[str, object] = {
             "__streams.errors.exception": type(error).__qualname__,
             "__streams.errors.message": str(error),
-            "__streams.errors.stacktrace": "".join(traceback.format_exception(error))[-TRACE_CHARS_MAX:],
+            "__streams.errors.stacktrace": trace[-TRACE_CHARS_MAX:],
             "__streams.errors.topic": record.topic,
             "__streams.errors.partition": record.partition,
             "__streams.errors.offset": record.offset,
@@ -205,6 +213,8 @@ class FailureHandler:
             "ottla.streams.attempts": attempts,
             TIMESTAMP: record.timestamp_ms,
         }
+        if isinstance(error, LateRecord) and error.grace_ms is not None:
+            about[STREAMS_GRACE_HEADER] = error.grace_ms
         if not is_input and record.offset >= 0:  # the result of a window or timer has no input record
             about[INCOMPLETE] = "true"
         parts: dict[str, object] = {"key": record.key, "value": record.value}
@@ -227,8 +237,7 @@ class FailureHandler:
                 text = "%s: %s does not accept the timestamp %s, so the dead letter has it in the header %s."
                 log.warning(text, step, self._dead_letters, time_ms, TIMESTAMP)
             time_ms = now_ms
-        rows = synthetic_rows(record.topic, [key], [value], [time_ms], [headers])
-        self._outputs.send(self._dead_letters, rows, rows)
+        return key, value, time_ms, headers
 
 
 def _fitted(

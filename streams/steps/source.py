@@ -4,7 +4,6 @@ import logging
 from bisect import bisect_left
 from collections.abc import Callable, Collection, Iterable, Sequence
 from datetime import UTC, datetime
-from functools import partial
 from typing import Any, NamedTuple
 
 from ottla.client import Codec
@@ -12,7 +11,7 @@ from ottla.client.spi.records import JsonCodec, timestamp_error
 
 from ..awaitables import refuse_awaitables, synchronous
 from ..rows import InputBatch, Rows, TimedBatch
-from ..runtime.watermarks import AHEAD_MS, NEVER, IdlePolicy, PartitionWatermark, TimeContext, not_ahead
+from ..runtime.watermarks import AHEAD_MS, IDLE_MS, NEVER, PartitionWatermark, not_ahead, plausible
 from ..state.codecs import format_of
 from .plain import KEY_BY, MAP, TIME, PlainStep, StepOperation, UserFunction
 from .step import Step, TaskContext
@@ -58,13 +57,10 @@ class SourceStep(PlainStep):
         if (time := given.time) is not None:
             self._decoders.append((lambda value: milliseconds(time(value)), TIME, 1))
         self._time: PartitionWatermark | None = None
-        self._liveness: PartitionWatermark | None = None  # without event time: for a release that adds a ttl
-        watermark = partial(PartitionWatermark, name, given.topic, given.disorder_ms, partition=context.partition)
         if context.time is not None and not is_repartition:
-            self._time = watermark(context.time, context.times, context.now_ms())
-        elif context.progress is not None and not is_repartition:
-            unwatched = TimeContext(IdlePolicy(), context.progress, {}, (), is_watched=False)
-            self._liveness = watermark(unwatched, {}, context.now_ms())
+            self._time = PartitionWatermark(
+                name, given.topic, given.disorder_ms, context.time, context.times, context.now_ms()
+            )
 
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
@@ -78,8 +74,6 @@ class SourceStep(PlainStep):
         self.newest_ms = max(self.newest_ms, largest_ms)
         if self._time is not None and rows.values:
             rows = rows._replace(batch=self._with_watermarks(self._time, rows))
-        elif self._liveness is not None and rows.values:
-            self._liveness.sample(rows.times[-1], self._context.now_ms())
         if isinstance(rows.batch, TimedBatch) and rows.values:
             self._pass_on_timed(rows, rows.batch)
         else:
@@ -90,18 +84,13 @@ class SourceStep(PlainStep):
         if len(times) < len(batch.offsets):  # some records have failed
             by_index = dict(zip(rows.indices, times, strict=True))
             times = [by_index.get(index, NEVER) for index in range(len(batch.offsets))]
-        watermarks, ahead = time.seen(times, self._context.now_ms())
-        if ahead and self._counts.may_log("ahead"):
+        now_ms = self._context.now_ms()
+        watermarks = time.seen(plausible(times, batch.times, now_ms), now_ms)
+        if (largest_ms := max(times)) > now_ms + IDLE_MS and self._counts.may_log("ahead"):
             log.warning(
-                "%s: the record at offset %d of partition %d has the time %d, which is more than an hour ahead of the "
-                "clock, %d. Such records are handled, but do not move event time.",
-                *(
-                    self.name,
-                    batch.offsets[times.index(max(times))],
-                    batch.partition,
-                    max(times),
-                    self._context.now_ms(),
-                ),
+                "%s: the record at offset %d of partition %d has the time %d, which is ahead of the clock, %d. Such "
+                "records are handled, but close no window early.",
+                *(self.name, batch.offsets[times.index(largest_ms)], batch.partition, largest_ms, now_ms),
             )
         return TimedBatch.of(batch, watermarks, watermarks, batch.times)
 
@@ -111,7 +100,8 @@ class SourceStep(PlainStep):
         while begin < count and self._context.failures.stopped is None:
             time_ms, end = watermarks[begin], count
             if self.timed:
-                end = bisect_left(watermarks, next_split_ms(self.timed, time_ms), begin)
+                if not self.timed[0].takes_batches:
+                    end = bisect_left(watermarks, next_split_ms(self.timed, time_ms), begin)
                 times[WRITTEN] = max(times.get(WRITTEN, NEVER), batch.written[rows.indices[begin]])
             self.advance(self, time_ms)
             self.pass_on(rows if end - begin == count else rows.part(begin, end))
@@ -135,10 +125,10 @@ class SourceStep(PlainStep):
 
         return list(map(time_of, batch.values))
 
-    def seen_at_end(self, now_ms: int, *, is_empty: bool) -> None:
+    def seen_at_end(self, now_ms: int) -> None:
         """Record that the partition is processed to its end. If it is idle, this may advance the watermark."""
         if self._time is not None:
-            self._time.seen_at_end(now_ms, is_empty=is_empty)
+            self._time.seen_at_end(now_ms)
             self.advance(self, self._time.time_ms)
 
 

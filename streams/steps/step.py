@@ -13,7 +13,7 @@ from ..errors import OnError, SharedValueChanged
 from ..joins.global_table import GlobalTable
 from ..outputs import Outputs
 from ..rows import InputRecordOrigin, MergedRun, Rows, TimedBatch
-from ..runtime.watermarks import AHEAD_MS, NEVER, InputProgress, TimeContext
+from ..runtime.watermarks import AHEAD_MS, NEVER, TimeContext
 from ..state.store import Expiry, Store, StoreSpec
 from ..values import copied_all
 from .failures import Counts, FailureHandler
@@ -63,9 +63,8 @@ class TaskContext:
     shared: dict[str, Any] = field(default_factory=dict)  # objects that several steps use, by the name of their store
     journal: Journal = field(default_factory=Journal)
     run: MergedRun | None = None  # the interleaved records that the task is processing
-    partition: int = 0
     partitions: Mapping[str, int] = field(default_factory=dict)  # the partition count of each topic
-    progress: InputProgress | None = None  # set if the application has stores, even without ``time``
+    handled_ms: int = NEVER  # by the wall clock; all input that was written before it is processed
 
     def store(self, spec: StoreSpec) -> Store[Any, Any]:
         """Return the task's partition of a store, which is created on first use."""
@@ -125,6 +124,7 @@ class Step(ABC):
         self.ways = 1
         self.stores: frozenset[str] = frozenset()
         self.is_direct = False
+        self.takes_batches = False  # set if it gets whole batches, and applies the watermarks of their rows itself
         self.is_serial = False  # set if its branches meet again, so that each row must pass all before the next
         self.time_ms = NEVER
         self._context = context
@@ -139,6 +139,11 @@ class Step(ABC):
     def dropped(self, reason: str, count: int = 1, record: InputRecordOrigin | None = None, detail: str = "") -> None:
         """Count and log dropped records. ``reason`` is in ``failures.REASONS``, and ``record`` is an example to log."""
         self._counts.drop(self.name, reason, count, record, detail)
+
+    def keep(self, rows: Rows, reasons: Mapping[int, Exception]) -> None:
+        """Write the rows at these positions as dead letters, because the results lack them through no fault."""
+        kept = [(rows.origin(position), rows.row(position), reason) for position, reason in reasons.items()]
+        self._context.failures.keep(self.name, kept)
 
     def pass_on(self, rows: Rows) -> None:
         """Forward rows to the next steps. Branches that may change keys or values in place get separate copies."""
@@ -215,6 +220,11 @@ class Step(ABC):
         """Whether the step's results depend on the watermark at which it gets a row, as those of windows do."""
         return type(self).on_time is not Step.on_time
 
+    @property
+    def can_take_batches(self) -> bool:
+        """Whether the step supports ``takes_batches``. That is used if no other step follows the same watermark."""
+        return False
+
     def next_due_ms(self, time_ms: int) -> int:
         """Return the earliest watermark after ``time_ms`` at which a window, timer or expiry could become due.
 
@@ -268,6 +278,9 @@ class Step(ABC):
     def is_full(self) -> bool:
         """Whether the step should get no more rows until it has forwarded some."""
         return False
+
+    def save(self) -> None:
+        """Write to the stores what the step has kept only in memory. Called before a commit."""
 
     def drop(self) -> None:
         """Discard the records that this step still holds, because the task ends. Another worker may process them."""

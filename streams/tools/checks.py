@@ -25,7 +25,9 @@ from ..registry.topologies import check_program
 from ..releases.deployment import Deployment, keep_order
 from ..releases.handover import in_flight
 from ..releases.owners import Ownership
+from ..rows import batches_of
 from ..runtime.app_definition import AppDefinition
+from ..runtime.copartitioning import CopartitionCheck
 from ..runtime.internal_topics import internal_configs, layout_of
 from ..state.changelog import TIMES
 from ..state.store import StoreSpec
@@ -100,6 +102,8 @@ REFUSALS = (CHANGED, MISSING, REFUSED)
 NO_INPUT = "the application reads no topic."
 START_VALUES_MAX = 1_000
 """A worker decodes so many of the newest records of each changelog at its start, and the others when it needs them."""
+SAMPLE_RECORDS, SAMPLE_BYTES = 50, 1 << 20
+"""How much of each input partition is read to find its partitioner."""
 START_READ_S = 5.0
 """How long a worker's start waits for offsets and records, whose partitions may have no leader."""
 
@@ -151,9 +155,12 @@ class StartChecks:
         self._transactional_id = transactional_id
         self._values_max = values_max
         self._internal = internal_configs(app.graph)
+        # A late or unmatched record must not stop a worker, so its dead letter must be possible from the start.
+        self._outputs = [*app.graph.outputs, *[app.dead_letters] * bool(app.graph.keeping)]
         self._inputs = sorted({*app.graph.topics, *app.graph.global_tables} - {*app.graph.repartition_topics})
         self._topics: dict[str, TopicMetadata] = {}
         self.registry = WorkerRegistry()
+        self.copartitioning = CopartitionCheck(app.graph)
         self.deployment: Deployment | None = None  # unless topics or permissions are missing
         self.present: dict[str, int] = {}
         self.decoded: dict[str, int] = {}
@@ -242,7 +249,7 @@ class StartChecks:
         yield Need("read", "group", app.name)
         yield Need("write", "transactional-id", self._transactional_id, f"{app.name}-*")  # each worker has another id
         yield from (Need("read", "topic", topic) for topic in (*self._inputs, *self._internal))
-        yield from (Need("write", "topic", topic) for topic in (*self._graph.outputs, *self._internal))
+        yield from (Need("write", "topic", topic) for topic in (*self._outputs, *self._internal))
 
     def _further_needs(self) -> Iterator[Need]:
         """Yield the permissions that a worker may use but does not need to start. ``advise`` suggests them too."""
@@ -297,7 +304,7 @@ class StartChecks:
 
     async def _check_outputs(self) -> None:
         """Refuse output topics that do not exist and cannot be created automatically."""
-        absent = [topic for topic in self._graph.outputs if topic not in self.present]
+        absent = [topic for topic in self._outputs if topic not in self.present]
         absent = [topic for topic in absent if not self._is_refused(self._subject(topic))]
         is_created = not absent or (await broker_settings(self._client)).get("auto.create.topics.enable") != "false"
         for topic in absent:
@@ -405,10 +412,27 @@ class StartChecks:
     async def _check_records(self) -> None:
         if not self._is_refused(("application", self._app.name)):
             await self._check_positions()
+        if self._has_topics:
+            await self._check_partitioners()
         for name, spec in self._graph.stores.items():
             is_used = spec.changelog in self.present and spec.changelog in self._internal
             if is_used and not self._is_refused(("store", name), ("topic", spec.changelog)):
                 await self._check_values(spec)
+
+    async def _check_partitioners(self) -> None:
+        """Refuse inputs whose newest keys are not co-partitioned. A worker would not read the committed ones again."""
+        for topic in (topic for topic in self.copartitioning.topics if self.present[topic] > 1):
+            async with self._client.consumer(topic, start="latest", fetch_bytes=SAMPLE_BYTES) as consumer:
+                starts, ends = await consumer.beginning_offsets(), await consumer.end_offsets()
+                for number, end in ends.items():
+                    await consumer.seek(topic, number, max(starts[number], end - SAMPLE_RECORDS))
+                records = [record._replace(value=None) async for record in consumer.read_to_end(ends)]
+            try:
+                for batch in batches_of(records):
+                    self.copartitioning.check(batch, self.present)
+            except ConfigError as error:
+                self._refuse("input", topic, error)
+                return
 
     async def _check_positions(self) -> None:
         """Refuse the start if a committed offset is below its partition's log start offset.

@@ -15,6 +15,7 @@ from ottla.common.dead_letters import STREAMS_HEADERS, retry_group
 from ..app import App
 from ..dsl.topic_codecs import learn, open_codecs
 from ..dsl.topology import open_resources
+from ..errors import LateRecord, MissingKey, NoMatch
 from ..joins.global_table import GlobalTable
 from ..registry.entries import SUFFIX
 from ..registry.formats import FormatRecorder
@@ -29,6 +30,8 @@ from ..steps.topic_limits import TopicLimits, read_limits, with_event_times
 from ..windows.step import LATE
 
 log = logging.getLogger("ottla.streams")
+
+RESEND = "Write them to the input again, or rebuild the store with a longer grace period. Then use --dismiss."
 
 
 class StepDeadLetter(NamedTuple):
@@ -51,6 +54,11 @@ class StepDeadLetter(NamedTuple):
     def location(self) -> str:
         """Where the input record is, as TOPIC:PARTITION:OFFSET."""
         return f"{self.record.topic}:{self.record.partition}:{self.record.offset}"
+
+    @property
+    def has_not_failed(self) -> bool:
+        """Whether a step with a store has left the record out although no function has failed for it."""
+        return self.error.partition(":")[0] in (kind.__name__ for kind in (LateRecord, MissingKey, NoMatch))
 
     def matches(self, step: str | None, locations: Collection[str]) -> bool:
         """Return whether it is of this step and of one of these records. None and no locations match all."""
@@ -111,7 +119,10 @@ async def retry(client: Client, app: App, step: str | None = None, locations: Co
     """
     await require_all(client.cluster, f"a retry for {app.name}", _retry_needs(app))
     waiting = await waiting_dead_letters(client, app)
-    matching = await _completed(client, [each for each in waiting if each.matches(step, locations)])
+    matching = [each for each in waiting if each.matches(step, locations)]
+    if kept := sum(each.has_not_failed for each in matching):
+        log.warning("%d dead letters are late, unmatched or keyless records, which a retry leaves. %s", kept, RESEND)
+    matching = await _completed(client, [each for each in matching if not each.has_not_failed])
     chosen = [dead_letter for dead_letter in matching if dead_letter.is_whole]
     gone = len(matching) - len(chosen)
     if gone:

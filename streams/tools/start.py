@@ -10,6 +10,7 @@ from ..registry.formats import WRITE_S
 from ..releases.deployment import Deployment
 from ..releases.handover import count_in_flight
 from ..runtime.app_definition import AppDefinition
+from ..runtime.copartitioning import CopartitionCheck
 from ..runtime.internal_topics import internal_configs
 from .checks import START_VALUES_MAX, StartChecks, registry_updates, update_registry
 from .plan import ACCEPT, incomplete_stores
@@ -17,7 +18,7 @@ from .plan import ACCEPT, incomplete_stores
 log = logging.getLogger("ottla.streams")
 
 
-async def check_start(client: Client, app: AppDefinition, transactional_id: str) -> Deployment:
+async def check_start(client: Client, app: AppDefinition, transactional_id: str) -> tuple[Deployment, CopartitionCheck]:
     """Check that an application can start, and raise the first error.
 
     If the checks pass, this logs their warnings, claims the internal topics, and stores their formats in the registry.
@@ -43,7 +44,7 @@ async def check_start(client: Client, app: AppDefinition, transactional_id: str)
         log.warning(
             "The worker registry of %s lacks the stores' types, so a change is not noticed: %r", app.name, error
         )
-    return deployment
+    return deployment, checks.copartitioning
 
 
 async def _warn_of_unread_topics(deployment: Deployment) -> None:

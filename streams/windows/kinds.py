@@ -9,7 +9,7 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from ottla.client import ConfigError
 from ottla.common.durations import Duration
 
-from ..arguments import duration_ms, duration_or_zero_ms
+from ..arguments import duration_ms, duration_or_zero_ms, grace_ms
 
 MONTHS = {"month": 1, "quarter": 3, "year": 12}
 UNITS = ("day", "week", *MONTHS)
@@ -135,21 +135,23 @@ WindowKind = FixedKind | SessionKind | Sliding | CountedKind | Calendar | Until
 
 
 def tumbling(
-    size: Duration | None = None, *, grace: Duration = 0, records: int | None = None, keep: Duration = 0
+    size: Duration | None = None, *, grace: Duration | None = None, records: int | None = None, keep: Duration = 0
 ) -> WindowKind:
     """Divide time into windows of one size that follow each other, such as minutes.
 
-    A window stays open for late records until event time is ``grace`` past its end, and queries find it for ``keep``
-    after that. With ``records`` instead of a size, a window ends after that many records of its key, and ``grace`` and
-    ``keep`` have no effect. Raises ConfigError.
+    A window stays open for delayed records until event time is ``grace`` past its end, and queries find it for ``keep``
+    after that. ``grace`` is required, and a record that misses it becomes a dead letter. With ``records`` instead of a
+    size, a window ends after that many records of its key, and needs no ``grace``. Raises ConfigError.
 
     Example:
 
         sales = app.stream("sales", key=str, value=int)
-        sales.window(tumbling("1h")).count("counts").final().to("sales-per-hour")
+        sales.window(tumbling("1h", grace="1m")).count("counts").final().to("sales-per-hour")
     """
     if (size is None) == (records is None):
-        raise ConfigError("a tumbling window needs either a size or records.", hint='Write tumbling("1m").')
+        raise ConfigError(
+            "a tumbling window needs either a size or records.", hint='Write tumbling("1m", grace="10s").'
+        )
     if size is not None:
         size_ms = duration_ms("size", size)
         return FixedKind(size_ms, size_ms, *_after(grace, keep))
@@ -158,13 +160,13 @@ def tumbling(
     return CountedKind(records)
 
 
-def hopping(size: Duration, *, every: Duration, grace: Duration = 0, keep: Duration = 0) -> WindowKind:
+def hopping(size: Duration, *, every: Duration, grace: Duration | None = None, keep: Duration = 0) -> WindowKind:
     """Start a window of length ``size`` at each multiple of ``every``, so that windows may overlap. See tumbling.
 
     Example:
 
         sales = app.stream("sales", key=str, value=int)
-        sales.window(hopping("1h", every="5m")).count("counts").final().to("sales-of-last-hour")
+        sales.window(hopping("1h", every="5m", grace="1m")).count("counts").final().to("sales-of-last-hour")
     """
     size_ms, every_ms = duration_ms("size", size), duration_ms("every", every)
     if every_ms > size_ms:
@@ -177,7 +179,7 @@ def calendar(
     *,
     tz: str = "UTC",
     week_start: str = "monday",
-    grace: Duration = 0,
+    grace: Duration | None = None,
     keep: Duration = 0,
 ) -> WindowKind:
     """Divide time into the days, weeks, months, quarters or years of a time zone, such as "Europe/Berlin".
@@ -200,7 +202,7 @@ def calendar(
     return Calendar(unit, zone, WEEKDAYS.index(week_start.lower()), *_after(grace, keep))
 
 
-def until(end: Callable[[Any], datetime | int], *, grace: Duration = 0, keep: Duration = 0) -> WindowKind:
+def until(end: Callable[[Any], datetime | int], *, grace: Duration | None = None, keep: Duration = 0) -> WindowKind:
     """Collect the records of a key until a deadline in their values, such as the end of an auction. See tumbling.
 
     ``end`` returns a datetime, or milliseconds since 1970. Records of one key with the same deadline share a window,
@@ -211,21 +213,21 @@ def until(end: Callable[[Any], datetime | int], *, grace: Duration = 0, keep: Du
     return Until(end, *_after(grace, keep))
 
 
-def sliding(size: Duration, *, grace: Duration = 0, keep: Duration = 0) -> WindowKind:
+def sliding(size: Duration, *, grace: Duration | None = None, keep: Duration = 0) -> WindowKind:
     """For each record, aggregate its key's records of the preceding ``size``, such as ten minutes. See tumbling."""
     return Sliding(duration_ms("size", size), *_after(grace, keep))
 
 
-def session(*, gap: Duration, grace: Duration = 0, keep: Duration = 0) -> WindowKind:
+def session(*, gap: Duration, grace: Duration | None = None, keep: Duration = 0) -> WindowKind:
     """Begin a window with the first record of a key, and end it once the key is silent for more than ``gap``.
 
     Example:
 
         sales = app.stream("sales", key=str, value=int)
-        sales.window(session(gap="30m")).count("counts").final().to("sales-per-session")
+        sales.window(session(gap="30m", grace="1m")).count("counts").final().to("sales-per-session")
     """
     return SessionKind(duration_ms("gap", gap), *_after(grace, keep))
 
 
-def _after(grace: Duration, keep: Duration) -> tuple[int, int]:
-    return duration_or_zero_ms("grace", grace), duration_or_zero_ms("keep", keep)
+def _after(grace: Duration | None, keep: Duration) -> tuple[int, int]:
+    return grace_ms(grace), duration_or_zero_ms("keep", keep)

@@ -1,7 +1,7 @@
-"""Brings values of an undeclared type through the repartition topic of a windowed count, for ``late()``.
+"""Brings values of an undeclared type through the repartition topic of a windowed count, in case they are late.
 
-A count needs only keys, so that topic has no values. If the program calls ``late()``, each value travels in a header.
-The topic's format thus does not depend on ``late()``, and only the values of late records are decoded.
+A count needs only keys, so that topic has no values. Each value travels in a header instead, and is decoded only for
+``late()``. A value that cannot be encoded is still counted.
 """
 
 import logging
@@ -12,12 +12,9 @@ from ottla.client.spi.records import header_list
 from ..rows import Headers, Rows
 from ..state.codecs import ExactCodec
 from ..steps.step import Step, TaskContext
-from .step import LateOutput
+from .step import VALUE, LateOutput
 
 log = logging.getLogger("ottla.streams")
-
-VALUE = "ottla.streams.repartition.value"
-"""The header of a record whose value is needed if it is late. No function sees it."""
 
 
 class LateValues:
@@ -35,14 +32,14 @@ class LateValues:
 
 
 class KeysOnlyStep(Step):
-    """Removes the values before the repartition topic ``topic``, or moves them into a header if ``late`` wants them."""
+    """Removes the values before the repartition topic ``topic``, or with ``late`` moves them into a header."""
 
     is_undoable = True
 
     def __init__(self, name: str, context: TaskContext, topic: str, late: LateValues | None) -> None:
         super().__init__(name, context)
         self._topic = topic
-        self._late = late if late is not None and late.are_wanted else None
+        self._late = late
 
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
@@ -58,7 +55,7 @@ class KeysOnlyStep(Step):
                 raise ValueError(f"its {len(data)} bytes are more than half of max.message.bytes")
             return (*header_list(headers), (VALUE, data))
         except (TypeError, ValueError) as error:  # the record must still be counted
-            if self._counts.may_log(VALUE):
+            if self._late.are_wanted and self._counts.may_log(VALUE):
                 text = "%s: late() would get None for a value: %s. Give key_by or window_all a codec with value=."
                 log.warning(text, self.name, error)
             return headers

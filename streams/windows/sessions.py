@@ -67,6 +67,9 @@ class SessionWindows(WindowStep):
     def _windows_with(self, time_ms: int) -> tuple[int, int]:
         return time_ms + self._gap_ms, time_ms + self._gap_ms  # the ends of longer sessions are reported as they close
 
+    def _first_end_ms(self, time_ms: int) -> int:
+        return time_ms + self._gap_ms + 1
+
     def forgotten_ms(self, time_ms: int) -> None:
         """A session may last for any time."""
 

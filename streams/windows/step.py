@@ -14,20 +14,24 @@ and the steps downstream learn up to which time results are missing.
 
 import struct
 from abc import abstractmethod
+from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from functools import cached_property
+from itertools import count, repeat
+from operator import sub
 from typing import Any, NamedTuple
 
 from ottla.client import Codec
 from ottla.client.spi.records import FunctionCodec
 
-from ..errors import MissingKey, OnError, StateRefused, StoreUnreadable
-from ..rows import Headers, Rows, Window, synthetic_rows
+from ..errors import LateRecord, MissingKey, OnError, StateRefused, StoreUnreadable
+from ..rows import END, START, Headers, InputRecordOrigin, Rows, TimedBatch, Window, synthetic_rows
 from ..runtime.watermarks import NEVER
 from ..state.codecs import BYTES, Bounded, bound_of
 from ..state.steps import Fold, merged
 from ..state.store import ALWAYS, Store, StoreSpec
+from ..steps.failures import KEPT, Row
 from ..steps.plain import MAP, PlainStep
 from ..steps.step import GRACE, INCOMPLETE, Step, TaskContext
 from ..values import copied_all
@@ -40,6 +44,8 @@ LATE = "ottla.streams.late"
 """The header with how far a record was behind the watermark, in milliseconds."""
 INCOMPLETE_WINDOW = ("ottla.streams.incomplete.window", b"true")
 """The header of a change of an incomplete window."""
+VALUE = "ottla.streams.repartition.value"
+"""The header of a record whose value is needed only if it is late. No function sees it. See ``late_values``."""
 ROWS_MAX = 5_000
 """The most results that a window's output forwards at a time."""
 
@@ -58,6 +64,14 @@ class WindowResult(NamedTuple):
     @property
     def headers(self) -> Headers:
         return Window(self.start_ms, self.end_ms).headers
+
+
+def with_late_value(rows: Rows, position: int, reason: Exception) -> tuple[InputRecordOrigin, Row, Exception]:
+    """Return a row for ``FailureHandler.keep``. If its value is in the header VALUE, the record gets it back."""
+    record = rows.origin(position)
+    if (data := dict(record.headers).get(VALUE)) is not None:
+        record = record._replace(value=data, headers=tuple(each for each in record.headers if each[0] != VALUE))
+    return record, rows.row(position), reason
 
 
 class WindowOutput(Step):
@@ -84,7 +98,7 @@ class WindowOutput(Step):
         for begin in range(0, len(results), ROWS_MAX):
             some = results[begin : begin + ROWS_MAX]
             keys, values = copied_all([result.key for result in some]), [result.value for result in some]
-            headers = [result.headers for result in some]
+            headers: list[Headers] = [((START, b"%d" % it[2]), (END, b"%d" % it[3])) for it in some]
             if (from_ms := self.complete_from_ms) is not None:
                 headers = [(*it.headers, INCOMPLETE_WINDOW) if it.start_ms < from_ms else it.headers for it in some]
             self.feed(synthetic_rows(self.name, keys, values, times[begin : begin + ROWS_MAX], headers))
@@ -95,7 +109,7 @@ class FinalOutput(WindowOutput):
 
 
 class LateOutput(WindowOutput):
-    """Forwards records whose windows are all closed. A header says how many ms each was behind the watermark."""
+    """Forwards records that have missed a window. A header says how many ms each was behind the watermark."""
 
 
 class ChangeOutput(WindowOutput):
@@ -240,8 +254,9 @@ def window_keys(codec: Codec[Any] | None) -> Codec[Any]:
 
 KEPT_GROUPS = 50
 """Removal times of closed windows are rounded up to 1/KEPT_GROUPS of ``keep``, so that few must be tracked."""
-ADDED, PARTLY_LATE, TOO_LATE, NO_VALUE = range(4)
-"""The outcomes of adding a record. NO_VALUE: its value is None, which cannot start a ``reduce`` or give a deadline."""
+ADDED, TOO_LATE, NO_VALUE = range(3)
+"""The outcomes of adding a record. TOO_LATE: at least one of its windows is closed. NO_VALUE: its value is None, which
+cannot start a ``reduce`` or give a deadline."""
 
 
 class WindowSpec(NamedTuple):
@@ -284,6 +299,31 @@ class WindowStep(PlainStep):
 
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
+        if not self.takes_batches or not isinstance(rows.batch, TimedBatch):
+            self._feed(rows)
+            return
+        watermarks = [rows.batch.watermarks[index] for index in rows.indices]
+        if max(map(sub, watermarks, rows.times)) <= self._grace_ms:  # no row is late, whenever the windows close
+            self._feed(rows)
+            return
+        begin = 0
+        while begin < len(watermarks) and self._context.failures.stopped is None:
+            end = bisect_left(watermarks, self.next_due_ms(watermarks[begin]), begin)
+            self.advance(self, watermarks[begin])
+            self._feed(rows.part(begin, end))
+            begin = end
+
+    @property
+    def can_take_batches(self) -> bool:
+        return bool(self.time_key) and not self._by_kind.changes and not self._by_kind.periodic
+
+    def reach(self, time_ms: int) -> None:
+        if self.takes_batches and time_ms > self.time_ms:  # no later step needs the watermarks on the way
+            self.time_ms = time_ms
+            self.on_time()
+        super().reach(time_ms)
+
+    def _feed(self, rows: Rows) -> None:
         self._save_time()
         rows = rows._replace(keys=copied_all(rows.keys))  # the indexes keep them
         if not self._by_kind.changes and not self._by_kind.periodic and self._add_all(rows):
@@ -308,22 +348,33 @@ class WindowStep(PlainStep):
         """Add a record to its open windows, and return an outcome such as ADDED. Changes nothing if the fold fails."""
 
     def _drop(self, outcomes: Sequence[int], rows: Rows) -> None:
-        """Count late and valueless rows as dropped. Rows too late for all their windows go to the late outputs."""
-        for outcome, reason, detail in (
-            (PARTLY_LATE, "late", "only its open windows have it"),
-            (TOO_LATE, "late", "late() passes it on" if self._by_kind.late else ""),
-            (NO_VALUE, "no_value", ""),
-        ):
-            if outcome in outcomes:
-                self.dropped(reason, outcomes.count(outcome), rows.origin(outcomes.index(outcome)), detail)
-        if self._by_kind.late and TOO_LATE in outcomes:
-            late = rows.only([outcome == TOO_LATE for outcome in outcomes])
-            headers: Sequence[Any] = [
-                (*given, (LATE, b"%d" % (self.time_ms - time_ms)))
-                for given, time_ms in zip(late.headers, late.times, strict=True)
-            ]
-            for output in self._by_kind.late:
-                output.feed(late._replace(keys=copied_all(late.keys), values=copied_all(late.values), headers=headers))
+        """Count late and valueless rows as dropped. Late ones go to the late outputs, or else become dead letters."""
+        if NO_VALUE in outcomes:
+            self.dropped("no_value", outcomes.count(NO_VALUE), rows.origin(outcomes.index(NO_VALUE)))
+        if TOO_LATE not in outcomes:
+            return
+        late, outputs = rows.only([outcome == TOO_LATE for outcome in outcomes]), self._by_kind.late
+        self.dropped("late", len(late.values), late.origin(0), "late() passes it on" if outputs else KEPT)
+        watermarks = [self.time_ms] * len(late.values)
+        if self.is_direct and isinstance(late.batch, TimedBatch) and late.batch.watermarks:
+            watermarks = [max(self.time_ms, late.batch.watermarks[index]) for index in late.indices]
+        if not outputs:
+            reasons = map(self._why_late, watermarks, late.times, late.values)
+            self._context.failures.keep(self.name, list(map(with_late_value, repeat(late), count(), reasons)))
+            return
+        headers: Sequence[Any] = [
+            (*given, (LATE, b"%d" % (watermark_ms - time_ms)))
+            for given, watermark_ms, time_ms in zip(late.headers, watermarks, late.times, strict=True)
+        ]
+        for output in outputs:
+            output.feed(late._replace(keys=copied_all(late.keys), values=copied_all(late.values), headers=headers))
+
+    def _why_late(self, watermark_ms: int, time_ms: int, value: Any) -> LateRecord:
+        return LateRecord("its window had closed", watermark_ms + 1 - self._first_end_ms(time_ms))
+
+    def _first_end_ms(self, time_ms: int) -> int:
+        """Return the watermark at which the first window of a record would close without a grace period."""
+        return time_ms + 1
 
     # --- results -----------------------------------------------------------------------------------------------------
 
@@ -338,10 +389,13 @@ class WindowStep(PlainStep):
         except StoreUnreadable:
             raise
         except Exception as error:
-            self._counts.errors += 1
-            origin = synthetic_rows(self.name, [window[1]], [None], [max(0, window[0])], [()]).origin(0)
-            self._context.failures.handle(self.name, origin, error, self._on_error)
+            self._fail(window, error)
             return None
+
+    def _fail(self, window: WindowKey, error: Exception) -> None:
+        self._counts.errors += 1
+        origin = synthetic_rows(self.name, [window[1]], [None], [max(0, window[0])], [()]).origin(0)
+        self._context.failures.handle(self.name, origin, error, self._on_error)
 
     def _changed(self, window: WindowKey, time_ms: int) -> None:
         """Notify the ``changes()`` outputs that a window has changed. ``time_ms`` is the time of one of its records."""

@@ -296,7 +296,7 @@ def test_no_clock_makes_the_records_of_a_streams_application_late(hosts, skews_s
     app = App("sales")
     sales = app.stream("sales", key=int, value=int)
     sales = sales.key_by(abs, key=int) if is_repartitioned else sales
-    sales.window(tumbling("2s")).count("counts").final().to("totals")
+    sales.window(tumbling("2s", grace=0)).count("counts").final().to("totals")
 
     async def total(client):
         async with client.consumer("totals", value=int) as consumer:

@@ -30,14 +30,16 @@ def application(what, name):
     app = App(name)
     orders = app.stream(what, key=str, value=dict)
     if what == "join":
-        orders.join(app.stream("join-other", key=str, value=dict), paid, within=WINDOW_S, name="sums").to("out")
+        orders.join(app.stream("join-other", key=str, value=dict), paid, within=WINDOW_S, grace=0, name="sums").to(
+            "out"
+        )
     elif what == "lookup":
         bills = orders.join(app.table("lookup-other", key=str, value=dict), billed)
-        bills.window(tumbling(WINDOW_S)).agg("sums", total=Sum()).final().to("out")
+        bills.window(tumbling(WINDOW_S, grace=0)).agg("sums", total=Sum()).final().to("out")
     elif what == "key_by":
         orders.key_by(lambda order: order["id"] % 97, key=int).agg("sums", total=Sum("price")).to("out")
     else:
-        orders.window(tumbling(WINDOW_S)).count("sums").final().to("out")
+        orders.window(tumbling(WINDOW_S, grace=0)).count("sums").final().to("out")
     return app
 
 

@@ -6,8 +6,10 @@ One worker reads orders, JSON of 100 bytes with 1,000 keys, from six partitions 
     count    counts the orders of each key in windows of 10 s; no value is parsed
     join     joins each order, which has a key of its own here, with the payment that follows it, within 10 s
     lookup   joins each order with a table of users, and sums up the results of each key in windows of 10 s
+    tumbling, hopping, sliding   sum up the prices of each key over 10 s, over 60 s every 10 s, and over the last 60 s
 
-The last two run exactly once, beside Quix Streams and Kafka Streams: from a backlog, and then at a live rate. Shown are
+All but the first two run exactly once: from a backlog, and at a live rate. Quix Streams commits as often as
+ottla.streams does under each load. Kafka Streams runs only the joins. Shown are
 orders per second of the worker's CPU time, which changes less with the load of the machine than wall time, and the
 ratio of ottla.streams to the others. Kafka Streams first repeats each of the two loads until it is warm.
 
@@ -35,12 +37,13 @@ from pathlib import Path
 from statistics import median
 
 from ottla.client import Client, Producer, connect
-from tests.benchmarks.stream_programs.job import JOINS, PER_WINDOW, WINDOW_S, Job
+from ottla.streams.runtime.transactional_engine import COMMIT_S, LINGER_S
+from tests.benchmarks.stream_programs.job import JOINS, PER_WINDOW, WINDOW_S, WINDOWS, Job
 from tests.benchmarks.warm_up import warm_up
 from tests.processes.harness import Cluster, cpu_seconds_of
 
 PROGRAMS = Path(__file__).parent / "stream_programs"
-JOBS = "map", "count", *JOINS
+JOBS = "map", "count", *JOINS, *WINDOWS
 OTHERS = {"quixstreams": JOBS, "bytewax": JOBS[:2], "faust": JOBS[:2], "kafka": JOINS}
 PARTITIONS = 6
 KEYS = 1_000
@@ -173,17 +176,18 @@ async def send_orders(producer: Producer[bytes, bytes], job: Job, numbers: range
         await producer.flush()
 
 
-async def run_join(client: Client, worker: Worker, job: Job, options: argparse.Namespace) -> dict[str, float]:
-    """Return the orders per CPU second from a backlog and at a live rate, each until all results are committed."""
+async def run_exactly_once(client: Client, worker: Worker, job: Job, options: argparse.Namespace) -> dict[str, float]:
+    """Return the orders per CPU second from a backlog or at a live rate, until all results are committed."""
     # Each phase ends with the orders that close a window for all keys.
-    orders, results = range(WARM_UP + KEYS), 0
-    first_ms = first_time_ms(HISTORY_ORDERS)  # the clock closes no window of such history
+    orders, results = range(WINDOW_ORDERS + KEYS), 0
+    first_ms = first_time_ms(HISTORY_ORDERS)
     async with client.producer() as producer, client.consumer(job.target, isolation="read_committed") as outputs:
 
         async def cpu_seconds_when_done() -> float:
             nonlocal results
             async with asyncio.timeout(JOIN_LIMIT_S):
-                while results < (orders.stop if job.what == "join" else orders.stop // WINDOW_ORDERS * KEYS):
+                at_least = {"join": orders.stop, "sliding": orders.stop - 2 * KEYS}
+                while results < at_least.get(job.what, orders.stop // WINDOW_ORDERS * KEYS):
                     results += await outputs.poll(1) is not None
                     worker.cpu_seconds()
             return worker.cpu_seconds()
@@ -210,14 +214,12 @@ async def run_join(client: Client, worker: Worker, job: Job, options: argparse.N
             rows = [b'{"name": "%b", "share": 0.75}' % user for user in users]
             await producer.send_columns(job.other, rows, users, timestamps_ms=[first_ms - 1] * KEYS)
         await send_orders(producer, job, orders, first_ms)
-        rates = {}
+        load, step = (job.what, backlog_us) if job.commit_s == COMMIT_S else (f"{job.what}, live", live_us)
         async with worker:
             await cpu_seconds_when_done()
-            for load, step in ((job.what, backlog_us), (f"{job.what}, live", live_us)):
-                if worker.jvm_pid is not None:
-                    await warm_up(f"Kafka Streams for {load}", [worker.jvm_pid], step)
-                rates[load] = 1e6 / await step()
-    return rates
+            if worker.jvm_pid is not None:
+                await warm_up(f"Kafka Streams for {load}", [worker.jvm_pid], step)
+            return {load: 1e6 / await step()}
 
 
 def commands(options: argparse.Namespace) -> dict[str, Sequence[str]]:
@@ -235,21 +237,25 @@ def commands(options: argparse.Namespace) -> dict[str, Sequence[str]]:
 
 
 def shown(what: str, system: str, rate: float) -> str:
-    return f"{what:12} {system:12} {rate:10,.0f} orders/CPU s {1e6 / rate:7.1f} µs each"
+    return f"{what:15} {system:12} {rate:10,.0f} orders/CPU s {1e6 / rate:7.1f} µs each"
 
 
 async def run(options: argparse.Namespace, directory: Path) -> dict[tuple[str, str], list[float]]:
     rates: defaultdict[tuple[str, str], list[float]] = defaultdict(list)
     async with Cluster(directory, 1, kafka=True) as cluster, connect(cluster.servers) as client:
-        for number, what, (system, command) in product(range(options.rounds), options.jobs, commands(options).items()):
-            if what not in OTHERS.get(system, JOBS):
+        loads = product(options.jobs, options.loads)
+        for number, (what, kind), (system, command) in product(range(options.rounds), loads, commands(options).items()):
+            if what not in OTHERS.get(system, JOBS) or (what in JOBS[:2] and kind == "live"):
                 continue
-            name = f"{what}-{system}-{number}"
+            name = f"{what}-{kind}-{system}-{number}"
             (home := directory / name).mkdir()
             job = Job(what, name, f"{name}-in", f"{name}-out", cluster.kafka_servers, cluster.servers[0], str(home))
+            job = job._replace(commit_s=LINGER_S if kind == "live" else COMMIT_S)
             for topic in (job.source, job.other, job.target):
                 await client.admin.create_topic(topic, partitions=PARTITIONS)
-            found = await (run_join if what in JOINS else run_simple)(client, Worker(command, job), job, options)
+            found = await (run_simple if what in JOBS[:2] else run_exactly_once)(
+                client, Worker(command, job), job, options
+            )
             for load, rate in found.items():
                 rates[load, system].append(rate)
                 print(f"round {number + 1}: {shown(load, system, rate)}", flush=True)
@@ -264,7 +270,8 @@ def main() -> None:
     parser.add_argument("--rounds", type=int, default=3)
     parser.add_argument("--records", type=int, default=300_000)
     parser.add_argument("--jobs", nargs="+", choices=JOBS, default=JOBS)
-    parser.add_argument("--rate", type=int, default=1_000, help="live orders per second")
+    parser.add_argument("--rate", type=int, default=2_000, help="live orders per second")
+    parser.add_argument("--loads", nargs="+", choices=("backlog", "live"), default=("backlog", "live"))
     parser.add_argument("--jars", default="jars")
     parser.add_argument("--beside", nargs="*", choices=OTHERS, default=OTHERS)
     parser.add_argument("--environments", default="")

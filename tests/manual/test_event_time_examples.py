@@ -3,7 +3,6 @@
 import pytest
 
 from ottla.streams import App, Collect, hopping, session, sliding, tumbling
-from ottla.streams.runtime.watermarks import IdlePolicy, InputProgress, PartitionWatermark, TimeContext
 from tests.manual.worked_examples import MIDNIGHT_MS, example, table
 
 PAGE = "event-time.md"
@@ -61,7 +60,7 @@ def test_the_watermark_is_the_largest_time_minus_the_disorder_and_the_smallest_a
         "Partition 1 has reached {}, so its watermark is {}. A window after `key_by` sees {}.",
     )
     for rekeyed, expected in ((False, [of_first, of_other]), (True, [combined, combined])):
-        with collecting(tumbling("1s"), disorder=disorder, rekeyed=rekeyed).test(partitions=2) as world:
+        with collecting(tumbling("1s", grace=0), disorder=disorder, rekeyed=rekeyed).test(partitions=2) as world:
             send(world, first, second)
             send(world, other, partition=1)
             assert [watermark(world, 0), watermark(world, 1)] == expected
@@ -69,44 +68,36 @@ def test_the_watermark_is_the_largest_time_minus_the_disorder_and_the_smallest_a
 
 def idle_example(**options):
     """Return the application of the section on idle inputs, and the time of its last record."""
-    disorder, last = example(PAGE, 'a minute without `grace`, `disorder="{}"`, ... last record has the time {}.')
-    return collecting(tumbling("1m"), disorder=disorder, **options), last
+    disorder, last = example(PAGE, 'a minute with `grace=0`, `disorder="{}"`, ... last record has the time {}.')
+    return collecting(tumbling("1m", grace=0), disorder=disorder, **options), last
 
 
-def test_the_clock_closes_the_window_of_an_idle_live_partition():
+def test_by_default_only_a_record_closes_the_window():
     before, start, end = example(PAGE, "Its watermark is {}, so the window from {} to {} is open")
-    arrival, closing = example(PAGE, "| {}, so the partition is live | default | at {},")
-    delayed, delayed_arrival = example(PAGE, "a record of {} that arrives at {} is late")
+    [closing] = example(PAGE, "| any time | default | only when a record of {} or later")
     app, last = idle_example()
-    with app.test(start=arrival) as world:
-        send(world, last)
-        assert watermark(world) == before
-        advance_to(world, closing - SECOND)
-        assert closed(world) == {}
-        advance_to(world, closing + SECOND)
-        assert closed(world) == {(start, end): [last]}
-        advance_to(world, delayed_arrival)
-        send(world, delayed)
-        assert values(world, "late")[-1] == delayed
-
-
-@pytest.mark.parametrize("wall_clock", [True, False])
-def test_only_a_record_closes_the_window_if_the_partition_is_not_live_or_the_clock_is_off(wall_clock):
-    app, last = idle_example(wall_clock=wall_clock)
-    if wall_clock:
-        arrival, closing = example(PAGE, "| {}, so it is not live | default | only when a record of {} or later")
-    else:
-        arrival, [closing] = last, example(PAGE, "| `wall_clock=False` | only when a record of {} or later")
-    with app.test(start=arrival) as world:
+    with app.test(start=last) as world:
         send(world, last)
         world.advance("3m")
+        assert watermark(world) == before
         send(world, closing - 1)
         assert closed(world) == {}
         send(world, closing)
+        assert closed(world) == {(start, end): [last]}
+
+
+def test_with_idle_the_clock_closes_the_window():
+    arrival, idle, closing = example(PAGE, '| {} | `idle="{}"` | at {}, when the clock minus')
+    app, last = idle_example(idle=idle)
+    with app.test(start=arrival) as world:
+        send(world, last)
+        advance_to(world, closing - SECOND)
+        assert closed(world) == {}
+        advance_to(world, closing + SECOND)
         assert list(closed(world).values()) == [[last]]
 
 
-def test_with_idle_the_clock_closes_the_window_of_a_partition_that_is_not_live():
+def test_with_idle_the_clock_closes_the_window_of_old_records():
     arrival, idle, closing, jump = example(PAGE, '| {} | `idle="{}"` | at {}, when the watermark jumps to {} |')
     app, last = idle_example(idle=idle)
     with app.test(start=arrival) as world:
@@ -116,36 +107,6 @@ def test_with_idle_the_clock_closes_the_window_of_a_partition_that_is_not_live()
         advance_to(world, closing + SECOND)
         assert list(closed(world).values()) == [[last]]
         assert watermark(world) == pytest.approx(jump + SECOND, abs=SECOND / 2)
-
-
-def time_context(partners):
-    return TimeContext(IdlePolicy(), InputProgress(), partners, warns=(), is_watched=False)
-
-
-def test_a_live_partition_stays_live_through_a_stop():
-    stop, last, start, idle_s = example(
-        PAGE, "the workers stop at {}, a last record comes at {}, and they start at {}. They ... is idle, {} s later."
-    )
-    PartitionWatermark("in", "in", 0, time_context({}), saved := {}, stop).seen([stop], stop)
-    restarted = PartitionWatermark("in", "in", 0, time_context({}), saved, start)
-    restarted.seen([last], start)
-    restarted.seen_at_end(start + idle_s * SECOND - 1)
-    assert restarted.time_ms == last
-    restarted.seen_at_end(start + idle_s * SECOND)
-    assert restarted.time_ms == start
-
-
-def test_the_empty_partitions_of_a_lagging_feed_follow_its_newest_record():
-    disorder_s, now, newest, expected = example(
-        PAGE, '`disorder="{}s"`. At {} its newest record is of {}, so its empty partitions have the watermark {}.'
-    )
-    [minutes] = example(PAGE, "Detecting such a feed takes ... to {} minutes.")
-    context, began = time_context({"in": ["in"]}), now - minutes * MINUTE
-    fed, empty = (PartitionWatermark("in", "in", disorder_s * SECOND, context, {}, began) for _ in range(2))
-    for clock in range(began, now + 1, SECOND):
-        fed.seen([clock - (now - newest)], clock)
-    empty.seen_at_end(now, is_empty=True)
-    assert empty.time_ms == expected
 
 
 def test_a_stateful_step_merges_its_partitions_by_their_next_records():
@@ -183,9 +144,9 @@ def test_a_window_closes_when_the_watermark_reaches_its_end_plus_grace():
 
 
 def test_a_record_is_added_to_those_hopping_windows_that_are_open():
-    size_s, every_s, reached = example(PAGE, "of {} s that begin every {} s, without `grace`, and the watermark {}:")
+    size_s, every_s, reached = example(PAGE, "of {} s that begin every {} s, with `grace=0`, and the watermark {}:")
     for time, ends, added, counted, passed_on in table(PAGE, "| Record | Its windows end at |"):
-        with collecting(hopping(size_s, every=every_s)).test() as world:
+        with collecting(hopping(size_s, every=every_s, grace=0)).test() as world:
             send(world, reached, key="other")
             send(world, time)
             send(world, reached + HOUR, key="other")
@@ -200,14 +161,14 @@ def test_a_sliding_window_ends_a_millisecond_after_its_record():
     size, time, first, last, outside = example(
         PAGE, '`sliding("{}")`, the window of {} has the records from {} to {}, and so not one of {}.'
     )
-    with collecting(sliding(size)).test() as world:
+    with collecting(sliding(size, grace=0)).test() as world:
         send(world, outside, first, last, last + 1, last + HOUR)
         assert closed(world)[first, time + 1] == [first, last]
 
 
 def test_a_session_takes_a_record_at_its_end_and_closes_after_that():
     gap_s, first, second, end = example(PAGE, "a gap of {} s, records of {} and {} form one session. It ends at {},")
-    with collecting(session(gap=gap_s)).test() as world:
+    with collecting(session(gap=gap_s, grace=0)).test() as world:
         send(world, first, second)
         send(world, end, key="other")
         assert closed(world) == {}
@@ -218,11 +179,11 @@ def test_a_session_takes_a_record_at_its_end_and_closes_after_that():
 def test_a_closed_session_is_never_extended():
     gap_s, reached, first, beginning, late = example(
         PAGE,
-        "a gap of {} s, no `grace` and the watermark {}, a key's session of {} is closed. "
+        "a gap of {} s, `grace=0` and the watermark {}, a key's session of {} is closed. "
         "Its record of {} begins a new session. If its record of {} came instead, that would be late.",
     )
     for time, expected in ((beginning, ([[first], [beginning]], [])), (late, ([[first]], [late]))):
-        with collecting(session(gap=gap_s)).test() as world:
+        with collecting(session(gap=gap_s, grace=0)).test() as world:
             send(world, first)
             send(world, reached, key="other")
             send(world, time)
@@ -236,7 +197,7 @@ def test_sessions_merge_in_the_order_of_their_starts():
     )
     *collected, removed = example(PAGE, "`Collect` then has `{}`, `{}`, `{}`. ... began at {} gets the result `None`")
     times = dict(zip(records[::2], records[1::2], strict=True))
-    with collecting(session(gap=gap_s), disorder=disorder).test() as world:
+    with collecting(session(gap=gap_s, grace=0), disorder=disorder).test() as world:
         send(world, *times.values())
         results = {record.window[0]: record.value for record in world.records("changes")}
     assert results == {min(times.values()): {"times": [times[name] for name in collected]}, removed: None}
@@ -247,10 +208,10 @@ def test_sessions_merge_in_the_order_of_their_starts():
 
 def join_example():
     """Return a left join whose results are the times of the right records, and the time of the left record."""
-    within_s, time = example(PAGE, "joined within {} s, without `grace`. A left record of {} matches")
+    within_s, time = example(PAGE, "joined within {} s, with `grace=0`. A left record of {} matches")
     app = App("example")
     left, right = (app.stream(topic, key=str, value=int) for topic in ("in", "right"))
-    left.left_join(right, lambda _, match: match, within=within_s).to("out")
+    left.left_join(right, lambda _, match: match, within=within_s, grace=0).to("out")
     return app, time
 
 

@@ -26,8 +26,8 @@ app.stream("transfers", **TEXT).join(rates, pair).to("versioned-join", **TEXT)
 app.stream("visits", **TEXT).left_join(offers, pair).to("ttl-join", **TEXT)
 
 orders, payments = app.stream("orders", **TEXT), app.stream("payments", **TEXT)
-orders.outer_join(payments, pair, within="60s").to("interval-join", **TEXT)
-orders.join(payments, pair, window=tumbling("1m"), name="minute").to("window-join", **TEXT)
+orders.outer_join(payments, pair, within="60s", grace=0).to("interval-join", **TEXT)
+orders.join(payments, pair, window=tumbling("1m", grace=0), name="minute").to("window-join", **TEXT)
 orders.join(payments, pair, within="forever", name="ever").to("unbounded-join", **TEXT)
 """
 START_MS = 1_735_689_600_000  # 2025-01-01

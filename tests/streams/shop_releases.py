@@ -51,14 +51,16 @@ def shop(release: int) -> App:
     bills = orders.join(customers, lambda order, customer: {"id": order.id} | asdict(customer))
     if release >= 4:
         bills = bills.join(app.table("addresses", key=str, value=Address), lambda bill, address: bill | asdict(address))
-        emit(payments.window(tumbling("10s")).agg("takings", total=Sum("amount")).final(), "takings")
+        emit(payments.window(tumbling("10s", grace=0)).agg("takings", total=Sum("amount")).final(), "takings")
     emit(bills, "bills")
 
     emit(
-        orders.left_join(payments, lambda order, paid: {"id": order.id, "payment": paid and paid.id}, within="5s"),
+        orders.left_join(
+            payments, lambda order, paid: {"id": order.id, "payment": paid and paid.id}, within="5s", grace=0
+        ),
         "paid",
     )
-    emit(orders.window(hopping("20s", every="10s")).agg("spending", total=Sum("amount")).final(), "spending")
+    emit(orders.window(hopping("20s", every="10s", grace=0)).agg("spending", total=Sum("amount")).final(), "spending")
 
     products = orders.key_by(lambda order: order.product, key=str).window(tumbling("10s", grace="2s"))
     sales = (

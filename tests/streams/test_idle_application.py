@@ -26,7 +26,7 @@ REPARTITION = "sales-minutes-repartition"
 def sales() -> App:
     app = App("sales", store="memory")
     by_tea = app.stream("orders", value=str).key_by(lambda tea: tea, key=str)
-    by_tea.window(tumbling("1m")).agg("minutes", orders=Count())
+    by_tea.window(tumbling("1m", grace=0)).agg("minutes", orders=Count())
     return app
 
 

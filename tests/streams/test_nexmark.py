@@ -83,7 +83,7 @@ def test_each_query_equals_sqlite(example, seed):
                 world.crash()
             elif rng.random() < 0.005:
                 world.advance(0.2)
-        world.advance("4m")  # the input was live, so the wall clock closes its last windows
+        world.advance("4m")  # the wall clock closes the last windows
         found = {}
         for name in SQL:
             records = world.read(name, value=bytes)

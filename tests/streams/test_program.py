@@ -74,7 +74,7 @@ class Scored(msgspec.Struct, frozen=True):
 
 
 def shop() -> App:
-    app = App("shop")
+    app = App("shop", idle="10s")
     lines = app.stream("lines", value=str)
     lines.flat_map(str.split).key_by(str.lower, key=str).count("counts").to("word-counts")
 
@@ -83,8 +83,12 @@ def shop() -> App:
     views.final().to("views-per-minute")
     views.changes(every="5s").to("views-now")
     views.late().to("views-late")
-    clicks.window(hopping("1h", every="5m")).agg("trend", n=Count(), pages=Distinct("page")).final().to("trend")
-    clicks.window(session(gap="30m")).aggregate("visits", Visit, Visit.add, merge=Visit.join).final().to("visits")
+    clicks.window(hopping("1h", every="5m", grace=0)).agg("trend", n=Count(), pages=Distinct("page")).final().to(
+        "trend"
+    )
+    clicks.window(session(gap="30m", grace=0)).aggregate("visits", Visit, Visit.add, merge=Visit.join).final().to(
+        "visits"
+    )
 
     customers = app.table("customers", key=str, value=Customer, history="1d")
     regions = app.table("regions", key=str, value=Region, global_table=True)
@@ -92,7 +96,7 @@ def shop() -> App:
     orders = app.stream("orders", key=str, value=Order)
     orders.left_join(profiles, Bill.of).to("bills")
     payments = app.stream("payments", key=str, value=Payment)
-    orders.join(payments, Paid.of, within="10m").to("paid")
+    orders.join(payments, Paid.of, within="10m", grace=0).to("paid")
 
     @app.resource
     async def weights() -> AsyncIterator[dict[str, int]]:

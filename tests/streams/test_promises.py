@@ -151,8 +151,8 @@ def test_kill_9_in_a_transaction_leaves_nothing_of_it_in_the_file_which_is_not_w
 
 
 def test_a_window_whose_worker_died_closes_on_the_next_one_and_leaves_nothing() -> None:
-    app = App("windows")
-    app.stream("in", key=str, value=int).window(tumbling("1m")).count("counts").final().to("out")
+    app = App("windows", idle="10s")
+    app.stream("in", key=str, value=int).window(tumbling("1m", grace=0)).count("counts").final().to("out")
     with app.test() as world:
         world.send("in", 1, key="a")
         assert world.read("out") == []
@@ -177,8 +177,8 @@ def test_the_last_window_of_a_quiet_topic_ends_after_its_end_grace_and_idle() ->
 
 
 def test_a_session_ends_only_after_more_than_its_gap() -> None:
-    app = App("sessions")
-    app.stream("in", key=str, value=int).window(session(gap="10s")).count("visits").final().to("out")
+    app = App("sessions", idle="10s")
+    app.stream("in", key=str, value=int).window(session(gap="10s", grace=0)).count("visits").final().to("out")
     with app.test() as world:
         for time_ms in (0, 10_001, 20_001):
             world.send("in", 1, key="a", timestamp_ms=BEGAN_MS + time_ms)

@@ -31,10 +31,11 @@ export function Applications({ query, setQuery }) {
 
 export function Application({ name }) {
   const poll = usePoll(`v1/streams/${encodeURIComponent(name)}`);
-  return html`<h1>${name}</h1><${GroupHeadline} group=${name} /><${Loaded} of=${poll}>${({ state, lag, dead_letters: dead, workers, parts }) => {
+  return html`<h1>${name}</h1><${GroupHeadline} group=${name} /><${Loaded} of=${poll}>${({ state, lag, dead_letters: dead, late_records: late, workers, parts }) => {
     const tasks = workers.flatMap((worker) => worker.tasks.map((task) => ({ ...task, worker })));
     return html`<dl class="facts"><div><dt>State</dt><dd class=${TONES[state]}>${state}</dd></div><div><dt>Workers</dt><dd>${whole(workers.length)}</dd></div>
         <div><dt>Lag</dt><dd>${lag === null ? 'unknown' : html`<a href=${link('groups', name)}>${whole(lag)}</a>`}</dd></div><${Dead} count=${dead} topic=${`dlq.streams-${name}`} /></dl>
+      ${late.map((row) => html`<p class="warn" key=${row.step}>The step ${row.text}</p>`)}
       <${DeadLetters} owner=${`v1/streams/${encodeURIComponent(name)}`} count=${dead} />
       <h2>Topology</h2><table class="words"><thead><tr><th>Source topics</th><th>State stores</th><th>Sink topics</th></tr></thead>
         <tbody>${parts.map((part) => html`<tr class="row" key=${part.reads.join()}><td><${Topics} names=${part.reads} /></td><td>${part.stores.join(', ') || html`<span class="soft">–</span>`}</td><td><${Topics} names=${part.writes} /></td></tr>`)}</tbody></table>

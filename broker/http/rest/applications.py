@@ -6,6 +6,7 @@ import msgspec
 
 from ottla.client.administration.group_admin import group_if_any
 from ottla.client.administration.group_descriptions import GroupDescription
+from ottla.client.late_records import late_records
 from ottla.common import owners
 from ottla.common.dead_letters import application_topic, retry_group
 from ottla.streams.management import WorkerEntry, WorkerRegistry, is_restoring, registry_topic
@@ -63,6 +64,19 @@ class StreamsPart(msgspec.Struct, kw_only=True):
     writes: list[str]
 
 
+class LateStep(msgspec.Struct):
+    """How many late ``records`` of a step wait as dead letters, and the grace period that would have included them.
+
+    Unless ``exact``, there may be more. ``text`` says the same in a sentence.
+    """
+
+    step: str
+    records: int
+    grace_ms: int
+    exact: bool
+    text: str
+
+
 class ApplicationState(msgspec.Struct, kw_only=True):
     """An application with its workers and its newest topology."""
 
@@ -72,6 +86,7 @@ class ApplicationState(msgspec.Struct, kw_only=True):
     dead_letters: int
     workers: list[StreamsWorker]
     parts: list[StreamsPart]
+    late_records: list[LateStep] = []
 
 
 async def list_applications(context: RestContext, query: PartQuery) -> ApplicationList:
@@ -95,6 +110,9 @@ async def show_application(context: RestContext, query: Nothing, *, application:
     found = await _describe(context, application)
     if found is None:
         raise not_found(f"no application {application:.100} has run here", "/v1/streams")
+    if found.dead_letters:
+        late = await late_records((await context.client()).cluster, application)
+        found.late_records = [LateStep(*each, each.describe()) for each in late]
     return found
 
 

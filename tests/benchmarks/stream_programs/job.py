@@ -5,13 +5,16 @@ import os
 from typing import Any, NamedTuple
 
 JOINS = "join", "lookup"
+WINDOWS = "tumbling", "hopping", "sliding"
+LONG_WINDOW_S = 60
+"""The size of hopping windows, which begin every WINDOW_S, and of sliding ones."""
 WINDOW_S = 10
 PER_WINDOW = 10
 """The number of records of each key in a window."""
 
 
 class Job(NamedTuple):
-    """``what`` is "map", "count" or one of JOINS. ``kafka`` and ``ottla`` have addresses of the cluster."""
+    """``what`` is "map", "count" or in JOINS or WINDOWS. ``kafka`` and ``ottla`` have addresses of the cluster."""
 
     what: str
     name: str
@@ -20,6 +23,7 @@ class Job(NamedTuple):
     kafka: str
     ottla: str
     directory: str
+    commit_s: float = 1.0  # that of ottla.streams under the same load
 
     @property
     def other(self) -> str:

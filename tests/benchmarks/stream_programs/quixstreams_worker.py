@@ -1,6 +1,6 @@
 """The jobs with Quix Streams."""
 
-from job import JOINS, WINDOW_S, billed, changed, given, paid
+from job import JOINS, LONG_WINDOW_S, WINDOW_S, WINDOWS, billed, changed, given, paid
 from quixstreams import Application
 
 job = given()
@@ -8,9 +8,9 @@ app = Application(
     broker_address=job.kafka,
     consumer_group=job.name,
     auto_offset_reset="earliest",
-    commit_interval=1.0,
+    commit_interval=job.commit_s,
     state_dir=job.directory,
-    processing_guarantee="exactly-once" if job.what in JOINS else "at-least-once",
+    processing_guarantee="exactly-once" if job.what in (*JOINS, *WINDOWS) else "at-least-once",
     loglevel="WARNING",
 )
 kind = "bytes" if job.what == "count" else "json"
@@ -22,6 +22,15 @@ if job.what in JOINS:
         results = orders.join_interval(other, on_merge=paid, backward_ms=window_ms, forward_ms=window_ms)
     else:
         results = orders.join_asof(other, on_merge=billed).tumbling_window(window_ms).sum().final()
+elif job.what in WINDOWS:
+    prices = orders.apply(lambda order: order["price"])
+    if job.what == "tumbling":
+        windows = prices.tumbling_window(window_ms)
+    elif job.what == "hopping":
+        windows = prices.hopping_window(LONG_WINDOW_S * 1000, window_ms)
+    else:
+        windows = prices.sliding_window(LONG_WINDOW_S * 1000)
+    results = windows.sum().final()
 else:
     results = orders.apply(changed) if job.what == "map" else orders.tumbling_window(window_ms).count().final()
 results.to_topic(app.topic(job.target, key_serializer="bytes", value_serializer="json"))

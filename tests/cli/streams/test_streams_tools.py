@@ -149,7 +149,9 @@ async def test_a_release_is_planned_and_a_changed_store_refused(
         await asyncio.wait([worker])
         assert await asyncio.to_thread(plan) == (0, {"input texts": "stays", **stay, "store parities": "stays"})
         text = program.read_text()
-        program.write_text(text.replace("count(", "window(tumbling('1m')).count(").replace("map(str).to", "final().to"))
+        program.write_text(
+            text.replace("count(", "window(tumbling('1m', grace=0)).count(").replace("map(str).to", "final().to")
+        )
         program.write_text("from ottla.streams import tumbling\n" + program.read_text())
         assert await asyncio.to_thread(plan) == (1, {"input texts": "stays", **stay, "store parities": "changed"})
         with pytest.raises(ottla.ConfigError, match="has count, but this release needs count in windows of 60000 ms"):

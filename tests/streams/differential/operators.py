@@ -259,7 +259,7 @@ class StreamJoin:
     KINDS = ("join", "left_join", "outer_join")
 
     def build(self, left: Stream, right: Stream, name: str) -> Stream:
-        return getattr(left, self.kind)(right, functions.pair, within=in_ms(self.within_ms), name=name)
+        return getattr(left, self.kind)(right, functions.pair, within=in_ms(self.within_ms), grace=0, name=name)
 
     def compute(self, left: list[Row], right: list[Row]) -> list[Row]:
         def fit(one: Row, other: Row) -> bool:

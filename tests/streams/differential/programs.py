@@ -47,8 +47,8 @@ class Program:
     order: int = UNIQUE
     needs_order: bool = False
 
-    def application(self) -> App:
-        app = App("random")
+    def application(self, **options: Any) -> App:
+        app = App("random", **options)
         stream = self._source(app, "left")
         for number, stage in enumerate(self.stages):
             for step in stage.before:

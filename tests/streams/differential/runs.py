@@ -49,7 +49,9 @@ def run(program: Program, way: Way) -> tuple[list[Row], Counter[tuple[str, str]]
         }
         order = {place: rng.random() for place in sorted(set(places.values()))}
         inputs = sorted(inputs, key=lambda each: order[places[each[0], each[1].key]])
-    app, start_ms = program.application(), START_MS if is_live else START_MS + 30 * DAY_MS
+    # By default, a partition that is loaded after a long pause would have followed the others.
+    app = program.application(wall_clock=False) if way.arrival == "backfill" else program.application()
+    start_ms = START_MS if is_live else START_MS + 30 * DAY_MS
     options = {"partitions": program.partitions, "workers": way.workers, "batch": way.batch}
     with app.test(seed=way.seed, start=start_ms, **options) as world:
         for topic, row in inputs:
@@ -62,8 +64,7 @@ def run(program: Program, way: Way) -> tuple[list[Row], Counter[tuple[str, str]]
                 world.crash()
         if is_live:
             world.advance("9d")
-        else:
-            _end_history(world, program, app.graph.topics)
+        _end_history(world, program, app.graph.topics)
         records = world.records("out")
         return [Row(record.timestamp_ms, record.key, record.value) for record in records], world.dropped
 

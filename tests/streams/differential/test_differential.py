@@ -32,7 +32,7 @@ def test_a_program_that_has_shown_a_fault(number: int) -> None:
 
 
 def history_follows_the_clock(patch: pytest.MonkeyPatch) -> None:
-    patch.setattr(PartitionWatermark, "_idle_time_ms", lambda self, now_ms, _: now_ms - 10_000)
+    patch.setattr(PartitionWatermark, "_idle_time_ms", lambda self, now_ms: now_ms - 10_000)
 
 
 def state_is_plain_json(patch: pytest.MonkeyPatch) -> None:

@@ -53,8 +53,10 @@ def test_none_in_the_other_aggregates(figure, expected):
 
 
 def test_a_ranking_ignores_none_and_begins_with_nan():
-    app, values = App("test"), (None, 1.0, NAN, 5.0, 3.0, 9.0)
-    largest = app.stream("in", key=str, value=int).window(tumbling("1m")).agg("most", v=Max(values.__getitem__))
+    app, values = App("test", idle="10s"), (None, 1.0, NAN, 5.0, 3.0, 9.0)
+    largest = (
+        app.stream("in", key=str, value=int).window(tumbling("1m", grace=0)).agg("most", v=Max(values.__getitem__))
+    )
     largest.top("top", 2, by="v").final().map(lambda pairs: "".join(key for key, _ in pairs)).to("out")
     with app.test() as world:
         for place, key in enumerate("abcdef"):

@@ -22,7 +22,7 @@ FIRST_MS = BEGAN_MS - 86_400_000
 def joining(kind: str, within: str, value: Any = str) -> App:
     app = App("paid")
     orders, payments = app.stream("a", key=str, value=value), app.stream("b", key=str, value=str)
-    getattr(orders, kind)(payments, lambda one, other: f"{one}+{other}", within=within).to("out")
+    getattr(orders, kind)(payments, lambda one, other: f"{one}+{other}", within=within, grace=0).to("out")
     return app
 
 

@@ -28,7 +28,7 @@ def rekeyed(stream: Any) -> Any:
 
 
 def windowed(stream: Any) -> Any:
-    return stream.window(tumbling("300ms")).reduce("all", pair, value=str).final()
+    return stream.window(tumbling("300ms", grace=0)).reduce("all", pair, value=str).final()
 
 
 def with_origin(record: Any) -> list[str]:
@@ -40,7 +40,9 @@ def is_even(value: str) -> bool:
 
 
 def halves(stream: Any) -> Any:
-    return stream.filter(is_even).outer_join(stream.filter(lambda value: not is_even(value)), pair, within="20ms")
+    return stream.filter(is_even).outer_join(
+        stream.filter(lambda value: not is_even(value)), pair, within="20ms", grace=0
+    )
 
 
 def waits_at_times(value: str) -> Any:
@@ -50,18 +52,20 @@ def waits_at_times(value: str) -> Any:
 SHAPES: dict[str, Callable[[Callable[[str], Any], Callable[..., Any]], Any]] = {
     "outer": lambda s, t: s("a").outer_join(s("b"), pair, within="10ms", grace="5ms").process(with_origin),
     "table": lambda s, t: s("a").left_join(t("b"), pair),
-    "inner": lambda s, t: s("a").filter(is_even).join(s("b"), pair, within="20ms"),
-    "in windows": lambda s, t: s("a").outer_join(s("b"), pair, window=tumbling("20ms")),
-    "then a window": lambda s, t: windowed(s("a").left_join(s("b"), pair, within="10ms")),
-    "then a table": lambda s, t: s("a").left_join(s("b"), pair, within="10ms").left_join(t("c"), pair),
-    "then a key": lambda s, t: windowed(rekeyed(s("a").left_join(s("b"), pair, within="10ms"))),
-    "repartitioned": lambda s, t: rekeyed(s("a")).outer_join(rekeyed(s("b")), pair, within="20ms", name="both"),
-    "half repartitioned": lambda s, t: rekeyed(s("a")).left_join(s("b"), pair, within="20ms", name="both"),
+    "inner": lambda s, t: s("a").filter(is_even).join(s("b"), pair, within="20ms", grace=0),
+    "in windows": lambda s, t: s("a").outer_join(s("b"), pair, window=tumbling("20ms", grace=0)),
+    "then a window": lambda s, t: windowed(s("a").left_join(s("b"), pair, within="10ms", grace=0)),
+    "then a table": lambda s, t: s("a").left_join(s("b"), pair, within="10ms", grace=0).left_join(t("c"), pair),
+    "then a key": lambda s, t: windowed(rekeyed(s("a").left_join(s("b"), pair, within="10ms", grace=0))),
+    "repartitioned": lambda s, t: rekeyed(s("a")).outer_join(
+        rekeyed(s("b")), pair, within="20ms", grace=0, name="both"
+    ),
+    "half repartitioned": lambda s, t: rekeyed(s("a")).left_join(s("b"), pair, within="20ms", grace=0, name="both"),
     "three streams": lambda s, t: (
         s("a")
-        .left_join(s("b"), pair, within="9ms")
+        .left_join(s("b"), pair, within="9ms", grace=0)
         .reduce("last", max, value=str)
-        .left_join(s("c"), pair, within="9ms", name="more")
+        .left_join(s("c"), pair, within="9ms", grace=0, name="more")
     ),
     "one topic": lambda s, t: halves(s("a")),
     "two tables": lambda s, t: windowed(s("a").join(t("b").filter(is_even), pair).left_join(t("c"), pair)),
@@ -69,8 +73,10 @@ SHAPES: dict[str, Callable[[Callable[[str], Any], Callable[..., Any]], Any]] = {
     "ttl": lambda s, t: s("a").left_join(t("b", ttl="30ms"), pair),
     "ttl, then a window": lambda s, t: windowed(s("a").left_join(t("b", ttl="30ms"), pair)),
     "history": lambda s, t: s("a").left_join(t("b", history="10ms"), pair),
-    "history after a join": lambda s, t: s("a").join(s("b"), pair, within="9ms").join(t("c", history="9ms"), pair),
-    "a call before a join": lambda s, t: s("a").filter(waits_at_times).left_join(s("b"), pair, within="20ms"),
+    "history after a join": lambda s, t: (
+        s("a").join(s("b"), pair, within="9ms", grace=0).join(t("c", history="9ms"), pair)
+    ),
+    "a call before a join": lambda s, t: s("a").filter(waits_at_times).left_join(s("b"), pair, within="20ms", grace=0),
     "a call before a lookup": lambda s, t: s("a").filter(waits_at_times).left_join(t("b"), pair),
 }
 shapes = pytest.mark.parametrize(

@@ -156,11 +156,13 @@ def test_two_streams_find_partners_that_are_close_in_time(kind: str, seed: int) 
 
 
 def test_results_of_joins_can_be_joined_and_counted_again() -> None:
-    app = App("chain")
+    app = App("chain", idle="10s")
     people = app.stream("people", key=str, value=str).table("people-now")
     visits = app.stream("visits", key=str, value=int)
     named = visits.join(people, lambda visit, name: f"{name} {visit}")
-    named.key_by(lambda text: text.split()[0], key=str).window(tumbling("1m")).count("by-name").final().to("out")
+    named.key_by(lambda text: text.split()[0], key=str).window(tumbling("1m", grace=0)).count("by-name").final().to(
+        "out"
+    )
     with app.test(partitions=2) as world:
         for key, name in (("a", "ann"), ("b", "ann"), ("c", "cid")):
             world.send("people", name, key=key, timestamp_ms=BEGAN_MS)
@@ -178,7 +180,7 @@ def test_mistakes_in_joins_are_named() -> None:
     moved = orders.key_by(str, key=str)
     for make, message in (
         (lambda: orders.join(customers, 5), "not a function"),  # type: ignore[call-overload]
-        (lambda: orders.join(customers, pair, within="1m"), "within is for two streams"),  # type: ignore[call-overload]
+        (lambda: orders.join(customers, pair, within="1m", grace=0), "within is for two streams"),  # type: ignore[call-overload]
         (lambda: orders.join(customers, pair, on=str), "partitioned by its own keys"),
         (lambda: orders.join(orders, pair), "need within"),  # type: ignore[call-overload]
         (lambda: orders.join("customers", pair), "no stream or table"),  # type: ignore[call-overload]

@@ -151,11 +151,11 @@ class Order:
 def test_stores_that_encode_records_again_name_their_fields():
     app = App("fields")
     orders = app.stream("orders", key=str, value=Order)
-    orders.map(print).key_by(str, key=str, value=Order).join(orders, max, within="1m", name="pairs")
+    orders.map(print).key_by(str, key=str, value=Order).join(orders, max, within="1m", grace=0, name="pairs")
     orders.process(print, app.store("own", key=str, value=int), on_time=print)
     orders.map(print).table("mapped", value=Order)
     orders.reduce("largest", max, value=Order)
-    orders.window(tumbling("1m")).reduce("minutes", max, value=Order)
+    orders.window(tumbling("1m", grace=0)).reduce("minutes", max, value=Order)
     table = orders.table("table")
     table.filter(bool, store="filtered")
     table.group_by(str, key=str).aggregate("sums", int, max, min)

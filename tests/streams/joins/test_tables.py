@@ -267,8 +267,8 @@ def test_a_table_keeps_the_versions_that_a_stream_behind_a_window_needs():
         assert not world.dropped
 
 
-def test_an_empty_partition_of_a_live_stream_keeps_no_old_versions():
-    app = App("test")
+def test_an_empty_partition_that_follows_the_clock_keeps_no_old_versions():
+    app = App("test", idle="10s")
     prices = app.table("prices", key=str, value=int, history="1s")
     app.stream("in", key=str, value=int).join(prices, pair).to("out")
     with app.test(partitions=2) as world:
@@ -305,7 +305,7 @@ def two_streams(kind, **options):
 
 @pytest.mark.parametrize("kind", ["join", "left_join", "outer_join"])
 def test_records_without_a_value_take_no_part_in_a_join_of_streams(kind):
-    app, _ = two_streams(kind, within="1s")
+    app, _ = two_streams(kind, within="1s", grace=0)
     with app.test() as world:
         send(world, (0, "k", None), (2, "k", "A"), (9_000, "x", "end"), topic="left")
         send(world, (1, "k", None), (3, "k", "a"), (9_000, "x", "end"), topic="right")
@@ -335,7 +335,7 @@ def test_records_without_a_partner_come_in_the_order_of_their_times_and_keys():
 
 def test_a_join_counts_a_late_record_and_makes_none_late_that_is_within_its_grace():
     app, joined = two_streams("join", within="1s", grace="5s")
-    joined.key_by(len, key=int).window(tumbling("1ms")).count("again")
+    joined.key_by(len, key=int).window(tumbling("1ms", grace=0)).count("again")
     with app.test(batch=1) as world:
         for topic in ("left", "right"):
             send(world, (5_000, "k", "old"), (10_000, "x", "new"), topic=topic)
@@ -346,7 +346,7 @@ def test_a_join_counts_a_late_record_and_makes_none_late_that_is_within_its_grac
 
 
 def test_partners_may_have_to_share_a_window():
-    app, _ = two_streams("left_join", window=tumbling("10s"))
+    app, _ = two_streams("left_join", window=tumbling("10s", grace=0))
     with app.test() as world:
         send(world, (0, "a", "A"), (9_999, "b", "B"), (30_000, "x", "X"), topic="left")
         world.crash()
@@ -373,9 +373,9 @@ def test_mistakes_are_named():
     table = App("test").table("in", key=str, value=int)
     for make, message in (
         (lambda: two_streams("left_join", within="forever"), "stay unmatched"),
-        (lambda: two_streams("join", within="1s", window=tumbling("1s")), "both within and window"),
-        (lambda: two_streams("join", window=hopping("2s", every="1s")), "tumbling or calendar"),
-        (lambda: two_streams("join", within="1s", on_error="ignore"), "on_error is"),
+        (lambda: two_streams("join", within="1s", window=tumbling("1s", grace=0)), "both within and window"),
+        (lambda: two_streams("join", window=hopping("2s", every="1s", grace=0)), "tumbling or calendar"),
+        (lambda: two_streams("join", within="1s", grace=0, on_error="ignore"), "on_error is"),
         (lambda: table.map(str, store="texts"), "needs the type of the values"),
         (lambda: table.map(str).group_by(len, key=int).agg("a", n=Count()), "needs the type of the values"),
         (lambda: table.group_by(str, key=str).agg("b", most=Max()), "cannot retract"),

@@ -32,10 +32,10 @@ def servers() -> Iterator[LocalCluster]:
 def views() -> App:
     app = App("views", idle="1h")
     clicks = app.stream("clicks", key=str, value=int)
-    clicks.window(tumbling("1m", keep="1h")).count("views")
-    clicks.window(hopping("2m", every="1m")).count("trend")
-    clicks.window(session(gap="1m", keep="1h")).count("visits")
-    clicks.window(sliding("2m", keep="1h")).count("last")
+    clicks.window(tumbling("1m", keep="1h", grace=0)).count("views")
+    clicks.window(hopping("2m", every="1m", grace=0)).count("trend")
+    clicks.window(session(gap="1m", keep="1h", grace=0)).count("visits")
+    clicks.window(sliding("2m", keep="1h", grace=0)).count("last")
     clicks.window(tumbling(records=10)).count("tens")
     baskets = app.store("baskets", key=str, value=int)
 
@@ -99,7 +99,9 @@ async def test_windows_and_timers_are_shown_by_any_worker(servers: LocalCluster,
 @limited
 async def test_changes_of_windows_are_events(servers: LocalCluster, tmp_path: Path) -> None:
     app = App("followed", idle="1h")
-    app.stream("visits", key=str, value=int).window(tumbling("1m")).count("minutes").changes().to("minutes-now")
+    app.stream("visits", key=str, value=int).window(tumbling("1m", grace=0)).count("minutes").changes().to(
+        "minutes-now"
+    )
     async with ottla.connect(servers) as client, client.producer(key=str, value=int) as producer:
         await client.admin.create_topic("minutes-now")
         await producer.send("visits", 1, key="home", timestamp_ms=T)

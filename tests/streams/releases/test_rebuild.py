@@ -17,13 +17,13 @@ from .sites import on_a_site
 pytestmark = pytest.mark.slow
 
 
-def revenue(store, *, moved=False, seen=abs, **aggregates):
-    app = App("shop")
+def revenue(store, *, moved=False, follows_clock=False, seen=abs, **aggregates):
+    app = App("shop", idle="10s" if follows_clock else None)
     prices = app.table("prices", key=str, value=int)
     bills = app.stream("orders", key=str, value=int).join(prices, operator.mul).map(seen, name="seen")
     bills.to("bills")
     keyed = bills.key_by(lambda _: "all", key=str, value=int) if moved else bills
-    results = keyed.window(tumbling("10s")).agg(store, total=Sum(), **aggregates).final()
+    results = keyed.window(tumbling("10s", grace=0)).agg(store, total=Sum(), **aggregates).final()
     results.map(operator.itemgetter("total"), name="later").to("final")
     return app
 
@@ -64,10 +64,10 @@ async def test_a_window_that_the_clock_has_closed_is_not_repeated_and_an_open_on
     await site.topics("prices", "orders", "bills", "final")
     await site.send("prices", ("tea", 1, 0))
     for amount, store, seconds in ((1, "sums", 30), (10, "renamed", 5), (None, "sums", 30)):
-        await site.rebuild(revenue(store, moved=moved))
+        await site.rebuild(revenue(store, moved=moved, follows_clock=True))
         if amount:
             await site.send("orders", ("tea", amount, None))
-        await site.run(revenue(store, moved=moved), seconds)
+        await site.run(revenue(store, moved=moved, follows_clock=True), seconds)
     assert await site.values("final") == [1, 10]
 
 
@@ -263,7 +263,9 @@ async def test_a_total_of_records_or_rows_that_are_gone_is_replaced_only_on_requ
 async def test_a_store_after_changed_windows_is_rebuilt_with_them(site):
     def release(size):
         app = App("shop")
-        app.stream("orders", key=str).window(tumbling(size)).count("short").final().count("windows").to("final")
+        app.stream("orders", key=str).window(tumbling(size, grace=0)).count("short").final().count("windows").to(
+            "final"
+        )
         return app
 
     await site.topics("orders", "final")

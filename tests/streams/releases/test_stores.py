@@ -331,11 +331,11 @@ def windowed(store, kind, *, moved=False):
 @pytest.mark.parametrize(
     ("kind", "moved", "complete"),
     [
-        (tumbling("10s"), False, [100, 1000]),
-        (tumbling("10s"), True, [100, 1000]),
-        (hopping("20s", every="10s"), False, [100, 1000, 1000]),
-        (session(gap="8s"), True, [1000]),
-        (sliding("10s"), False, [110, 1000]),
+        (tumbling("10s", grace=0), False, [100, 1000]),
+        (tumbling("10s", grace=0), True, [100, 1000]),
+        (hopping("20s", every="10s", grace=0), False, [100, 1000, 1000]),
+        (session(gap="8s", grace=0), True, [1000]),
+        (sliding("10s", grace=0), False, [110, 1000]),
     ],
 )
 @on_a_site
@@ -359,8 +359,10 @@ async def test_a_window_that_has_missed_its_beginning_has_no_final_result(site, 
 async def test_a_window_that_lacks_a_withheld_result_is_withheld(site):
     def release(store):
         app = App("shop")
-        short = app.stream("sales", key=str, value=int).window(tumbling("10s")).count(store).final()
-        short.window_all(tumbling("1m")).agg("minutes", n=Sum()).final().map(operator.itemgetter("n")).to("final")
+        short = app.stream("sales", key=str, value=int).window(tumbling("10s", grace=0)).count(store).final()
+        short.window_all(tumbling("1m", grace=0)).agg("minutes", n=Sum()).final().map(operator.itemgetter("n")).to(
+            "final"
+        )
         return app
 
     await site.topics("sales", "final")
@@ -375,9 +377,9 @@ async def test_a_window_that_lacks_a_withheld_result_is_withheld(site):
 @pytest.mark.parametrize(
     ("before", "after", "results"),
     [
-        (tumbling("10s", grace="20s"), tumbling("10s"), [1, 110]),
-        (tumbling("10s", keep="1h"), tumbling("10s", grace="20s", keep="1h"), [1, 110]),
-        (sliding("5s", keep=0), sliding("20s", keep=0), [1]),
+        (tumbling("10s", grace="20s"), tumbling("10s", grace=0), [1, 110]),
+        (tumbling("10s", keep="1h", grace=0), tumbling("10s", grace="20s", keep="1h"), [1, 110]),
+        (sliding("5s", keep=0, grace=0), sliding("20s", keep=0, grace=0), [1]),
     ],
 )
 @on_a_site
@@ -393,7 +395,7 @@ async def test_a_changed_grace_or_size_neither_loses_nor_repeats_nor_shortens_a_
 def paying(name, within):
     app = App("shop")
     orders, payments = (app.stream(topic, key=str, value=int) for topic in ("orders", "payments"))
-    orders.left_join(payments, lambda due, paid: due if paid else -due, within=within, name=name).to("final")
+    orders.left_join(payments, lambda due, paid: due if paid else -due, within=within, grace=0, name=name).to("final")
     return app
 
 
@@ -418,7 +420,7 @@ async def test_a_join_reports_no_record_as_unmatched_whose_match_it_has_missed(s
 
 @on_a_site
 async def test_windows_until_a_deadline_need_all_input(site):
-    kind = until(lambda _: site.began_ms + 100_000)
+    kind = until(lambda _: site.began_ms + 100_000, grace=0)
     await site.topics("sales", "final", "changes")
     await site.send("sales", ("tea", 1, 2))
     await site.run(summing())
@@ -449,7 +451,7 @@ def reporting(*, grouped=False):
     app = App("shop")
     prices = app.table("prices", key=str, value=int, history="1d")
     bills = app.stream("orders", key=str, value=int).join(prices, operator.mul)
-    bills.window(tumbling("10s")).reduce("sums", operator.add, value=int).final().to("final")
+    bills.window(tumbling("10s", grace=0)).reduce("sums", operator.add, value=int).final().to("final")
     if grouped:
         prices.group_by(lambda _: "all", key=str).count("products").to("products")
     return app
@@ -476,11 +478,13 @@ async def test_a_reset_to_a_time_keeps_the_rows_of_tables_and_emits_only_whole_w
 @on_a_site
 async def test_the_sides_of_a_join_are_neither_swapped_nor_reset_alone(site):
     app = App("shop")
-    app.stream("a", key=str, value=int).join(app.stream("b", key=str, value=int), max, within="1m").to("pairs")
+    app.stream("a", key=str, value=int).join(app.stream("b", key=str, value=int), max, within="1m", grace=0).to("pairs")
     await site.topics("a", "b", "pairs")
     await site.run(app)
     swapped = App("shop")
-    swapped.stream("b", key=str, value=int).join(swapped.stream("a", key=str, value=int), max, within="1m", name="a-b")
+    swapped.stream("b", key=str, value=int).join(
+        swapped.stream("a", key=str, value=int), max, within="1m", grace=0, name="a-b"
+    )
     assert "computed from a instead of b" in (await site.plan(swapped))["a-b-left"].advice
     with pytest.raises(ConfigError, match="Add --input b"):
         await site.reset(app, "earliest", "a")

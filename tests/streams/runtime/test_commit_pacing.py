@@ -217,7 +217,9 @@ async def test_a_worker_warns_of_many_watermark_records(monkeypatch, caplog) -> 
     async with idle_worker(word_count()):
         assert "watermark records" not in caplog.text
     app = App("windows")
-    app.stream("lines", value=str).key_by(str.lower, key=str).window(tumbling("1m")).count("counts").final().to("out")
+    app.stream("lines", value=str).key_by(str.lower, key=str).window(tumbling("1m", grace=0)).count(
+        "counts"
+    ).final().to("out")
     async with idle_worker(app):
         assert "gets 9 watermark records each second" in caplog.text
 

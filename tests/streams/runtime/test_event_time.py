@@ -15,8 +15,8 @@ from ottla.streams.rows import InputBatch
 from ottla.streams.runtime import input_merge
 from ottla.streams.runtime.http_server import StreamsMetrics
 from ottla.streams.runtime.repartition import MARK, NONE_PENDING, ORDER, ORDER_TIMES, WatermarkRecord
-from ottla.streams.runtime.watermarks import NEVER, IdlePolicy, InputProgress, PartitionWatermark, TimeContext
-from ottla.streams.simulation.memory import MemoryInputs, MemoryTransactionalIO
+from ottla.streams.runtime.watermarks import Follows, IdlePolicy, InputProgress, PartitionWatermark, TimeContext
+from ottla.streams.simulation.memory import MemoryTransactionalIO
 from ottla.streams.state.store import StoreSpec
 from ottla.streams.testing import BEGAN_MS, World
 
@@ -28,7 +28,7 @@ def minutes(*, rekeyed: bool = False, disorder: Any = 0, **options: Any) -> App:
     app = App("minutes", **options)
     stream = app.stream("in", key=str, value=int, disorder=disorder)
     stream = stream.key_by(lambda _: "all", key=str) if rekeyed else stream
-    stream.window(tumbling("1m")).count("counts").final().to("out")
+    stream.window(tumbling("1m", grace=0)).count("counts").final().to("out")
     return app
 
 
@@ -40,176 +40,130 @@ def values(world: World, topic: str = "out") -> list[Any]:
 
 
 @pytest.mark.parametrize("rekeyed", [False, True])
-def test_a_backfill_that_pauses_loses_nothing_and_logs_once_why_windows_stay_open(
-    rekeyed: bool, caplog: pytest.LogCaptureFixture
-) -> None:
-    with minutes(rekeyed=rekeyed).test() as world:
-        world.advance("30s")  # the worker runs before there is any record
-        for load in range(3):
-            for second in range(40):
-                world.send("in", 1, key="a", timestamp_ms=YESTERDAY + (40 * load + second) * 1000)
-            world.advance("1h")
-        assert (values(world), world.dropped) == ([60], {})
-        world.send("in", 1, key="a")
-        assert values(world) == [60]
-    [message] = [record.getMessage() for record in caplog.records]
-    assert "windows stay open" in message
-    assert 'idle="10s"' in message
-    assert not [word for word in ("live", "disorder", "backfill") if word in message]
-
-
-def test_a_live_topic_follows_the_clock_less_its_disorder() -> None:
-    with minutes(disorder="10m").test() as world:
-        world.send("in", 1, key="a", timestamp_ms=BEGAN_MS - 5 * MINUTE)
-        world.advance("5m")
-        world.send("in", 1, key="a", timestamp_ms=BEGAN_MS - 5 * MINUTE + 1)
-        world.advance("1m")
+@pytest.mark.parametrize("began_ms", [YESTERDAY, BEGAN_MS + 30_000])
+def test_a_pause_of_the_input_closes_no_window(rekeyed: bool, began_ms: int) -> None:
+    with minutes(rekeyed=rekeyed).test(partitions=3) as world:
+        world.advance("31s")  # the worker runs before there is any record
+        for second in range(30):
+            world.send("in", 1, key="a", timestamp_ms=began_ms + second * 1000)
+            world.advance("1h" if second % 10 == 0 else "1s")
         assert values(world) == []
-        for _ in range(5):  # a restart does not begin the silence anew
-            world.crash()
-            world.advance("3s")
-        assert (values(world), world.dropped) == ([2], {})
+        world.send("in", 1, key="a")
+        world.advance("2m")
+        assert (values(world), world.dropped) == ([30], {})
 
 
 @pytest.mark.parametrize("workers", [1, 3])
-def test_empty_and_old_partitions_of_a_live_topic_hold_nothing_back(workers: int) -> None:
+def test_a_partition_that_is_silent_for_a_minute_follows_its_topic(workers: int) -> None:
     with minutes(rekeyed=True).test(partitions=3, workers=workers) as world:
         world.send("in", 1, key="a", timestamp_ms=YESTERDAY, partition=0)
-        world.advance("1h")
-        assert values(world) == []
         world.send("in", 1, key="a", partition=1)
-        world.advance("2m")
-        assert values(world) == [1, 1]
-
-
-def test_a_left_join_waits_for_the_history_of_its_other_side_but_not_for_a_topic_without_live_records() -> None:
-    app = App("paid")
-    orders, payments = (app.stream(topic, key=str, value=int) for topic in ("orders", "payments"))
-    orders.left_join(payments, lambda order, payment: f"{order} {payment}", within="1m").to("out")
-    with app.test() as world:
-        for order in (1, 2):
-            world.send("orders", order, key=f"k{order}", timestamp_ms=YESTERDAY + order * 10 * MINUTE)
+        world.advance("50s")
+        assert values(world) == []
         world.advance("1h")
-        world.send("payments", 7, key="k1", timestamp_ms=YESTERDAY + 10 * MINUTE + 1000)
-        assert values(world) == ["1 7"]
-    with app.test() as world:
-        world.send("orders", 1, key="k1")
-        world.advance("2m")
-        assert values(world) == ["1 None"]
+        assert values(world) == [1], "no record has closed the second window"
 
 
-def test_a_program_that_gives_idle_keeps_the_clock_for_history() -> None:
-    with minutes(idle="10s").test() as world:
-        world.send("in", 1, key="a", timestamp_ms=YESTERDAY)
-        world.advance("11s")
+def test_a_left_join_waits_for_its_other_side_and_says_so(caplog: pytest.LogCaptureFixture) -> None:
+    def paid(**options: Any) -> list[str]:
+        app = App("paid", **options)
+        orders, payments = (app.stream(topic, key=str, value=int) for topic in ("orders", "payments"))
+        orders.left_join(payments, "{} {}".format, within="1m", grace=0).to("out")
+        with app.test() as world:
+            for order in (1, 2):
+                world.send("orders", order, key=f"k{order}", timestamp_ms=YESTERDAY + order * 10 * MINUTE)
+            world.advance("1h")
+            world.send("payments", 7, key="k1", timestamp_ms=YESTERDAY + 10 * MINUTE + 1000)
+            return values(world)
+
+    assert paid() == ["1 7"]
+    assert caplog.text.count('App(wall_clock=False, idle="1m")') == 1
+    assert paid(wall_clock=False, idle="1m") == ["1 None"]
+
+
+@pytest.mark.parametrize("options", [{"idle": "1m"}, {"wall_clock": True}], ids=str)
+def test_a_program_may_ask_for_the_wall_clock(options: dict[str, Any]) -> None:
+    with minutes(disorder="10m", **options).test() as world:
+        world.send("in", 1, key="a", timestamp_ms=BEGAN_MS - 5 * MINUTE)
+        world.advance("6m")
+        assert values(world) == []
+        for _ in range(5):  # a restart does not begin the silence anew
+            world.crash()
+            world.advance("15s")
         assert values(world) == [1]
 
 
-def test_without_the_wall_clock_only_records_move_event_time() -> None:
+def test_without_the_wall_clock_a_silent_partition_waits_unless_the_program_gives_idle() -> None:
     for options, expected in (({}, []), ({"idle": "5s"}, [1])):
         with minutes(rekeyed=True, wall_clock=False, **options).test(partitions=2) as world:
             for _ in range(2):
                 world.send("in", 1, key="a")
                 world.advance("1h")
-            assert values(world) == expected, "the empty partition follows the other one only with idle"
+            assert values(world) == expected
     with pytest.raises(ConfigError, match="wall_clock"):
         App("wrong", wall_clock="no")
 
 
-def watched(now_ms: int) -> PartitionWatermark:
-    return PartitionWatermark("s", "in", 0, TimeContext(IdlePolicy(), InputProgress(), {}, (), True), {}, now_ms)
-
-
-def look(time: PartitionWatermark, begin_ms: int, end_ms: int) -> None:
-    for now_ms in range(begin_ms, end_ms + 1, 1000):
-        time.seen_at_end(now_ms)
-
-
-def test_a_worker_that_lags_stays_live_but_an_input_that_falls_behind_does_not() -> None:
-    lagging, delayed = watched(BEGAN_MS), watched(BEGAN_MS)
-    for time in (lagging, delayed):
-        time.seen([BEGAN_MS], BEGAN_MS)
-        time.seen_at_end(BEGAN_MS)
-    lagging.seen([BEGAN_MS + 1000], BEGAN_MS + 10 * MINUTE)
-    for second in range(1, 600):
-        delayed.seen([BEGAN_MS + second], BEGAN_MS + second * 1000)
-        delayed.seen_at_end(BEGAN_MS + second * 1000)
-    for time in (lagging, delayed):
-        look(time, BEGAN_MS + 10 * MINUTE, BEGAN_MS + 11 * MINUTE)
-    assert (lagging.time_ms, delayed.time_ms) == (BEGAN_MS + 11 * MINUTE - 10_000, BEGAN_MS + 599)
+def watched(follows: Follows = Follows.TOPIC) -> PartitionWatermark:
+    context = TimeContext(IdlePolicy(follows, 10_000), InputProgress(), {}, (), True)
+    return PartitionWatermark("s", "in", 0, context, {}, BEGAN_MS)
 
 
 def test_a_worker_that_was_blocked_does_not_take_its_input_for_idle() -> None:
-    time = watched(BEGAN_MS)
+    time = watched(Follows.WALL_CLOCK)
     time.seen([BEGAN_MS], BEGAN_MS)
-    look(time, BEGAN_MS, BEGAN_MS + 1000)
-    look(time, BEGAN_MS + 70_000, BEGAN_MS + 72_000)  # what it knows of the end of the partition is 70 s old
+    for second in (0, 1, 70, 71, 72):  # what it knows of the end of the partition is 70 s old
+        time.seen_at_end(BEGAN_MS + 1000 * second)
     assert time.time_ms == BEGAN_MS
-    assert watched(BEGAN_MS).seen([BEGAN_MS + DAY, 5], BEGAN_MS) == ([NEVER, 5], 1)
 
 
-def test_a_backfill_of_one_partition_up_to_the_present_does_not_make_the_others_live() -> None:
-    with minutes(rekeyed=True).test(partitions=2) as world:
-        for partition in range(2):
-            for minute in range(-9, 1):
-                world.send("in", 1, key="a", timestamp_ms=BEGAN_MS + minute * MINUTE, partition=partition)
-            world.advance("1m")
-        world.send("in", 1, key="a", partition=0)
-        world.advance("2m")
-        assert (values(world), world.dropped) == ([2] * 10 + [1], {})
+# --- wrong clocks ----------------------------------------------------------------------------------------------------
 
 
-def feed(world: World, lags_s: list[int], *, minutes: int, jitter_s: int = 0) -> None:
-    """Send in order to the first partitions, each with its own lag."""
-    for number in range(4 * minutes):
-        partition = number % len(lags_s)
-        lag_s = lags_s[partition] + number * 7 % (jitter_s + 1)
-        world.send("in", 1, key=f"k{partition}", timestamp_ms=world.now_ms - 1000 * lag_s, partition=partition)
-        world.advance("15s")
+def test_a_record_from_the_future_does_not_move_the_watermark_past_the_backlog_of_a_worker() -> None:
+    time = watched()
+    time.seen_at_end(BEGAN_MS)
+    times = [BEGAN_MS + 3 * MINUTE, BEGAN_MS + 5, BEGAN_MS + MINUTE + 200]
+    assert time.seen(times, BEGAN_MS + MINUTE) == [BEGAN_MS, BEGAN_MS + 5, BEGAN_MS + MINUTE]
 
 
-@pytest.mark.parametrize("workers", [1, 2])
-@pytest.mark.parametrize(("lags_s", "jitter_s"), [([30, 30], 0), ([30, 150], 0), ([20, 20], 25), ([86_400], 0)])
-def test_a_feed_that_lags_closes_its_windows_although_partitions_are_empty(
-    lags_s: list[int], jitter_s: int, workers: int
-) -> None:
-    with minutes(rekeyed=True).test(partitions=3, workers=workers) as world:
-        feed(world, lags_s, minutes=6, jitter_s=jitter_s)
-        world.crash()  # the slow partition is read to its end, but is not empty
-        world.advance("15s")
-        feed(world, lags_s, minutes=3, jitter_s=jitter_s)
-        assert len(values(world)) >= 8
-        world.send("in", 1, key="new", timestamp_ms=world.now_ms - 1000 * (max(lags_s) + jitter_s), partition=2)
-        assert world.dropped == {}
-
-
-def test_a_feed_that_uploads_each_minute_closes_its_windows() -> None:
-    with minutes(rekeyed=True).test(partitions=2, batch=2) as world:
-        for _ in range(6):
-            for second in range(-90, -30, 10):
-                world.send("in", 1, key="a", timestamp_ms=world.now_ms + 1000 * second, partition=0)
-            world.advance("1m")
-        assert (values(world), world.dropped) == ([3, 6, 6, 6, 6, 6], {})
-
-
-def test_a_left_join_of_a_feed_that_lags_does_not_wait_for_an_empty_topic() -> None:
-    app = App("paid")
-    orders, payments = (app.stream(topic, key=str, value=int) for topic in ("in", "payments"))
-    orders.left_join(payments, lambda order, payment: payment is None, within="1m").to("out")
+@pytest.mark.parametrize("ahead_ms", [3 * MINUTE, 59 * MINUTE])
+@pytest.mark.parametrize("wrong", ["value", "timestamp", "value in a backlog"])
+def test_a_fast_clock_changes_no_result_of_other_keys(wrong: str, ahead_ms: int) -> None:
+    app = App("fleet")
+    readings = app.stream("in", key=str, value=int, time=None if wrong == "timestamp" else int)
+    readings.window(tumbling("1m", grace="1s")).count("counts").final().to("out")
+    readings.left_join(app.stream("other", key=str, value=int, time=int), max, within="1s", grace="1s")
     with app.test() as world:
-        feed(world, [30], minutes=3)
-        assert len(values(world)) >= 6
+        for step in range(19):
+            now_ms = BEGAN_MS + 10_000 * step - DAY * ("backlog" in wrong)
+            stamp_ms = now_ms + ahead_ms * (wrong == "timestamp")
+            world.send("in", now_ms + ahead_ms, key="fast", timestamp_ms=stamp_ms)
+            for topic in ("in", "other"):
+                world.send(topic, now_ms, key="a", timestamp_ms=now_ms)
+            if "backlog" not in wrong:
+                world.advance((now_ms + 10_000 - world.now_ms) / 1000)
+        assert (world.read("out"), world.dropped) == ([("a", 6)] * 2, {})
 
 
-@pytest.mark.parametrize("speed", [0.3, 2, 60])
-def test_a_backfill_that_loads_one_partition_after_another_is_no_feed(speed: float) -> None:
-    with minutes(rekeyed=True).test(partitions=2) as world:
-        for partition in range(2):
-            for number in range(30):
-                time_ms = YESTERDAY + int(number * 20_000 * speed)
-                world.send("in", 1, key="a", timestamp_ms=time_ms, partition=partition)
-                world.advance("20s")
-        assert world.dropped == {}
+@pytest.mark.parametrize("rekeyed", [False, True])
+def test_a_backlog_is_no_silence_for_timers_of_the_wall_clock(rekeyed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
+    app = App("silence")
+    seen = app.store("seen", key=str, value=int)
+    readings = app.stream("in", key=str, value=str)
+    readings = readings.key_by(str, key=str) if rekeyed else readings
+    readings.process(lambda it, _: [it.at("1m", wall=True)], seen, on_time=lambda *_: ["silent"]).to("out")
+    with app.test(partitions=2) as world:
+        world.send("in", "a", key="a")
+        world.advance("30s")
+        with monkeypatch.context() as outage:
+            outage.setattr(MemoryTransactionalIO, "_ready", lambda _: [])
+            world.send("in", "a", key="a")
+            world._loop.run_until_complete(asyncio.sleep(40))
+        world._topics.wake()
+        assert values(world) == []
+        world.advance("1m")
+        assert values(world) == ["silent"]
 
 
 # --- order -----------------------------------------------------------------------------------------------------------
@@ -245,13 +199,13 @@ def test_records_that_wait_for_a_slow_partition_survive_crashes_in_their_store(
     seed: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(input_merge, "PART_BYTES", 500)
-    read = MemoryInputs.read
+    read = MemoryTransactionalIO.read
 
-    async def read_slowly(inputs: MemoryInputs) -> Any:
+    async def read_slowly(inputs: MemoryTransactionalIO) -> Any:
         await asyncio.sleep(0.01)
         return await read(inputs)
 
-    monkeypatch.setattr(MemoryInputs, "read", read_slowly)
+    monkeypatch.setattr(MemoryTransactionalIO, "read", read_slowly)
     with collecting().test(partitions=3, workers=2, batch=7, seed=seed) as world:
         for partition in (2, 0, 1):
             for number in range(partition, 300, 3):
@@ -288,7 +242,7 @@ def test_a_chunk_that_is_partly_handled_continues_at_its_next_record() -> None:
 def test_records_and_watermarks_of_an_older_release_are_handled_and_move_no_clock() -> None:
     app = App("old")
     stream = app.stream("in", key=str, value=int).key_by(lambda _: "all", key=str)
-    stream.window(tumbling("1m")).reduce("sums", int.__add__, value=int).final().to("out")
+    stream.window(tumbling("1m", grace=0)).reduce("sums", int.__add__, value=int).final().to("out")
     with app.test() as world:
         world.send("old-sums-repartition", 1, key="all", timestamp_ms=YESTERDAY)
         world.send("old-sums-repartition", None, headers=((MARK, b"in 0 %d" % IDLE),))
@@ -330,7 +284,12 @@ def test_history_with_its_own_times_finds_a_table_as_it_was_when_the_record_was_
 def test_the_result_of_a_window_finds_a_table_as_it_was_at_the_end_of_the_window(rekeyed: bool) -> None:
     app = App("replay")
     stream = app.stream("in", key=str, value=int)
-    counts = (stream.key_by(lambda _: "a", key=str) if rekeyed else stream).window(tumbling("1m")).count("n").final()
+    counts = (
+        (stream.key_by(lambda _: "a", key=str) if rekeyed else stream)
+        .window(tumbling("1m", grace=0))
+        .count("n")
+        .final()
+    )
     counts.join(app.table("minutes", key=str, value=float), lambda _, minute: minute).to("out")
     with app.test() as world:
         for minute in (0.0, 0.5, 30.0, 60.0):
@@ -357,7 +316,9 @@ def test_a_time_far_ahead_does_not_reorder_the_records_behind_it(rekeyed: bool) 
 @pytest.mark.parametrize("workers", [1, 2])
 def test_results_wait_for_the_earlier_windows_of_other_partitions(workers: int) -> None:
     app = App("windows")
-    firsts = app.stream("in", key=str, value=int).window(tumbling("1m")).reduce("firsts", min, value=int).final()
+    firsts = (
+        app.stream("in", key=str, value=int).window(tumbling("1m", grace=0)).reduce("firsts", min, value=int).final()
+    )
     collected = firsts.key_by(lambda _: "a", key=str).agg("all", minutes=Collect())
     collected.key_by(lambda _: "b", key=str).agg("last", row=Last()).to("out")
     with app.test(partitions=2, workers=workers) as world:
@@ -475,7 +436,7 @@ def test_an_unreadable_store_behind_a_call_stops_the_worker() -> None:
 def test_dropped_records_are_counted_by_step_and_reason_and_logged_once(caplog: pytest.LogCaptureFixture) -> None:
     app = App("drops")
     numbers = app.stream("in", key=str, value=int).map(lambda number: 1 // number, name="invert", on_error="skip")
-    numbers.window(tumbling("1m")).count("counts")
+    numbers.window(tumbling("1m", grace=0)).count("counts")
     with app.test() as world, caplog.at_level(logging.WARNING):
         world.send("in", 1, key="a")
         for _ in range(3):
@@ -509,19 +470,6 @@ def test_the_log_gets_the_true_total_after_the_interval_and_at_the_end(caplog: p
         assert world.dropped.total() == 8
     assert totals()[-1] == "8."
     assert len(set(totals())) == len(totals())
-
-
-@pytest.mark.parametrize("remedy", [{}, {"wall_clock": False, "idle": "1m"}], ids=str)
-def test_the_log_names_a_remedy_for_a_silent_partition_of_a_feed_that_lags(
-    remedy: dict[str, Any], caplog: pytest.LogCaptureFixture
-) -> None:
-    with minutes(rekeyed=True, **remedy).test(partitions=2) as world:
-        feed(world, [30, 30], minutes=4)
-        assert values(world)
-        assert "fallen silent" not in caplog.text
-        feed(world, [30], minutes=6)
-        assert (len(values(world)) >= 5, world.dropped) == (bool(remedy), {})
-    assert caplog.text.count('App(wall_clock=False, idle="1m")') == (0 if remedy else 1)
 
 
 def test_a_running_release_with_other_joins_is_logged_once(caplog: pytest.LogCaptureFixture) -> None:

@@ -8,13 +8,10 @@ import pytest
 import ottla.client as ottla
 from ottla.client.testing import cluster
 from ottla.streams import App, tumbling
-from ottla.streams.registry.announcer import Announcer
-from ottla.streams.registry.reader import read_snapshot
 from ottla.streams.registry.times import RegistryPeriods
 from ottla.streams.runtime.schedules import LastPeriod, Schedule, Scheduler
 from ottla.streams.simulation.group import VirtualLoop
 from ottla.streams.simulation.memory import MemoryPeriods
-from ottla.streams.testing import BEGAN_MS
 from tests.client.time_limit import limited
 from tests.helpers.polling import until
 from tests.streams.queries.serving import working
@@ -34,11 +31,11 @@ def restart(world, down_s, meanwhile=lambda: None):
 # --- event time ------------------------------------------------------------------------------------------------------
 
 
-def timed(rekeyed, **options):
-    app = App("timed", **options)
+def timed(rekeyed):
+    app = App("timed", idle="10s")
     stream = app.stream("in", key=str, value=str)
     stream = stream.key_by(str, key=str) if rekeyed else stream
-    stream.window(tumbling("1m")).count("minutes").final().to("windows")
+    stream.window(tumbling("1m", grace=0)).count("minutes").final().to("windows")
     stream.count("counts", ttl="1m")
     store = app.store("none", key=str, value=int)
     stream.process(lambda record, _: [record.at("1m")], store, on_time=lambda *_: [1]).to("timers")
@@ -56,7 +53,7 @@ def finished(world):
 @pytest.mark.parametrize("down_s", [30, 30 * 86_400])
 @pytest.mark.parametrize("partition", [0, 1])
 @pytest.mark.parametrize("rekeyed", [False, True])
-def test_records_that_came_during_a_stop_keep_a_topic_live(rekeyed, partition, down_s):
+def test_records_that_came_during_a_stop_are_handled_before_the_clock_closes_their_windows(rekeyed, partition, down_s):
     with timed(rekeyed).test(partitions=2) as world:
         world.send("in", "a", key="a", partition=0)
         world.advance("1s")
@@ -65,38 +62,9 @@ def test_records_that_came_during_a_stop_keep_a_topic_live(rekeyed, partition, d
 
 
 @pytest.mark.parametrize("rekeyed", [False, True])
-def test_a_partition_that_has_just_reached_the_present_stays_live(rekeyed):
-    with timed(rekeyed).test() as world:
-        world.send("in", "a", key="a", timestamp_ms=BEGAN_MS - DAY_MS)
-        world.send("in", "b", key="b")
-        world.advance("1s")
-        restart(world, 30)
-        assert finished(world) == "ab"
-
-
-@pytest.mark.parametrize("rekeyed", [False, True])
-def test_a_restart_does_not_make_a_backfill_live(rekeyed):
-    with timed(rekeyed).test() as world:
-        world.send("in", "a", key="a", timestamp_ms=BEGAN_MS - DAY_MS)
-        world.advance("1s")
-        restart(world, 30, lambda: world.send("in", "b", key="b", timestamp_ms=BEGAN_MS - DAY_MS + 1))
-        assert finished(world) == ""
-
-
-def test_a_restart_does_not_make_the_lagging_partition_of_a_live_topic_live():
-    with timed(False).test(partitions=2) as world:
-        world.send("in", "a", key="a", partition=0)
-        world.advance("1h")
-        world.send("in", "b", key="b", timestamp_ms=BEGAN_MS + 1, partition=1)
-        world.advance("1s")
-        restart(world, 30, lambda: world.send("in", "c", key="c", timestamp_ms=BEGAN_MS + 2, partition=1))
-        assert finished(world) == "a"
-
-
-@pytest.mark.parametrize("rekeyed", [False, True])
 def test_a_ttl_that_a_release_adds_works_without_another_record(rekeyed):
     def release(ttl):
-        app = App("added")
+        app = App("added", idle="10s")
         stream = app.stream("in", key=str, value=str)
         (stream.key_by(str, key=str) if rekeyed else stream).count("counts", ttl=ttl)
         return app
@@ -112,8 +80,8 @@ def test_a_ttl_that_a_release_adds_works_without_another_record(rekeyed):
         assert world.items("counts") == []
 
 
-def test_a_quiet_partition_of_a_live_stream_does_not_keep_the_rows_of_a_table():
-    app = App("rows")
+def test_a_quiet_partition_that_follows_the_clock_does_not_keep_the_rows_of_a_table():
+    app = App("rows", idle="10s")
     app.stream("orders", key=str, value=int).join(app.table("prices", key=str, value=int, ttl="1m"), max)
     with app.test(partitions=2) as world:
         world.send("prices", 1, key="a", partition=0)
@@ -235,17 +203,3 @@ async def test_a_worker_without_stores_continues_at_the_stored_period(servers, t
         async with working(app, servers, tmp_path):
             await until(lambda: calls)
         assert 0 < (await periods.read(name)).start_ms < 1 << 50
-
-
-@pytest.mark.slow
-@limited
-async def test_the_registry_has_a_live_partition_before_its_record_is_committed(servers, tmp_path, monkeypatch):
-    monkeypatch.setattr(Announcer, "run", lambda _: asyncio.sleep(0))  # a kill may come before its next round
-    app = App("live")
-    stream = app.stream("live-in", key=str, value=str, disorder="1h")
-    stream.key_by(str, key=str).count("counts", ttl="1m")
-    async with ottla.connect(servers) as client, client.producer(key=str, value=str) as producer:
-        await producer.send("live-in", "a", key="a")
-        async with working(app, servers, tmp_path):
-            await until(lambda: app.get("counts", "a"))
-        assert (await read_snapshot(client, "live")).progress.live_since.keys() == {"live-in", "stream live-in 0"}

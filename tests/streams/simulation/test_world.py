@@ -61,7 +61,7 @@ def test_a_test_sees_whole_records_windows_and_timers() -> None:
     app = App("seen")
     clicks = app.stream("clicks", key=str, value=int)
     clicks.to("copies")
-    clicks.window(tumbling("1h")).count("views").final().to("views")
+    clicks.window(tumbling("1h", grace=0)).count("views").final().to("views")
     seen = app.store("seen", key=str, value=int)
     clicks.process(lambda click, _: [click.at("30m")], seen, on_time=lambda click, _: [1]).to("later")
     start = datetime(2030, 5, 1, tzinfo=UTC)

@@ -56,7 +56,7 @@ def sizes(app: App, lines: Any) -> None:
 
 
 def windows(app: App, lines: Any) -> None:
-    lines.key_by(str.lower, key=str).window(tumbling("1h")).count("hours").final().map(str).to("windows-out")
+    lines.key_by(str.lower, key=str).window(tumbling("1h", grace=0)).count("hours").final().map(str).to("windows-out")
 
 
 def through_passage(name: str, config: dict[str, object]) -> Case:

@@ -83,8 +83,8 @@ def test_entries_leave_store_and_changelog_once_the_watermark_has_passed() -> No
             assert {key for key, value in newest.items() if value is not None} - {b"times"} == {kept}
 
 
-def test_a_quiet_live_topic_expires_its_entries() -> None:
-    app = App("quiet")
+def test_a_quiet_topic_that_follows_the_clock_expires_its_entries() -> None:
+    app = App("quiet", idle="10s")
     app.stream("in", key=str, value=int).count("counts", ttl="1m")
     with app.test() as world:
         world.send("in", 1, key="a")
@@ -131,7 +131,7 @@ def test_a_timer_sees_the_entries_of_its_time() -> None:
 
 
 def test_a_table_removes_its_keys_for_lookups_changes_and_joins() -> None:
-    app = App("tables")
+    app = App("tables", idle="10s")
     prices = app.table("prices", key=str, value=int, ttl="10s")
     stock = app.stream("stock", key=str, value=int).table("stocks", ttl="10s")
     app.stream("orders", key=str, value=int).left_join(prices, lambda _, price: price or 0).to("out")

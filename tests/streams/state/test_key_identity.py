@@ -20,7 +20,13 @@ KEYS = [
     (dict, [{"n": 1}, {"n": 2}]),
     (Unhashable, [Unhashable(1), Unhashable(2)]),
 ]
-WINDOWS = [tumbling("1h"), hopping("1h", every="30m"), calendar("day", tz="UTC"), session(gap="1m"), sliding("1m")]
+WINDOWS = [
+    tumbling("1h", grace=0),
+    hopping("1h", every="30m", grace=0),
+    calendar("day", tz="UTC", grace=0),
+    session(gap="1m", grace=0),
+    sliding("1m", grace=0),
+]
 
 
 def shown(record):
@@ -32,7 +38,7 @@ def shown(record):
 @pytest.mark.parametrize("window", WINDOWS)
 @pytest.mark.parametrize("every", [None, "5s"])
 def test_each_key_has_its_own_windows(kind, keys, window, every):
-    app = App("keys")
+    app = App("keys", idle="10s")
     counts = app.stream("in", key=str, value=int).key_by(keys.__getitem__, key=kind).window(window).count("counts")
     (counts.changes(every=every) if every else counts.final()).process(shown).key_by(len, key=int).to("out")
     with app.test() as world:
@@ -46,9 +52,9 @@ def test_each_key_has_its_own_windows(kind, keys, window, every):
 
 @pytest.mark.parametrize(("kind", "keys"), KEYS)
 def test_a_record_meets_only_the_partners_of_its_key(kind, keys):
-    app = App("keys")
+    app = App("keys", idle="10s")
     left, right = (app.stream(name, key=str, value=int).key_by(keys.__getitem__, key=kind) for name in "ab")
-    left.left_join(right, lambda one, other: f"{one} {other}", within="1m", name="pairs").to("out")
+    left.left_join(right, lambda one, other: f"{one} {other}", within="1m", grace=0, name="pairs").to("out")
     with app.test() as world:
         for topic, number in (("a", 0), ("a", 1), ("b", 1)):
             world.send(topic, number, key="k")

@@ -72,13 +72,13 @@ def test_results_share_nothing_with_each_other_or_with_the_store(batch: int) -> 
 @pytest.mark.parametrize(
     ("kind", "times_ms", "expected"),
     [
-        (hopping("3s", every="1s"), (0, 1), [[0, 1]] * 3),
-        (sliding("10s"), (0, 1, 2), [[0], [0, 1], [0, 1, 2]]),
+        (hopping("3s", every="1s", grace=0), (0, 1), [[0, 1]] * 3),
+        (sliding("10s", grace=0), (0, 1, 2), [[0], [0, 1], [0, 1, 2]]),
         (session(gap="1s", grace="5s"), (0, 2000, 1000), [[0, 1, 2]]),
     ],
 )
 def test_windows_share_nothing(kind: Any, times_ms: tuple[int, ...], expected: list[Any]) -> None:
-    app = App("windows")
+    app = App("windows", idle="10s")
     results = app.stream("in", key=str, value=list).window(kind).reduce("lists", extended, value=list)
     results.changes().filter(bool).map(emptied).to("changes")
     results.final().map(emptied).to("sizes")
@@ -127,7 +127,7 @@ def test_a_join_function_changes_no_table(options: dict[str, Any]) -> None:
 def test_a_join_function_changes_neither_side_of_two_streams() -> None:
     app = App("streams")
     left, right = (app.stream(topic, key=str, value=list) for topic in ("left", "right"))
-    left.join(right, extended, within="1h").to("out")
+    left.join(right, extended, within="1h", grace=0).to("out")
     with app.test() as world:
         for topic, number in (("left", 1), ("left", 2), ("right", 3), ("left", 4)):
             send(world, topic, [number])
@@ -142,7 +142,7 @@ def test_a_timer_and_a_store_keep_what_they_got() -> None:
         yield record.value
         yield store[record.key]
 
-    app = App("timers")
+    app = App("timers", idle="10s")
     store = app.store("lists", key=str, value=list)
     kept = app.stream("in", key=str, value=list).process(keep, store, on_time=lambda record, _: [record.value])
     kept.map(emptied).to("out")
@@ -165,7 +165,7 @@ def test_a_function_that_fails_half_way_leaves_nothing(on_error: Any, batch: int
         yield record.at("1m", name=str(record.value))
         yield 10 // record.value
 
-    app = App("bank", on_error=on_error)
+    app = App("bank", idle="10s", on_error=on_error)
     stores = app.store("lists", key=str, value=list), app.store("numbers", key=int, value=int)
     app.stream("in", key=str, value=int).process(book, *stores, on_time=lambda record, *_: [-record.value]).to("out")
     with app.test(batch=batch) as world:
@@ -181,7 +181,7 @@ def test_a_timer_that_cannot_be_stored_fails_its_record() -> None:
         store[record.key] = record.value
         yield record._replace(value=record.value or "no int").at("1m")
 
-    app = App("timers", on_error="skip")
+    app = App("timers", idle="10s", on_error="skip")
     store = app.store("last", key=str, value=int)
     app.stream("in", key=str, value=int).process(wait, store, on_time=lambda record, _: [record.value]).to("out")
     with app.test() as world:
@@ -192,8 +192,8 @@ def test_a_timer_that_cannot_be_stored_fails_its_record() -> None:
 
 
 def test_a_record_that_one_window_refuses_is_in_none() -> None:
-    app = App("hops", on_error="skip")
-    windows = app.stream("in", key=str, value=list).window(hopping("2s", every="1s"))
+    app = App("hops", idle="10s", on_error="skip")
+    windows = app.stream("in", key=str, value=list).window(hopping("2s", every="1s", grace=0))
     windows.reduce("lists", extended, value=list).final().map(len).to("out")
     with app.test(topics={"hops-lists-changelog": {"max.message.bytes": 1000}}) as world:
         world.send("in", ["x" * 600], key="a", timestamp_ms=BEGAN_MS + 1000)
@@ -230,7 +230,7 @@ def test_a_record_that_fails_in_a_later_step_is_undone(batch: int) -> None:
 def test_a_window_behind_an_undone_step_does_not_get_its_result(batch: int) -> None:
     app = App("sums", on_error="skip")
     sums = app.stream("in", key=str, value=int).reduce("sums", int.__add__, value=int)
-    sums.window(tumbling("1m")).agg("minutes", all=Collect()).changes().to("changes")
+    sums.window(tumbling("1m", grace=0)).agg("minutes", all=Collect()).changes().to("changes")
     sums.map(lambda total: 1 // (total - 15))
     with app.test(batch=batch) as world:
         send(world, "in", 10, 5, 1)
@@ -272,8 +272,8 @@ def test_state_beyond_the_limit_fails_its_record_and_other_keys_continue(batch: 
 
 @BATCHES
 def test_a_key_beyond_the_limit_fails_only_its_record_in_a_window(batch: int) -> None:
-    app = App("keys", on_error="skip")
-    app.stream("in", key=str).window(tumbling("1m")).count("counts").final().to("out")
+    app = App("keys", idle="10s", on_error="skip")
+    app.stream("in", key=str).window(tumbling("1m", grace=0)).count("counts").final().to("out")
     with app.test(batch=batch, topics={"keys-counts-changelog": {"max.message.bytes": 500}}) as world:
         for key in ("a", "a", "x" * 500, "b"):
             send(world, "in", b"", key=key)

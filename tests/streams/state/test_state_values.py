@@ -233,10 +233,12 @@ def test_aggregates_keep_their_types_over_restarts_and_repartition_topics(tmp_pa
 
 
 def test_keys_keep_their_types_and_their_partitions() -> None:
-    app = App("keys")
+    app = App("keys", idle="10s")
     keyed = app.stream("in", value=int).key_by(lambda day: ("shop", date(2025, 1, day)), key=tuple)
     keyed.count("days").process(lambda record: [Record("", repr(record[:2] + record[3:4]), record[2])]).to("out")
-    keyed.window(tumbling("1m")).count("minutes").final().process(lambda record: [repr(record.key)]).to("final")
+    keyed.window(tumbling("1m", grace=0)).count("minutes").final().process(lambda record: [repr(record.key)]).to(
+        "final"
+    )
     with app.test(partitions=4) as world:
         for count in (1, 2):
             for day in range(1, 9):
@@ -258,7 +260,7 @@ def test_keys_keep_their_types_and_their_partitions() -> None:
 
 
 def test_timers_joins_and_tables_keep_types() -> None:
-    app = App("kept")
+    app = App("kept", idle="10s")
     value = {1: (Decimal("1.10"), {b"x"})}
 
     def typed(topic: str) -> Any:
@@ -269,7 +271,7 @@ def test_timers_joins_and_tables_keep_types() -> None:
 
     first, second = typed("first"), typed("second")
     first.process(wait, app.store("s", key=str, value=int), on_time=lambda record, _: [repr(record.value)]).to("out")
-    second.join(first, lambda _, other: repr(other), within="1h", name="pairs").to("out")
+    second.join(first, lambda _, other: repr(other), within="1h", grace=0, name="pairs").to("out")
     second.join(first.table("newest"), lambda _, other: repr(other), name="a").to("out")
     second.join(first.table("versions", history="1h"), lambda _, other: repr(other), name="b").to("out")
     with app.test() as world:
@@ -323,7 +325,7 @@ def test_a_value_that_no_longer_decodes_stops_the_worker_and_blames_no_record(ha
     def release(kind: type) -> App:
         app = App("shop", on_error="dead_letter")
         items: Any = app.stream("items", key=str, value=str)
-        items = items.window(tumbling("1h")) if has_windows else items
+        items = items.window(tumbling("1h", grace=0)) if has_windows else items
         items.aggregate("baskets", dataclasses.make_dataclass("Basket", [("size", kind, kind())]), lambda old, _: old)
         return app
 

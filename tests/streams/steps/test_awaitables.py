@@ -87,7 +87,7 @@ def test_on_error_applies_to_what_is_awaited_between_a_store_and_a_window() -> N
 
     app = App("errors", on_error="skip")
     counts = app.stream("in", key=str, value=int).count("n").map(lambda count: check(count), name="check")
-    counts.window(tumbling("1m")).agg("all", counts=Collect()).final().to("out")
+    counts.window(tumbling("1m", grace=0)).agg("all", counts=Collect()).final().to("out")
     with app.test() as world:
         for minute in (-9, -9, -9, -8, 0):
             world.send("in", 1, key="a", timestamp_ms=world.now_ms + minute * 60_000)
@@ -110,19 +110,19 @@ def store(app: App) -> Any:
 SYNCHRONOUS_CALLBACKS: dict[str, Callable[[App, Any], Any]] = {
     "time": lambda app, f: numbers(app, time=f),
     "codec": lambda app, f: app.stream("in", value=SimpleNamespace(encode=bytes, decode=f)),
-    "until": lambda app, f: numbers(app).window(until(f)).count("s"),
+    "until": lambda app, f: numbers(app).window(until(f, grace=0)).count("s"),
     "reduce": lambda app, f: numbers(app).reduce("s", f, value=int),
     "aggregate": lambda app, f: numbers(app).aggregate("s", int, f),
     "initial": lambda app, f: numbers(app).aggregate("s", f, max, value=int),
     "merge": lambda app, f: numbers(app).window(session(gap="10s", grace="1m")).aggregate("s", int, max, merge=f),
     "field": lambda app, f: numbers(app).agg("s", all=Collect(f)),
-    "top": lambda app, f: numbers(app).window(tumbling("1s")).count("s").top("t", 1, by=f),
+    "top": lambda app, f: numbers(app).window(tumbling("1s", grace=0)).count("s").top("t", 1, by=f),
     "process": lambda app, f: numbers(app).process(f, store(app)),
     "timer": lambda app, f: numbers(app).process(lambda record, _: [record.at("1s")], store(app), on_time=f),
     "several results": lambda app, f: numbers(app).flat_map(lambda _: [f(), f()]),
     "stream with table": lambda app, f: numbers(app).join(table(app, "other"), f),
-    "stream with stream": lambda app, f: numbers(app).join(numbers(app, "other"), f, within="1m"),
-    "without a match": lambda app, f: numbers(app).left_join(numbers(app, "empty"), f, within="1s"),
+    "stream with stream": lambda app, f: numbers(app).join(numbers(app, "other"), f, within="1m", grace=0),
+    "without a match": lambda app, f: numbers(app).left_join(numbers(app, "empty"), f, within="1s", grace=0),
     "table with table": lambda app, f: table(app).join(table(app, "other"), f),
     "on": lambda app, f: numbers(app).join(table(app, "other", global_table=True), max, on=f),
     "foreign key": lambda app, f: table(app).join(table(app, "other", global_table=True), max, on=f),
@@ -136,7 +136,7 @@ SYNCHRONOUS_CALLBACKS: dict[str, Callable[[App, Any], Any]] = {
 
 @pytest.mark.parametrize("callback", SYNCHRONOUS_CALLBACKS)
 def test_an_awaitable_from_a_synchronous_callback_stops_the_worker_despite_on_error(callback: str) -> None:
-    app = App("refuses", on_error="skip")
+    app = App("refuses", on_error="skip", idle="10s")
     SYNCHRONOUS_CALLBACKS[callback](app, lambda *_: later(1))
     with app.test() as world:
         for key in "ab":

@@ -44,11 +44,13 @@ MASKS = {
         source(app).key_by(lambda _: "k", key=str).reduce("last", lambda _, new: new, value=dict).map(masked)
     ),
     "behind a window": lambda app: (
-        source(app).window(tumbling("1m")).reduce("last", lambda _, new: new, value=dict).final().map(masked)
+        source(app).window(tumbling("1m", grace=0)).reduce("last", lambda _, new: new, value=dict).final().map(masked)
     ),
     "join with a table": lambda app: source(app).join(table(app, "other"), masked),
     "join with a global table": lambda app: source(app).join(table(app, "other", global_table=True), masked),
-    "join of streams": lambda app: source(app).join(app.stream("other", key=str, value=dict), masked, within="1h"),
+    "join of streams": lambda app: source(app).join(
+        app.stream("other", key=str, value=dict), masked, within="1h", grace=0
+    ),
     "map of a table": lambda app: table(app).map(masked).changes(),
     "join of tables": lambda app: table(app).join(table(app, "other"), masked).changes(),
 }

@@ -79,8 +79,8 @@ def test_the_remedy_gives_all_sums_as_floats() -> None:
 
 
 def test_the_dead_letter_of_a_window_names_its_types() -> None:
-    app = App("dead", on_error="dead_letter")
-    app.stream("in", key=str).window(tumbling("1s")).count("n").final().map(lambda count: count // 0)
+    app = App("dead", idle="10s", on_error="dead_letter")
+    app.stream("in", key=str).window(tumbling("1s", grace=0)).count("n").final().map(lambda count: count // 0)
     with app.test() as world:
         world.send("in", b"", key="a")
         world.advance("1m")

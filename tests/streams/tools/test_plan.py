@@ -242,9 +242,15 @@ async def test_a_changed_class_and_a_trimmed_position_are_foreseen(servers: Loca
 async def test_the_stores_of_all_kinds_of_steps_pass_the_checks(servers: LocalCluster, tmp_path: Path) -> None:
     app = App("kinds")
     records = app.stream("kinds-in", key=str, value=int)
-    for name, kind in (("fixed", tumbling("1d")), ("sessions", session(gap="1d")), ("sliding", sliding("1d"))):
+    for name, kind in (
+        ("fixed", tumbling("1d", grace=0)),
+        ("sessions", session(gap="1d", grace=0)),
+        ("sliding", sliding("1d", grace=0)),
+    ):
         records.window(kind).agg(name, n=Count(), total=Sum()).final().to("kinds-windows")
-    records.join(records.map(abs).key_by(str, key=str, value=int), int.__add__, within="1d", name="pairs").to("pairs")
+    records.join(records.map(abs).key_by(str, key=str, value=int), int.__add__, within="1d", grace=0, name="pairs").to(
+        "pairs"
+    )
     records.table("newest", history="1d")
     seen = app.store("seen", key=str, value=int)
     records.process(lambda record, _: [record.at("1d"), 1], seen, on_time=lambda *_: []).to("kinds-out")
@@ -308,9 +314,9 @@ async def test_another_format_is_refused_although_it_decodes(servers: LocalClust
         app = App("formats")
         records = app.stream("formats-in", key=str, value=kind)
         records.repartition().reduce("sums", max, value=kind).to("formats-out")
-        records.window(session(gap="1h")).reduce("visits", max, value=kind).final()
+        records.window(session(gap="1h", grace=0)).reduce("visits", max, value=kind).final()
         records.process(lambda *_: [], app.store("seen", key=kind, value=str), on_time=lambda *_: [])
-        records.join(app.stream("formats-other", key=str), max, within="1h", name="pairs")
+        records.join(app.stream("formats-other", key=str), max, within="1h", grace=0, name="pairs")
         return app
 
     async with operator(servers, tmp_path) as op:

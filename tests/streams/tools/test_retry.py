@@ -175,7 +175,7 @@ async def test_a_failed_retry_cancels_its_calls_and_no_resource_hides_its_error(
 @limited
 async def test_a_retry_refuses_the_results_of_a_window(servers, tmp_path):
     app = App("windowed", on_error="dead_letter")
-    counts = app.stream("windowed-in", key=str, value=Order).window(tumbling("1m")).count("orders").final()
+    counts = app.stream("windowed-in", key=str, value=Order).window(tumbling("1m", grace=0)).count("orders").final()
     counts.map(lambda count: 1 // 0, name="check")
     async with ottla.connect(servers) as client:
         await send_orders(client, "windowed-in", 5, 7)

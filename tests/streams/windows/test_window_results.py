@@ -35,7 +35,7 @@ def windows_of(kind, *, disorder=0):
 
 
 def test_records_exactly_one_gap_apart_are_one_session():
-    app, windows = windows_of(session(gap="1s"))
+    app, windows = windows_of(session(gap="1s", grace=0))
     windows.count("visits").final().to("out")
     with app.test(batch=1) as world:
         send(world, (0, "a", 1), (1_000, "b", 1), (1_000, "a", 1), (2_000, "a", 1), (3_000, "c", 1))
@@ -59,7 +59,7 @@ def test_merged_sessions_are_the_same_after_a_restart():
 
 
 def test_a_kept_session_does_not_take_a_newer_one_with_it():
-    app, windows = windows_of(session(gap="1s", keep="1s"))
+    app, windows = windows_of(session(gap="1s", keep="1s", grace=0))
     windows.count("visits").final().to("out")
     with app.test(batch=1) as world:
         send(world, *((time, "a" if time != 1_100 else "b", 1) for time in (0, 1_100, 900, 0, 1_800, 2_700, 9_000)))
@@ -85,7 +85,7 @@ def test_each_record_changes_each_of_its_windows_with_the_newest_time():
 
 
 @pytest.mark.parametrize(
-    "kind", [tumbling("7d"), session(gap="7d"), tumbling(records=9)], ids=lambda kind: kind.meaning
+    "kind", [tumbling("7d", grace=0), session(gap="7d", grace=0), tumbling(records=9)], ids=lambda kind: kind.meaning
 )
 def test_a_crash_neither_loses_nor_repeats_a_periodic_change(kind):
     app, windows = windows_of(kind)
@@ -110,7 +110,7 @@ def test_no_result_is_behind_the_watermark_of_its_port(seed, kind, port):
     app, windows = windows_of(kind)
     counts = windows.count("counts")
     results = counts.final() if port == "final" else counts.changes(every="3s" if port == "periodic" else 0)
-    results.window(tumbling("1ms")).count("again").final().to("out")
+    results.window(tumbling("1ms", grace=0)).count("again").final().to("out")
     rng = random.Random(seed + 1)
     with app.test(batch=1) as world:
         for number in range(60):
@@ -120,7 +120,13 @@ def test_no_result_is_behind_the_watermark_of_its_port(seed, kind, port):
         assert not world.dropped
 
 
-KINDS = tumbling("1s"), hopping("2s", every="1s"), session(gap="1s"), sliding("1s"), until(lambda end: PAST_MS + end)
+KINDS = (
+    tumbling("1s", grace=0),
+    hopping("2s", every="1s", grace=0),
+    session(gap="1s", grace=0),
+    sliding("1s", grace=0),
+    until(lambda end: PAST_MS + end, grace=0),
+)
 
 
 @pytest.mark.parametrize("kind", KINDS, ids=lambda kind: kind.meaning)
@@ -137,13 +143,13 @@ def test_final_results_are_in_the_order_of_their_ends_and_keys(seed, kind):
 
 
 def test_a_record_that_misses_some_of_its_windows_is_counted():
-    app, windows = windows_of(hopping("2s", every="1s"))
+    app, windows = windows_of(hopping("2s", every="1s", grace=0))
     counts = windows.count("counts")
     counts.late().to("late")
     with app.test(batch=1) as world:
         send(world, (2_500, "a", 1), (1_500, "a", 2), (500, "a", 3))
         assert world.dropped == {("counts", "late"): 2}
-        assert world.read("late") == [("a", 3)], "the other one is in an open window"
+        assert world.read("late") == [("a", 2), ("a", 3)]
 
 
 @pytest.mark.parametrize("kind", KINDS[:4], ids=lambda kind: kind.meaning)
@@ -158,7 +164,7 @@ def test_a_record_without_a_value_is_counted_but_begins_no_reduce(kind):
 
 
 def test_an_error_of_merge_in_a_closing_window_obeys_on_error():
-    app, windows = windows_of(sliding("1s"))
+    app, windows = windows_of(sliding("1s", grace=0))
     windows.aggregate("sums", int, operator.add, merge=lambda *_: 1 // 0, on_error="skip").final().to("out")
     with app.test() as world:
         send(world, (0, "a", 1), (1, "a", 2), (5_000, "a", 3))
@@ -173,17 +179,29 @@ def ms(text):
 @pytest.mark.parametrize(
     ("kind", "start", "end"),
     [
-        (calendar("day", tz="Europe/Berlin"), "2025-03-30T00:00+01:00", "2025-03-31T00:00+02:00"),
-        (calendar("day", tz="Europe/Berlin"), "2025-10-26T00:00+02:00", "2025-10-27T00:00+01:00"),
-        (calendar("day", tz="America/Sao_Paulo"), "2018-11-04T01:00-02:00", "2018-11-05T00:00-02:00"),  # no midnight
-        (calendar("day", tz="America/Havana"), "2025-11-02T00:00-04:00", "2025-11-03T00:00-05:00"),  # two midnights
-        (calendar("day", tz="America/St_Johns"), "2006-10-29T00:00-02:30", "2006-10-30T00:00-03:30"),
-        (calendar("day", tz="Pacific/Apia"), "2011-12-29T00:00-10:00", "2011-12-31T00:00+14:00"),  # skips a day
-        (calendar("week", tz="Asia/Kolkata"), "2024-12-30T00:00+05:30", "2025-01-06T00:00+05:30"),
-        (calendar("week", week_start="sunday"), "2024-12-29T00:00Z", "2025-01-05T00:00Z"),
-        (calendar("month", tz="America/New_York"), "2024-02-01T00:00-05:00", "2024-03-01T00:00-05:00"),
-        (calendar("quarter", tz="Europe/Berlin"), "2024-10-01T00:00+02:00", "2025-01-01T00:00+01:00"),
-        (calendar("year", tz="Asia/Tokyo"), "2024-01-01T00:00+09:00", "2025-01-01T00:00+09:00"),
+        (calendar("day", tz="Europe/Berlin", grace=0), "2025-03-30T00:00+01:00", "2025-03-31T00:00+02:00"),
+        (calendar("day", tz="Europe/Berlin", grace=0), "2025-10-26T00:00+02:00", "2025-10-27T00:00+01:00"),
+        (
+            calendar("day", tz="America/Sao_Paulo", grace=0),
+            "2018-11-04T01:00-02:00",
+            "2018-11-05T00:00-02:00",
+        ),  # no midnight
+        (
+            calendar("day", tz="America/Havana", grace=0),
+            "2025-11-02T00:00-04:00",
+            "2025-11-03T00:00-05:00",
+        ),  # two midnights
+        (calendar("day", tz="America/St_Johns", grace=0), "2006-10-29T00:00-02:30", "2006-10-30T00:00-03:30"),
+        (
+            calendar("day", tz="Pacific/Apia", grace=0),
+            "2011-12-29T00:00-10:00",
+            "2011-12-31T00:00+14:00",
+        ),  # skips a day
+        (calendar("week", tz="Asia/Kolkata", grace=0), "2024-12-30T00:00+05:30", "2025-01-06T00:00+05:30"),
+        (calendar("week", week_start="sunday", grace=0), "2024-12-29T00:00Z", "2025-01-05T00:00Z"),
+        (calendar("month", tz="America/New_York", grace=0), "2024-02-01T00:00-05:00", "2024-03-01T00:00-05:00"),
+        (calendar("quarter", tz="Europe/Berlin", grace=0), "2024-10-01T00:00+02:00", "2025-01-01T00:00+01:00"),
+        (calendar("year", tz="Asia/Tokyo", grace=0), "2024-01-01T00:00+09:00", "2025-01-01T00:00+09:00"),
     ],
     ids=lambda given: getattr(given, "meaning", given),
 )
@@ -204,7 +222,7 @@ def test_calendar_windows_follow_the_clock_of_their_zone(kind, start, end):
 
 @pytest.mark.parametrize("zone", ["Australia/Lord_Howe", "America/Santiago", "Africa/Cairo"])
 def test_calendar_days_are_the_dates_of_their_zone(zone):
-    kind = calendar("day", tz=zone)
+    kind = calendar("day", tz=zone, grace=0)
     for time in range(ms("2024-01-01T00:00Z"), ms("2025-01-01T00:00Z"), 7 * 3_600_000):
         [start] = kind.starts_of(time)
         moments = start - 1, start, time, kind.end_of(start) - 1, kind.end_of(start)
@@ -215,7 +233,11 @@ def test_calendar_days_are_the_dates_of_their_zone(zone):
 def test_a_store_knows_its_zone_and_first_day():
     """``plan`` and ``run`` compare these meanings with those of the last release."""
     meanings = set()
-    for kind in (calendar("week"), calendar("week", tz="Europe/Berlin"), calendar("week", week_start="sunday")):
+    for kind in (
+        calendar("week", grace=0),
+        calendar("week", tz="Europe/Berlin", grace=0),
+        calendar("week", week_start="sunday", grace=0),
+    ):
         app, windows = windows_of(kind)
         windows.count("weeks")
         meanings.add(app.graph.stores["weeks"].meaning)
@@ -236,7 +258,7 @@ def test_a_store_knows_its_zone_and_first_day():
 )
 def test_late_records_have_their_values_or_there_is_a_warning(keyed, value, caplog):
     app = App("late")
-    late = keyed(app.stream("in", key=str, value=int).map(abs)).window(tumbling("1s")).count("counts").late()
+    late = keyed(app.stream("in", key=str, value=int).map(abs)).window(tumbling("1s", grace=0)).count("counts").late()
     late.map(repr).to("late")
     late.table("last-late", value=int if value == 3 else None)
     with app.test(batch=1, partitions=1) as world:
@@ -262,7 +284,7 @@ def test_a_query_returns_more_windows_than_one_read(count, monkeypatch):
 
 
 def test_a_window_ends_at_the_deadline_in_its_values():
-    app, windows = windows_of(until(lambda end: PAST_MS + end))
+    app, windows = windows_of(until(lambda end: PAST_MS + end, grace=0))
     counts = windows.count("counts")
     counts.final().to("out")
     counts.late().to("late")
@@ -276,7 +298,7 @@ def test_a_window_ends_at_the_deadline_in_its_values():
 
 
 def test_the_largest_keys_of_each_window_are_ranked():
-    app, windows = windows_of(hopping("2s", every="1s"))
+    app, windows = windows_of(hopping("2s", every="1s", grace=0))
     sums = windows.agg("sums", total=Sum(Decimal))
     for name, ties in (("two", False), ("tied", True)):
         ranks = sums.top(name, 2, by="total", ties=ties).final()
@@ -286,21 +308,25 @@ def test_the_largest_keys_of_each_window_are_ranked():
             world.send("in", value, key=key, timestamp_ms=BEGAN_MS + time, partition="dcba".index(key) % 3)
         world.crash()
         world.advance("5m")
+        for partition in range(3):
+            world.send("in", 0, key="end", partition=partition)
         assert world.read("two") == [("all", "c5 b2"), ("all", "a10 c5"), ("all", "a9")]
         assert [value for _, value in world.read("tied")] == ["c5 b2 d2", "a10 c5", "a9"]
         assert [record.window.start_ms - BEGAN_MS for record in world.records("two")] == [-1_000, 0, 1_000]
 
 
 def test_a_window_over_all_keys_has_the_largest_values():
-    app = App("test")
+    app = App("test", idle="10s")
     last_digit = lambda value: value % 10  # noqa: E731
     figures = {"two": Top(2), "digit": Top(1, by=last_digit), "tied": Top(1, by=last_digit, ties=True)}
-    app.stream("in", value=int).window_all(tumbling("1m")).agg("top", **figures).final().to("out")
+    app.stream("in", value=int).window_all(tumbling("1m", grace=0)).agg("top", **figures).final().to("out")
     with app.test(partitions=3) as world:
         for number, value in enumerate((7, 30, 17, 22)):
             world.send("in", value, timestamp_ms=BEGAN_MS + number)
         world.crash()
         world.advance("5m")
+        for partition in range(3):
+            world.send("in", 0, key="end", partition=partition)
         assert world.read("out") == [("all", {"two": [30, 22], "digit": [7], "tied": [7, 17]})]
 
 
@@ -309,15 +335,15 @@ def test_a_record_that_is_no_result_has_no_window():
 
 
 def test_mistakes_are_named():
-    _, sessions = windows_of(session(gap="1s"))
+    _, sessions = windows_of(session(gap="1s", grace=0))
     for make, message in (
-        (lambda: calendar("day", tz="Europe/Atlantis"), "no time zone 'Europe/Atlantis'"),
-        (lambda: calendar("day", tz="Europe"), "no time zone"),
-        (lambda: calendar("day", tz=None), "no time zone"),
-        (lambda: calendar("day", tz="localtime"), "differ between workers"),
-        (lambda: calendar("1d"), "the unit is"),
-        (lambda: calendar("week", week_start="mon"), "week_start is"),
-        (lambda: until("1m"), "until got"),
+        (lambda: calendar("day", tz="Europe/Atlantis", grace=0), "no time zone 'Europe/Atlantis'"),
+        (lambda: calendar("day", tz="Europe", grace=0), "no time zone"),
+        (lambda: calendar("day", tz=None, grace=0), "no time zone"),
+        (lambda: calendar("day", tz="localtime", grace=0), "differ between workers"),
+        (lambda: calendar("1d", grace=0), "the unit is"),
+        (lambda: calendar("week", week_start="mon", grace=0), "week_start is"),
+        (lambda: until("1m", grace=0), "until got"),
         (lambda: Top(0), "n is 0"),
         (lambda: sessions.count("a").top("b", 1), "windows that all keys share"),
     ):

@@ -47,7 +47,7 @@ def results(world: World, topic: str) -> list[tuple[str, int, int, Any]]:
 
 
 def test_a_minute_is_counted_when_it_is_over() -> None:
-    app = App("views")
+    app = App("views", idle="10s")
     clicks = app.stream("clicks", key=str, value=str)
     views = clicks.key_by(lambda page: page, key=str).window(tumbling("1m", grace="10s")).count("views")
     views.final().to("final")
@@ -146,7 +146,7 @@ def test_windows_equal_a_simple_model_though_workers_crash(kind: str, seed: int)
     app = App("random", idle="1m")
     events = app.stream("events", key=str, value=int, disorder="2s")
     collected = events.key_by(lambda value: value, key=int).key_by(lambda _: "", key=str)  # any other key
-    collected.window(tumbling("1h")).count("all").final().to("all")
+    collected.window(tumbling("1h", grace=0)).count("all").final().to("all")
     windows = events.window(window).agg("windows", values=Collect())
     windows.final().to("final")
     windows.changes(every="3s").to("changes")
@@ -182,7 +182,7 @@ def test_history_behind_other_keys_is_not_late(seed: int) -> None:
     """Two months are read at once, one partition long before another. This makes no record late."""
     app = App("history", idle="1h")
     values = app.stream("events", key=str, value=int).key_by(lambda value: value % 2, key=int)
-    days = values.window(tumbling("1d")).count("days")
+    days = values.window(tumbling("1d", grace=0)).count("days")
     days.final().to("final")
     days.late().to("late")
     with app.test(partitions=3, seed=seed) as world:
@@ -249,8 +249,8 @@ def test_all_aggregates_are_calculated() -> None:
 
 
 def test_a_record_from_the_future_ends_no_window_and_makes_nobody_late() -> None:
-    app = App("future")
-    windows = app.stream("in", key=str, value=int).window(tumbling("1m")).count("counts")
+    app = App("future", idle="10s")
+    windows = app.stream("in", key=str, value=int).window(tumbling("1m", grace=0)).count("counts")
     windows.final().to("out")
     windows.late().to("late")
     with app.test() as world:
@@ -265,10 +265,10 @@ def test_a_record_from_the_future_ends_no_window_and_makes_nobody_late() -> None
 
 def test_a_restart_leaves_late_records_late() -> None:
     app = App("late")
-    windows = app.stream("in", key=str, value=int).window(tumbling("10s")).count("counts")
+    windows = app.stream("in", key=str, value=int).window(tumbling("10s", grace=0)).count("counts")
     windows.final().to("out")
     windows.late().to("late")
-    with app.test() as world:
+    with app.test(start=BEGAN_MS + 30_000) as world:
         world.send("in", 1, key="a", timestamp_ms=BEGAN_MS + 5_000)
         world.send("in", 2, key="a", timestamp_ms=BEGAN_MS + 25_000)
         assert world.read("out") == [("a", 1)]
@@ -302,12 +302,12 @@ def test_mistakes_in_windows_are_named() -> None:
         (lambda: tumbling(), "either a size or records"),
         (lambda: tumbling("1m", records=3), "either a size or records"),
         (lambda: tumbling(records=0), "records is 0"),
-        (lambda: hopping("1m", every="2m"), "every is larger"),
+        (lambda: hopping("1m", every="2m", grace=0), "every is larger"),
         (lambda: stream.window("1m"), "no kind of window"),  # type: ignore[arg-type]
-        (lambda: stream.window(session(gap="1m")).aggregate("a", list, list.__add__), "need merge"),
-        (lambda: stream.window(tumbling("1m")).agg("b"), "at least one aggregate"),
-        (lambda: stream.window(tumbling("1m")).agg("c", n=len), "n is"),  # type: ignore[arg-type]
-        (lambda: app.stream("in").window(tumbling("soon")), "soon"),
+        (lambda: stream.window(session(gap="1m", grace=0)).aggregate("a", list, list.__add__), "need merge"),
+        (lambda: stream.window(tumbling("1m", grace=0)).agg("b"), "at least one aggregate"),
+        (lambda: stream.window(tumbling("1m", grace=0)).agg("c", n=len), "n is"),  # type: ignore[arg-type]
+        (lambda: app.stream("in").window(tumbling("soon", grace=0)), "soon"),
     ):
         with pytest.raises(ConfigError, match=message):
             make()

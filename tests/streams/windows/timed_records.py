@@ -3,7 +3,7 @@
 from ottla.streams.testing import BEGAN_MS
 
 PAST_MS = BEGAN_MS - 70 * 86_400_000
-"""A multiple of all window sizes here. It is history, so only records move the watermark."""
+"""A multiple of all window sizes here."""
 
 
 def send(world, *records, topic="in"):

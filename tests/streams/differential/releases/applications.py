@@ -44,7 +44,7 @@ class Builder:
             self._emit(results, pipeline.output)
             if pipeline.has_totals:
                 weights = results.map(_weight).key_by(lambda _: "all", key=str, value=int)
-                windows = weights.window(streams.tumbling(in_ms(TOTALS_MS)))
+                windows = weights.window(streams.tumbling(in_ms(TOTALS_MS), grace=0))
                 totals = windows.agg(f"{pipeline.name}-totals", records=streams.Sum())
                 self._emit(totals.final(), f"{pipeline.output}-totals")
 
@@ -71,7 +71,7 @@ class Builder:
         stream, *others = (self._input(pipeline, topic) for topic in pipeline.inputs)
         size, grace = in_ms(pipeline.size_ms), in_ms(pipeline.grace_ms)
         if pipeline.kind in JOINS:
-            return getattr(stream, pipeline.kind)(others[0], _ids, within=size, name=pipeline.name)
+            return getattr(stream, pipeline.kind)(others[0], _ids, within=size, grace=0, name=pipeline.name)
         match pipeline.kind:
             case "lookup":
                 table = self._tables[pipeline.table]

@@ -41,6 +41,7 @@ class History:
         counts = (1, 2) if self._is_live else (1, 2, 2, 2, 3)  # idle live tasks commit each second, which is costly
         self._partitions, self._workers = rng.choice(counts), rng.choice(counts)
         self._options = rng.choice(({}, {}, {}, {"store": "memory"}, {"standbys": 1}))
+        self._options |= {"idle": "10s"} if self._is_live else {"wall_clock": False}
         self._running: list[int] = []  # the releases since the last stop
         self.model = Model(self._partitions, self._disorder_ms)
         self.log = [

@@ -1,0 +1,58 @@
+"""A window states its grace period, and a record that misses it is kept with the period that it would have needed."""
+
+import pytest
+
+from ottla.client import ConfigError
+from ottla.streams import App, calendar, hopping, session, sliding, tumbling, until
+
+from .timed_records import PAST_MS, send
+
+KINDS = {
+    "tumbling": lambda **grace: tumbling("10s", **grace),
+    "hopping": lambda **grace: hopping("10m", every="5s", **grace),
+    "sliding": lambda **grace: sliding("10s", **grace),
+    "session": lambda **grace: session(gap="10s", **grace),
+    "until": lambda **grace: until(lambda _: PAST_MS + 20_000, **grace),
+    "calendar": lambda **grace: calendar("day", **grace),
+}
+
+
+def counting(kind, **options):
+    app = App("late")
+    stream = app.stream("in", key=str, value=str).map(str.upper).key_by(str, key=str)
+    if kind == "join":
+        one, other = (app.stream(topic, key=str, value=str) for topic in ("in", "in"))
+        one.join(other.filter(lambda _: False), max, within="10s", name="counts", **options)
+    else:
+        stream.window(KINDS[kind](**options)).count("counts").final().to("out")
+    return app
+
+
+def late_letters(kind, grace):
+    with counting(kind, grace=grace).test() as world:
+        for record in ((2 * 86_400_000, "a", "new"), (1_000, "a", "old")):
+            send(world, record)
+            world.advance("1s")
+        return [each for each in world.records("dlq.streams-late") if each.timestamp_ms == PAST_MS + 1_000]
+
+
+@pytest.mark.parametrize("kind", [*KINDS, "join"])
+def test_a_grace_period_is_required(kind):
+    with pytest.raises(ConfigError, match="needs a grace period"):
+        counting(kind)
+
+
+@pytest.mark.parametrize("kind", [*KINDS, "join"])
+def test_a_dead_letter_has_the_value_and_the_shortest_grace_period_that_includes_it(kind):
+    [letter] = late_letters(kind, "1s")
+    assert b"old" in letter.value.lower()
+    grace_ms = int(dict(letter.headers)["ottla.streams.grace"])
+    assert [len(late_letters(kind, f"{period_ms}ms")) for period_ms in (grace_ms - 1, grace_ms)] == [1, 0]
+
+
+def test_a_record_without_a_key_is_kept():
+    app = App("late")
+    app.stream("in", key=str, value=str).count("counts")
+    with app.test() as world:
+        world.send("in", "tea")
+        assert world.read("dlq.streams-late", value=str) == [(None, "tea")]
