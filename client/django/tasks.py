@@ -457,6 +457,5 @@ def _client(servers: str) -> sync.Client:
 
 @functools.cache
 def _producer(servers: str) -> sync.Producer[str, str]:
-    return _client(servers).producer(
-        key=str, value=str, linger_ms=0, delivery_timeout_s=DELIVERY_TIMEOUT_S, on_error="log"
-    )
+    # The default linger holds the event ``enqueued`` until its job is sent, so that both share a request and a sync.
+    return _client(servers).producer(key=str, value=str, delivery_timeout_s=DELIVERY_TIMEOUT_S, on_error="log")
