@@ -215,6 +215,23 @@ class KeyTurns:
         firsts = (self.next_offset(key) for keys in self._line.values() for key in keys)
         return nsmallest(1, (first for first in firsts if first is not None))
 
+    def upcoming(self, first: int, last: int, total: int) -> list[int]:
+        """Return the next jobs of keys from ``first`` to ``last``, as their share of ``total`` jobs for all keys."""
+        if len(self.all) > 10 * (last - first):  # the search would cost more than reading these jobs again
+            return []
+        share, found = max(1, total // max(1, len(self.all))), list[int]()
+        for key in self.all.values():
+            parked = self.parked.all.get(key.name)
+            left = share
+            for ranges in (key.ready,) if parked is None else (key.ready, parked.cached):
+                for at in range(0, len(ranges), 2):
+                    if left <= 0 or ranges[at] > last:
+                        break
+                    end = min(ranges[at + 1], ranges[at] + left)
+                    left -= end - ranges[at]
+                    found += range(max(first, ranges[at]), min(last + 1, end))
+        return found
+
     # --- jobs --------------------------------------------------------------------------------------------------------
 
     def is_crowded(self, key: Key, first: int) -> bool:

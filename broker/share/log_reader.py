@@ -1,6 +1,7 @@
 """Finds the records (jobs) for a share group in a partition's log, and cuts batches down to a worker's jobs."""
 
 from bisect import bisect_left, bisect_right, insort
+from collections import OrderedDict
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from functools import cached_property
@@ -35,6 +36,11 @@ SCAN_ITEMS_MAX = 30_000
 """A step ends, also within a batch, once it has decoded so many records and headers. A kilobyte counts as one."""
 WINDOW_BYTES = 2 << 20
 """Size of the parsed batches that are kept, or one larger batch. Many workers acquire their jobs from the same few."""
+EXCERPT_BYTES, SPAN_BYTES = 8 << 20, 150
+"""Size of the excerpts that are kept, in which each record also counts with the size of its parsed position."""
+EXCERPT_RECORDS_MIN = 32
+"""A smaller batch is cheap to read again."""
+READS_REMEMBERED = 10_000
 
 
 class ScanTarget(Protocol):
@@ -93,6 +99,40 @@ def _delta(span: RecordSpan) -> int:
     return span.offset_delta
 
 
+class _BatchCache:
+    """Parsed batches up to a total size, or one larger batch. The one that was added first is dropped first."""
+
+    def __init__(self, bytes_max: int, span_bytes: int = 0) -> None:
+        self.size = 0
+        self._bytes_max, self._span_bytes = bytes_max, span_bytes
+        self._batches: OrderedDict[Offset, _Parsed] = OrderedDict()  # by base offset
+        self._bases: list[Offset] = []  # sorted
+
+    def find(self, offset: Offset) -> _Parsed | None:
+        at = bisect_right(self._bases, offset) - 1
+        return parsed if at >= 0 and offset <= (parsed := self._batches[self._bases[at]]).batch.last_offset else None
+
+    def add(self, parsed: _Parsed) -> None:
+        self.forget(base := parsed.batch.base_offset)
+        self._batches[base] = parsed
+        self.size += len(parsed.data) + self._span_bytes * parsed.batch.record_count
+        insort(self._bases, base)
+        while self.size > self._bytes_max and len(self._batches) > 1:
+            self.forget(next(iter(self._batches)))
+
+    def forget(self, base: Offset) -> None:
+        if (parsed := self._batches.pop(base, None)) is not None:
+            self.size -= len(parsed.data) + self._span_bytes * parsed.batch.record_count
+            del self._bases[bisect_left(self._bases, base)]
+
+
+class Upcoming(Protocol):
+    """Tells which jobs of a batch will be delivered soon."""
+
+    def __call__(self, first: int, last: int, total: int) -> list[int]:
+        """Return the next jobs of keys from ``first`` to ``last``, as their share of ``total`` jobs for all keys."""
+
+
 class SlicedBatches(NamedTuple):
     """The batches for a worker. ``surplus`` has the jobs that did not fit, ``gone`` those removed from the log."""
 
@@ -112,14 +152,17 @@ class ShareLogReader:
 
     Call its methods through the replica's PageLoader, except for ``end_of_batch`` and ``sample_timestamp_ms``.
     ``delays`` limits how many delayed records and keys all readers scan in one turn of the event loop.
+
+    Keys that take turns may each be at another place of the log, so that the window cannot hold all their batches. A
+    batch that has to be read a second time therefore leaves an *excerpt*, which has only the next jobs of its keys.
     """
 
     def __init__(self, replica: Replica, delays: TurnLimit) -> None:
         self._replica = replica
         self._delays = delays
-        self._window: dict[Offset, _Parsed] = {}  # by base offset, in the order in which they were parsed
-        self._window_bytes = 0
-        self._bases: list[Offset] = []  # of the window, sorted
+        self._window = _BatchCache(WINDOW_BYTES)
+        self._excerpts = _BatchCache(EXCERPT_BYTES, SPAN_BYTES)
+        self._read_bases: OrderedDict[Offset, None] = OrderedDict()  # of the latest batches that ``cut`` has read
         self._sampled_ms: int | None = None
         self._items_left = 0  # of this step
         self._looks_ahead = False  # the batches of this step are not needed as soon as those in the window
@@ -184,7 +227,7 @@ class ShareLogReader:
             if batch.is_control or transactions.is_aborted(batch):
                 target.add_scanned(batch.next_offset, (), {}, now_ms)
                 continue
-            parsed = self._parse(batch, keeps=not self._looks_ahead or self._window_bytes < WINDOW_BYTES // 2)
+            parsed = self._parse(batch, keeps=not self._looks_ahead or self._window.size < WINDOW_BYTES // 2)
             # No worker may get a record that it cannot read, so all are decoded.
             self._add_pieces(target, parsed, decoded_pieces(batch, parsed.data), now_ms)
             self._items_left -= len(parsed.data) >> 10
@@ -224,19 +267,9 @@ class ShareLogReader:
         except CorruptBatch as error:
             raise self._corrupt(batch, error) from error
         self._parsed_items += batch.record_count + (len(parsed.data) >> 10)
-        if keeps and batch.base_offset not in self._window:
-            self._window[batch.base_offset] = parsed
-            self._window_bytes += len(parsed.data)
-            insort(self._bases, batch.base_offset)
-        while self._window_bytes > WINDOW_BYTES and len(self._window) > 1:
-            self._forget(next(iter(self._window)))
+        if keeps and self._window.find(batch.base_offset) is None:
+            self._window.add(parsed)
         return parsed
-
-    def _forget(self, base: Offset) -> None:
-        parsed = self._window.pop(base, None)
-        if parsed is not None:
-            self._window_bytes -= len(parsed.data)
-            del self._bases[bisect_left(self._bases, base)]
 
     def _corrupt(self, batch: RecordBatch, error: Exception) -> ApiError:
         self._replica.on_suspicion(self._replica, batch.base_offset)
@@ -245,8 +278,7 @@ class ShareLogReader:
 
     def _batch_with(self, offset: Offset) -> _Parsed | None:
         """Return the batch with an offset, or None if it was removed or is a control batch. Raises ApiError."""
-        at = bisect_right(self._bases, offset) - 1
-        if at >= 0 and offset <= (parsed := self._window[self._bases[at]]).batch.last_offset:
+        if (parsed := self._window.find(offset)) is not None:
             return parsed
         if offset < self._replica.log.log_start_offset:
             return None
@@ -277,7 +309,9 @@ class ShareLogReader:
             self._sampled_ms = self._replica.loader.attempt(self.timestamp_ms, offset)
         return self._sampled_ms
 
-    def cut(self, acquired_ranges: Sequence[AcquiredRange], max_bytes: int) -> SlicedBatches:
+    def cut(
+        self, acquired_ranges: Sequence[AcquiredRange], max_bytes: int, upcoming: Upcoming | None = None
+    ) -> SlicedBatches:
         """Return batches with only the records of ``acquired_ranges``, which must be sorted. Raises ApiError.
 
         The batches have at most ``max_bytes`` in total, unless the first job alone is larger. Jobs that are due
@@ -287,7 +321,7 @@ class ShareLogReader:
         left = list(reversed(acquired_ranges))
         size, self._parsed_items = 0, 0
         while left and not result.surplus and (self._parsed_items < SCAN_ITEMS_MAX or not result.batches):
-            parsed = self._batch_with(left[-1].first)
+            parsed = self._window.find(left[-1].first) or self._excerpt_with(left) or self._read_for(left, upcoming)
             if parsed is None:
                 first = left[-1].first
                 result.gone.append(first)
@@ -300,7 +334,7 @@ class ShareLogReader:
                 for each in jobs:
                     result.add(each)
                 size += len(parsed.data)
-                self._forget(parsed.batch.base_offset)
+                self._window.forget(parsed.batch.base_offset)
             else:
                 try:
                     size = _cut_one(result, parsed, jobs, size, max_bytes)
@@ -309,12 +343,48 @@ class ShareLogReader:
         result.surplus.extend(reversed(left))
         return result
 
+    def _excerpt_with(self, left: list[AcquiredRange]) -> _Parsed | None:
+        """Return an excerpt of the batch with the lowest of the jobs ``left``, if it has all their records there."""
+        excerpt = self._excerpts.find(left[-1].first)
+        if excerpt is None or any(excerpt.find(offset) is None for offset in _up_to(left, excerpt.batch.last_offset)):
+            return None
+        return excerpt
+
+    def _read_for(self, left: list[AcquiredRange], upcoming: Upcoming | None) -> _Parsed | None:
+        """Read the batch with the lowest of the jobs ``left``. If it was read for jobs before, keep an excerpt."""
+        parsed = self._batch_with(left[-1].first)
+        if parsed is None or upcoming is None or (batch := parsed.batch).record_count < EXCERPT_RECORDS_MIN:
+            return parsed
+        if batch.base_offset not in self._read_bases:
+            self._read_bases[batch.base_offset] = None
+            if len(self._read_bases) > READS_REMEMBERED:
+                self._read_bases.popitem(last=False)
+            return parsed
+        total = EXCERPT_BYTES * 3 // 4 // (len(parsed.data) // batch.record_count + SPAN_BYTES)
+        if offsets := upcoming(batch.base_offset, batch.last_offset, total):
+            offsets += _up_to(left, batch.last_offset)  # their acquisition may be undone
+            try:
+                spans = [span for offset in sorted(offsets) if (span := parsed.find(Offset(offset))) is not None]
+                if spans:
+                    self._excerpts.add(_Parsed(RecordBatch.parse(rebuilt(batch, parsed.data, spans, compressed=False))))
+            except CorruptBatch as error:
+                raise self._corrupt(batch, error) from error
+        return parsed
+
     def end_of_batch(self, offset: Offset) -> Offset:
         """Return the end offset of the batch that contains ``offset``, or ``offset + 1`` if it cannot be read now."""
         parsed = None
         with suppress(ReadPending, ApiError):  # ``cut`` waits for it, or reports the error
             parsed = self._replica.loader.attempt(self._batch_with, offset)
         return Offset(offset + 1) if parsed is None else parsed.batch.next_offset
+
+
+def _up_to(left: list[AcquiredRange], last: Offset) -> Iterator[Offset]:
+    """Yield the offsets up to ``last`` of the jobs in ``left``, which is in descending order."""
+    for each in reversed(left):
+        if each.first > last:
+            return
+        yield from map(Offset, range(each.first, min(each.last, last) + 1))
 
 
 def _cut_off(left: list[AcquiredRange], last: Offset) -> list[AcquiredRange]:

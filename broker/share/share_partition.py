@@ -439,7 +439,9 @@ class SharePartition:
                 count, batch_end = min(count, permits.left), None
             acquired_ranges = self.in_flight.acquire(member, count, careful=careful, batch_end=batch_end)
             try:
-                cut = self.replica.loader.attempt(self.reader.cut, acquired_ranges, max_bytes)
+                cut = self.replica.loader.attempt(
+                    self.reader.cut, acquired_ranges, max_bytes, self.in_flight.keys.upcoming
+                )
             except ReadPending as pending:
                 self.in_flight.unacquire(acquired_ranges)
                 self._awaits_load = True

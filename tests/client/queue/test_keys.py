@@ -8,6 +8,7 @@ import aiohttp
 import pytest
 
 import ottla.client as ottla
+from ottla.broker.share import log_reader
 from ottla.cli.main import run
 from ottla.client import dead_letters
 from tests.helpers.polling import until
@@ -107,6 +108,27 @@ async def test_a_response_that_is_cut_short_keeps_the_turns(client, servers, nam
     offsets = [job["offset"] for job in await lease(servers, name, limit=13)]
     assert 12 in offsets
     assert len(offsets) < 13
+
+
+async def test_keys_at_different_places_of_the_log_do_not_read_a_batch_for_each_job(client, name, monkeypatch):
+    def parse(reader, batch, real=log_reader.ShareLogReader._parse, **options):
+        parsed.append(batch.base_offset)
+        return real(reader, batch, **options)
+
+    parsed, jobs = [], []
+    monkeypatch.setattr(log_reader, "WINDOW_BYTES", 1)
+    monkeypatch.setattr(log_reader, "EXCERPT_BYTES", 30_000)
+    monkeypatch.setattr(log_reader.ShareLogReader, "_parse", parse)
+    await fill(client, name, [], key_concurrency=1)
+    async with client.producer(value=int, linger_ms=1_000) as producer:
+        for number in range(600):
+            producer.send_nowait(name, number, key=b"%d" % (number // 100))
+            if number % 200 == 199:
+                await producer.flush()
+    async with client.queue(name, group=name, value=int) as queue:
+        await queue.run(jobs.append, limit=600)
+    assert sorted((job.offset, job.value) for job in jobs) == [(number, number) for number in range(600)]
+    assert len(parsed) < 100
 
 
 async def test_the_dead_letters_of_one_key_are_retried_once(client, servers, command, name, monkeypatch):
