@@ -240,6 +240,10 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "NODE-STOPPED": ("The node has stopped.", "Read its log."),
     "NOT-ASSIGNED": ("The partition is not assigned to this consumer.", "Use `consumer.assignment`."),
+    "NOT-COPARTITIONED": (
+        "The inputs of a join or store were written with different partitioners.",
+        "Add the `repartition()` that the hint names.",
+    ),
     "NAME-IN-USE": (
         "Another streams application with this name is running.",
         "Give one of them another name.",

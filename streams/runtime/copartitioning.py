@@ -14,7 +14,7 @@ A worker checks the newest records of all partitions before it starts, and then 
 
 import math
 import zlib
-from collections.abc import Mapping
+from collections.abc import Iterable, Mapping
 from itertools import combinations, islice
 
 from ottla.client import ConfigError, partition_for_key
@@ -29,6 +29,8 @@ KEYS_MAX = 10_000
 """The number of keys whose partition is remembered for each topic."""
 EVIDENCE_BITS = 13
 """Keys fit a partitioner significantly if random partitions would do so once in 2**13 cases."""
+SETTLED_BITS, SETTLED_SHARE = 5_000, 16
+"""With so much evidence, which takes some thousand keys, only one in SETTLED_SHARE keys is checked."""
 EXCEPTIONS_MAX = 2
 """So many keys may be in several partitions on purpose."""
 
@@ -89,7 +91,10 @@ class CopartitionCheck:
             return
         (own, group), number = self._inputs[batch.topic], batch.partition
         split = self._split.setdefault(group[0].topic, set())
-        new = (key for key in dict.fromkeys(batch.keys) if key and own.partitions.get(hash(key)) != number)
+        keys: Iterable[bytes] = filter(None, dict.fromkeys(batch.keys))
+        if own.bits > SETTLED_BITS:  # the same keys in all topics, so that a key in two partitions is still found
+            keys = (key for key in keys if zlib.crc32(key) < (1 << 32) // SETTLED_SHARE)
+        new = (key for key in keys if own.partitions.get(hash(key)) != number)
         for key in (sample := list(islice(new, SAMPLE))):
             if any(each.partitions.get(hash(key), number) != number for each in group):
                 split.add(hash(key))

@@ -674,6 +674,8 @@ class TransactionalEngine:
         began_s = loop.time()
         if not self._is_behind:
             await self._collect()
+            if outputs is not None and not self._pacer.may_skip:  # one turn for each task costs less than two
+                await self._linger(began_s)
         while True:
             has_backlog, self._collected = self._collected >= BACKLOG, 0
             await self._handle(outputs, began_s + COMMIT_S)

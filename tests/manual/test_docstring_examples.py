@@ -52,7 +52,8 @@ def test_the_blocking_sdk(ottla_cluster):
 
 @pytest.mark.parametrize("code", [pytest.param(code, id=name) for name, code in examples_in("streams/**/*.py").items()])
 def test_a_topology_writes_its_output(code):
-    scope = {name: getattr(ottla.streams, name) for name in ottla.streams.__all__} | {"app": ottla.streams.App("shop")}
+    app = ottla.streams.App("shop", idle="10s")
+    scope = {name: getattr(ottla.streams, name) for name in ottla.streams.__all__} | {"app": app}
     exec(code, scope)
     with scope["app"].test() as world:
         for topic, (key, value) in INPUTS.items():

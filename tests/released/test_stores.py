@@ -6,7 +6,7 @@ import shutil
 import pytest
 
 from .releases import LAST, with_recording
-from .stores import OUTPUTS, process
+from .stores import APP, OUTPUTS, process
 from .workspace import opened
 
 pytestmark = [pytest.mark.slow, pytest.mark.processes]
@@ -50,6 +50,7 @@ CASES = [
 @pytest.mark.parametrize(("commit", "state", "level"), CASES)
 def test_new_records_are_joined_with_the_recorded_ones(commit, state, level):
     with opened(commit, "streams") as workspace, workspace.node() as node:
+        (workspace.directory / "shop.py").write_text(APP)  # with the grace periods that this version needs
         if state == "changelogs":
             shutil.rmtree(workspace.directory / "stores")
         if level == "newest":
