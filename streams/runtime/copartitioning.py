@@ -25,6 +25,8 @@ from ..rows import InputBatch
 
 SAMPLE = 100
 """Up to so many new keys of each batch are checked."""
+START_RECORDS = 50
+"""So many of the newest records of each partition are checked before a worker starts."""
 KEYS_MAX = 10_000
 """The number of keys whose partition is remembered for each topic."""
 EVIDENCE_BITS = 13

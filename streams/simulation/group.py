@@ -11,6 +11,7 @@ import sys
 from collections import Counter
 from collections.abc import Iterable, Iterator, Mapping
 from contextlib import AsyncExitStack, contextmanager
+from itertools import product
 from typing import Any
 
 from ottla.client import OttlaError
@@ -19,8 +20,10 @@ from ottla.client.spi.records import TopicPartitionKey
 from ..dsl.topology import Resource
 from ..queries.in_process import Queries
 from ..queries.service import QueryResult, QueryService, StoreQuery
+from ..rows import batches_of
 from ..runtime.app_definition import AppDefinition
 from ..runtime.assignor import TaskKey
+from ..runtime.copartitioning import START_RECORDS, CopartitionCheck
 from ..runtime.internal_topics import internal_configs
 from ..runtime.schedules import Scheduler, run_together
 from ..runtime.stateful_task import StatefulTask
@@ -52,8 +55,19 @@ class SimulatedWorker:
         self.running: asyncio.Task[None] | None = None
         self.inputs = MemoryTransactionalIO(topics, app.graph.topics, self._note_commit)
         partitions = dict.fromkeys(app.graph.topics, topics.partitions)
+        copartitioning = CopartitionCheck(app.graph)
+        for topic, number in product(copartitioning.topics, range(topics.partitions)):  # as the checks at a start do
+            for batch in batches_of(topics.logs[topic, number][-START_RECORDS:]):
+                copartitioning.check(batch, partitions)
         self.engine = TransactionalEngine(
-            app, self.inputs, partitions, topics.now_ms, storages, is_test=True, progress=progress
+            app,
+            self.inputs,
+            partitions,
+            topics.now_ms,
+            storages,
+            is_test=True,
+            progress=progress,
+            copartitioning=copartitioning,
         )
 
     async def start(self) -> None:

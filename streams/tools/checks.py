@@ -27,7 +27,7 @@ from ..releases.handover import in_flight
 from ..releases.owners import Ownership
 from ..rows import batches_of
 from ..runtime.app_definition import AppDefinition
-from ..runtime.copartitioning import CopartitionCheck
+from ..runtime.copartitioning import START_RECORDS, CopartitionCheck
 from ..runtime.internal_topics import internal_configs, layout_of
 from ..state.changelog import TIMES
 from ..state.store import StoreSpec
@@ -102,8 +102,8 @@ REFUSALS = (CHANGED, MISSING, REFUSED)
 NO_INPUT = "the application reads no topic."
 START_VALUES_MAX = 1_000
 """A worker decodes so many of the newest records of each changelog at its start, and the others when it needs them."""
-SAMPLE_RECORDS, SAMPLE_BYTES = 50, 1 << 20
-"""How much of each input partition is read to find its partitioner."""
+SAMPLE_BYTES = 1 << 20
+"""The size of the fetches that sample the keys of an input."""
 START_READ_S = 5.0
 """How long a worker's start waits for offsets and records, whose partitions may have no leader."""
 
@@ -425,7 +425,7 @@ class StartChecks:
             async with self._client.consumer(topic, start="latest", fetch_bytes=SAMPLE_BYTES) as consumer:
                 starts, ends = await consumer.beginning_offsets(), await consumer.end_offsets()
                 for number, end in ends.items():
-                    await consumer.seek(topic, number, max(starts[number], end - SAMPLE_RECORDS))
+                    await consumer.seek(topic, number, max(starts[number], end - START_RECORDS))
                 records = [record._replace(value=None) async for record in consumer.read_to_end(ends)]
             try:
                 for batch in batches_of(records):

@@ -247,3 +247,7 @@ def test_a_planted_bug_is_noticed(bug, monkeypatch):
     with pytest.raises(AssertionError):  # noqa: PT012
         for number in range(30):
             judge(kind, number)
+
+
+def test_a_crash_between_two_inputs_does_not_hide_their_partitioners():
+    judge("inner", 695425434)
