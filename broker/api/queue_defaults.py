@@ -15,6 +15,7 @@ import structlog
 
 from ottla.common.dead_letters import PER_TOPIC_CONFIG, TOPIC_CONFIG, queue_topic
 from ottla.common.scheduling import in_turns
+from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import DEFAULT_ATTEMPTS, DEFAULT_RETRY_S, OpenQueueRequest
 from ottla.protocol.offsets import EARLIEST
 from ottla.raft.metadata.commands import AlterGroupConfigs, ConfigChange
@@ -22,13 +23,15 @@ from ottla.raft.metadata.group_configs import AUTOMATIC, NEWEST_GROUP_CONFIGS
 
 from ..coordinator.group.coordinator import GroupCoordinator
 from ..errors import ApiError
+from ..replication.log_configs import topic_settings
 from ..replication.replica_manager import ReplicaManager
 from .controller_client import ControllerClient
 
 log = structlog.get_logger(__name__)
 
+ORDERED = "share.key.ordering.enable"
 NOT_IN_KAFKA = (
-    "share.key.ordering.enable",
+    ORDERED,
     "share.delivery.rate.limit",
     "share.key.concurrency.limit",
     "share.key.rate.limit",
@@ -80,6 +83,7 @@ class QueueDefaults:
         Kafka client's group gets the defaults only if it has a config that Kafka lacks. Raises ApiError.
         """
         group = request.group_id
+        self._refuse_compacted(request)
         self._opening[group] += 1
         try:
             if group in self._removing:
@@ -89,6 +93,17 @@ class QueueDefaults:
             self._opening[group] -= 1
             if not self._opening[group]:
                 del self._opening[group]
+
+    def _refuse_compacted(self, request: OpenQueueRequest) -> None:
+        """Raise ApiError for an ordered queue on a compacted topic, which would keep only the last job of each key."""
+        image, is_ordered = self._manager.image, self._configs(request.group_id).get(ORDERED) == "true"
+        for topic in filter(None, map(image.topics.get, request.topics if is_ordered else ())):
+            if "compact" in topic_settings(image, topic, self._manager.local)["cleanup.policy"].value:
+                raise ApiError(
+                    ErrorCode.POLICY_VIOLATION,
+                    f"{request.group_id} is an ordered queue, but compaction would delete unfinished jobs of "
+                    f"{topic.name}. Turn it off: ottla topic set {topic.name} cleanup.policy=delete",
+                )
 
     async def _prepare(self, request: OpenQueueRequest, is_for_kafka: bool) -> bool:
         group = request.group_id

@@ -46,7 +46,7 @@ from ottla.protocol.jobs import KEYS_MAX
 
 from ..peers.coordinator_messages import BUCKET_STATES, KEY_STATES, StateBatch, StateResult, StoredState, merged
 from .delay_buckets import BUCKET_JOBS_MAX, Bucket, BucketScan, DelayBuckets
-from .key_turns import READY_MAX, Key, KeyTurns
+from .key_turns import READY_MAX, KeyTurns
 from .limits import ShareLimits
 from .parked_keys import KeyName, ParkedKey
 from .record_states import (
@@ -56,6 +56,7 @@ from .record_states import (
     AcquiredRuns,
     FinishedRanges,
     InFlightRecord,
+    Key,
     RecordState,
     StateUpdate,
 )

@@ -5,7 +5,8 @@ from heapq import nlargest
 from ottla.log.model import Offset
 from ottla.protocol.jobs import KEY_BYTES_SHOWN, KEYS_SHOWN, BlockingKey
 
-from .key_turns import Key, KeyTurns
+from .key_turns import KeyTurns
+from .record_states import Key
 from .share_partition import SharePartition
 
 

@@ -23,7 +23,6 @@ Invariant: each unfinished job that the scan has passed, unless it is in a delay
 ``ready``, ``aside`` or parked in its key, once ``InFlightRecords.count_keys`` has been called.
 """
 
-from array import array
 from bisect import bisect_left, insort
 from collections import OrderedDict
 from collections.abc import Iterable
@@ -36,7 +35,7 @@ from ottla.log.model import Offset
 from ..peers.coordinator_messages import StateBatch, StoredState
 from .limits import KeyLimits
 from .parked_keys import KeyName, ParkedKeys
-from .record_states import add_range, take_range
+from .record_states import OUT_OF_LINE, Key, add_range, take_range
 
 READY_MAX = 10_000
 """With so many ranges of ready jobs in a partition, or jobs aside, a key is parked as soon as it has a second job."""
@@ -50,28 +49,6 @@ left, which is 20,000 if they are alone.
 """
 BURST_MS = 50
 """A key's rate may catch up on so much unused time, because timers and fetches come late."""
-_OUT = -1
-
-
-class Key:
-    """The unfinished jobs with one key. ``ready`` has the ranges of those that are due, and ``waiting`` counts them.
-
-    ``aside`` has the sorted offsets of those that are delayed or archiving.
-    """
-
-    __slots__ = ("aside", "name", "place", "ready", "running", "waiting")
-
-    def __init__(self, name: KeyName) -> None:
-        self.name = name
-        self.ready = array("q")
-        self.waiting = 0
-        self.running = 0
-        self.aside: list[int] = []
-        self.place = _OUT  # its number of running jobs when it entered the line
-
-    @property
-    def is_in_line(self) -> bool:
-        return self.place != _OUT
 
 
 class KeyTurns:
@@ -142,15 +119,15 @@ class KeyTurns:
     def update(self, key: Key) -> None:
         """Put a key that has changed into its place in the line, or take it out, or forget it if nothing is left."""
         rests = bool(self.postponed or self._next_ms) and self._rests(key.name)
-        place = key.running if (key.waiting or self.parked.all) and not rests and self._may_run(key) else _OUT
+        place = key.running if (key.waiting or self.parked.all) and not rests and self._may_run(key) else OUT_OF_LINE
         if place != key.place:
-            if key.place != _OUT:
+            if key.place != OUT_OF_LINE:
                 keys = self._line[key.place]
                 del keys[key]
                 self.in_line -= 1
                 if not keys:
                     del self._line[key.place]
-            if place != _OUT:
+            if place != OUT_OF_LINE:
                 if place not in self._line:
                     self._line[place] = OrderedDict()
                 self._line[place][key] = None
@@ -200,14 +177,14 @@ class KeyTurns:
             "ordered": name is not None and limits.ordered and (key.running or key.aside),
             "concurrency": name is not None and 0 < limits.running_max <= key.running,
             "rate": self._next_ms.get(name, 0.0) > self.now_ms,
-            "retries": key.aside and key.place == _OUT and self.next_offset(key) is not None,
+            "retries": key.aside and key.place == OUT_OF_LINE and self.next_offset(key) is not None,
         }
         return next((reason for reason, applies in reasons.items() if applies), "")
 
     def to_front(self, keys: Iterable[Key]) -> None:
         """Put keys whose turns were undone back at the front of their places, each one before the previous one."""
         for key in keys:
-            if key.place != _OUT:
+            if key.place != OUT_OF_LINE:
                 self._line[key.place].move_to_end(key, last=False)
 
     def first_in_line(self) -> list[int]:

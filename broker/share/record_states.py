@@ -5,14 +5,13 @@ from bisect import bisect_left, bisect_right, insort
 from collections.abc import Container, Iterator
 from dataclasses import dataclass
 from enum import Enum
-from typing import TYPE_CHECKING, NamedTuple
+from typing import NamedTuple
 
 from ottla.log.model import Offset
 
 from ..peers.coordinator_messages import StateBatch, StoredState
 
-if TYPE_CHECKING:
-    from .key_turns import Key
+OUT_OF_LINE = -1
 
 
 class RecordState(Enum):
@@ -34,6 +33,27 @@ class AcknowledgeType(Enum):
     POSTPONE = "postpone"
 
 
+class Key:
+    """The unfinished jobs with one key. ``ready`` has the ranges of those that are due, and ``waiting`` counts them.
+
+    ``aside`` has the sorted offsets of those that are delayed or archiving. See ``KeyTurns``.
+    """
+
+    __slots__ = ("aside", "name", "place", "ready", "running", "waiting")
+
+    def __init__(self, name: bytes | None) -> None:
+        self.name = name
+        self.ready = array("q")
+        self.waiting = 0
+        self.running = 0
+        self.aside: list[int] = []
+        self.place = OUT_OF_LINE  # its number of running jobs when it entered the line
+
+    @property
+    def is_in_line(self) -> bool:
+        return self.place != OUT_OF_LINE
+
+
 @dataclass(slots=True, eq=False)
 class InFlightRecord:
     """The delivery state of an individually tracked job. Jobs never acquired, or in an ``AcquiredRun``, need none.
@@ -50,7 +70,7 @@ class InFlightRecord:
     member: str = ""
     reason: str = ""
     expiries: int = 0
-    key: "Key | None" = None
+    key: Key | None = None
     postpones_key_ms: int = 0  # until when, if its worker asked for that before the key was known
 
     @property

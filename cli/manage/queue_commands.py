@@ -57,8 +57,7 @@ def queue_app() -> typer.Typer:
         description="Change how jobs are delivered.",
         epilog=examples(
             "ottla queue set -g workers --attempts 3 --lock 2m --retry 5s,10m",
-            "ottla queue set -g workers --ordered --rate 20",
-            "ottla queue set -g workers --key-concurrency 5 --key-rate 10",
+            "ottla queue set -g workers --rate 100 --key-concurrency 5 --key-rate 10",
         ),
     )(_set)
     app.command(

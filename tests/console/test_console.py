@@ -320,6 +320,27 @@ def test_a_queue_shows_its_jobs(page: Page, servers: LocalCluster) -> None:
     expect(dead_letters).to_have_text("none")
 
 
+def test_a_queue_shows_its_waiting_keys_and_retries_one(page: Page, servers: LocalCluster) -> None:
+    def fill_queue(client: sync.Client) -> None:
+        client.admin.create_topic("hooks", partitions=1)
+        with client.producer(key=str) as producer, client.queue("hooks", group="hooks") as queue:
+            for key in ("a&<b>", "eve"):
+                producer.send("hooks", b"", key=key)
+                queue.take().reject("no address")
+                client.admin.pause_queue("hooks", "hooks", key=key)
+                producer.send("hooks", b"", key=key)
+
+    by_sdk(servers, fill_queue)
+    page.goto(url(servers, "groups/hooks"))
+    row = page.get_by_role("row", name=re.compile("^a&<b> 1 0 .* it is paused 1 "))
+    row.get_by_role("button", name="Retry this key").click()
+    page.get_by_role("dialog").get_by_role("button", name="Retry").click()
+    expect(page.get_by_role("dialog")).to_contain_text("Retried: 1.")
+    page.get_by_role("dialog").get_by_role("button", name="Close").last.click()
+    expect(page.get_by_role("row", name=re.compile("^a&<b> 2 0 .* it is paused 0$"))).to_be_visible()
+    expect(page.get_by_role("row", name=re.compile("^eve 1 0 .* it is paused 1 "))).to_be_visible()
+
+
 def test_keys_lead_through_the_screens(page: Page, servers: LocalCluster) -> None:
     stop_frames(page)
     page.goto(url(servers, "overview"))

@@ -197,3 +197,11 @@ async def test_a_request_that_does_not_wait_gets_the_job_of_a_free_slot(client, 
 async def test_a_wrong_setting_is_refused(client, setting):
     with pytest.raises(ottla.ConfigError):
         await client.admin.set_queue("wrong", **setting)
+
+
+async def test_an_ordered_queue_on_a_compacted_topic_is_refused(client):
+    await client.admin.create_topic("compacted", partitions=1, config={"cleanup.policy": "compact"})
+    await client.admin.set_queue("compacted", ordered=True)
+    with pytest.raises(ottla.OttlaError, match=r"ottla topic set compacted cleanup\.policy=delete"):
+        async with client.queue("compacted", group="compacted"):
+            pass
