@@ -67,9 +67,10 @@ if TYPE_CHECKING:
     from .produce.options import ProducerOptions
     from .produce.partitioner import murmur2, partition_for_key
     from .producer import Producer, RecordMetadata
-    from .queue.job import Job, Reject, Retry
+    from .queue.job import Job
     from .queue.queue import Queue
     from .records import ConsumerRecord, RecordColumns
+    from .runtime.retries import Reject, Retry
     from .schedule import Schedule
     from .schemas.avro_types import Digits
     from .schemas.kinds import Avro, Json, Protobuf
@@ -199,8 +200,8 @@ _MODULES = {
     "Producer": "ottla.client.producer",
     "ProducerOptions": "ottla.client.produce.options",
     "RecordColumns": "ottla.client.records",
-    "Retry": "ottla.client.queue.job",
-    "Reject": "ottla.client.queue.job",
+    "Retry": "ottla.client.runtime.retries",
+    "Reject": "ottla.client.runtime.retries",
     "Queue": "ottla.client.queue.queue",
     "Schedule": "ottla.client.schedule",
     "Job": "ottla.client.queue.job",

@@ -1,10 +1,8 @@
 """The reading methods that all consumers share. consume/unfinished_records.py tracks the state of their records."""
 
-import asyncio
 import logging
-import sys
 from abc import ABC, abstractmethod
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Coroutine, Iterable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Self, TypeVar, cast
@@ -16,27 +14,33 @@ from ottla.protocol.offsets import AT_TIME, EARLIEST, LATEST
 
 from .cluster.metadata import Cluster
 from .consume.arguments import check_batches
+from .consume.failed_records import DeadLetterProducer
 from .consume.fetcher import Fetcher
 from .consume.offsets import look_up
 from .consume.options import ConsumerOptions, PartitionState, consumer_closed
 from .consume.reader import Decode, Decoding, RecordReader
-from .consume.runner import ConsumerRunner
-from .consume.single_reader import ReaderGuard
-from .consume.unfinished_records import Delivery, UnfinishedRecords
+from .consume.runner import ConsumerRunner, run_options
+from .consume.single_reader import Loop, ReaderGuard
+from .consume.unfinished_records import Delivery, Key, UnfinishedRecords
 from .errors import ConfigError
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, RecordColumns, V
 from .runtime.handlers import Around, with_hook
-from .runtime.holders import Holder, Loop, current_holder
-from .runtime.signals import stopping_on_sigterm
+from .runtime.stopping import GRACE_S, Stop, finishing_at_sigterm, grace_of, let_others_finish
 
 log = logging.getLogger("ottla.client")
 
 T = TypeVar("T")
 
+NEXT, POLL = "next", "poll"
+"""The readers that consecutive calls of ``anext`` and of ``poll`` stand for. Each loop is a reader of its own."""
+
 
 class BaseConsumer[K = bytes, V = bytes](ABC):
     """Reads the partitions that a subclass adds to the fetcher."""
+
+    _group: str | None = None
+    _new_producer: Callable[[], DeadLetterProducer]  # set by the client
 
     def __init__(self, cluster: Cluster, options: ConsumerOptions, decoding: Decoding | None, name: str) -> None:
         options.check()
@@ -49,8 +53,12 @@ class BaseConsumer[K = bytes, V = bytes](ABC):
         self._unfinished = UnfinishedRecords(self._fetcher, cluster.clock)
         self._fetcher.withdraw, self._fetcher.forget = self._unfinished.withdraw, self._unfinished.forget
         self._guard = ReaderGuard()
-        self._watches_loops = False  # whether the records of an interrupted loop are read again
+        self._repeats_unfinished = False  # whether a new reader begins with the unfinished records of the last one
+        self._last_reader: object = None
+        self._repeated: dict[Key, int] = {}
+        self._explained: dict[Key, int] = {}
         self.is_stopped = False
+        self._stop: Stop | None = None  # of the last call of ``run``
 
     @abstractmethod
     async def start(self) -> None:
@@ -93,24 +101,31 @@ class BaseConsumer[K = bytes, V = bytes](ABC):
 
     async def run(
         self,
-        handler: Callable[[ConsumerRecord[K, V]], Awaitable[object] | object],
+        handler: Callable[[ConsumerRecord[K, V]], object] | Callable[[list[ConsumerRecord[K, V]]], object],
         *,
         concurrency: int = 1,
+        batch: int | None = None,
+        timeout_s: Duration | None = None,
+        attempts: int | None = None,
+        retry_s: tuple[Duration, Duration] | None = None,
+        dead_letters: str | None = None,
         stop_on_sigterm: bool | None = None,
-        around: Around[ConsumerRecord[K, V]] | None = None,
+        grace_s: Duration = GRACE_S,
+        around: Around[Any] | None = None,
     ) -> None:
         """Call ``handler`` with each record, until ``stop``, SIGTERM or a cancellation.
 
-        Up to ``concurrency`` partitions are handled at once, and each partition's records in order. A handler
-        that is no coroutine function runs in a thread. ``around`` wraps each call, as for ``Queue.run``.
+        Up to ``concurrency`` partitions are handled at once, and each partition's records in order. With ``batch``,
+        the handler gets a list of up to so many records that are ready. A handler that is no coroutine function runs
+        in a thread. A record is finished when its handler returns, or calls a group consumer's ``commit()``.
 
-        A record is finished when its handler returns, or calls a group consumer's ``commit()``. If the handler or a
-        read fails, ``run`` logs the error, waits for the handlers of other partitions, and raises the error. An
-        unfinished record is then the next to be read. The same holds after a cancellation, such as that of Ctrl-C,
-        which cancels the handlers that are not in threads.
+        By default, an error of the handler or of a read ends the run: it waits for the handlers of other partitions,
+        and raises the error. The unfinished record is then the next to be read. ``attempts``, ``retry_s`` and
+        ``dead_letters`` are as in ``Admin.set_queue``, and any of them turns retries on. A record's partition waits
+        for its retries. After the last attempt, the record goes to the topic ``dead_letters``, where "dlq.*" stands
+        for ``dlq.TOPIC``. Without that topic, the error ends the run.
 
-        SIGTERM calls ``stop``, and a second SIGTERM raises SystemExit. With the default ``stop_on_sigterm``, that
-        applies in the main thread, unless the program, or its web server, has a handler of its own for the signal.
+        ``timeout_s``, ``stop_on_sigterm``, ``grace_s`` and ``around`` are as in ``Queue.run``.
 
         Example:
 
@@ -121,15 +136,26 @@ class BaseConsumer[K = bytes, V = bytes](ABC):
             async with client.consumer("orders", group="audit") as consumer:
                 await consumer.run(handle)
         """
-        hooked, runner = with_hook(handler, around), ConsumerRunner(self, concurrency)
-        loop = asyncio.get_running_loop()
-        with stopping_on_sigterm(stop_on_sigterm, self.stop, partial(loop.call_soon_threadsafe, sys.exit)):
-            await runner.run(hooked)
-        await self._after_run()
+        options = run_options(concurrency, batch, timeout_s, attempts, retry_s, dead_letters, grace_s)
+        runner = ConsumerRunner(
+            self, with_hook(cast("Callable[[Any], object]", handler), around), options, may_await=True
+        )
+        await let_others_finish(stop_on_sigterm)
+        with finishing_at_sigterm(stop_on_sigterm, self._request_stop, options.grace_s):
+            await runner.run()
+            await self._after_run()
 
-    def stop(self) -> None:
-        """Let ``run`` return after the current records. Returns at once. Any thread or signal handler may call this."""
+    def stop(self, *, grace_s: Duration | None = None) -> None:
+        """Let ``run`` begin no new call, and return after the running ones, or after their grace period.
+
+        ``grace_s`` overrides that period. This returns at once, and any thread or signal handler may call it.
+        """
+        self._request_stop(None if grace_s is None else grace_of(grace_s))
+
+    def _request_stop(self, grace_s: float | None) -> None:
         self.is_stopped = True
+        if self._stop is not None:
+            self._stop.request(grace_s)
 
     async def _after_run(self) -> None:
         """Called when ``run`` ends normally."""
@@ -141,33 +167,36 @@ class BaseConsumer[K = bytes, V = bytes](ABC):
 
     # --- single records -----------------------------------------------------------------------------------------------
 
-    async def _ready(self) -> None:
-        """Prepare for a read.
-
-        The previous read's records are marked as finished, or are read again if the loop over them was interrupted.
-        """
+    async def _ready(self, reader: object) -> None:
+        """Prepare for a read. The previous read's records are finished only if the same ``reader`` has got them."""
         if self._guard.needs_check:
             await self.start()
             self._guard.check()
-        self._unfinished.rewind_if_interrupted()
+        if reader is not self._last_reader and self._repeats_unfinished:
+            self._note_repeated(self._unfinished.rewind_all())
+        self._last_reader = reader
         self._unfinished.finish()
 
-    def _holder(self) -> Holder | None:
-        return current_holder() if self._watches_loops else None
-
-    def _loop(self, begin: Callable[[Loop], AsyncGenerator[T]]) -> AsyncGenerator[T]:
-        return Loop.over(begin, self._unfinished.note_cancellation)
+    def _note_repeated(self, offsets: dict[Key, int]) -> None:
+        """Explain why a program that begins a new loop for each record gets nowhere. One repetition is usual."""
+        if offsets and offsets == self._repeated != self._explained:
+            self._explained, ((topic, number), offset) = offsets, min(offsets.items())
+            log.warning(
+                "The consumer of %s returns %s-%d at offset %d again, because leaving a loop does not finish its "
+                "record. If the work has succeeded, call commit() before the next loop begins.",
+                *(self._name, topic, number, offset),
+            )
+        self._repeated = offsets
 
     def __aiter__(self) -> AsyncIterator[ConsumerRecord[K, V]]:
-        return self._loop(self._records)
+        return Loop.over(self._records)
 
     async def _records(self, loop: Loop) -> AsyncGenerator[ConsumerRecord[K, V]]:
         """Do the same as repeated ``__anext__`` calls, but without a coroutine for each record."""
-        await self._ready()
+        await self._ready(loop)
         self._guard.enter(loop)
         unfinished = self._unfinished
         while True:
-            unfinished.holder = self._holder()
             for record in self._reader.buffered():
                 unfinished.record = record
                 yield record
@@ -175,35 +204,39 @@ class BaseConsumer[K = bytes, V = bytes](ABC):
             with self._guard:
                 await self._reader.open_next()
 
-    def __anext__(self) -> Coroutine[Any, Any, ConsumerRecord[K, V]]:
-        """Return the next record, and mark the previous one as finished. Waits without a timeout.
+    async def __anext__(self) -> ConsumerRecord[K, V]:
+        """Return the next record, and mark that of the previous call as finished. Waits without a timeout.
 
         Raises CorruptBatchError, UndecodableRecord, LogTruncated, TopicNotFound, or RequestFailed with
         OFFSET_OUT_OF_RANGE. After each of these, ``seek`` continues the consumer. Also raises the error that ended the
         membership in a group, and ConsumerBusy if another task reads.
         """
-        # The holder is the caller, and not the short task in which ``asyncio.wait_for`` may run the coroutine.
-        return cast("Coroutine[Any, Any, ConsumerRecord[K, V]]", self._next_record(self._holder(), None))
+        record = await self._next_record(NEXT, None)
+        assert record is not None
+        return record
 
     async def poll(self, timeout_s: Duration) -> ConsumerRecord[K, V] | None:
-        """Return the next record, or None if there is none within ``timeout_s``.
+        """Return the next record, or None if there is none within ``timeout_s``. Raises as iteration does.
 
-        The call marks the previous record as finished, even if your code has caught a timeout or an error of its work.
-        Only ``run`` knows how the work has ended, so prefer it in a group. Raises as iteration does.
+        In a group, call ``commit()`` after the work. The records of ``poll`` are not committed automatically, since
+        the next call does not show that the work has succeeded.
         """
-        return await self._next_record(self._holder(), seconds_from_zero("timeout_s", timeout_s))
+        record = await self._next_record(POLL, seconds_from_zero("timeout_s", timeout_s))
+        if record is not None and self._repeats_unfinished:
+            self._unfinished.polled.setdefault(record[:2], record.offset)
+        return record
 
-    async def _next_record(self, holder: Holder | None, timeout_s: float | None) -> ConsumerRecord[K, V] | None:
+    async def _next_record(self, reader: object, timeout_s: float | None) -> ConsumerRecord[K, V] | None:
         if timeout_s is not None and not self._fetcher.first_start.is_done:
             timeout_s = await self._fetcher.first_start.time_left(self.start, timeout_s)
             if timeout_s is None:
                 return None
-        await self._ready()
+        await self._ready(reader)
         record = self._reader.take()
         if record is None:
             with self._guard:
                 record = await self._reader.poll(timeout_s)
-        self._unfinished.record, self._unfinished.holder = record, holder
+        self._unfinished.record = record
         return record
 
     # --- lists of records ---------------------------------------------------------------------------------------------
@@ -214,7 +247,7 @@ class BaseConsumer[K = bytes, V = bytes](ABC):
         A list ends when it is full, or ``max_wait`` seconds after its first record. There is no timeout for the first
         record. In a group, a list's records are finished when the next list is requested.
         """
-        return self._items(partial(self._next_batch, max_records, check_batches(max_records, max_wait)))
+        return self._items(partial(self._next_batch, max_records, check_batches(max_records, max_wait), None))
 
     def columns(self, max_records: int = 5_000) -> AsyncIterator[RecordColumns[K, V]]:
         """Iterate over records as columns: lists of 1 to ``max_records`` keys, values and so on, of one partition.
@@ -226,47 +259,54 @@ class BaseConsumer[K = bytes, V = bytes](ABC):
         check_batches(max_records, 0)
         return self._items(partial(self._next_columns, max_records))
 
-    def _items(self, read: Callable[[], Awaitable[T | None]]) -> AsyncIterator[T]:
+    def _items(self, read: Callable[[Loop], Awaitable[T | None]]) -> AsyncIterator[T]:
         """Iterate over the results of ``read``, skipping empty ones.
 
         A result is empty if a pause or a rebalance withdrew all its records while it was being collected.
         """
 
         async def items(loop: Loop) -> AsyncGenerator[T]:
-            await self._ready()
+            await self._ready(loop)
             self._guard.enter(loop)
             while True:
-                if item := await read():
+                if item := await read(loop):
                     yield item
 
-        return self._loop(items)
+        return Loop.over(items)
 
-    async def _next_columns(self, max_records: int) -> RecordColumns[K, V] | None:
+    async def _next_columns(self, max_records: int, reader: object) -> RecordColumns[K, V] | None:
         if self._reader.decodes or self._reader.learns:
-            return RecordColumns.of(batch) if (batch := await self._next_batch(max_records, None)) else None
-        await self._ready()
+            batch = await self._next_batch(max_records, None, None, reader)
+            return RecordColumns.of(batch) if batch else None
+        await self._ready(reader)
         with self._guard:
             found = await self._reader.next_columns(max_records)
         # The first record stands for all of them, since they are finished together.
-        self._unfinished.record, self._unfinished.holder = next(found.records()), self._holder()
+        self._unfinished.record = next(found.records())
         return found
 
     async def _next_batch(
-        self, max_records: int, max_wait: float | None, timeout_s: float | None = None
+        self, max_records: int, max_wait: float | None, timeout_s: float | None, reader: object
     ) -> list[ConsumerRecord[K, V]]:
-        delivery = await self._next_delivery(max_records, max_wait, timeout_s)
+        delivery = await self._next_delivery(max_records, max_wait, timeout_s, reader)
         self._unfinished.deliver(delivery, len(delivery.records))
         return delivery.records.copy()  # the application may change its list
 
     async def _next_delivery(
-        self, max_records: int, max_wait: float | None, timeout_s: float | None, *, is_ahead: bool = False
+        self,
+        max_records: int,
+        max_wait: float | None,
+        timeout_s: float | None,
+        reader: object,
+        *,
+        is_ahead: bool = False,
     ) -> Delivery:
         """Collect the next records as a pending Delivery. It is empty if none arrives within ``timeout_s``."""
         if timeout_s is not None and not self._fetcher.first_start.is_done:
             timeout_s = await self._fetcher.first_start.time_left(self.start, timeout_s)
             if timeout_s is None:
                 return Delivery([])
-        await self._ready()
+        await self._ready(reader)
         with self._collecting(delivery := Delivery([])):
             if (first := self._reader.take() or await self._reader.poll(timeout_s)) is not None:
                 delivery.records.append(first)
@@ -279,7 +319,6 @@ class BaseConsumer[K = bytes, V = bytes](ABC):
             yield
             if self.closed:  # by another task
                 raise consumer_closed()
-        self._unfinished.holder = self._holder()
 
     # --- offsets and metrics ------------------------------------------------------------------------------------------
 

@@ -24,7 +24,7 @@ from .cluster.login import Login, TokenFunction
 from .cluster.metadata import Cluster
 from .cluster.option_names import check_names, fields_of, only_known_arguments
 from .cluster.overrides import is_overridden
-from .cluster.tasks import CLEANUP_S, awaited, despite_cancellation, name_of, named
+from .cluster.tasks import awaited, name_of, named
 from .cluster.tls import scheme_of
 from .consume.arguments import chosen_functions, chosen_topics
 from .consume.options import ConsumerOptions, check_name, check_rack
@@ -43,6 +43,7 @@ from .produce.options import ProducerOptions
 from .produce.transactional_id import TransactionalIds, check_transactional_id
 from .producer import CANCELLED_FLUSH_S, Producer
 from .records import ConsumerRecord, K, V
+from .runtime.cleanup import CLEANUP_S, despite_cancellation
 from .serializers import AnyCodec, Codec, NeedsCluster, codec_for
 from .tables import require_arrow
 from .transaction import Transaction
@@ -558,6 +559,7 @@ class Client:
         """Hold a reference to a consumer until it is closed, so that ``close`` can make it leave its group."""
         self._consumers = {open_one for open_one in self._consumers if not open_one.closed}
         self._consumers.add(consumer)
+        consumer._new_producer = partial(self.producer, linger_ms=0)
 
     def metrics(self) -> ClientMetrics:
         """Return the metrics of all open producers and consumers."""

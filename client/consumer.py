@@ -9,10 +9,9 @@ from ottla.log.batch.records import RecordBatch
 from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicPartition
 from ottla.protocol.offsets import EARLIEST, LATEST
 
-from .base_consumer import BaseConsumer
+from .base_consumer import POLL, BaseConsumer
 from .cluster.grants import advising_grants, to_consume
 from .cluster.metadata import Cluster
-from .cluster.tasks import despite_cancellation
 from .consume.arguments import (
     check_count,
     check_ends,
@@ -34,6 +33,7 @@ from .consume.unfinished_records import Delivery
 from .errors import ConfigError, OttlaError, TopicNotFound, no_partition
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, V
+from .runtime.cleanup import despite_cancellation
 
 __all__ = ["Consumer", "ConsumerOptions", "ConsumerRecord", "LogTruncated", "corrupt"]
 
@@ -118,7 +118,7 @@ class Consumer(BaseConsumer[K, V]):
 
     async def take_records(self, max_records: int, timeout_s: float | None) -> list[ConsumerRecord[K, V]]:
         """Return the records that have arrived, after waiting up to ``timeout_s`` for the first one."""
-        return await self._next_batch(max_records, 0.0, timeout_s)
+        return await self._next_batch(max_records, 0.0, timeout_s, POLL)
 
     @property
     def handed_over(self) -> deque[ConsumerRecord[K, V]]:

@@ -20,7 +20,6 @@ from ottla.protocol.offsets import EARLIEST, LATEST
 from .base_consumer import BaseConsumer
 from .cluster.grants import advising_grants, to_consume
 from .cluster.metadata import Cluster
-from .cluster.tasks import despite_cancellation
 from .consume.arguments import by_pair, check_batches, check_offset, check_times, checked_offsets, pair
 from .consume.options import ConsumerOptions, NotAssigned, PartitionState, check_name, consumer_closed
 from .consume.reader import Decoding
@@ -35,7 +34,8 @@ from .group.missed_records import require_tombstones
 from .group.options import GroupOptions
 from .group.partitions import Consumed, GroupPartitions, MakeMembership, in_callback
 from .metrics import ConsumerMetrics
-from .records import ConsumerRecord, K, RecordColumns, V
+from .records import K, RecordColumns, V
+from .runtime.cleanup import despite_cancellation
 
 CANCELLED_COMMIT_S = 2.0
 """How long a cancelled consumer tries to commit."""
@@ -51,13 +51,12 @@ LOAD_POLL_S = 0.1
 class GroupConsumer(BaseConsumer[K, V]):
     """A consumer in a group, created by ``Client.consumer``.
 
-    Use it as a context manager, and call ``run``, in one task. You can also iterate over it, but a loop cannot
-    see the errors and timeouts that your code catches.
+    Use it as a context manager, and call ``run`` or iterate over it, in one task.
 
-    With ``run``, a record is finished when its handler returns. In a loop, it is finished when the next one is
-    requested, or when the block ends without an exception, unless the loop's task was cancelled, has failed or still
-    runs. Automatic commits cover only finished records, so each record is handled at least once. Heartbeats run in
-    their own task, so a consumer with a slow handler stays in the group, unless the handler blocks the event loop.
+    A record is finished when the handler of ``run`` returns, when its loop asks for the next one, or when you commit.
+    Leaving a loop finishes nothing, not even with ``break``. Automatic commits cover only finished records, so each
+    record is handled at least once. Heartbeats run in their own task, so a consumer with a slow handler stays in the
+    group, unless the handler blocks the event loop.
 
     Example:
 
@@ -86,7 +85,7 @@ class GroupConsumer(BaseConsumer[K, V]):
         check_name("group", "" if group is None else group, 255)
         self._start = StartOffsets(cluster, start, options, has_one_topic=len(subscribed.topics) == 1)
         self._subscribed = subscribed
-        self.group = group
+        self.group = self._group = group
         self._group_options = group_options
         self._assigned = GroupPartitions(
             cluster, group, self._start, group_options, join, self._fetcher, self._unfinished
@@ -97,7 +96,7 @@ class GroupConsumer(BaseConsumer[K, V]):
         if group is not None:  # it rejoins only when the handler has finished the records of the old history
             self._fetcher.forget = lambda keys: None
             self._start.fetch_commits = self._commits.fetch
-        self._watches_loops = True
+        self._repeats_unfinished = group is not None
         self._tasks = self._assigned.tasks
         self._started = self._gone = False
 
@@ -156,12 +155,7 @@ class GroupConsumer(BaseConsumer[K, V]):
         return self._membership.identity().member_id or None
 
     async def close(self) -> None:
-        """Commit the finished records if auto-commit is on, leave the group if any, and stop fetching. Idempotent.
-
-        The record that was returned last counts as finished, unless an exception is being handled.
-        """
-        if sys.exception() is None:
-            self._unfinished.acknowledge_at_close()
+        """Commit the finished records if auto-commit is on, leave the group if any, and stop fetching. Idempotent."""
         if not self.closed:
             await self._close(self._group_options.commit_timeout_s)
             self._assigned.raise_unreported()
@@ -182,6 +176,7 @@ class GroupConsumer(BaseConsumer[K, V]):
                 finished = self._assigned.finished(self._fetcher.partitions, is_last=True)
                 await self._assigned.try_commit(finished, commit_timeout_s)
             await self._assigned.run_final_callback()
+            self._assigned.explain_polling()
         finally:
             if self._started:
                 await self._membership.leave()
@@ -197,8 +192,6 @@ class GroupConsumer(BaseConsumer[K, V]):
     async def __aexit__(
         self, kind: type[BaseException] | None, error: BaseException | None, trace: TracebackType | None
     ) -> None:
-        if kind is None:
-            self._unfinished.acknowledge_at_close()
         interrupted = kind is not None and not issubclass(kind, Exception)
         await self._close(CANCELLED_COMMIT_S if interrupted else self._group_options.commit_timeout_s)
         if kind is None:
@@ -207,19 +200,10 @@ class GroupConsumer(BaseConsumer[K, V]):
     # --- reading -----------------------------------------------------------------------------------------------------
 
     async def _after_run(self) -> None:
-        await self.commit_finished()
-
-    async def commit_finished(self) -> None:
-        """Commit the finished records if auto-commit is on. ``run`` ends with this, in case ``close`` is not called."""
-        self._unfinished.acknowledge()
+        """Commit the finished records if auto-commit is on, in case ``close`` is not called."""
         if self._assigned.auto_commit and not self.closed:
             finished = self._assigned.finished(self._fetcher.partitions)
             await self._assigned.try_commit(finished, self._group_options.commit_timeout_s)
-
-    def run_failed(self, record: ConsumerRecord[K, V] | None, error: BaseException) -> None:
-        """Make the records in flight the next to be read, and log the error, as ``run`` does."""
-        self._unfinished.rewind()
-        self._log_failure(record, error)
 
     def column_batches(
         self, max_records: int = 5_000, max_wait: Duration = 0.2, *, max_bytes: int | None = None
@@ -233,11 +217,11 @@ class GroupConsumer(BaseConsumer[K, V]):
         return self._items(partial(self._next_column_batch, max_records, wait_s, max_bytes))
 
     async def _next_column_batch(
-        self, max_records: int, max_wait: float, max_bytes: int | None
+        self, max_records: int, max_wait: float, max_bytes: int | None, reader: object
     ) -> list[RecordColumns[K, V]]:
         if self._reader.decodes:
-            return RecordColumns.by_partition(await self._next_batch(max_records, max_wait))
-        await self._ready()
+            return RecordColumns.by_partition(await self._next_batch(max_records, max_wait, None, reader))
+        await self._ready(reader)
         with self._collecting(delivery := ColumnDelivery()):
             delivery.add(first := await self._reader.next_columns(max_records))
             size = 0 if max_bytes is None else _bytes_of(first)
@@ -259,8 +243,8 @@ class GroupConsumer(BaseConsumer[K, V]):
         """Commit all records returned so far, including the current one, or the given offsets.
 
         ``offsets`` has the offset of the next record by (topic, partition). In a rebalance callback, the current record
-        is not committed, since the handler may still be working on it. A record is also left out if its task was
-        interrupted, or if another handler of a concurrent ``run`` has it. Raises CommitFailed if the group has
+        is not committed, since the handler may still be working on it. A record is also left out if its task is
+        being cancelled, or if another handler of a concurrent ``run`` has it. Raises CommitFailed if the group has
         continued without this member, or OttlaError if the coordinator is not reachable within ``commit_timeout_s``.
         """
         await self._commits.commit(self._offsets_to_commit(offsets), timeout_s=self._group_options.commit_timeout_s)
@@ -277,18 +261,18 @@ class GroupConsumer(BaseConsumer[K, V]):
     ) -> dict[TopicPartition, OffsetAndMetadata]:
         self._check_open()
         self._fetcher.check()
+        self._assigned.knows_to_commit = True
         if offsets is None:
             is_cancelled = isinstance(sys.exception(), asyncio.CancelledError)  # in a ``finally`` clause
-            if is_cancelled:
-                self._unfinished.note_cancellation()
-            self._unfinished.rewind_if_interrupted()
-            if not in_callback.get() and not (is_cancelled and self._unfinished.concurrency):
+            if not in_callback.get() and not is_cancelled:
                 self._unfinished.acknowledge()
+            self._unfinished.release_polled()
             return self._assigned.finished(self._fetcher.partitions)
         given = checked_offsets(offsets)
         self._assigned.parked.check(given, self._fetcher.partitions)
         positions = {key: OffsetAndMetadata.at(self._partition(*key), offset) for key, offset in given.items()}
         self._assigned.check_topic_ids(positions)
+        self._unfinished.acknowledge_before(given)
         return positions
 
     @property
@@ -404,8 +388,8 @@ class GroupConsumer(BaseConsumer[K, V]):
 
 
 def hand_records_on(consumer: GroupConsumer[Any, Any]) -> None:
-    """Declare that other tasks process the records, so that cancelling the reading task does not redeliver them."""
-    consumer._watches_loops = False
+    """Declare that other tasks process the records, so that a new loop does not get them again."""
+    consumer._repeats_unfinished = False
 
 
 def end_at_move(consumer: GroupConsumer[Any, Any]) -> None:

@@ -18,7 +18,6 @@ from ottla.common.tasks import wait_at_most
 from .cluster.deadline import Deadline
 from .cluster.grants import advise_grants, to_produce
 from .cluster.metadata import Cluster
-from .cluster.tasks import despite_cancellation
 from .errors import BufferFull, ConfigError, DeliveryTimeout, OttlaError
 from .keys import NO_CONDITIONS, After, KeyCalls, conditional_batch
 from .metrics import ProducerCounters, ProducerMetrics
@@ -36,12 +35,15 @@ from .produce.moved_batches import lost_schema
 from .produce.options import ProducerOptions, with_delivery
 from .produce.partitioner import StickyChoice, partition_for_key
 from .produce.record_placement import EncodedRecord, EncodedRecords, Placement, ProducerTopic, Staging, TopicPruner
+from .produce.send_spans import columns_span, send_span
 from .produce.sender import Sender
 from .produce.split_batches import BatchSplit
 from .produce.transactional_id import CurrentTransaction
 from .produce.unflushed import warn_at_end, warn_of_unflushed
 from .produce.waiters import Waiter
 from .records import K, V
+from .runtime.cleanup import despite_cancellation
+from .runtime.traces import OTEL, modules
 from .serializers import Unframed
 from .tables import require_arrow
 
@@ -74,6 +76,9 @@ class SendsColumns[K = bytes, V = bytes](ABC):
 
         Raises ValueError if the lists differ in length, and the errors of ``send``.
         """
+        if OTEL in modules and (traced := columns_span(topic, values, headers)) is not None:
+            span, values = traced
+            return await span.wait(self.send_columns(topic, values, keys, span.headers, partition, timestamps_ms))
         await self._send_given(OutgoingColumns(topic, values, keys, headers, partition, timestamps_ms))
 
     def send_columns_nowait(
@@ -90,6 +95,9 @@ class SendsColumns[K = bytes, V = bytes](ABC):
         Raises BufferFull if the brokers are slower than the caller, and the errors of invalid records. Then none of
         the records is sent.
         """
+        if OTEL in modules and (traced := columns_span(topic, values, headers)) is not None:
+            span, values = traced
+            return span.call(self.send_columns_nowait, topic, values, keys, span.headers, partition, timestamps_ms)
         return self._send_given_nowait(OutgoingColumns(topic, values, keys, headers, partition, timestamps_ms))
 
     async def send_table(
@@ -350,6 +358,20 @@ class Producer(SendsColumns[K, V]):
                 stored = await producer.send("orders", b"tea", key=b"ann")
                 print(stored.partition, stored.offset)
         """
+        if OTEL in modules and (span := send_span(topic, headers)) is not None:
+            return await span.wait(
+                self.send(
+                    topic,
+                    value,
+                    key,
+                    span.headers[0],
+                    partition,
+                    timestamp_ms,
+                    delay_s=delay_s,
+                    deliver_at=deliver_at,
+                    after=after,
+                )
+            )
         if delay_s is not None or deliver_at is not None:
             headers = self._delayed(headers, delay_s, deliver_at)
         if after is not ...:
@@ -369,6 +391,8 @@ class Producer(SendsColumns[K, V]):
 
         They get consecutive offsets, and must fit into the topic's ``max.message.bytes`` together.
         """
+        if OTEL in modules and (span := send_span(topic, headers)) is not None:
+            return await span.wait(self.send_all(topic, values, key, after=after, headers=span.headers[0]))
         return await self._send_if(self._encoded_all(topic, values, key, headers), after)
 
     def _encoded_all(self, topic: str, values: Iterable[V | None], key: K, headers: HeadersLike) -> list[Encoded]:
@@ -487,6 +511,18 @@ class Producer(SendsColumns[K, V]):
                     producer.send_nowait("orders", item)
                 await producer.flush()
         """
+        if OTEL in modules and (span := send_span(topic, headers)) is not None:
+            return span.call(
+                self.send_nowait,
+                topic,
+                value,
+                key,
+                span.headers[0],
+                partition,
+                timestamp_ms,
+                delay_s=delay_s,
+                deliver_at=deliver_at,
+            )
         if delay_s is not None or deliver_at is not None:
             headers = self._delayed(headers, delay_s, deliver_at)
         if self._encoding is None:

@@ -39,7 +39,6 @@ from .admin import create_missing
 from .administration.permissions import require_all
 from .cluster.grants import Need, advising_grants, to_consume, to_produce
 from .cluster.metadata import Cluster
-from .cluster.tasks import despite_cancellation
 from .consume.reader import Decoding
 from .errors import ConfigError, Conflict, Fenced, OttlaError, TopicNotFound
 from .keys import NEW, After, KeyCalls, conditional_batch
@@ -47,6 +46,7 @@ from .produce.encoding import OutgoingColumns, RecordEncoding, encode_columns
 from .produce.options import ProducerOptions
 from .produce.transactional_id import AbortedEarly, TransactionalId
 from .queue.periods import COUNTED_MAX, DUE_MAX, Periods, due_periods
+from .runtime.cleanup import despite_cancellation
 from .transaction import Transaction
 
 log = logging.getLogger("ottla.client")

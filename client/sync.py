@@ -320,6 +320,7 @@ class Client(BlockingWrapper):
 
             with client.consumer("orders", group="billing", value=str) as consumer:
                 record = consumer.poll(timeout_s=10)
+                consumer.commit()  # after the work
         """
         chosen = {"partitions": partitions, "key": key, "value": value, "on_error": on_error}
         worker = CallbackThread()

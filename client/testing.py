@@ -24,6 +24,7 @@ from ottla.protocol.addresses import Address
 
 from .cluster.overrides import begin_override, end_override
 from .errors import ConfigError, OttlaError
+from .handler_tests import Outcome as Outcome, attempt as attempt, job as job, record as record
 from .test_cluster.network_partitions import SeverableLoop, check_node, sides_to_cut
 from .test_cluster.node_thread import NodeThread
 

@@ -40,7 +40,6 @@ from .cluster.grants import Need, advising_grants
 from .cluster.limits import GROUP_MAX
 from .cluster.metadata import Cluster
 from .cluster.moves import Move, Moved, OnMove
-from .cluster.tasks import despite_cancellation
 from .consume.arguments import check_timeout, checked_offsets
 from .consume.options import check_name
 from .errors import BufferFull, ConfigError, Fenced, OttlaError, TransactionAborted
@@ -53,6 +52,7 @@ from .produce.options import ProducerOptions
 from .produce.transactional_id import ABORT_S, CurrentTransaction, TransactionalId
 from .producer import Backlog, Encoded, HandedOver, Producer, RecordFuture, RecordMetadata, SendsColumns
 from .records import K, V
+from .runtime.cleanup import despite_cancellation
 
 log = logging.getLogger("ottla.client")
 

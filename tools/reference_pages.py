@@ -15,7 +15,7 @@ NOTE = "This page is generated from the source by `python -m tools.reference_pag
 
 MODULES = {
     "ottla.client": ("Table",),
-    "ottla.client.testing": ("cluster", "LocalCluster"),
+    "ottla.client.testing": ("cluster", "LocalCluster", "attempt", "job", "record", "Outcome"),
     "ottla.client.tracing": ("trace_headers", "trace_context"),
     "ottla.client.instrumentation": ("instrument", "processing"),
     "ottla.client.rebalancing": (),
@@ -36,7 +36,7 @@ INTERNAL = {
         "limit_memory decode_elsewhere continue_at leader_epoch failure take_records stretches_to_end handed_over"
     ),
     "ConsumerOptions GroupOptions ProducerOptions": "chosen_assignors acks_number limits",
-    "GroupConsumer": "decode_elsewhere take_part run_failed commit_finished",
+    "GroupConsumer": "decode_elsewhere take_part",
     "Job": "failed",
     "Producer Transaction": "encoded send_encoded encoded_columns send_encoded_columns",
     "Queue": "settle entered interrupted",

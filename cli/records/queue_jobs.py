@@ -87,7 +87,7 @@ class _Worker:
 
     async def run(self, client: "Client") -> int:
         from ottla.client.queue.processes import ProcessPool, run_until_failure
-        from ottla.client.queue.runner import GRACE_S
+        from ottla.client.runtime.stopping import GRACE_S
 
         options = self._options
         async with AsyncExitStack() as opened:
@@ -120,7 +120,7 @@ class _Worker:
         return 128 + signal.SIGTERM
 
     async def _run_job(self, job: "Job[bytes, bytes]") -> None:
-        from ottla.client.queue.job import Reject, Retry
+        from ottla.client import Reject, Retry
         from ottla.client.queue.processes import ending_of
 
         if self._pool is None:

@@ -7,26 +7,25 @@ heartbeats never wait for the user's code.
 import sys
 from collections.abc import Callable, Iterator, Mapping
 from concurrent.futures import Future
+from contextlib import suppress
 from functools import partial
 from types import TracebackType
-from typing import Any, Self, TypeVar
+from typing import Any, TypeVar, cast
 
 from ottla.common.durations import Duration, seconds_from_zero
 from ottla.common.tasks import is_async
 from ottla.log.model import TopicPartition
 
 from .. import consumer as _consumer, group_consumer as _group_consumer
-from ..base_consumer import BaseConsumer
+from ..base_consumer import NEXT, POLL, BaseConsumer
 from ..consume.arguments import check_batches
 from ..consume.reader import Decode
-from ..consume.runner import DELIVERY_RECORDS, ConsumerRunner
+from ..consume.runner import DELIVERY_RECORDS, USE_ASYNCIO, ConsumerRunner, run_options
 from ..consume.unfinished_records import Delivery
 from ..errors import ConfigError, OttlaError
 from ..records import ConsumerRecord, K, RecordColumns, V
 from ..runtime.handlers import Around, with_hook
-from ..runtime.holders import blocking_reader
-from ..runtime.signals import stopping_on_sigterm
-from . import runner
+from ..runtime.stopping import EXIT_CODE, GRACE_S, finishing_at_sigterm
 from .threads import CallbackThread, LoopThread, blocking, forwarded
 from .wrapper import BlockingWrapper
 
@@ -45,7 +44,7 @@ class _BaseConsumer[K = bytes, V = bytes](BlockingWrapper):
         self._worker = worker or CallbackThread()
         self._decode = decode
         self._records: Iterator[ConsumerRecord[K, V]] = iter(())  # the rest of the current delivery
-        self._delivered_to: object = None
+        self._records_for: object = None  # the reader that has asked for them
 
     def _after_fork(self) -> None:
         self._records = iter(())
@@ -62,16 +61,22 @@ class _BaseConsumer[K = bytes, V = bytes](BlockingWrapper):
 
     def run(
         self,
-        handler: Callable[[ConsumerRecord[K, V]], object],
+        handler: Callable[[ConsumerRecord[K, V]], object] | Callable[[list[ConsumerRecord[K, V]]], object],
         *,
         concurrency: int = 1,
+        batch: int | None = None,
+        timeout_s: Duration | None = None,
+        attempts: int | None = None,
+        retry_s: tuple[Duration, Duration] | None = None,
+        dead_letters: str | None = None,
         stop_on_sigterm: bool | None = None,
-        around: Around[ConsumerRecord[K, V]] | None = None,
+        grace_s: Duration = GRACE_S,
+        around: Around[Any] | None = None,
     ) -> None:
         """Call ``handler`` with each record, until ``stop``, SIGTERM or Ctrl-C.
 
-        The handler runs in this thread, or with a ``concurrency`` above 1 in that many other threads, which Ctrl-C
-        does not wait for. The rest is as in the asyncio version.
+        The handler runs in this thread, so that ``run`` waits for it even after the grace period. With a
+        ``concurrency`` above 1, it runs in that many other threads. The rest is as in the asyncio version.
 
         Example:
 
@@ -82,60 +87,84 @@ class _BaseConsumer[K = bytes, V = bytes](BlockingWrapper):
             with client.consumer("orders", group="audit") as consumer:
                 consumer.run(handle)
         """
-        hooked = with_hook(handler, around)
+        hooked = with_hook(cast("Callable[[Any], object]", handler), around)
         if is_async(hooked):
-            raise ConfigError("the handler is a coroutine function.", hint=runner.USE_ASYNCIO)
+            raise ConfigError("the handler is a coroutine function.", hint=USE_ASYNCIO)
+        options = run_options(concurrency, batch, timeout_s, attempts, retry_s, dead_letters, grace_s)
         self._begin_read()
-        with stopping_on_sigterm(stop_on_sigterm, self.stop, sys.exit):
-            runner.run(ConsumerRunner(self._inner, concurrency), self._background, self._decode, hooked)
-        self._background.run(self._inner._after_run)
+        runner = ConsumerRunner(self._inner, hooked, options, may_await=False, decode=self._decode)
 
-    def stop(self) -> None:
-        """Let ``run`` return after the current records. Returns at once. Any thread or signal handler may call this."""
-        self._inner.stop()
+        def on_sigterm(seconds: float | None) -> None:
+            self._inner._request_stop(seconds)
+            if seconds is not None and concurrency == 1:  # only an exception interrupts this thread's handler
+                sys.exit(EXIT_CODE)
 
-    def __iter__(self) -> Self:
-        self._leave_delivery_of_other_reader()
-        return self
+        with finishing_at_sigterm(stop_on_sigterm, on_sigterm, options.grace_s):
+            self._run_here(runner) if concurrency == 1 else self._background.run(runner.run)
+            self._background.run(self._inner._after_run)
 
-    def _leave_delivery_of_other_reader(self) -> None:
-        """Drop the buffered records if another thread fetched them, or a notebook cell has failed since the fetch.
+    def _run_here(self, runner: ConsumerRunner) -> None:
+        try:
+            self._background.run(runner.begin)
+            runner.work_here(self._background.run)
+        except BaseException as error:
+            runner.fail(None, error)
+            raise
+        finally:
+            with suppress(OttlaError):  # the client is closed
+                self._background.begin(runner.end)  # without waiting, so that Ctrl-C cannot cancel it
 
-        The asyncio consumer then decides whether the last record was finished.
-        """
-        if self._inner._watches_loops and self._delivered_to != blocking_reader():
-            self._records = iter(())
+    def stop(self, *, grace_s: Duration | None = None) -> None:
+        """Stop ``run``, like the asyncio version. Any thread or signal handler may call this."""
+        self._inner.stop(grace_s=grace_s)
+
+    def __iter__(self) -> Iterator[ConsumerRecord[K, V]]:
+        return iter(partial(self._next_for, object()), None)  # unlike a generator, this continues after an error
 
     def __next__(self) -> ConsumerRecord[K, V]:
-        """Return the next record, and mark the previous one as finished. Waits without a timeout.
+        """Return the next record, and mark that of the previous call as finished. Waits without a timeout.
 
         Raises as the asyncio version does.
         """
+        return self._next_for(NEXT)
+
+    def _next_for(self, reader: object) -> ConsumerRecord[K, V]:
+        if reader is not self._records_for:
+            self._change_reader(reader)
         while (record := next(self._records, None)) is None:
             self._take_delivery(None)
         return record
 
-    def poll(self, timeout_s: Duration) -> ConsumerRecord[K, V] | None:
-        """Return the next record, or None if there is none within ``timeout_s``.
+    def _change_reader(self, reader: object) -> None:
+        self._records_for = reader
+        if self._inner._repeats_unfinished:  # resuming the delivery would finish the last reader's record
+            self._records = iter(())
 
-        The call marks the previous record as finished, even if your code has caught a timeout or an error of its work.
-        Only ``run`` knows how the work has ended, so prefer it in a group. Raises as iteration does.
+    def poll(self, timeout_s: Duration) -> ConsumerRecord[K, V] | None:
+        """Return the next record, or None if there is none within ``timeout_s``. Raises as iteration does.
+
+        In a group, call ``commit()`` after the work. The records of ``poll`` are not committed automatically, since
+        the next call does not show that the work has succeeded.
         """
-        clock = self._inner._cluster.clock
+        inner = self._inner
+        clock = inner._cluster.clock
         deadline_s = seconds_from_zero("timeout_s", timeout_s) + clock.monotonic()
-        self._leave_delivery_of_other_reader()
+        if self._records_for is not POLL:
+            self._change_reader(POLL)
         while (record := next(self._records, None)) is None:
             if not self._take_delivery(max(0.0, deadline_s - clock.monotonic())):
-                break
+                return None
+        if inner._repeats_unfinished:
+            inner._unfinished.polled.setdefault(record[:2], record.offset)
         return record
 
     def _take_delivery(self, timeout_s: float | None) -> bool:
         """Take records from the event loop's thread. Returns False if there are none within the timeout."""
         self._begin_read()
         delivery = self._background.run(
-            partial(self._inner._next_delivery, DELIVERY_RECORDS, 0.0, timeout_s, is_ahead=True)
+            partial(self._inner._next_delivery, DELIVERY_RECORDS, 0.0, timeout_s, self._records_for, is_ahead=True)
         )
-        self._records, self._delivered_to = self._each(delivery), blocking_reader()
+        self._records = self._each(delivery)
         return bool(delivery.records)
 
     def _each(self, delivery: Delivery) -> Iterator[ConsumerRecord[K, V]]:
@@ -166,8 +195,9 @@ class _BaseConsumer[K = bytes, V = bytes](BlockingWrapper):
         async def deliver() -> T | None:
             return shape(records) if (records := self._deliver(delivery, decoded)) else None
 
+        read = partial(self._inner._next_delivery, max_records, max_wait, None, object())
         while True:
-            delivery: Delivery = self._background.run(partial(self._inner._next_delivery, max_records, max_wait, None))
+            delivery: Delivery = self._background.run(read)
             decoded: list[ConsumerRecord[K, V] | None] = []
             try:
                 for stored in delivery.records:
@@ -312,8 +342,12 @@ class GroupConsumer(_BaseConsumer[K, V]):
 
     def commit_nowait(self, offsets: Mapping[tuple[str, int], int] | None = None) -> "Future[None]":
         """Start a ``commit`` and return its future, which may be ignored."""
-
-        async def work() -> None:
-            await self._inner.commit_nowait(offsets)
-
-        return self._background.begin(work)
+        background = self._background
+        begin = partial(self._inner.commit_nowait, offsets)
+        try:  # the offsets are taken now, before the caller gets its next record
+            task = begin() if background.is_caller() else background.call(begin)
+        except OttlaError as error:
+            failed: Future[None] = Future()
+            failed.set_exception(error)
+            return failed
+        return background.begin(lambda: task)

@@ -18,8 +18,10 @@ from ..errors import ConfigError
 from ..keys import NO_CONDITIONS, After
 from ..produce.appender import header_list
 from ..produce.encoding import HeadersLike, OutgoingColumns
+from ..produce.send_spans import columns_span, send_span
 from ..producer import RecordMetadata
 from ..records import K, V
+from ..runtime.traces import OTEL, modules
 from ..tables import require_arrow
 from .handover import LARGE_BYTES, Handover, SendFuture
 from .threads import LoopThread, blocking, forwarded
@@ -64,6 +66,19 @@ class BlockingSender[K = bytes, V = bytes](BlockingWrapper):
                 stored = producer.send("orders", b"tea", key=b"ann")
                 print(stored.partition, stored.offset)
         """
+        if OTEL in modules and (span := send_span(topic, headers)) is not None:
+            return span.call(
+                self.send,
+                topic,
+                value,
+                key,
+                span.headers[0],
+                partition,
+                timestamp_ms,
+                delay_s=delay_s,
+                deliver_at=deliver_at,
+                after=after,
+            )
         inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner
         if delay_s is not None or deliver_at is not None:
             headers = inner._delayed(headers, delay_s, deliver_at)
@@ -99,6 +114,23 @@ class BlockingSender[K = bytes, V = bytes](BlockingWrapper):
                     producer.send_nowait("orders", item)
                 producer.flush()
         """
+        if OTEL in modules:
+            try:
+                span = send_span(topic, headers)
+            except Exception as error:  # of invalid headers
+                return self._refused(topic, 1, error)
+            if span is not None:
+                return span.call(
+                    self.send_nowait,
+                    topic,
+                    value,
+                    key,
+                    span.headers[0],
+                    partition,
+                    timestamp_ms,
+                    delay_s=delay_s,
+                    deliver_at=deliver_at,
+                )
         handover = self._handover
         if handover.sent >= handover.next_check:
             handover.check_backlog()
@@ -139,6 +171,9 @@ class BlockingSender[K = bytes, V = bytes](BlockingWrapper):
 
         Raises as the asyncio version does.
         """
+        if OTEL in modules and (traced := columns_span(topic, values, headers)) is not None:
+            span, values = traced
+            return span.call(self.send_columns, topic, values, keys, span.headers, partition, timestamps_ms)
         inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner
         columns = inner.encoded_columns(OutgoingColumns(topic, values, keys, headers, partition, timestamps_ms))
         self._background.run(lambda: inner.send_encoded_columns(columns))
@@ -156,6 +191,9 @@ class BlockingSender[K = bytes, V = bytes](BlockingWrapper):
 
         Raises BufferFull as ``send_nowait`` does.
         """
+        if OTEL in modules and (traced := columns_span(topic, values, headers)) is not None:
+            span, values = traced
+            return span.call(self.send_columns_nowait, topic, values, keys, span.headers, partition, timestamps_ms)
         self._handover.check_backlog()
         inner: _producer.Producer[K, V] | _transaction.Transaction[K, V] = self._inner
         try:
@@ -233,6 +271,8 @@ class Producer(BlockingSender[K, V]):
         self, topic: str, values: Iterable[V | None], key: K, *, after: After, headers: HeadersLike = None
     ) -> list[RecordMetadata]:
         """Send records of one key atomically if the condition ``after`` holds. Raises as the asyncio version does."""
+        if OTEL in modules and (span := send_span(topic, headers)) is not None:
+            return span.call(self.send_all, topic, values, key, after=after, headers=span.headers[0])
         inner: _producer.Producer[K, V] = self._inner
         records = inner._encoded_all(topic, values, key, headers)  # in this thread
         return self._background.run(lambda: inner._send_if(records, after))

@@ -1,17 +1,17 @@
 """Queue workers, their jobs and schedules in the blocking SDK (sync.py)."""
 
-from collections.abc import Awaitable, Callable
+import threading
+from collections.abc import Awaitable, Callable, Iterator
 from functools import partial
 from types import TracebackType
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from ottla.common.durations import Duration
 
 from ..queue import job as _job, queue as _queue
-from ..queue.runner import GRACE_S, grace_of
-from ..queue.sigterm import finishing_at_sigterm
 from ..records import K, V
 from ..runtime.handlers import Around, with_hook
+from ..runtime.stopping import GRACE_S, finishing_at_sigterm, grace_of
 from .threads import LoopThread, blocking
 from .wrapper import BlockingWrapper
 
@@ -58,6 +58,7 @@ class Queue[K = bytes, V = bytes](BlockingWrapper):
         self.topics = inner.topics
         self.group = inner.group
         self.outcomes = inner.outcomes
+        self._of_thread = threading.local()  # the loop that a thread's calls of ``next(queue)`` stand for
 
     @property
     def closed(self) -> bool:
@@ -74,26 +75,30 @@ class Queue[K = bytes, V = bytes](BlockingWrapper):
 
         return self._background.receive(wrapped, lambda job: self._inner._give_back(job._inner))
 
-    def __iter__(self) -> Self:
-        return self
+    def __iter__(self) -> Iterator[Job[K, V]]:
+        return iter(partial(self._next_in, aiter(self._inner)), None)
 
     def __next__(self) -> Job[K, V]:
+        return self._next_in(vars(self._of_thread).setdefault("loop", aiter(self._inner)))
+
+    def _next_in(self, loop: _queue.JobLoop[K, V]) -> Job[K, V]:
         try:
-            return self._receive(self._inner.__anext__)
+            return self._receive(loop.__anext__)
         except StopAsyncIteration:
             raise StopIteration from None
 
     def run(
         self,
-        handler: Callable[[Job[K, V]], object],
+        handler: Callable[[Job[K, V]], object] | Callable[[list[Job[K, V]]], object],
         *,
         concurrency: int = 10,
+        batch: int | None = None,
         timeout_s: Duration | None = None,
         rate: float | None = None,
         limit: int | None = None,
         stop_on_sigterm: bool | None = None,
         grace_s: Duration = GRACE_S,
-        around: Around[Job[K, V]] | None = None,
+        around: Around[Any] | None = None,
     ) -> None:
         """Call ``handler`` with each job, in up to ``concurrency`` threads, until ``stop``, SIGTERM or Ctrl-C.
 
@@ -109,23 +114,18 @@ class Queue[K = bytes, V = bytes](BlockingWrapper):
             with client.queue("orders", group="workers") as queue:
                 queue.run(pack, concurrency=4)
         """
-        hooked = with_hook(handler, around)
+        hooked, background = with_hook(cast("Callable[[Any], object]", handler), around), self._background
 
-        def handle(job: _job.Job[Any, Any]) -> object:
-            return hooked(Job(job, self._background))
+        def handle(given: Any) -> object:
+            return hooked(Job(given, background) if batch is None else [Job(job, background) for job in given])
 
-        options = {"concurrency": concurrency, "timeout_s": timeout_s, "rate": rate, "limit": limit, "grace_s": grace_s}
-        with finishing_at_sigterm(stop_on_sigterm, partial(self._soon, self._inner._stop_by_signal), grace_of(grace_s)):
-            self._background.run(lambda: self._inner.run(handle, stop_on_sigterm=False, **options))
+        options = {"concurrency": concurrency, "batch": batch, "timeout_s": timeout_s, "rate": rate, "limit": limit}
+        with finishing_at_sigterm(stop_on_sigterm, self._inner._stop_by_signal, grace_of(grace_s)):
+            background.run(lambda: self._inner.run(handle, stop_on_sigterm=False, grace_s=grace_s, **options))
 
     def stop(self, *, grace_s: Duration | None = None) -> None:
         """Stop taking jobs, like the asyncio ``Queue.stop``. Any thread or signal handler may call this."""
-        seconds = None if grace_s is None else grace_of(grace_s)
-        self._soon(partial(self._inner.stop, grace_s=seconds))
-
-    def _soon(self, function: Callable[..., object], *arguments: object) -> None:
-        if (loop := self._background.loop) is not None:
-            loop.call_soon_threadsafe(function, *arguments)
+        self._inner.stop(grace_s=grace_s)
 
 
 class Schedule(BlockingWrapper):

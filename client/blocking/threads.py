@@ -27,7 +27,6 @@ from typing import Any, Concatenate, ParamSpec, TypeVar, cast
 from ..errors import OttlaError
 from ..runtime.native_threads import (
     SimpleQueue,
-    calling_thread,
     install_event_loop,
     native_lock,
     start_bare_thread,
@@ -297,7 +296,7 @@ class _LoopCall(CallFuture[T]):
     _task: "asyncio.Task[T] | None" = None
 
     def __init__(self, make: Callable[[], Awaitable[T]]) -> None:
-        self._work = [(threading.current_thread(), make)]  # emptied, so that the future keeps no consumer alive
+        self._work = [make]  # emptied, so that the future keeps no consumer alive
 
     def begin(self, on_done: "Callable[[_LoopCall[T]], None]") -> None:
         def finish(task: "asyncio.Task[T]") -> None:
@@ -306,7 +305,7 @@ class _LoopCall(CallFuture[T]):
             self.settle(task.result() if error is None else error)
 
         assert self.loop is not None
-        self._task = self.loop.create_task(_on_behalf_of(*self._work.pop()))
+        self._task = self.loop.create_task(_awaited(self._work.pop()))
         self._task.add_done_callback(finish)
 
     def _note_cancelled(self) -> None:
@@ -315,8 +314,7 @@ class _LoopCall(CallFuture[T]):
                 self.loop.call_soon_threadsafe(lambda: self._task and self._task.cancel())
 
 
-async def _on_behalf_of[T](caller: threading.Thread, make: Callable[[], Awaitable[T]]) -> T:
-    calling_thread.set(caller)
+async def _awaited[T](make: Callable[[], Awaitable[T]]) -> T:
     return await make()
 
 

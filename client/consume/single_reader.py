@@ -4,8 +4,10 @@ Requesting the next record marks the previous one as finished, which only the ta
 """
 
 import asyncio
+import weakref
+from collections.abc import AsyncGenerator, Callable
 from types import TracebackType
-from typing import Any, Protocol
+from typing import Any
 
 from ..errors import OttlaError
 
@@ -19,14 +21,28 @@ class ConsumerBusy(OttlaError):
     code = "OTTLA-CONSUMER-BUSY"
 
 
-class ActiveLoop(Protocol):
-    """An ``async for`` over a consumer or its batches. See ``holders.Loop``."""
+class Loop:
+    """Tracks whether an ``async for`` over a consumer is still running, by a weak reference to its generator."""
 
-    task: "asyncio.Task[Any] | None"
+    __slots__ = ("_generator", "task")
+
+    def __init__(self) -> None:
+        self._generator: Callable[[], Any] = lambda: None
+        self.task: asyncio.Task[Any] | None = None
+
+    @classmethod
+    def over[T](cls, begin: "Callable[[Loop], AsyncGenerator[T]]") -> AsyncGenerator[T]:
+        """Return the generator that ``begin`` makes for a new Loop."""
+        generator = begin(loop := cls())
+        loop._generator = weakref.ref(generator)
+        return generator
 
     @property
     def is_active(self) -> bool:
         """Whether a living task is still in the loop."""
+        if (generator := self._generator()) is None or generator.ag_frame is None:
+            return False
+        return self.task is not None and not self.task.done()
 
 
 class ReaderGuard:
@@ -40,7 +56,7 @@ class ReaderGuard:
     def __init__(self) -> None:
         self.needs_check = True
         self._waits = False
-        self._loop: ActiveLoop | None = None
+        self._loop: Loop | None = None
 
     def check(self) -> None:
         """Raise ConsumerBusy if another task waits for a record, or iterates over the consumer."""
@@ -53,7 +69,7 @@ class ReaderGuard:
         elif loop.task is not asyncio.current_task():
             raise _busy("is in a loop over it")
 
-    def enter(self, loop: ActiveLoop) -> None:
+    def enter(self, loop: Loop) -> None:
         loop.task = asyncio.current_task()
         self._loop = loop
         self.needs_check = True

@@ -14,25 +14,26 @@ between the fetch buffer and the committable offset. Only ``UnfinishedRecords`` 
     a list is collected, or records go to a thread       collecting   PENDING
     the application gets the record                      deliver      IN_FLIGHT  IN_FLIGHT
     its handler returns, or it calls ``commit``          acknowledge                        FINISHED
-    a loop requests more                                 finish                  FETCHED    FINISHED
+    the same loop requests more                          finish                  FETCHED    FINISHED
     pause, revocation, close, or a cancelled read        withdraw                FETCHED
-    its handler fails, or its loop is interrupted        rewind                  FETCHED    FETCHED
+    its handler fails, or another loop begins            rewind                  FETCHED    FETCHED
     seek, or the partition is lost                       forget                  dropped    dropped
 
 A record that goes back to FETCHED is read from the fetch buffer again, which keeps the batches of unfinished records.
-``run`` knows how its handler has ended. How a loop has ended is inferred by the ``holder`` (runtime/holders.py).
+Python does not tell an iterator whether a record's loop ended by ``break`` or by an exception, so neither finishes it.
+A call of ``poll`` does not show how the previous record's work has ended either. It lets a revocation proceed, but
+``polled`` keeps the automatic commits before such records until the application commits.
 
 Invariants: In each partition the states follow the offsets: FINISHED, IN_FLIGHT, PENDING, FETCHED. A partition's
 records are in at most one delivery, so it is processed in order. All methods run in the event loop, except
-``Delivery.each`` and ``Delivery.acknowledge``.
+``Delivery.each``, ``Delivery.lists`` and ``Delivery.acknowledge``.
 """
 
 import asyncio
-import logging
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from contextvars import ContextVar
-from typing import Any, Protocol
+from typing import Any
 
 from ottla.common.clock import Clock
 from ottla.log.model import Offset, TopicPartition
@@ -42,8 +43,6 @@ from .fetcher import Fetcher
 from .missed_tombstones import TombstonesMissed
 from .options import PartitionState
 from .reader import Decode
-
-log = logging.getLogger("ottla.client")
 
 Record = ConsumerRecord[Any, Any]
 Key = tuple[str, int]
@@ -60,13 +59,14 @@ class Delivery:
     copies ``delivered`` into ``withdrawn`` in one step. So a record is either shown or withdrawn.
     """
 
-    __slots__ = ("delivered", "finished", "is_collecting", "records", "withdrawn")
+    __slots__ = ("delivered", "finished", "is_collecting", "records", "shown", "withdrawn")
 
     def __init__(self, records: list[Record], delivered: int = 0) -> None:
         self.records = records
         self.finished = 0
         self.delivered = delivered
         self.withdrawn: dict[Key, int] = {}
+        self.shown: list[Record] = []  # the last of ``lists``
         self.is_collecting = False  # while it is, the list grows, and withdrawn records are removed from it
 
     def each(self, decode: Decode | None, on_progress: Callable[[], object]) -> Iterator[Record]:
@@ -82,6 +82,30 @@ class Delivery:
             self.delivered = end = index + 1
             if record is not None and (not withdrawn or self.has(index)):
                 yield record
+            self.finished = end
+            if withdrawn:
+                on_progress()
+
+    def lists(
+        self, size: Callable[[list[Record], int], int], decode: Decode | None, on_progress: Callable[[], object]
+    ) -> Iterator[list[Record]]:
+        """Do as ``each`` with lists. ``size(records, index)`` is the most records of the list that begins there."""
+        withdrawn = self.withdrawn
+        while (begin := self.finished) < len(self.records):
+            stored = self.records[begin : begin + size(self.records, begin)]
+            found: list[Record | None] = [*stored] if decode is None else []
+            try:
+                for index, record in enumerate(stored[len(found) :], begin):
+                    found.append(decode(record) if decode and (not withdrawn or self.has(index)) else None)
+            except Exception:
+                if not found:  # otherwise the next list begins with this record, and raises it
+                    raise
+            self.delivered = end = begin + len(found)
+            if withdrawn:
+                found = [each for index, each in enumerate(found, begin) if self.has(index)]
+            if shown := list(filter(None, found)):
+                self.shown = shown
+                yield shown.copy()
             self.finished = end
             if withdrawn:
                 on_progress()
@@ -145,20 +169,6 @@ class ColumnDelivery(Delivery):
         return taken, count
 
 
-class LoopOutcome(Protocol):
-    """Tells whether the application's loop over the records ended normally. ``holders.Holder`` implements it."""
-
-    @property
-    def interruption(self) -> BaseException | None:
-        """The cancellation or exception that has interrupted the loop, or None."""
-
-    def has_finished(self) -> bool:
-        """Return whether the application's loop has ended normally. Called when the consumer is being closed."""
-
-    def note_cancellation(self) -> None:
-        """Set ``interruption`` if the task that runs the application's loop is being cancelled."""
-
-
 handled_delivery: ContextVar[Delivery | None] = ContextVar("handled_delivery", default=None)
 """In a handler of ``run``, the delivery of its record."""
 
@@ -183,8 +193,8 @@ class UnfinishedRecords:
         self._delivery: Delivery | None = None
         self._concurrent: dict[Delivery, TopicPartition] = {}
         self.concurrency = 0  # of the current call of ``run``; 0 without one
-        self.holder: LoopOutcome | None = None
-        self.in_transaction = False  # then the transaction's outcome finishes the records, not the holder
+        self.polled: dict[Key, int] = {}  # the first offsets that ``poll`` has returned since the last commit
+        self.in_transaction = False  # then the transaction's outcome finishes the records
         self.on_idle: Callable[[], object] = lambda: None
         self._withdrawn_count = 0
         self._progress: asyncio.Event | None = None  # exists while a revocation waits
@@ -227,11 +237,42 @@ class UnfinishedRecords:
             delivery.acknowledge()
         self.note_progress()
 
+    def acknowledge_before(self, offsets: Mapping[TopicPartition, int]) -> None:
+        """Finish the records before offsets that the application commits, or an automatic commit would undo that."""
+        self.polled.update({key: offset for key, offset in offsets.items() if key in self.polled})
+        own = handled_delivery.get()
+        records = own.between(own.finished, own.delivered) if own and own in self._concurrent else self._in_flight()
+        if all(record.offset < offsets.get(TopicPartition(*record[:2]), 0) for record in records):
+            self.acknowledge()
+
+    def release_polled(self) -> None:
+        """Let commits pass the records of earlier calls of ``poll``, because the application commits."""
+        if self.polled:
+            self.polled = {
+                key: offset for key, offset in first_offsets(self._in_flight()).items() if key in self.polled
+            }
+
+    def rewind_all(self) -> dict[Key, int]:
+        """Seek back to all records that the application has got but not finished, because it begins another loop.
+
+        Returns the offset of the first such record by partition.
+        """
+        if self.in_transaction:
+            return {}
+        shown = first_offsets(self._in_flight())
+        self.rewind()
+        polled: dict[Key, int] = {
+            key: offset for key, offset in self.polled.copy().items() if key in self._fetcher.partitions
+        }
+        self.polled = {}
+        self._seek(polled)
+        return shown | polled
+
     def finish(self) -> None:
         """Mark the in-flight records as finished, because the application asks for more. Pending ones go back."""
         if (delivery := self._delivery) is not None:
             self.deliver(delivery, delivery.delivered)
-        self.record = self._delivery = self.holder = self._aborted_at = self._lost_at = None
+        self.record = self._delivery = self._aborted_at = self._lost_at = None
         if not self.in_transaction:
             self._fetcher.read_ahead.release_finished()
         self.note_progress()
@@ -302,6 +343,8 @@ class UnfinishedRecords:
         """Drop the unfinished records of partitions that continue at another offset, or in another consumer."""
         if self.record is not None and self.record[:2] in keys:
             self.record = None
+        if self.polled:
+            self.polled = {key: offset for key, offset in self.polled.copy().items() if key not in keys}
         for delivery in self._deliveries():
             self._withdrawn_count += delivery.withdraw(keys)[1]
             delivery.withdrawn.update({key: 0 for key in delivery.withdrawn if key in keys})
@@ -310,31 +353,6 @@ class UnfinishedRecords:
     def _seek(self, offsets: dict[Key, int]) -> None:
         partitions = self._fetcher.partitions
         self._fetcher.go_to({partitions[TopicPartition(*key)]: Offset(offset) for key, offset in offsets.items()})
-
-    # --- the outcome of a loop ----------------------------------------------------------------------------------------
-
-    def note_cancellation(self) -> None:
-        if self.holder is not None:
-            self.holder.note_cancellation()
-
-    def rewind_if_interrupted(self) -> None:
-        """Seek back to the unfinished records if the task or thread that iterates over them was cancelled or failed."""
-        if self.holder is None or self.in_transaction or (error := self.holder.interruption) is None:
-            return
-        if (offsets := self.rewind()) and isinstance(error, Exception):
-            (topic, number), offset = min(offsets.items())
-            message = "The handler of %s-%d at offset %d has failed, so the group reads it again."
-            log.error(message, topic, number, offset, exc_info=error)
-
-    def acknowledge_at_close(self) -> None:
-        """Finish the records in flight at close, unless their task or thread was interrupted or is still working."""
-        self.note_cancellation()
-        self.rewind_if_interrupted()
-        if self.concurrency:
-            if handled_delivery.get() in self._deliveries():
-                self.acknowledge()
-        elif self.holder is None or self.holder.has_finished():
-            self.acknowledge()
 
     # --- offsets ------------------------------------------------------------------------------------------------------
 

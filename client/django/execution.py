@@ -9,9 +9,10 @@ from typing import Any, NamedTuple
 from asgiref.sync import async_to_sync
 from django.utils import timezone
 
-from ..queue.job import JobFields, Reject, Retry
+from ..queue.job import JobFields
 from ..queue.processes import JobFailure
 from ..runtime.handlers import completed, end_if_forked, needs_await
+from ..runtime.retries import Reject, Retry
 from . import fresh_connections
 from .results import VALUE_BYTES_MAX, Call, error_of
 from .tasks import NoTask, set_fields

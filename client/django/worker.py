@@ -38,10 +38,11 @@ from ..errors import (
     RequestFailed,
 )
 from ..produce.encoding import RecordEncoding
-from ..queue.job import Job, Reject
+from ..queue.job import Job
 from ..queue.processes import JobFailure, ProcessPool, WorkerFailed, run_until_failure
 from ..queue.runner import Outcomes
 from ..runtime.handlers import HandlerThreads
+from ..runtime.retries import Reject
 from ..schedule import Schedule
 from .execution import Attempt, TaskExecutor, call_of, is_final
 from .results import Call, ResultTopics, configure, create_owned, error_of, event, state_of, to_configure

@@ -95,6 +95,7 @@ class Consumed:
             parts.commits.count += 1
             parts.commits.latencies_s.append(latency_s)
         parts.unfinished.acknowledge()
+        parts.unfinished.release_polled()
         self._end()
 
     def rewind(self) -> None:
@@ -139,6 +140,8 @@ class Consumed:
 LATE_S = 2.0
 """Committed offsets whose fetch takes longer than this are fetched again. The process may have been suspended until
 its session ended, and other members may own the partitions."""
+FIRST_COMMIT_S = 60.0
+"""A program that uses ``poll`` is expected to have committed after this time."""
 LEFT_MARGIN = 0.9
 """The part of the rebalance timeout that a revocation may spend waiting for the handler."""
 
@@ -184,6 +187,7 @@ class GroupPartitions:
         self.parked = ParkedPartitions(cluster.clock, self.commits)
         self._is_transactional = False
         self.auto_commit = group_options.auto_commit
+        self.knows_to_commit = False  # whether the application has committed, or was told to
         self.consumed: Consumed | None = None  # set exactly while the consumer takes part in a transaction
         self.rewound_from: dict[TopicPartition, int | None] = {}  # the positions before the last abort
         self.last_commit_error: OttlaError | None = None
@@ -223,7 +227,7 @@ class GroupPartitions:
         The last commit also passes the markers that follow.
         """
         offsets: dict[TopicPartition, OffsetAndMetadata] = {}
-        unfinished = self.unfinished.offsets()
+        unfinished = self.unfinished.offsets() | self.unfinished.polled
         for key in sorted(keys):
             partition = self.fetcher.partitions.get(key)
             if partition is None or partition.position is None:
@@ -245,13 +249,24 @@ class GroupPartitions:
             self.end(ended)
 
     async def _commit_forever(self) -> None:
-        options = self._options
+        options, until_s = self._options, self._cluster.clock.monotonic() + FIRST_COMMIT_S
         while True:
             await asyncio.sleep(options.commit_interval_s)
-            self.unfinished.rewind_if_interrupted()  # a rebalance would wait for them
             self._check_handler()
+            if self._cluster.clock.monotonic() > until_s:
+                self.explain_polling()
             if self.auto_commit:
                 await self.try_commit(self.finished(self.fetcher.partitions), options.commit_timeout_s)
+
+    def explain_polling(self) -> None:
+        """Tell a program that polls but has never committed, once, that its group makes no progress."""
+        if self.auto_commit and self.unfinished.polled and not self.knows_to_commit:
+            self.knows_to_commit = True
+            log.warning(
+                "The group %s has not committed the records of poll(), and will read them again. Call commit() after "
+                "their work, or use run().",
+                self._coordinator.group,
+            )
 
     async def try_commit(self, offsets: dict[TopicPartition, OffsetAndMetadata], timeout_s: float) -> None:
         """Commit, and store an OttlaError in ``last_commit_error`` instead of raising it.
@@ -279,7 +294,6 @@ class GroupPartitions:
                 "a transaction commits the positions of all partitions, which other handlers of run() still work on.",
                 hint="Leave concurrency out, or commit one partition with Transaction.commit_offsets.",
             )
-        self.unfinished.rewind_if_interrupted()
         if self.unfinished.has_aborted_records() and not self._has_caught_up():
             raise OttlaError(
                 "the last transaction was aborted, so the consumer will return its records again.",
@@ -411,7 +425,7 @@ class GroupPartitions:
             await self.run_callback(options.on_revoked, keys)
         # A callback may discard what the application has not committed.
         is_unnoticed = options.on_revoked is None and options.on_lost is None and not self._is_transactional
-        unfinished = self.unfinished.offsets()
+        unfinished = self.unfinished.offsets() | (self.unfinished.polled if self.auto_commit else {})
         for key, partition in self.fetcher.partitions.items():
             self.parked.add(partition, keeps_position=(self.auto_commit or is_unnoticed) and key not in unfinished)
         if is_lost:

@@ -16,7 +16,7 @@ from ottla.protocol.jobs import ACK, REJECT, RENEW, RETRY, TakeResult, retry_typ
 from ..cluster.metadata import Cluster
 from ..errors import ConfigError, TopicNotFound
 from ..records import ConsumerRecord, K, V
-from ..runtime.handlers import describe
+from ..runtime.retries import Reject, Retry, reason_of
 
 log = logging.getLogger("ottla.client")
 
@@ -54,30 +54,6 @@ class Lock(NamedTuple):
 # --- job --------------------------------------------------------------------------------------------------------------
 
 
-class Retry(Exception):
-    """Raise this in a worker to get the job again after ``delay_s``. Without a delay, the group's back-off applies.
-
-    The attempt counts as failed, so after the last one the job is a dead letter. With ``counts=False`` it uses no
-    attempt, as suits a job that only waits for a rate limit. With ``whole_key=True``, the queue's other jobs with the
-    same key wait for the delay too.
-    """
-
-    counts = True  # also for a subclass that does not call this constructor
-    whole_key = False
-
-    def __init__(
-        self, reason: str = "", *, delay_s: Duration | None = None, counts: bool = True, whole_key: bool = False
-    ) -> None:
-        super().__init__(reason)
-        self.delay_s = delay_s
-        self.counts = counts
-        self.whole_key = whole_key
-
-
-class Reject(Exception):
-    """Raise this in a worker to reject a job without retries. It goes to the dead letters, with the reason."""
-
-
 class Acknowledger(Protocol):
     """The interface through which a job reports its outcome to its queue."""
 
@@ -87,7 +63,7 @@ class Acknowledger(Protocol):
     def entered(self, job: "Job[Any, Any]") -> None:
         """Record that ``async with job`` has begun. That block settles the job, so ``async for`` must not."""
 
-    def interrupted(self, job: "Job[Any, Any]", error: BaseException) -> None:
+    def interrupted(self, job: "Job[Any, Any]") -> None:
         """Record that ``async with job`` was cancelled, so that the job is released."""
 
 
@@ -228,7 +204,7 @@ class Job(JobFields[K, V]):
             await self.ack()
             return False
         if not isinstance(error, Exception):
-            self._acknowledger.interrupted(self, error)
+            self._acknowledger.interrupted(self)
             return False
         await self.failed(error)
         return True
@@ -236,18 +212,18 @@ class Job(JobFields[K, V]):
     async def failed(self, error: Exception) -> None:
         """Reject the job if ``error`` is Reject, and otherwise retry it. Unexpected exceptions are also logged."""
         if isinstance(error, Reject):
-            await self.reject(describe(error, named=False) or "rejected")
+            await self.reject(reason_of(error))
             return
         delay_ms = None
         if isinstance(error, Retry):
             try:
                 delay_ms, how = delay_ms_of(error.delay_s), retry_type(counts=error.counts, whole_key=error.whole_key)
-                await self._acknowledger.settle(self, how, delay_ms, describe(error, named=False))
+                await self._acknowledger.settle(self, how, delay_ms, reason_of(error))
                 return
             except ConfigError as refused:
                 error = refused
         log.error("%r failed.", self, exc_info=error)
-        await self._acknowledger.settle(self, RETRY, delay_ms, describe(error))
+        await self._acknowledger.settle(self, RETRY, delay_ms, reason_of(error))
 
 
 class JobInThread(Job[Any, Any]):
@@ -282,10 +258,15 @@ class JobInThread(Job[Any, Any]):
         self._calls.append(call)
         return call
 
-    async def complete_calls(self) -> Exception | None:
+    @property
+    def has_calls(self) -> bool:
+        return bool(self._calls)
+
+    @staticmethod
+    async def complete_calls(job: Job[Any, Any]) -> Exception | None:
         """Run the handler's unawaited ``ack``, ``retry`` and ``reject`` calls. Returns the first error, or None."""
         errors = []
-        for call in self._calls:
+        for call in job._calls if isinstance(job, JobInThread) else ():
             if inspect.getcoroutinestate(call) == inspect.CORO_CREATED:
                 try:
                     await call

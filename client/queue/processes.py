@@ -18,7 +18,7 @@ import struct
 import sys
 import traceback
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 from functools import partial, reduce
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, BinaryIO, NamedTuple
@@ -29,7 +29,9 @@ from ottla.common.tasks import wait_at_most
 
 from ..errors import OttlaError
 from ..runtime.handlers import completed, describe, end_if_forked, needs_await, with_hook
-from .job import Job, JobFields, Reject, Retry
+from ..runtime.retries import Reject, Retry
+from ..runtime.traces import is_configured
+from .job import Job, JobFields
 from .runner import NotBegun
 
 if TYPE_CHECKING:
@@ -258,10 +260,14 @@ class ProcessPool:
 
         Also raises TimeoutError, ChildProcessError if the process dies, and NotLoaded if a new one cannot start.
         """
-        child = await self._free_child()
+        child, carrier = await self._free_child(), None
+        if is_configured():
+            from ..runtime.spans import current_carrier
+
+            carrier = current_carrier()
         try:
             async with asyncio.timeout(self._timeout_s):
-                response = await child.ask(job.record, job.locked, job.attempt, job.last_attempt)
+                response = await child.ask(carrier, job.record, job.locked, job.attempt, job.last_attempt)
         except TimeoutError:
             await child.kill()
             raise TimeoutError(f"the job took longer than {self._timeout_s:g} s, so its process was killed") from None
@@ -310,8 +316,8 @@ def _serve(stream: BinaryIO) -> None:
         respond(JobFailure(reason), None)
         return
     respond(None, None)
-    while fields := receive():
-        respond(*caller.outcome(JobFields(*fields)))
+    while message := receive():
+        respond(*caller.outcome(JobFields(*message[1:]), message[0]))
     caller.loop.close()
 
 
@@ -324,10 +330,11 @@ class _Caller:
         self._pid = os.getpid()
         self.loop = asyncio.Runner()
 
-    def outcome(self, job: JobFields[Any, Any]) -> tuple[JobFailure | None, Any]:
-        """Run a job, and return the response for the parent."""
+    def outcome(self, job: JobFields[Any, Any], carrier: dict[str, str] | None) -> tuple[JobFailure | None, Any]:
+        """Run a job, and return the response for the parent. ``carrier`` is the context of the parent's span."""
         try:
-            value = self._call(job)
+            with _traced(job, carrier):
+                value = self._call(job)
         except (Reject, Retry) as error:
             return JobFailure.of(error), None
         except BaseException as error:
@@ -358,6 +365,15 @@ class _Caller:
             end_if_forked(self._pid, error)
             raise
         end_if_forked(self._pid, None)
+
+
+def _traced(job: JobFields[Any, Any], carrier: dict[str, str] | None) -> AbstractContextManager[object]:
+    """Return the context of a job's span. The handler's module may configure OpenTelemetry only in this process."""
+    if not is_configured():
+        return nullcontext()
+    from ..runtime.spans import Processing, continuing
+
+    return Processing(job, None).block() if carrier is None else continuing(carrier)
 
 
 def _default_signals() -> None:

@@ -4,12 +4,12 @@ import asyncio
 import logging
 import weakref
 from collections import deque
-from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Sequence
+from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
 from contextlib import suppress
 from functools import partial
 from math import inf
 from types import TracebackType
-from typing import Any, Self
+from typing import Any, Self, cast
 
 from ottla.common.durations import Duration
 from ottla.common.tasks import TaskSet
@@ -20,19 +20,18 @@ from ..cluster.coordinator import GroupCoordinatorClient
 from ..cluster.delays import check_delay
 from ..cluster.grants import advising_grants, to_consume
 from ..cluster.metadata import Cluster
-from ..cluster.tasks import despite_cancellation
 from ..consume.reader import Decoding, decoded
 from ..consume.starts import Start, share_group_start
 from ..errors import LockLost, OttlaError, TopicNotFound, error_for
 from ..records import K, V
+from ..runtime.cleanup import despite_cancellation
 from ..runtime.handlers import Around, describe, with_hook
-from ..runtime.holders import Holder, current_holder
+from ..runtime.stopping import GRACE_S, finishing_at_sigterm, grace_of, let_others_finish
 from ..serializers import UndecodableRecord
 from .job import AcquiredJob, Job, QueueTopic
 from .job_fetcher import RENEWAL_FORBIDDEN, OnAcknowledged
-from .runner import GRACE_S, JobSource, Outcomes, Runner, grace_of, run_options
+from .runner import JobSource, Outcomes, Runner, job_id, run_options
 from .shared_fetcher import QueueCallbacks, SharedFetcher, SharedFetchers
-from .sigterm import finishing_at_sigterm, let_others_finish
 from .turns import PrefetchTurns
 
 log = logging.getLogger("ottla.client")
@@ -54,7 +53,7 @@ DRAIN_S = 10.0
 SUSPECT_S = 1.0
 """No jobs are fetched until a suspect has run this long, since most jobs that kill their worker do so at once."""
 
-Handler = Callable[[Job[K, V]], Awaitable[object] | object]
+Handler = Callable[[Job[K, V]], object] | Callable[[list[Job[K, V]]], object]
 
 
 class OpenTimeout(OttlaError, TimeoutError):
@@ -96,7 +95,9 @@ class Queue[K = bytes, V = bytes]:
         self._turns = PrefetchTurns(self._ready)
         self._waiting: deque[asyncio.Future[Job[K, V] | None]] = deque()
         self._in_progress: dict[Job[K, V], float] = {}  # and since when
-        self._holders: dict[Job[K, V], Holder] = {}  # of the jobs of loops, and of interrupted blocks
+        # The current job of each loop, and whether that loop still exists. A job of a cancelled block has no loop.
+        self._looped: dict[Job[K, V], Callable[[], object]] = {}
+        self._loops_of_tasks: dict[asyncio.Task[Any] | None, JobLoop[K, V]] = {}  # for calls of ``anext(queue)``
         self._passed: dict[Job[K, V], None] = {}  # finished by their loops, but not acknowledged yet
         self._failure: OttlaError | None = None
         self._renewing: asyncio.Task[None] | None = None
@@ -113,10 +114,20 @@ class Queue[K = bytes, V = bytes]:
         self._drain_until_s = self._drain_deadline_s = 0.0
         self._running_s, self._resumed_s = inf, -inf  # when the process last ran, and last continued after a pause
         self._recalling: asyncio.Task[None] | None = None
+        self._batch = 1  # how many jobs a free slot takes
+        self._loop: asyncio.AbstractEventLoop | None = None
         self._runners: set[Runner] = set()
         self.outcomes = Outcomes()  # of all calls of ``run``
         self._source = JobSource(
-            self._next_job, self._finish, partial(self._acknowledge, how=GIVE_BACK), {}, self.outcomes, self._ready
+            group,
+            self._next_job,
+            self._take_ready,
+            self._put_back,
+            self._finish,
+            self._give_back,
+            {},
+            self.outcomes,
+            self._ready,
         )
 
     @property
@@ -127,7 +138,7 @@ class Queue[K = bytes, V = bytes]:
     # --- lifecycle ---------------------------------------------------------------------------------------------------
 
     async def __aenter__(self) -> Self:
-        self._cluster.check_loop()
+        self._loop = self._cluster.check_loop()
         if self._closed:
             raise OttlaError("the queue is closed.", code="OTTLA-CLOSED", hint="Make a new one.")
         with advising_grants(to_consume(self.topics, self.group)):
@@ -188,11 +199,9 @@ class Queue[K = bytes, V = bytes]:
         if self._closed or self._fetcher is None:
             return
         self._closed = True
-        for holder in self._holders.values():
-            holder.note_cancellation()
-            if error is not None and (holder.is_caller() or holder.has_finished()):
-                holder.interrupt(error)
-        self._acknowledge_held(finishes=kind is None)
+        if isinstance(error, Exception):
+            for job in [job for job in self._looped if not job.settled]:
+                self._acknowledge(job, RETRY, None, describe(error))
         self._acknowledge_passed(list(self._passed))
         for job in self._jobs():
             self._acknowledge(job, GIVE_BACK)
@@ -242,7 +251,7 @@ class Queue[K = bytes, V = bytes]:
         return [*self._in_progress, *self._ready]
 
     def _free_slots(self) -> int:
-        return min(self._wanted(), len(self._waiting) - len(self._ready))
+        return min(self._wanted(), len(self._waiting) * self._batch - len(self._ready))
 
     def _wanted(self) -> int:
         """Return how many more jobs to fetch: one for each free slot, plus what the slots can finish within AHEAD_S."""
@@ -257,7 +266,7 @@ class Queue[K = bytes, V = bytes]:
             return max(0, min(room, len(self._waiting)) - len(self._ready))
         slots = len(self._waiting) + len(self._in_progress)
         ahead = int(slots * AHEAD_S / self._job_s) if self._job_s < AHEAD_S and self._reads_ahead else 0
-        return len(self._waiting) + min(ahead, AHEAD_MAX) - len(self._ready)
+        return len(self._waiting) * self._batch + min(ahead, AHEAD_MAX) - len(self._ready)
 
     def _arrived(self, found: Sequence[AcquiredJob]) -> None:
         if self._closed:  # it leaves its fetcher only in a later turn of the event loop
@@ -412,54 +421,69 @@ class Queue[K = bytes, V = bytes]:
                 self._give_back(job)
             raise
 
+    def _take_ready(self, count: int) -> list[Job[K, V]]:
+        """Return up to ``count`` prefetched jobs, for a slot that has just got one. None of them is still running."""
+        jobs: list[Job[K, V]] = []
+        while len(jobs) < count and self._ready and not self._suspects and not self._stopped:
+            if self._ready[0].locked.acquisition > 1 and job_id(self._ready[0]) in self._source.running:
+                break
+            jobs.append(job := self._ready.popleft())
+            self._in_progress[job] = self._moved_s
+        return jobs
+
+    def _put_back(self, jobs: list[Job[K, V]]) -> None:
+        """Undo ``_take_ready`` for jobs that have not begun."""
+        for job in reversed(jobs):
+            if self._stopped or self._suspects:
+                self._give_back(job)
+            elif self._in_progress.pop(job, None) is not None:
+                self._ready.appendleft(job)
+        if jobs:
+            self._dispatch()
+
     def _give_back(self, job: Job[K, V]) -> None:
         """Release a job that was taken for the application, but has not reached it."""
         if not job.settled:
             self._acknowledge(job, GIVE_BACK)
 
-    def __aiter__(self) -> AsyncIterator[Job[K, V]]:
-        jobs = _JobLoop(self)
-        weakref.finalize(jobs, self._note_cancellations).atexit = False  # before the task can catch the cancellation
-        return jobs
-
-    def _note_cancellations(self) -> None:
-        for holder in list(self._holders.values()):
-            if holder.is_caller():
-                holder.note_cancellation()
+    def __aiter__(self) -> "JobLoop[K, V]":
+        return JobLoop(self)
 
     def __anext__(self) -> Coroutine[Any, Any, Job[K, V]]:
-        """Return the next job, and acknowledge the caller's last one unless it was settled. Raises as ``take`` does."""
-        # The holder is the caller, and not the short task in which ``asyncio.wait_for`` may run the coroutine.
-        holder = current_holder()
-        self._acknowledge_held(finishes=True)
-        return self._next_for(holder)
+        """Return the next job, and acknowledge the task's last one unless it was settled. Raises as ``take`` does."""
+        if (task := asyncio.current_task()) not in self._loops_of_tasks:
+            self._loops_of_tasks[task] = JobLoop(self)
+            if task is not None:
+                task.add_done_callback(self._loops_of_tasks.pop)
+        return self._loops_of_tasks[task].__anext__()
 
-    async def _next_for(self, holder: Holder) -> Job[K, V]:
+    async def _next_in(self, loop: "JobLoop[K, V]") -> Job[K, V]:
+        previous, loop.job = loop.job, None
+        if previous is None:
+            self._retry_left(list(self._looped))
+        elif previous in self._looped and self._looped[previous]() is loop:
+            del self._looped[previous]
+            if not previous.settled:
+                self._pass(previous)
         if (job := await self._next_job()) is None:
             raise StopAsyncIteration
-        self._holders[job] = holder
+        loop.job, self._looped[job] = job, weakref.ref(loop)
         return job
 
-    def interrupted(self, job: Job[Any, Any], error: BaseException) -> None:
-        holder = self._holders[job] = current_holder()
-        holder.interrupt(error)
+    def interrupted(self, job: Job[Any, Any]) -> None:
+        self._looped[job] = lambda: None
 
-    def _acknowledge_held(self, *, finishes: bool) -> None:
-        """Settle the jobs that ``async for`` loops have yielded but not settled.
+    def _retry_left(self, jobs: list[Job[K, V]]) -> None:
+        """Retry those of these jobs that the program has not settled, although it has left their loops.
 
-        A job is released if its holder, the task or thread of the loop, was interrupted. With ``finishes``, a job is
-        acknowledged if its holder is the caller or has ended normally.
+        The attempt counts, or a program that begins a new loop after each error would try one job for ever.
         """
-        for job, holder in list(self._holders.items()):
-            if job.settled:
-                pass
-            elif (error := holder.interruption) is not None:
-                self._release(job, error, goes_on=not (holder.has_ended or self._closed or self._stopped))
-            elif finishes and (holder.is_caller() or holder.has_ended):
-                self._pass(job)
-            else:
-                continue
-            del self._holders[job]
+        for job in jobs:
+            if job in self._looped and self._looped[job]() is None:
+                del self._looped[job]
+                if not job.settled:
+                    log.warning("%r is tried again, because its loop or block was left before it was settled.", job)
+                    self._acknowledge(job, RETRY, None, "its loop or block was left before it was settled")
 
     def _pass(self, job: Job[K, V]) -> None:
         """Defer the acknowledgement of an ``async for`` job, so that a new task can enter ``async with job`` first."""
@@ -481,7 +505,7 @@ class Queue[K = bytes, V = bytes]:
             self._acknowledge_after_tasks()
 
     def entered(self, job: Job[Any, Any]) -> None:
-        self._holders.pop(job, None)
+        self._looped.pop(job, None)
         if job in self._passed:
             del self._passed[job]
             job.settled = False
@@ -492,18 +516,6 @@ class Queue[K = bytes, V = bytes]:
                 "its job when it asks for the next one. To pass jobs to other tasks or threads, use take() or run().",
                 job,
             )
-
-    def _release(self, job: Job[K, V], error: BaseException, *, goes_on: bool) -> None:
-        """Return an interrupted job to the queue.
-
-        This counts as a failed attempt if ``error`` is an Exception, or if the worker keeps running (``goes_on``).
-        """
-        if isinstance(error, Exception) or goes_on:
-            if not self._closed:
-                log.error("%r was interrupted, and is tried again.", job, exc_info=error)
-            self._acknowledge(job, RETRY, None, describe(error))
-        else:
-            self._acknowledge(job, GIVE_BACK)
 
     def _finish(self, job: Job[K, V]) -> None:
         """Acknowledge a job without waiting for the response. A lost lock is only logged."""
@@ -566,14 +578,16 @@ class Queue[K = bytes, V = bytes]:
         self._running_s = clock.monotonic()
         while True:
             self._note_running(now_s := clock.monotonic())
-            self._acknowledge_held(finishes=False)
             self._give_back_unused(now_s)
             self._limit_drain(now_s)
             held = self._jobs()
             known = locks_s
             locks_s = {job: known[job] if job in known else max(0.3, job.until_s - now_s) for job in held}
             for job, lock_s in locks_s.items():
-                if job.until_s - now_s <= lock_s * (1 - 1 / RENEWALS):
+                if job.until_s - now_s > lock_s * (1 - 1 / RENEWALS):
+                    continue
+                self._retry_left([job])  # only now, since the program may settle a job after ``break``
+                if not job.settled:
                     job.until_s = now_s + lock_s
                     self._acknowledge(job, RENEW, on_done=partial(self._renewed, job))
             assert self._fetcher is not None
@@ -622,12 +636,13 @@ class Queue[K = bytes, V = bytes]:
         handler: Handler[K, V],
         *,
         concurrency: int = 10,
+        batch: int | None = None,
         timeout_s: Duration | None = None,
         rate: float | None = None,
         limit: int | None = None,
         stop_on_sigterm: bool | None = None,
         grace_s: Duration = GRACE_S,
-        around: Around[Job[K, V]] | None = None,
+        around: Around[Any] | None = None,
     ) -> None:
         """Call ``handler`` with each job, for up to ``concurrency`` jobs at a time, until stopped or cancelled.
 
@@ -635,6 +650,9 @@ class Queue[K = bytes, V = bytes]:
         last attempt it goes to the dead letters. Raising Retry or Reject chooses the outcome. A handler that is no
         coroutine function runs in a thread. Any handler that exceeds ``timeout_s`` fails, and is cancelled unless it is
         in a thread. At most ``rate`` jobs begin per second, and ``run`` returns after ``limit`` jobs.
+
+        With ``batch``, the handler gets a list of up to so many jobs that are ready, and its outcome applies to those
+        that it has not settled. If it raises another exception than Retry, each job is tried again in a list of one.
 
         After ``stop``, running jobs have ``grace_s`` to end. SIGTERM calls ``stop``, and a second one ends the grace
         period. By default, SIGTERM is handled only if the program has no signal handler for it, and the process then
@@ -653,62 +671,67 @@ class Queue[K = bytes, V = bytes]:
             async with client.queue("orders", group="workers") as queue:
                 await queue.run(pack, concurrency=4)
         """
-        hooked = with_hook(handler, around)
-        options = run_options(concurrency, timeout_s, grace_s, rate, limit)
+        hooked = with_hook(cast("Callable[[Any], object]", handler), around)
+        options = run_options(concurrency, batch, timeout_s, grace_s, rate, limit)
         await let_others_finish(stop_on_sigterm)
         runner = Runner(self._source, hooked, options)
-        loop = asyncio.get_running_loop()
-
-        def stop(seconds: float | None) -> None:
-            runner.is_stopping = True
-            loop.call_soon_threadsafe(self._stop_by_signal, seconds)
-
         self._check_open()
         assert self._fetcher is not None
         self._reads_ahead &= rate is None and limit is None
+        self._batch = min(batch or 1, limit or batch or 1)
         before = self.outcomes.interrupted
-        with finishing_at_sigterm(stop_on_sigterm, stop, options.grace_s):
+        with finishing_at_sigterm(stop_on_sigterm, self._stop_by_signal, options.grace_s):
             self._runners.add(runner)
             try:
                 await runner.run(self._fetcher.job_fetcher.flush_acknowledgements)
             finally:
                 self._runners.discard(runner)
+                self._batch = 1
             self._has_waited = self._stopped
             if count := self.outcomes.interrupted - before:
                 log.warning("Jobs that did not end within the grace period are given back: %d.", count)
             await self._fetcher.recall(RECALL_S)
 
     def _stop_by_signal(self, grace_s: float | None) -> None:
-        if grace_s is None and self._in_progress:
-            log.warning(
-                "SIGTERM: waiting for the running jobs (%d). A second one stops at once.", len(self._in_progress)
+        if grace_s is None and (count := len(self._in_progress)):
+            self._soon(
+                partial(log.info, "SIGTERM: waiting for the running jobs (%d). A second one stops at once.", count)
             )
         self.stop(grace_s=grace_s)
 
     def stop(self, *, grace_s: Duration | None = None) -> None:
-        """Take no more jobs, and give back those that were read ahead. Returns at once.
+        """Take no more jobs, and give back those that were read ahead.
 
         ``run`` returns and ``async for`` ends once the running jobs are done. ``run`` gives back those that exceed the
         grace period, and cancels them unless they are in threads. ``grace_s`` overrides that period, and a later call
-        can shorten it.
+        can shorten it. This returns at once, and any thread or signal handler may call it.
         """
         seconds = None if grace_s is None else grace_of(grace_s)
         self._stopped = True
+        for runner in self._runners.copy():
+            runner.stop.request(seconds)
+        self._soon(self._stop_taking)
+
+    def _soon(self, function: Callable[[], object]) -> None:
+        if self._loop is not None:
+            with suppress(RuntimeError):  # the loop is closed
+                self._loop.call_soon_threadsafe(function)
+
+    def _stop_taking(self) -> None:
         if self._fetcher is not None and not self._closed:
             self._give_back_ready()
             self._recalling = self._recalling or asyncio.create_task(self._fetcher.recall(), name="ottla-recall")
         while self._waiting:
             if not (waiting := self._waiting.popleft()).done():
                 waiting.set_result(None)
-        for runner in self._runners:
-            runner.stop(seconds)
 
 
-class _JobLoop(AsyncIterator[Job[K, V]]):
-    """The iterator of an ``async for`` over a queue. Its finalizer tells the queue that the loop was left."""
+class JobLoop[K, V](AsyncIterator[Job[K, V]]):
+    """The iterator of one loop over a queue. Asking it for the next job acknowledges its last ``job``."""
 
     def __init__(self, queue: Queue[K, V]) -> None:
         self._queue = queue
+        self.job: Job[K, V] | None = None
 
     def __anext__(self) -> Coroutine[Any, Any, Job[K, V]]:
-        return self._queue.__anext__()
+        return self._queue._next_in(self)

@@ -1,14 +1,16 @@
-"""Calls the handlers that users give to ``run`` of a queue or a consumer, with their hooks."""
+"""The forms of handlers: checks them, wraps them in their hooks, and provides the threads for plain functions."""
 
 import asyncio
 import contextvars
 import inspect
 import os
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, AbstractContextManager, AsyncExitStack, ExitStack, suppress
+from functools import lru_cache
+from types import AsyncGeneratorType, GeneratorType
 from typing import Any, TypeVar
 
-from ottla.common.tasks import is_async
+from ottla.common.tasks import TaskSet, is_async
 
 from ..errors import ConfigError
 from .native_threads import SimpleQueue, start_thread
@@ -32,9 +34,15 @@ def check_handler(handler: object) -> None:
 
 def needs_await(result: object) -> bool:
     """Return whether a handler's result is awaitable. Raises TypeError for a generator, which nothing would run."""
-    if inspect.isgenerator(result) or inspect.isasyncgen(result):
+    kind: Any = type(result)
+    return _is_awaitable_type(kind)
+
+
+@lru_cache(1_000)
+def _is_awaitable_type(kind: type) -> bool:
+    if kind in (GeneratorType, AsyncGeneratorType):
         raise TypeError("the handler has returned a generator, whose body has not run")
-    return inspect.isawaitable(result)
+    return issubclass(kind, Awaitable)
 
 
 def end_if_forked(pid: int, error: BaseException | None) -> None:
@@ -56,9 +64,10 @@ def describe(error: BaseException, *, named: bool = True) -> str:
     return f"{type(error).__name__}: {text}".removesuffix(": ") if named else text
 
 
-async def completed(result: Any) -> Any:
+async def completed(result: Any, *, is_awaited: bool = False) -> Any:
     """Await the result of a handler, and any coroutine that it returns because of a forgotten ``await``."""
-    result = await result
+    if not is_awaited:
+        result = await result
     while result is not None and needs_await(result) and inspect.iscoroutine(result):
         result = await result
     return result
@@ -111,7 +120,7 @@ def _is_generator(function: object) -> bool:
 
 
 Outcome = tuple[Any, BaseException | None]
-"""What a handler has returned, if that must be awaited, and what it has raised."""
+"""What a handler has returned, and what it has raised."""
 
 
 class HandlerThreads:
@@ -124,11 +133,12 @@ class HandlerThreads:
         self._loop = asyncio.get_running_loop()
         self._calls: SimpleQueue[Callable[[], None] | None] = SimpleQueue()
         self._count = self._busy = 0
+        self._awaited = TaskSet()  # by the threads
 
     def call(self, function: Callable[[T], object], item: T) -> "asyncio.Future[Outcome]":
         """Call ``function(item)`` in a thread, and return a future of the pair ``(result, exception)``.
 
-        ``result`` is the return value if that is awaitable, and the caller must then await it. Otherwise it is None.
+        The caller must await ``result`` if that is awaitable.
         """
         outcome: asyncio.Future[Outcome] = self._loop.create_future()
         context = contextvars.copy_context()
@@ -136,13 +146,12 @@ class HandlerThreads:
         def call() -> None:
             pid = os.getpid()
             try:
-                result = context.run(function, item)
-                returned: Outcome = result if needs_await(result) else None, None
+                needs_await(result := context.run(function, item))
+                returned: Outcome = result, None
             except BaseException as error:
                 returned = None, error
             end_if_forked(pid, returned[1])
-            with suppress(RuntimeError):  # the loop is closed
-                self._loop.call_soon_threadsafe(self._returned, outcome, returned)
+            self.soon(lambda: self._returned(outcome, returned))
 
         if self._busy == self._count:
             start_thread(self._serve, "ottla-job")
@@ -150,6 +159,21 @@ class HandlerThreads:
         self._busy += 1
         self._calls.put(call)
         return outcome
+
+    def soon(self, function: Callable[[], object]) -> None:
+        """From any thread, schedule ``function`` in the event loop, unless that is closed."""
+        with suppress(RuntimeError):
+            self._loop.call_soon_threadsafe(function)
+
+    def in_loop(self, make: Callable[[], Awaitable[Any]]) -> Any:
+        """From one of the threads, await ``make()`` in the event loop. ``close`` cancels that."""
+        ended: SimpleQueue[asyncio.Task[Any]] = SimpleQueue()
+
+        async def wait() -> Any:
+            return await make()
+
+        self._loop.call_soon_threadsafe(lambda: self._awaited.begin(wait()).add_done_callback(ended.put))
+        return ended.get().result()
 
     def _serve(self) -> None:
         while (call := self._calls.get()) is not None:
@@ -162,5 +186,6 @@ class HandlerThreads:
 
     def close(self) -> None:
         """Let the threads end once their pending calls are done. This does not wait for them."""
+        self._awaited.cancel()
         for _ in range(self._count):
             self._calls.put(None)

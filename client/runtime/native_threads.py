@@ -15,7 +15,6 @@ from collections import deque
 from collections.abc import Callable
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import AbstractContextManager, suppress
-from contextvars import ContextVar
 from functools import partial
 from typing import Any, ParamSpec, TypeVar
 
@@ -27,9 +26,6 @@ T = TypeVar("T")
 SimpleQueue = _queue.SimpleQueue
 """The queue of the standard library. gevent replaces ``queue.SimpleQueue`` with one for greenlets."""
 KEEP_ALIVE_S = 86_400.0
-
-calling_thread: ContextVar[threading.Thread | None] = ContextVar("calling_thread", default=None)
-"""The thread of the blocking SDK's user that waits for the current task."""
 
 
 def _original(name: str) -> Any:

@@ -5,7 +5,7 @@ import signal
 import threading
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext
+from contextlib import contextmanager
 from typing import Any
 
 from ..errors import ConfigError
@@ -139,17 +139,3 @@ def stopped_by_sigterm(stop: Callable[[float | None], None]) -> Iterator[None]:
             _sigterm.stops.remove(stop)
             if not _sigterm.stops:
                 _sigterm.restore()
-
-
-def stopping_on_sigterm(
-    wanted: bool | None, stop: Callable[[], object], exit_with: Callable[[int], object]
-) -> AbstractContextManager[None]:
-    """Return a context in which the first SIGTERM calls ``stop``, and the second ``exit_with``.
-
-    The context does nothing if ``wanted`` is False, or if it is None and the program has its own SIGTERM handler.
-    """
-
-    def on_signal(grace_s: float | None) -> None:
-        stop() if grace_s is None else exit_with(128 + signal.SIGTERM)
-
-    return stopped_by_sigterm(on_signal) if (is_sigterm_unhandled() if wanted is None else wanted) else nullcontext()

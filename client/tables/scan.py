@@ -11,7 +11,6 @@ from ottla.protocol.offsets import EARLIEST, LATEST
 from ..cluster.grants import advising_grants, to_consume
 from ..cluster.metadata import Cluster
 from ..cluster.origins import fetch_ancestry
-from ..cluster.tasks import despite_cancellation
 from ..consume.fetcher import Fetcher
 from ..consume.offsets import look_up, offsets_for_time
 from ..consume.options import ConsumerOptions, FetchedBatch, PartitionState
@@ -19,6 +18,7 @@ from ..consume.reader import Decoding, RecordReader
 from ..consume.starts import START_HINT, Time, parse_start
 from ..errors import ConfigError, OttlaError, TopicNotFound, no_partition
 from ..records import RecordColumns
+from ..runtime.cleanup import despite_cancellation
 
 CHUNK_RECORDS = 8192
 CHUNK_BYTES = 4 << 20

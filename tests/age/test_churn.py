@@ -81,6 +81,7 @@ async def sdk(scene):
         await scene.client.get(name, b"k")
         async with scene.client.consumer(name, group=name) as consumer:
             await anext(consumer)
+            await consumer.commit()
         await scene.admin.set_queue(f"{name}-queue", rate=1000)
         async with scene.client.queue([name, "lasting"], group=f"{name}-queue") as queue:
             await (await queue.take()).ack()

@@ -59,6 +59,7 @@ def test_a_group_that_has_read_all_records_has_not_lost_the_deleted_markers():
             async with client.consumer("t", group="monthly") as consumer:
                 async for record in consumer:
                     assert record.value == value
+                    await consumer.commit()
                     break
             await client.admin.delete_records("t", {0: record.offset + 2})
 

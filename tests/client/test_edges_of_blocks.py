@@ -9,8 +9,8 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client import sync
-from ottla.client.cluster.tasks import despite_cancellation
 from ottla.client.consume import offsets
+from ottla.client.runtime.cleanup import despite_cancellation
 from ottla.client.testing import cluster
 from tests.client.consumers import SECONDS_MAX, soon
 from tests.helpers.polling import until

@@ -28,6 +28,7 @@ async def test_a_member_alone_reads_everything_and_the_next_continues_where_it_l
             assert sorted(await take(consumer, 30)) == [(p, o) for p in range(3) for o in range(10)]
             assert len(consumer.assignment) == 3
             assert set(consumer.lag().values()) == {0}
+            await consumer.commit()
         assert cluster.groups.offsets == {("t", number): 10 for number in range(3)}
         assert not cluster.groups.members  # it left at once
         fill(topic, 1, 2)
@@ -343,7 +344,7 @@ async def test_a_static_member_keeps_its_assignment_and_a_taken_name_is_waited_f
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 3)
         async with in_group(client, instance_id="one") as consumer:
-            await take(consumer, 1)
+            await take(consumer, 2)
             async with in_group(client, instance_id="one") as twin:
                 reading = asyncio.create_task(twin.__anext__())
                 seen = len(cluster.groups.heartbeats)
@@ -417,9 +418,10 @@ async def test_a_batch_that_is_given_up_while_it_fills_is_not_passed_over() -> N
         seen = len(cluster.groups.heartbeats)
         await until(lambda: len(cluster.groups.heartbeats) > seen + 3)
         assert cluster.groups.offsets.get(("t", 0), 0) == 0
-        assert [r.offset for r in await soon(anext(consumer.batches(max_records=3)))] == [0, 1, 2]
+        batches = consumer.batches(max_records=3, max_wait=SECONDS_MAX)
+        assert [r.offset for r in await soon(anext(batches))] == [0, 1, 2]
         with pytest.raises(TimeoutError):
-            await asyncio.wait_for(anext(consumer.batches(max_records=6, max_wait=SECONDS_MAX)), 0.3)
+            await asyncio.wait_for(anext(batches), 0.3)
         await consumer.close()
         assert cluster.groups.offsets["t", 0] == 3
 

@@ -13,8 +13,9 @@ from opentelemetry.sdk.trace.export import SimpleSpanProcessor
 from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanExporter
 
 import ottla.client as ottla
-from ottla.client import instrumentation, sync
+from ottla.client import sync
 from ottla.client.instrumentation import instrument, processing
+from ottla.client.runtime import spans as sdk_spans, traces
 from ottla.client.testing import LocalCluster, cluster
 
 pytestmark = pytest.mark.slow
@@ -37,7 +38,8 @@ def figures(monkeypatch: pytest.MonkeyPatch) -> Iterator[InMemoryMetricReader]:
     provider.add_span_processor(SimpleSpanProcessor(SPANS))
     monkeypatch.setattr(trace, "get_tracer", provider.get_tracer)
     monkeypatch.setattr(metrics, "get_meter", MeterProvider([figures], shutdown_on_exit=False).get_meter)
-    monkeypatch.setattr(instrumentation, "_tools", instrumentation._Instruments())
+    monkeypatch.setattr(sdk_spans, "_tools", sdk_spans._Instruments())
+    monkeypatch.setattr(traces, "is_instrumented", False)
     yield figures
     SPANS.clear()
 
@@ -89,3 +91,20 @@ def test_a_blocking_commit_has_a_span(servers: LocalCluster) -> None:
     with instrument(sync.connect(servers)) as client, client.consumer("orders", group="blocking") as consumer:
         consumer.commit()
     assert spans()["commit"].attributes["messaging.consumer.group.name"] == "blocking"
+
+
+@pytest.mark.parametrize("kind", ["consumer", "queue"])
+async def test_a_configured_program_needs_no_wrapper_and_gets_no_second_span_from_one(servers, monkeypatch, kind):
+    async with ottla.connect(servers) as client, client.producer() as producer:
+        await producer.send("orders", b"untraced")
+        assert not spans()
+        monkeypatch.setattr(trace, "_TRACER_PROVIDER", TracerProvider())
+        await producer.send_columns("orders", iter([b"tea", b"milk"]))
+        async with client.transaction("shop") as transaction:
+            transaction.send_nowait("orders", b"bread")
+        async with getattr(client, kind)("orders", group=kind) as reader:
+            await reader.run(lambda item: item.value == b"bread" and reader.stop(), concurrency=1, around=processing)
+    found = SPANS.get_finished_spans()
+    columns, single = (span.context.span_id for span in found if span.name == "send orders")
+    parents = [span.parent and span.parent.span_id for span in found if span.name == "process orders"]
+    assert parents == [None, columns, columns, single]

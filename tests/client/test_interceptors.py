@@ -1,5 +1,6 @@
 """A consumer stays usable when functions of the user fail: interceptors, codecs and ``on_error``."""
 
+import asyncio
 from collections.abc import Callable
 from typing import Any
 
@@ -56,6 +57,7 @@ async def test_what_is_before_a_failure_is_handed_out_and_what_failed_is_the_nex
         async with client.consumer("t", **grouped, **WAYS[way](fails)) as consumer:
             batch = await soon(anext(consumer.batches(max_records=10)))
             assert [record.offset for record in batch] == list(range(5))
+            await (consumer.commit() if grouped else asyncio.sleep(0))
             for _ in range(2):  # it comes again, and passes over nothing
                 with pytest.raises(CallbackFailed, match="broken"):
                     await soon(anext(consumer.batches(max_records=10)))
@@ -64,7 +66,7 @@ async def test_what_is_before_a_failure_is_handed_out_and_what_failed_is_the_nex
             fails.broken = False
             batch = await soon(anext(consumer.batches(max_records=10)))
             assert [record.offset for record in batch] == list(range(5, 10))
-        assert cluster.groups.offsets.get(("t", 0), 10) == 10
+        assert cluster.groups.offsets.get(("t", 0), 5) == 5
 
 
 @pytest.mark.parametrize(

@@ -106,6 +106,7 @@ async def test_work_that_outlasts_a_switch(sites, client):
             await transaction
         await transact()
         await manual.commit()
+        await automatic.commit()
         assert [(await each.poll(10)).offset for each in (automatic, manual)] == [1, 1]
         await finished.ack()
         async with await queue.take() as job:

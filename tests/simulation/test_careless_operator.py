@@ -162,6 +162,7 @@ class Operator:
         await self.commit()
         async with self.client.consumer("t", group="g", start="earliest") as consumer:
             await consumer.poll(30)
+            await consumer.commit()
         offsets, attempts = await self.committed(), []
 
         async def remove():

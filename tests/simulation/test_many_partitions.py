@@ -132,6 +132,7 @@ def test_every_node_coordinates_groups(observers: int, coordinators: int) -> Non
             await producer.send("t", b"x")
         async with client.consumer("t", group="g") as consumer:
             async for _ in consumer:
+                await consumer.commit()
                 break
 
     async def story(cluster) -> None:

@@ -16,10 +16,7 @@ SECONDS_MAX = 120
 
 async def finish(client, group, count):
     async with client.queue("jobs", group=group) as queue:
-        async for _ in queue:
-            count -= 1
-            if not count:
-                return
+        await queue.run(lambda job: None, concurrency=1, limit=count)
 
 
 async def start_of(client):

@@ -128,9 +128,8 @@ class _Member:
                     continue
                 await self._handle(record)
                 await self._perhaps_commit(consumer)
-            if not order.auto_commit:
-                with contextlib.suppress(sdk.OttlaError):
-                    await consumer.commit()
+            with contextlib.suppress(sdk.OttlaError):
+                await consumer.commit()
 
     # --- the handler -------------------------------------------------------------------------------------------------
 

@@ -65,10 +65,8 @@ def test_on_revoked_commits_before_the_partition_goes(fake: FakeCluster) -> None
     assert not threads()
 
 
-@pytest.mark.parametrize(("failing", "committed"), [(False, 5), (True, 4)])
-def test_on_revoked_commits_what_the_handler_has_finished_and_no_more(
-    fake: FakeCluster, failing: bool, committed: int
-) -> None:
+@pytest.mark.parametrize("failing", [False, True])
+def test_on_revoked_commits_what_the_handler_has_finished_and_no_more(fake: FakeCluster, failing: bool) -> None:
     fill(fake.create("t"), 0, 50)
     box: list[GroupConsumer] = []
 
@@ -87,7 +85,7 @@ def test_on_revoked_commits_what_the_handler_has_finished_and_no_more(
                 read()
         else:
             read()
-    assert fake.groups.offsets["t", 0] == committed
+    assert fake.groups.offsets["t", 0] == 4
 
 
 def test_while_a_callback_waits_the_member_stays_and_others_read(fake: FakeCluster) -> None:

@@ -143,6 +143,7 @@ def test_what_ctrl_c_keeps_from_the_program_comes_again(servers, way):
         else:
             loops.append(reader.batches(1))
             offsets.add(next(loops[-1])[0].offset)
+            reader.commit()
 
     def close_and_read():
         tracer = sys.gettrace()

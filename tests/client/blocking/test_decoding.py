@@ -9,6 +9,7 @@ from typing import Any
 import pytest
 
 from ottla.client.client import connect as connect_async
+from ottla.client.errors import DeliveryFailed
 from ottla.client.produce.encoding import OutgoingRecord
 from ottla.client.serializers import UndecodableRecord, UnencodableRecord
 from ottla.client.sync import connect
@@ -105,24 +106,24 @@ def test_what_fails_is_the_next_until_it_is_sought_past(
     options: dict[str, Any] = {"value": Codec(fail)}
     if how == "an interceptor":
         options = {"interceptors": [lambda record: fail(record.offset) or record]}
-    with connect(fake.servers) as client:
-        with client.consumer("t", **grouped, **options) as consumer:
+    with connect(fake.servers) as client, client.consumer("t", **grouped, **options) as consumer:
+        begun = read(consumer)
+        assert [next(begun) for _ in range(5)] == list(range(5))
+        for _ in range(3):
+            with pytest.raises(UndecodableRecord, match="t-0: the value at offset 5"):
+                next(begun)
             begun = read(consumer)
-            assert [next(begun) for _ in range(5)] == list(range(5))
-            for _ in range(3):
-                with pytest.raises(UndecodableRecord, match="t-0: the value at offset 5"):
-                    next(begun)
-                begun = read(consumer)
-            if grouped:
-                assert consumer.position("t", 0) == 5
-                consumer.commit()
-                assert fake.groups.offsets["t", 0] == 5
-            else:
-                assert consumer.position(0) == 5
-            consumer.seek("t", 0, 6)
-            rest = read(consumer)
-            assert [next(rest) for _ in range(4)] == [6, 7, 8, 9]
         if grouped:
+            assert consumer.position("t", 0) == 5
+            consumer.commit()
+            assert fake.groups.offsets["t", 0] == 5
+        else:
+            assert consumer.position(0) == 5
+        consumer.seek("t", 0, 6)
+        rest = read(consumer)
+        assert [next(rest) for _ in range(4)] == [6, 7, 8, 9]
+        if grouped:
+            consumer.commit()
             assert fake.groups.offsets["t", 0] == 10
 
 
@@ -145,9 +146,10 @@ def test_what_is_skipped_is_passed_and_committed(fake: FakeCluster, grouped: dic
         with client.consumer("t", value=Codec(fail), on_error=note, **grouped) as consumer:
             records = read(consumer)
             assert [next(records) for _ in range(7)] == [1, 2, 3, 6, 7, 8, 9]
+            if grouped:
+                consumer.commit()
+                assert fake.groups.offsets["t", 0] == 10
         assert reported == [0, 4, 5]
-        if grouped:
-            assert fake.groups.offsets["t", 0] == 10
 
 
 @pytest.mark.parametrize("read", [one_by_one, in_batches])
@@ -216,6 +218,8 @@ def test_a_producer_encodes_in_the_thread_of_who_sends(fake: FakeCluster) -> Non
             producer.send("t", b"?")
         with pytest.raises(UnencodableRecord):
             producer.send_nowait("t", b"?").result(SECONDS_MAX)
+        with pytest.raises(DeliveryFailed):
+            producer.flush()
         assert threads == {threading.current_thread().name}
     assert [record.headers for record in fake.topics["t"].partitions[0].records()] == [
         (("sent", b"0"),),

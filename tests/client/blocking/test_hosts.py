@@ -86,7 +86,7 @@ def test_the_cells_of_a_notebook_share_a_client(servers, tmp_path, monkeypatch):
         "def send(value):\n    with client.producer() as producer:\n        producer.send('cells', value)\nsend(b'a')",
         "await asyncio.sleep(0)\nsend(b'b')\nconsumer = client.consumer('cells', group='cells')",
         "for record in consumer:\n    mistake(record)",
-        "print(consumer.poll(60).value)",
+        "print(consumer.poll(60).value)\nconsumer.commit()",
         "for batch in consumer.batches():\n    mistake(batch)",
         "consumer.close()\nprint(client.consumer('cells', group='cells').poll(60).value)\nclient.close()",
     ]
@@ -130,8 +130,8 @@ def handle(record):
         print("handling", flush=True)
         sys.stdin.readline()
 with ottla.connect(sys.argv[1]) as client, client.consumer("signals", group=sys.argv[2]) as consumer:
-    stop = consumer.stop
-    consumer.stop = lambda: (stop(), os.write(1, b"stopping\\n"))
+    stop = consumer._inner._request_stop
+    consumer._inner._request_stop = lambda grace_s: (stop(grace_s), os.write(1, b"stopping\\n"))
     try:
         consumer.run(handle)
     except KeyboardInterrupt:
@@ -148,8 +148,8 @@ async def handle(record):
         await is_readable.wait()
 async def main():
     async with ottla.connect(sys.argv[1]) as client, client.consumer("signals", group=sys.argv[2]) as consumer:
-        stop = consumer.stop
-        consumer.stop = lambda: (stop(), os.write(1, b"stopping\\n"))
+        stop = consumer._request_stop
+        consumer._request_stop = lambda grace_s: (stop(grace_s), os.write(1, b"stopping\\n"))
         try:
             await consumer.run(handle)
         except asyncio.CancelledError:
@@ -168,7 +168,7 @@ def records(servers):
 @pytest.mark.parametrize("sdk", ["blocking", "asyncio"])
 @pytest.mark.parametrize(("how", "code", "offset"), [("SIGTERM", 0, 4), ("twice", 143, 3), ("Ctrl-C", 0, 3)])
 def test_run_commits_only_finished_records_after_a_signal(servers, sdk, how, code, offset):
-    group = f"{sdk}-{how}"
+    group, code = f"{sdk}-{how}", code if sdk == "blocking" else 0  # only SystemExit interrupts the caller's thread
     default_ctrl_c = "import signal; signal.signal(signal.SIGINT, signal.default_int_handler)\n"
     program = command(default_ctrl_c + (BLOCKING if sdk == "blocking" else ASYNCIO), servers, group)
     with subprocess.Popen(program, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True) as worker:

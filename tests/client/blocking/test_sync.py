@@ -42,7 +42,7 @@ PAIRS = [
 NOT_FOR_USERS = {
     consumer.Consumer: {"handed_over", "decode_elsewhere", "stretches_to_end", "limit_memory"}
     | {"continue_at", "leader_epoch", "failure", "take_records"},
-    group_consumer.GroupConsumer: {"decode_elsewhere", "take_part"} | {"run_failed", "commit_finished"},
+    group_consumer.GroupConsumer: {"decode_elsewhere", "take_part"},
     producer.Producer: {"encoded", "send_encoded", "encoded_columns", "send_encoded_columns"},
     queue.Queue: {"settle", "entered", "interrupted"},
     transaction.Transaction: {"encoded", "send_encoded", "encoded_columns", "send_encoded_columns"},

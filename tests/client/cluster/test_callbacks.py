@@ -72,7 +72,7 @@ async def test_it_is_raised_at_the_next_record_and_the_member_leaves(which: str,
                 with pytest.raises(CallbackFailed):
                     await soon(call())
         if which == "on_revoked":
-            assert cluster.groups.offsets["t", 0] == 3
+            assert cluster.groups.offsets["t", 0] == 2, "the last record of take() is not finished"
 
 
 async def test_what_the_handler_works_on_is_finished_and_committed_before_others_get_it() -> None:
@@ -98,7 +98,7 @@ async def test_what_the_handler_works_on_is_finished_and_committed_before_others
             with pytest.raises(CallbackFailed):
                 await soon(anext(consumer))
             await until(lambda: not cluster.groups.members)
-            assert cluster.groups.offsets["t", 0] == 3
+            assert cluster.groups.offsets["t", 0] == 2, "the last record of take() is not finished"
 
 
 @pytest.mark.parametrize("early", [True, False])
@@ -116,7 +116,7 @@ async def test_where_nobody_has_asked_closing_raises_it_once(early: bool) -> Non
         assert is_reported(raised, "on_assigned" if early else "on_revoked")
         await soon(consumer.close())
         assert not cluster.groups.members
-        assert cluster.groups.offsets.get(("t", 0)) == (None if early else 2)
+        assert cluster.groups.offsets.get(("t", 0)) == (None if early else 1)
 
 
 async def test_a_block_that_is_left_by_it_raises_it_once() -> None:

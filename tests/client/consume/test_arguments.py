@@ -29,7 +29,7 @@ async def test_a_seek_to_what_is_no_offset_is_refused_and_moves_nothing(offset: 
             with pytest.raises(ConfigError):
                 await soon(consumer.seek("t", 0, offset))
             assert (await soon(anext(consumer))).offset == 1
-        assert cluster.groups.offsets.get(("t", 0), 2) == 2
+        assert cluster.groups.offsets.get(("t", 0), 1) == 1
 
 
 OF_A_TOPIC: dict[str, Callable[[Any], Any]] = {

@@ -101,13 +101,18 @@ async def test_cancelled_anywhere_it_continues_where_it_was(seed: int, grouped: 
         for number in range(PARTITIONS):
             fill(topic, number, RECORDS // 2, per_batch=3)
         shown = Shown()
+
+        async def finish(records: list[Any] | None) -> None:
+            shown.add(records or [])
+            if records and isinstance(consumer, GroupConsumer):  # each read is a loop of its own
+                await soon(consumer.commit())
+
         async with consumer_of(client, grouped) as consumer:
             while not shown.all:
-                records = await cancelled_after(random.randint(0, 60), any_way(random)(consumer))
-                shown.add(records or [])
+                await finish(await cancelled_after(random.randint(0, 60), any_way(random)(consumer)))
                 check_commits(cluster, shown)
                 if not random.randrange(4) and sum(shown.ends) < sum(state.end for state in topic.partitions):
-                    shown.add(await soon(one(consumer)))  # otherwise the test would not make progress
+                    await finish(await soon(one(consumer)))  # otherwise the test would not make progress
                 for number, state in enumerate(topic.partitions):
                     if state.end < RECORDS and not random.randrange(6):
                         fill(topic, number, RECORDS - state.end, per_batch=3)
@@ -119,7 +124,7 @@ async def test_cancelled_anywhere_it_continues_where_it_was(seed: int, grouped: 
                     reading = asyncio.ensure_future(any_way(random)(consumer))
                     await asyncio.sleep(0)
                     await soon(consumer.commit())  # by another task, and the half-filled list was not returned
-                    shown.add(await cancelled_after(random.randint(0, 30), reading) or [])
+                    await finish(await cancelled_after(random.randint(0, 30), reading))
                     check_commits(cluster, shown)
         if grouped:
             assert cluster.groups.offsets == {("t", number): RECORDS for number in range(PARTITIONS)}

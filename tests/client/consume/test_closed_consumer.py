@@ -13,7 +13,7 @@ from ottla.client import sync
 from ottla.client.client import connect
 from ottla.client.cluster.tasks import CallbackFailed
 from ottla.client.errors import OttlaError
-from tests.client.consumers import QUICK, SECONDS_MAX, fill, in_group, soon
+from tests.client.consumers import QUICK, SECONDS_MAX, fill, in_group, soon, take
 from tests.client.fake_broker import FakeCluster
 from tests.helpers.polling import until
 
@@ -74,7 +74,7 @@ async def test_every_method_of_a_consumer_in_a_group() -> None:
     async with FakeCluster() as cluster, connect(cluster.servers) as client:
         fill(cluster.create("t"), 0, 10, per_batch=10)
         async with in_group(client) as consumer:
-            await soon(anext(consumer))
+            await take(consumer, 2)
         commits = len(cluster.groups.commits)
         for work in IN_GROUP.values():
             await refused(lambda work=work: work(consumer))
@@ -116,11 +116,11 @@ async def test_on_revoked_may_still_commit_while_it_closes() -> None:
 
         async def commit(keys: Any) -> None:
             assert consumer.assignment == keys
-            assert consumer.position("t", 0) == 1
+            assert consumer.position("t", 0) == 2
             await consumer.commit()
 
         async with in_group(client, auto_commit=False, on_revoked=commit) as consumer:
-            await soon(anext(consumer))
+            await take(consumer, 2)
         assert cluster.groups.offsets[ONE] == 1
 
 
@@ -141,7 +141,7 @@ async def test_nothing_that_crossed_to_another_thread_is_handed_out(grouped: dic
                     assert consumer.position(0) == 1
 
         await asyncio.to_thread(work)
-        assert cluster.groups.offsets.get(ONE, 1) == 1
+        assert cluster.groups.offsets.get(ONE, 0) == 0
 
 
 @GROUPED

@@ -31,6 +31,7 @@ async def test_a_list_has_all_partitions_and_no_more_records_than_are_wanted(kin
                 for columns in found:
                     assert list(map(int, columns.values)) == columns.offsets
                     seen[columns.partition] += columns.offsets
+                await consumer.commit()
             assert consumer.metrics().records_read == 66
         assert seen == {0: list(range(33)), 1: list(range(33))}
         assert cluster.groups.offsets == {("t", 0): 33, ("t", 1): 33}

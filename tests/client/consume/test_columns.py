@@ -73,6 +73,7 @@ async def test_an_item_has_one_partition_and_no_more_than_is_wanted(kind: Any) -
                 seen[found.partition] += offsets_of(found)
                 assert consumer.position("t", found.partition) == found.offsets[-1] + 1
             assert consumer.metrics().records_read == 66
+            await consumer.commit()
         assert seen == {0: list(range(33)), 1: list(range(33))}
         assert cluster.groups.offsets == {("t", 0): 33, ("t", 1): 33}
 
@@ -82,10 +83,14 @@ async def test_the_rest_of_a_batch_can_be_read_one_by_one() -> None:
         fill(cluster.create("t"), 0, 12, per_batch=12)
         async with in_group(client) as consumer:
             assert offsets_of(await soon(anext(consumer.columns(max_records=3)))) == [0, 1, 2]
+            await consumer.commit()
             assert await take(consumer, 2) == [(0, 3), (0, 4)]
+            await consumer.commit()
             assert offsets_of(await soon(anext(consumer.columns(max_records=2)))) == [5, 6]
+            await consumer.commit()
             record = await soon(anext(aiter(consumer)))
             assert (record.offset, record.value) == (7, b"7")
+            await consumer.commit()
             assert offsets_of(await soon(anext(consumer.columns()))) == [8, 9, 10, 11]
 
 
@@ -176,6 +181,7 @@ async def test_what_is_before_a_damaged_batch_comes_first_and_then_its_error() -
         async with in_group(client, check_crc=False) as consumer:
             columns = consumer.columns()
             assert offsets_of(await soon(anext(columns))) == [0, 1, 2, 3, 4]
+            await consumer.commit()
             for _ in range(2):
                 with pytest.raises(CorruptBatchError, match=r"t-0.*offset 5"):
                     await soon(anext(consumer.columns()))
@@ -196,7 +202,9 @@ def test_typed_ones_are_decoded_up_to_the_first_that_cannot_be(fake: FakeCluster
     async def read_async() -> None:
         async with connect(fake.servers) as client, client.consumer("t", group="g", value=Picky(), **QUICK) as consumer:
             assert (await soon(anext(consumer.columns(max_records=4)))).values == [0, 1, 2, 3]
+            await consumer.commit()
             assert (await soon(anext(consumer.columns()))).values == [4, 5, 6]
+            await consumer.commit()
             with pytest.raises(UndecodableRecord):
                 await soon(anext(consumer.columns()))
             await consumer.seek("t", 0, 8)
@@ -207,7 +215,9 @@ def test_typed_ones_are_decoded_up_to_the_first_that_cannot_be(fake: FakeCluster
     fake.groups.offsets.clear()
     with sync.connect(fake.servers) as client, client.consumer("t", group="g", value=Picky(), **QUICK) as consumer:
         assert next(consumer.columns(max_records=4)).values == [0, 1, 2, 3]
+        consumer.commit()
         assert next(consumer.columns()).values == [4, 5, 6]
+        consumer.commit()
         with pytest.raises(UndecodableRecord):
             next(consumer.columns())
         consumer.seek("t", 0, 8)
@@ -215,4 +225,5 @@ def test_typed_ones_are_decoded_up_to_the_first_that_cannot_be(fake: FakeCluster
     fake.groups.offsets.clear()
     with sync.connect(fake.servers) as client, client.consumer("t", group="g", **QUICK) as plain:
         assert next(plain.columns()).offsets == list(range(10))
+        plain.commit()
     assert fake.groups.offsets["t", 0] == 10

@@ -10,10 +10,9 @@ from random import Random
 
 import pytest
 
-import ottla.client.runtime.holders as holders
 from ottla.client import ConfigError, ConsumerBusy, UndecodableRecord, connect, sync
 from ottla.client.consume import runner
-from ottla.client.runtime import signals
+from ottla.client.runtime import signals, stopping
 from ottla.log.model import TopicPartition
 from tests.client.consumers import QUICK, SECONDS_MAX, fill, in_group, soon, take_away
 from tests.client.fake_broker import FakeCluster
@@ -176,6 +175,7 @@ async def test_a_revocation_does_not_wait_for_the_next_record_of_another_partiti
 @pytest.mark.parametrize("end", ["stop", "sigterm", "error"])
 async def test_the_other_handlers_finish_their_records_at_the_end(filled, end, monkeypatch):
     monkeypatch.setattr(signals, "_sigterm", signals._Sigterm())  # without the workers that a simulation has killed
+    monkeypatch.setattr(stopping._termination, "begin", lambda: None)  # which would end this process
     cluster, client = filled
     gate, consumer, ended = Gate(slow=(0, 1, 2)), in_group(client), asyncio.Event()
 
@@ -270,7 +270,7 @@ async def test_a_wrong_concurrency_is_refused(filled, concurrency):
         await filled[1].consumer("t").run(print, concurrency=concurrency)
 
 
-async def test_run_makes_few_calls_for_a_record_and_infers_nothing():
+async def test_run_makes_few_calls_for_a_record():
     files, count = [], 500
 
     async def handle(record):
@@ -285,7 +285,6 @@ async def test_run_makes_few_calls_for_a_record_and_infers_nothing():
                 await consumer.run(handle)
             finally:
                 sys.setprofile(None)
-    assert holders.__file__ not in files
     assert sum("/client/consume/" in file and "/tests/" not in file for file in files) < 3 * count
 
 

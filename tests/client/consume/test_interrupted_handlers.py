@@ -1,4 +1,4 @@
-"""A record whose task or thread was cancelled, has failed or still works on it is not committed, and comes again."""
+"""A record is committed only if its handler has returned, its loop has asked for more, or the program has committed."""
 
 import asyncio
 import threading
@@ -8,7 +8,8 @@ from contextlib import asynccontextmanager, closing, contextmanager, suppress
 import pytest
 
 from ottla.client import ConfigError, UndecodableRecord, connect, sync
-from tests.client.consumers import SECONDS_MAX, fill, in_group, soon
+from tests.client.both_apis import both_apis, connect_with
+from tests.client.consumers import SECONDS_MAX, fill, in_group, soon, take_away
 from tests.client.fake_broker import FakeCluster
 from tests.helpers.polling import until
 
@@ -39,6 +40,7 @@ async def by_anext(consumer, handle):
 async def by_poll(consumer, handle):
     while True:
         await handle(await consumer.poll(SECONDS_MAX))
+        await consumer.commit()
 
 
 async def by_batches(consumer, handle):
@@ -120,15 +122,34 @@ async def test_a_task_that_catches_its_cancellation_has_not_finished(filled, rea
 
 
 @pytest.mark.parametrize("read", WAYS)
-async def test_the_record_of_a_failed_task_is_logged_and_goes_to_the_next_task(filled, read, caplog):
-    _, client = filled
-    handler = Handler(LookupError("no such customer"))
+async def test_an_exception_that_is_caught_around_a_loop_finishes_nothing(filled, read):
+    cluster, client = filled
     async with in_group(client) as consumer:
-        task = await stuck_task(read(consumer, handler), handler)
-        await asyncio.gather(task, return_exceptions=True)
-        assert (await soon(anext(consumer))).offset == STUCK_AT
-    assert "t-0" in caplog.text
-    assert "no such customer" in caplog.text
+        with pytest.raises(LookupError):
+            await read(consumer, Handler(LookupError()))
+    assert committed(cluster) == STUCK_AT
+
+
+@pytest.mark.parametrize("read", WAYS)
+@pytest.mark.parametrize("again", [by_loop, by_batches, by_run])
+async def test_a_new_loop_begins_with_the_record_that_has_failed(filled, read, again):
+    seen = []
+
+    async def note(record):
+        seen.append(record.offset)
+        raise LookupError
+
+    async with in_group(filled[1]) as consumer:
+        await asyncio.gather(read(consumer, Handler(LookupError())), return_exceptions=True)
+        with pytest.raises(LookupError):
+            await again(consumer, note)
+    assert seen == [STUCK_AT]
+
+
+async def test_a_program_that_begins_a_loop_for_each_record_is_told_why_it_gets_nowhere(filled, caplog):
+    async with in_group(filled[1]) as consumer:
+        assert [(await anext(aiter(consumer))).offset for _ in range(5)] == [0] * 5
+    assert caplog.text.count("returns t-0 at offset 0 again") == 1
 
 
 @pytest.mark.parametrize("read", [*LOOPS, by_run])
@@ -175,7 +196,8 @@ async def test_a_close_in_a_finally_clause_does_not_commit_a_failed_record(fille
 
 
 @pytest.mark.parametrize("in_task", [False, True])
-async def test_break_finishes_the_record(filled, in_task):
+@pytest.mark.parametrize("commits", [False, True])
+async def test_break_finishes_nothing_but_a_commit_does(filled, in_task, commits):
     cluster, client = filled
 
     async def work():
@@ -185,7 +207,17 @@ async def test_break_finishes_the_record(filled, in_task):
 
     async with in_group(client) as consumer:
         await (asyncio.create_task(work()) if in_task else work())
-    assert committed(cluster) == STUCK_AT + 1
+        if commits:
+            await consumer.commit()
+    assert committed(cluster) == STUCK_AT + commits
+
+
+async def test_the_end_of_the_block_does_not_undo_a_commit_with_offsets(filled):
+    cluster, client = filled
+    async with in_group(client) as consumer:
+        record = await anext(consumer)
+        await consumer.commit({record[:2]: record.offset + 1})
+    assert committed(cluster) == 1
 
 
 @pytest.mark.parametrize("read", [by_batches, by_anext, by_run])
@@ -210,14 +242,6 @@ async def test_a_handler_may_catch_the_errors_of_its_own_task_group(filled, read
         await soon(is_done.wait())
         await cancel(task)
     assert seen == list(range(10))
-
-
-async def test_a_rebalance_does_not_wait_for_a_cancelled_task(filled):
-    _, client = filled
-    handler = Handler()
-    async with in_group(client) as consumer:
-        await cancel(await stuck_task(by_loop(consumer, handler), handler))
-        await until(lambda: consumer.position("t", 0) == STUCK_AT)
 
 
 async def test_a_client_waits_for_a_consumer_that_a_cancelled_task_closes():
@@ -343,7 +367,49 @@ def test_the_blocking_poll_returns_each_record_and_then_none(fake, group, value)
     with sync.connect(fake.servers) as client, client.consumer("t", group=group, value=value) as consumer:
         assert [consumer.poll(SECONDS_MAX).offset for _ in range(10)] == list(range(10))
         assert [consumer.poll(0), consumer.poll("10ms")] == [None, None]
-    assert committed(fake) == (10 if group else 0)
+    assert committed(fake) == 0
+
+
+@both_apis
+async def test_the_records_of_poll_are_committed_only_explicitly(api, caplog):
+    async with FakeCluster() as cluster, connect_with(api, cluster.servers) as client:
+        fill(cluster.create("t"), 0, 10)
+        async with in_group(client) as consumer:
+            for _ in range(STUCK_AT):
+                await consumer.poll(SECONDS_MAX)
+            await consumer.commit()
+            while (await consumer.poll(SECONDS_MAX)).offset < 9:  # as if each record's error were caught
+                pass
+            assert await consumer.poll(0.05) is None
+        assert (committed(cluster), caplog.text) == (STUCK_AT, "")
+        async with in_group(client) as consumer:
+            assert [(await consumer.poll(SECONDS_MAX)).offset for _ in range(2)] == [STUCK_AT, STUCK_AT + 1]
+            assert (await anext(aiter(consumer))).offset == STUCK_AT, "a loop does not pass them either"
+        async with in_group(client) as consumer:
+            await consumer.poll(SECONDS_MAX)
+        assert committed(cluster) == STUCK_AT
+        assert "has not committed the records of poll()" in caplog.text
+
+
+async def test_a_rebalance_neither_waits_for_the_records_of_poll_nor_commits_them(filled):
+    cluster, client = filled
+    async with in_group(client) as consumer:
+        while await consumer.poll(0.05) or consumer.metrics().records_read < 10:
+            pass
+        take_away(cluster)
+        await until(lambda: not consumer.assignment)
+    assert committed(cluster) == 0
+
+
+def test_the_blocking_commit_nowait_leaves_out_the_next_record(fake):
+    fill(fake.create("t"), 0, 10)
+    with sync.connect(fake.servers) as client, client.consumer("t", group="g") as consumer:
+        consumer.poll(SECONDS_MAX)
+        for offset in range(9):
+            committing = consumer.commit_nowait()
+            assert consumer.poll(SECONDS_MAX).offset == offset + 1
+            committing.result()
+            assert committed(fake) == offset + 1
 
 
 # --- the blocking SDK -------------------------------------------------------------------------------------------------
@@ -393,29 +459,16 @@ def test_the_blocking_close_does_not_commit_a_failed_record(fake, member):
     assert committed(fake) == STUCK_AT
 
 
-@pytest.mark.parametrize(("end", "offset"), [("fails", STUCK_AT), ("works on", STUCK_AT), ("breaks", STUCK_AT + 1)])
-def test_the_record_of_another_thread(fake, member, end, offset, monkeypatch):
-    reported, is_there, may_end = [], threading.Event(), threading.Event()
-    monkeypatch.setattr(threading, "excepthook", reported.append)
-
-    def work():
-        for record in member:
-            if record.offset == STUCK_AT:
-                is_there.set()
-                if end == "fails":
-                    raise LookupError
-                if end == "works on":
-                    may_end.wait(SECONDS_MAX)
-                break
-
-    thread = threading.Thread(target=work)
+@pytest.mark.parametrize("error", [KeyboardInterrupt, LookupError])
+@pytest.mark.parametrize("read", ["records", "batches"])
+def test_an_exception_that_is_caught_around_a_blocking_loop_finishes_nothing(fake, member, error, read):
     with member:
-        thread.start()
-        is_there.wait(SECONDS_MAX) if end == "works on" else thread.join()
-    may_end.set()
-    thread.join()
-    assert committed(fake) == offset
-    assert len(reported) == (end == "fails"), "the program's own hook still gets the exception"
+        for _ in range(2):
+            with suppress(error):
+                for item in member if read == "records" else member.batches(1):
+                    raise_at_stuck(error)(item if read == "records" else item[0])
+                    assert (item if read == "records" else item[0]).offset < STUCK_AT
+    assert committed(fake) == STUCK_AT
 
 
 def test_another_thread_continues_at_the_record_of_a_failed_one(member, monkeypatch):

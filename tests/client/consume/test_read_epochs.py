@@ -106,6 +106,7 @@ async def test_a_leader_that_knows_of_no_epoch_is_not_asked_again_and_again() ->
         fill(topic, 0, 5)
         async with in_group(client) as consumer:
             await take(consumer, 5)
+            await consumer.commit()
         state = topic.partitions[0]
         state.start, state.batches = 5, []
         del cluster.requests[:]

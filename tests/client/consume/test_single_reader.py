@@ -52,7 +52,7 @@ async def test_who_reads_beside_a_loop_is_refused_and_finishes_nothing(
             assert cluster.groups.offsets.get(("t", 0), 0) == 0
             done.set()
             await soon(first)
-            assert (await soon(anext(consumer))).offset == 1  # the loop was left
+            assert (await soon(anext(consumer))).offset == (0 if grouped else 1)  # the loop was left
 
 
 async def test_columns_are_refused_to_a_second_reader_too() -> None:
@@ -108,25 +108,34 @@ async def test_a_consumer_goes_from_task_to_task(grouped: dict[str, Any]) -> Non
         fill(cluster.create("t"), 0, 20)
         async with client.consumer("t", **grouped) as consumer:
 
+            async def finish() -> None:
+                if grouped:
+                    await consumer.commit()
+
             async def some_of_a_loop(count: int) -> list[int]:
                 seen: list[int] = []
                 async for record in consumer:
                     seen.append(record.offset)
                     if len(seen) == count:
                         break
+                await finish()
                 return seen
 
             assert (await soon(anext(consumer))).offset == 0
+            await finish()
             assert await asyncio.create_task(some_of_a_loop(3)) == [1, 2, 3]
             assert await some_of_a_loop(3) == [4, 5, 6]
             async for record in consumer:
                 assert record.offset == 7
+                await finish()
                 assert (await anext(consumer)).offset == 8  # of one task, within its own loop
                 break
+            await finish()
             assert await asyncio.create_task(some_of_a_loop(1)) == [9]
             async for batch in consumer.batches(max_records=2):
                 assert [record.offset for record in batch] == [10, 11]
                 break
+            await finish()
             assert await asyncio.create_task(some_of_a_loop(8)) == list(range(12, 20))
             waiting = asyncio.create_task(consumer.__anext__())
             await until(lambda: consumer._guard._waits)

@@ -180,7 +180,7 @@ say(f"{span.get_span_context().trace_id:032x}")
 """
 
 
-@pytest.mark.parametrize("outbox", [True])
+@pytest.mark.parametrize("outbox", [False, True])
 def test_a_job_is_in_the_trace_of_its_enqueue(project, outbox):
     project.options["outbox"] = outbox
     project.keep_finished_tasks()

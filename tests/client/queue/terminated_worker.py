@@ -9,7 +9,7 @@ from functools import partial
 
 import ottla.client as ottla
 from ottla.client import sync
-from ottla.client.queue import sigterm
+from ottla.client.runtime import stopping
 
 SHAPE, SERVERS, TOPIC = sys.argv[1:]
 
@@ -53,7 +53,7 @@ def blocking():
 
 
 if SHAPE in ("other_task", "blocked"):
-    sigterm.EXIT_S = sigterm.CANCEL_S = 0.2
+    stopping.EXIT_S = stopping.CANCEL_S = 0.2
 else:
-    sigterm.EXIT_S = 3600
+    stopping.EXIT_S = 3600
 blocking() if SHAPE.startswith("blocking") else asyncio.run(main())

@@ -1,4 +1,4 @@
-"""A job whose task was cancelled or has failed is delivered again, and hooks run around each job."""
+"""A job whose loop or block was left is delivered again, and hooks run around each job."""
 
 import asyncio
 import threading
@@ -9,6 +9,7 @@ import pytest
 import ottla.client as ottla
 from ottla.client import sync
 from ottla.client.testing import cluster
+from tests.client.both_apis import both_apis, connect_with
 
 from .queues import SECONDS_MAX, put
 
@@ -62,15 +63,28 @@ async def test_a_lifespan_gives_back_the_job_in_progress(client, topic, in_block
 
 
 @pytest.mark.slow
-async def test_the_job_of_a_failed_task_is_retried_while_the_queue_is_open(client, topic, caplog):
+async def test_the_job_of_a_loop_that_was_left_is_retried_instead_of_renewed(client):
+    await put(client, "left", b"first", **{"share.record.lock.duration.ms": 1_000})
+
     async def work():
         async for _ in queue:
-            raise LookupError("no such customer")
+            raise LookupError
 
-    async with client.queue(topic, group=topic) as queue:
+    async with client.queue("left", group="left") as queue:
         await asyncio.gather(work(), return_exceptions=True)
         assert (await queue.take()).attempt == 2
-    assert "no such customer" in caplog.text
+
+
+@both_apis
+async def test_a_new_loop_retries_the_job_whose_exception_was_caught(servers, api, topic):
+    attempts = []
+    async with connect_with(api, servers) as own, own.queue(topic, group=topic) as queue:
+        while len(attempts) < 3:
+            with suppress(LookupError):
+                async for job in queue:
+                    attempts.append(job.attempt)
+                    raise LookupError
+    assert attempts == [1, 2, 3]
 
 
 @pytest.mark.parametrize("form", ["loop", "take"])
@@ -166,26 +180,20 @@ async def test_a_block_that_begins_too_late_is_logged(client, topic, caplog):
             assert "use take() or run()" in caplog.text
 
 
-async def test_break_in_another_task_acknowledges_the_job(client, topic):
-    async def work():
-        async for _ in queue:
-            break
-
+@pytest.mark.parametrize("acknowledges", [False, True])
+async def test_break_finishes_nothing_but_the_job_can_still_be_settled(client, topic, acknowledges):
     async with client.queue(topic, group=topic) as queue:
-        await asyncio.create_task(work())
-    assert await next_delivery(client, topic) == (b"later", 1)
+        job = await anext(aiter(queue))
+        if acknowledges:
+            await job.ack()
+    assert await next_delivery(client, topic) == (b"later" if acknowledges else b"first", 1)
 
 
-async def test_the_job_of_a_failed_thread_is_retried(servers, client, topic, monkeypatch):
-    monkeypatch.setattr(threading, "excepthook", lambda _: None)
-
-    def serve():
-        with sync.connect(servers) as blocking, blocking.queue(topic, group=topic) as queue:
-            thread = threading.Thread(target=lambda: [1 / 0 for _ in queue])
-            thread.start()
-            thread.join()
-
-    await asyncio.to_thread(serve)
+async def test_an_exception_that_leaves_the_queue_costs_the_job_an_attempt(client, topic):
+    with suppress(LookupError):
+        async with client.queue(topic, group=topic) as queue:
+            async for _ in queue:
+                raise LookupError
     assert await next_delivery(client, topic) == (b"first", 2)
 
 

@@ -76,6 +76,7 @@ async def test_a_loop_acknowledges_a_job_when_it_asks_for_the_next(client):
         async for job in queue:
             seen.append((job.value, job.attempt))
             if len(seen) == 5:
+                await job.ack()
                 break
     assert len(set(seen[:3])) == 3
     assert (seen[2], 2) in seen[3:], "it comes again, as its second attempt"
@@ -262,6 +263,7 @@ def test_a_blocking_worker_uses_threads_and_loops(servers):
             for job in queue:
                 seen.append(job.value)
                 if len(seen) == 10:
+                    job.ack()
                     break
         over = threading.Event()
 
@@ -283,4 +285,4 @@ def end_when(over, queue):
     """End ``run`` from another thread, as Ctrl-C would."""
     assert over.wait(SECONDS_MAX)
     for runner in list(queue._inner._runners):
-        queue._background.call_soon(runner._task.cancel)
+        queue._background.call_soon(runner.stop._caller[0].cancel)

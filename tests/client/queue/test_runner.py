@@ -222,8 +222,9 @@ async def test_stop_finishes_running_jobs_and_gives_back_the_others_uncounted(cl
         seen.append((job.value, job.attempt))
         if len(seen) >= 100 and queue._ready and not ahead:
             queue.stop()
-            ahead.append(len(queue._ready))
+            ahead.append(None)
             await asyncio.sleep(0.05)
+            ahead[0] = len(queue._ready)
 
     async with client.queue("stopping", group="stopping") as queue:
         await queue.run(handler, concurrency=2)

@@ -12,7 +12,7 @@ from ottla.client.django.tasks import OttlaBackend
 from ottla.client.django.tasks_api import task_backends
 from ottla.client.django.worker import TaskWorker
 from ottla.client.errors import OttlaError
-from ottla.client.queue.runner import GRACE_S
+from ottla.client.runtime.stopping import GRACE_S
 from ottla.common.durations import seconds_of
 
 CONCURRENCY = 4

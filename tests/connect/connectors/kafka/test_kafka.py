@@ -130,8 +130,9 @@ async def test_a_group_continues_with_its_next_record(kafka: str, ottla_cluster:
         for topic, is_exact in (("old.orders", True), ("old.state", False)):
             values: list[int] = []
             async with client.consumer(topic, group="billing") as consumer:
+                batches = consumer.batches(100, 1)
                 while not values or values[-1] != rest[-1]:
-                    records = await anext(consumer.batches(100, 1))
+                    records = await anext(batches)
                     values += [int(record.value or b"") for record in records if record.partition == 1]
             once = list(dict.fromkeys(values))  # a member that a busy machine holds up for long reads some again
             # A compacted topic has more records before the group's place, or has lost old ones here by now.
