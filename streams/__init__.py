@@ -3,11 +3,13 @@
 An application describes what happens to records; any number of workers run it. See docs/guides/streams.md.
 """
 
+from ottla.client import Retry
+
 from .app import App
 from .dsl.aggregates import Collect, Count, Distinct, First, Last, Max, Mean, Min, Sum, Top
 from .dsl.stream import Stream
 from .dsl.tables import Table
-from .errors import Retry, StateRefused, StateTooLarge, StepFailed, StoreUnreadable
+from .errors import StateRefused, StateTooLarge, StepFailed, StoreUnreadable
 from .rows import Record, Window
 from .state.store import Store
 from .windows.kinds import calendar, hopping, session, sliding, tumbling, until

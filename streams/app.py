@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING, Any, Literal, TypedDict, TypeVar, Unpack, over
 
 from ottla.client import Codec, ConfigError
 from ottla.client.spi.cluster import DEFAULT_SERVERS, default_servers
+from ottla.client.spi.handlers import GRACE_S, Stop, finishing_at_sigterm, grace_of, let_others_finish
 from ottla.common.dead_letters import application_topic
 from ottla.common.durations import Duration
 
@@ -113,6 +114,7 @@ class App(Queries):
         self.resources: list[Resource[Any]] = []
         self.limits = TopicLimits()
         self.schedules: list[Schedule] = []
+        self._stops: set[Stop] = set()  # of the running workers
 
     @property
     def dead_letters(self) -> str:
@@ -227,7 +229,7 @@ class App(Queries):
         return add
 
     def run(self, servers: str = DEFAULT_SERVERS, *, rack: str = "") -> None:
-        """Run one worker in this process until Ctrl-C. `ottla streams run` starts several."""
+        """Run one worker in this process until ``stop``, SIGTERM or Ctrl-C. `ottla streams run` starts several."""
         with contextlib.suppress(KeyboardInterrupt):
             asyncio.run(self.serve(servers, rack=rack))
 
@@ -242,12 +244,15 @@ class App(Queries):
         tls_names: str | None = None,
         rack: str = "",
         insecure: bool = False,
+        stop_on_sigterm: bool | None = None,
+        grace_s: Duration = GRACE_S,
     ) -> None:
-        """Run one worker in a program's own event loop, until it is cancelled.
+        """Run one worker in a program's own event loop, until ``stop``, SIGTERM or a cancellation.
 
-        Without ``servers``, it finds its cluster as ``connect`` does.
-        ``http`` is an address for its metrics and queries. The directory ``data`` has its stores and its identity.
-        The other arguments are the options of `ottla streams run`. Raises StepFailed, and errors of the client.
+        Without ``servers``, it finds its cluster as ``connect`` does. ``http`` is an address for its metrics and
+        queries. The directory ``data`` has its stores and its identity. ``stop_on_sigterm`` and ``grace_s`` are as in
+        ``Queue.run``. The other arguments are the options of `ottla streams run`. Raises StepFailed, and errors of the
+        client.
         """
         from ottla.client.spi.http import tls_options
 
@@ -258,9 +263,23 @@ class App(Queries):
                 "the file runs its application while it is loaded.", hint='Put this behind: if __name__ == "__main__":'
             )
         servers = default_servers() if servers is DEFAULT_SERVERS else servers
-        await ApplicationWorker(
-            self, servers, http, data, tls=tls_options(tls_cert, tls_key, tls_names), rack=rack, insecure=insecure
-        ).run()
+        tls = tls_options(tls_cert, tls_key, tls_names)
+        worker = ApplicationWorker(self, servers, http, data, tls=tls, rack=rack, insecure=insecure)
+        await let_others_finish(stop_on_sigterm)
+        self._stops.add(stop := Stop(seconds := grace_of(grace_s)))
+        try:
+            with finishing_at_sigterm(stop_on_sigterm, stop.request, seconds):
+                await worker.run_until(stop)
+        finally:
+            self._stops.remove(stop)
+
+    def stop(self, *, grace_s: Duration | None = None) -> None:
+        """Let the workers of ``run`` and ``serve`` begin no new record, commit those that have begun, and return.
+
+        ``grace_s`` overrides their grace period. This returns at once, and any thread or signal handler may call it.
+        """
+        for stop in self._stops.copy():
+            stop.request(None if grace_s is None else grace_of(grace_s))
 
     def test(
         self,

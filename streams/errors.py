@@ -1,11 +1,9 @@
 """The errors of stream processing, and the policies for records that a function cannot handle."""
 
 from collections.abc import Callable
-from typing import NamedTuple
 
 from ottla.client import ConfigError, OttlaError
 from ottla.common.dead_letters import grace_text
-from ottla.common.durations import Duration, seconds_of
 
 from .rows import InputRecordOrigin
 
@@ -95,20 +93,6 @@ class SharedValueChanged(OttlaError):
             f"{step}, or a step behind it, changes a value in place that cannot be copied for the other branches.",
             hint="Return a new value instead.",
         )
-
-
-class Retry(NamedTuple):
-    """Call a function up to ``attempts`` times. The pause before the next attempt doubles each time."""
-
-    attempts: int = 3
-    pause: Duration = 0.1
-
-    def pauses_s(self) -> list[float]:
-        """Return the pauses between the attempts. Raises ConfigError."""
-        if type(self.attempts) is not int or not 1 <= self.attempts <= 100:
-            raise ConfigError(f"attempts is {self.attempts!r:.100}.", hint="Give a number from 1 to 100.")
-        first_s = seconds_of("pause", self.pause)
-        return [first_s * 2**number for number in range(self.attempts - 1)]
 
 
 def check_on_error(given: object) -> None:

@@ -6,10 +6,12 @@ import logging
 import os
 import signal
 import sys
+import threading
 from pathlib import Path
 
 from ottla.client.cluster.worker_port import TlsOptions
 from ottla.client.errors import OttlaError
+from ottla.client.runtime.stopping import EXIT_CODE, GRACE_S, Stop, finishing_at_sigterm
 from ottla.common.command_errors import NotFound, UsageProblem
 from ottla.common.messages import eprint
 from ottla.common.system import signal_at_parent_exit, watch_parent
@@ -18,7 +20,6 @@ from ottla.streams.app import is_loading
 from ottla.streams.runtime.http_server import parse_address
 from ottla.streams.runtime.worker import ApplicationWorker
 
-from ..problems import EXIT_DONE
 from ..sdk import advised, announcing_stop, run_async
 
 # --- loading the application from a user's Python file ----------------------------------------------------------------
@@ -111,8 +112,17 @@ def run(
     logging.getLogger("ottla.client").setLevel(logging.WARNING)
     with advised(servers):
         worker = ApplicationWorker(app, servers, None if http == OFF else http or "", data, tls=tls, insecure=insecure)
-        run_async(announcing_stop(worker.run()))
-    return EXIT_DONE
+        return run_async(announcing_stop(_run_worker(worker)))
+
+
+async def _run_worker(worker: ApplicationWorker) -> int:
+    """Run a worker until SIGTERM, at which it commits the work that has begun. Returns the exit code."""
+    stop = Stop(GRACE_S)
+    if is_main := threading.current_thread() is threading.main_thread():
+        asyncio.get_running_loop().remove_signal_handler(signal.SIGTERM)  # which would cancel everything
+    with finishing_at_sigterm(is_main, stop.request, GRACE_S):
+        await worker.run_until(stop)
+    return EXIT_CODE
 
 
 async def _run_processes(

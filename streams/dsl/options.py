@@ -6,18 +6,22 @@ from functools import partial
 from typing import Any, NamedTuple, TypedDict
 
 from ottla.client import Codec, ConfigError
+from ottla.client.spi.handlers import RetryPolicy, delay_range_s
 from ottla.common.durations import Duration, seconds_of
 from ottla.common.tasks import is_async
 
-from ..errors import OnError, Retry, check_on_error
+from ..errors import OnError, check_on_error
 from ..state.codecs import BYTES
 from ..state.steps import Fold
-from ..steps.calls import CallStep
+from ..steps.calls import Calling, CallStep
 from ..steps.plain import StepOperation
-from ..steps.step import Step, TaskContext, in_threads
+from ..steps.step import Step, TaskContext
 
 CONCURRENCY = 100
 CONCURRENCY_MAX = 10_000
+ATTEMPTS_MAX = 100
+RETRY_S = 0.1, 10.0
+"""The first and the longest delay between attempts. They are shorter than a queue's, since the commit waits."""
 
 
 class StepOptions(TypedDict, total=False):
@@ -27,7 +31,9 @@ class StepOptions(TypedDict, total=False):
     * ``on_error``: "stop", "skip", "dead_letter" or a function that chooses one. The default is the application's.
     * ``concurrency``: for asynchronous functions, how many calls run at once for each partition. The default is 100.
     * ``threads``: call a blocking plain function in a pool of that many threads.
-    * ``timeout``, ``retry``: for asynchronous functions and ``threads``, the time limit of a call, and a Retry.
+    * ``timeout``: for asynchronous functions and ``threads``, the time limit of an attempt.
+    * ``attempts``, ``retry``: for these functions, how often a failed call is made in all, and the first and the
+      longest delay, by default ``("100ms", "10s")``. Without ``attempts``, only raising Retry repeats a call.
     """
 
     name: str
@@ -35,7 +41,8 @@ class StepOptions(TypedDict, total=False):
     concurrency: int
     threads: int
     timeout: Duration
-    retry: Retry
+    attempts: int
+    retry: tuple[Duration, Duration]
 
 
 def step_name(operation: StepOperation, function: Any, options: StepOptions) -> str:
@@ -54,7 +61,7 @@ def step_maker(operation: StepOperation, function: Any, options: StepOptions) ->
     waits = is_async(function)
     if waits and threads is not None:
         raise ConfigError("threads is for plain functions.", hint="Leave it out; concurrency limits the calls at once.")
-    given = [name for name in ("concurrency", "timeout", "retry") if name in options]
+    given = [name for name in ("concurrency", "timeout", "attempts", "retry") if name in options]
     if given and not waits and threads is None and not _may_wait(function):
         raise ConfigError(
             f"{given[0]} is for functions that wait.", hint="Write the function with async def, or give threads=N."
@@ -63,15 +70,17 @@ def step_maker(operation: StepOperation, function: Any, options: StepOptions) ->
     if type(concurrency) is not int or not 1 <= concurrency <= CONCURRENCY_MAX:
         flag = "concurrency" if threads is None else "threads"
         raise ConfigError(f"{flag} is {concurrency!r:.100}.", hint=f"Give a number from 1 to {CONCURRENCY_MAX}.")
-    timeout = options.get("timeout")
+    timeout, attempts = options.get("timeout"), options.get("attempts")
+    if attempts is not None and (type(attempts) is not int or not 1 <= attempts <= ATTEMPTS_MAX):
+        raise ConfigError(f"attempts is {attempts!r:.100}.", hint=f"Give a number from 1 to {ATTEMPTS_MAX}.")
+    retries = RetryPolicy(attempts, delay_range_s("retry", options.get("retry", RETRY_S)))
+    timeout_s = None if timeout is None else seconds_of("timeout", timeout)
     return partial(
         CallStep,
         operation=operation,
-        function=function if threads is None else in_threads(function, threads),
+        calling=Calling(function, operation.finish, threads, timeout_s, retries),
         waits=waits or threads is not None or bool(given),
         concurrency=concurrency,
-        timeout_s=None if timeout is None else seconds_of("timeout", timeout),
-        pauses_s=options.get("retry", Retry(1)).pauses_s(),
         on_error=on_error,
     )
 

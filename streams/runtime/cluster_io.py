@@ -14,6 +14,7 @@ from ottla.client import (
     TransactionAborted,
 )
 from ottla.client.spi.cluster import hand_records_on, is_at_end, uncommitted_offsets
+from ottla.client.spi.handlers import Traced, is_configured
 from ottla.client.spi.records import TopicPartitionKey
 
 from ..dsl.topic_codecs import TopicCodec, learn
@@ -45,6 +46,8 @@ class TransactionSender:
 
     def send(self, topic: str, encoded: Rows, rows: Rows, partition: int | None = None) -> None:
         keys, values, times, headers = encoded[:4]
+        if partition is not None and is_configured():  # changelogs and watermarks belong to no trace
+            headers = Traced(headers)
         self._waiting.append(
             partial(self._transaction.send_columns_nowait, topic, values, keys, headers, partition, times)
         )

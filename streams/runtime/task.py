@@ -192,6 +192,11 @@ class Task:
         if self.failures.stopped is not None:
             raise self.failures.stopped
 
+    @property
+    def room(self) -> int:
+        """How many records the task may get at once, so that their calls need not wait to begin."""
+        return min((step.room for step in self._calls if step.waits), default=RECORDS_MAX)
+
     def drop(self) -> None:
         """End the task, and discard the records that it has not finished processing."""
         self._context.run = None

@@ -15,6 +15,7 @@ records, and is dropped when a partition is revoked (after the open transaction)
   then do the stores apply their changes to their committed entries.
 * **Aborted.** After a retriable abort, every task rolls back to the last commit, and the records since then are fetched
   again. A task whose file has failed is restored. Other errors end the worker.
+* **Stopping.** No task gets another record. The open transaction commits once its calls have ended.
 
 All prefetched records go into the inboxes before the tasks take turns, so batches grow with the worker's lag. Only the
 *pending* tasks get turns, and only those that have had a turn or a tick take part in a commit.
@@ -42,7 +43,7 @@ from typing import Any, Protocol
 
 from ottla.client import OttlaError, TransactionAborted
 from ottla.client.spi.records import TopicPartitionKey
-from ottla.common.tasks import cancel_and_wait
+from ottla.common.tasks import cancel_and_wait, wait_at_most
 
 from ..joins.global_table import GlobalTable
 from ..outputs import Outputs
@@ -76,6 +77,7 @@ TICK_S = 0.5
 """How often steps that depend on time check whether something is due."""
 MARK_MS = 1_000
 """How often idle inputs advance their watermarks, and tasks before an ordered topic write them unrequested."""
+LAST_COMMIT_S = 5.0
 CALLS_S = 10.0
 """The log names the steps for whose calls a commit has waited this long, and again after each doubling."""
 END_POLL_S_MIN, END_POLL_S_MAX = 0.001, 0.05
@@ -257,6 +259,7 @@ class TransactionalEngine:
         self._copartitioning = copartitioning or CopartitionCheck(self._graph)
         self._global_tables = {topic: GlobalTable(spec) for topic, spec in self._graph.global_tables.items()}
         self._following: list[asyncio.Task[None]] = []
+        self.is_stopping: Callable[[], bool] = lambda: False
         self.is_ending = False
         self.large: set[TopicPartitionKey] = set()  # the tasks with large stores that this worker had at its end
 
@@ -407,6 +410,8 @@ class TransactionalEngine:
         try:
             await self._load_global_tables()
             while True:
+                if self.is_stopping():
+                    await asyncio.Event().wait()
                 if self._revocations:
                     await asyncio.sleep(0)
                     continue
@@ -445,6 +450,20 @@ class TransactionalEngine:
                 following.cancel()
             await cancel_and_wait(self._reading)
             self.lose(list(self._owned))
+
+    async def commit_last(self) -> None:
+        """Wait until the open transaction has ended, once ``is_stopping`` is true.
+
+        After its calls, the cluster has LAST_COMMIT_S to respond.
+        """
+        self._must_commit = True
+        self._wakeup.set()
+        loop, is_over = asyncio.get_running_loop(), self._current.is_over
+        until_s = loop.time() + LAST_COMMIT_S
+        while not is_over.is_set() and loop.time() < until_s:
+            if any(task.steps.is_busy for task in self._touched.values()):
+                until_s = loop.time() + LAST_COMMIT_S
+            await wait_at_most(TICK_S, is_over.wait())
 
     async def _load_global_tables(self) -> None:
         loaded = {topic: asyncio.Event() for topic in self._global_tables}
@@ -680,7 +699,7 @@ class TransactionalEngine:
             has_backlog, self._collected = self._collected >= BACKLOG, 0
             await self._handle(outputs, began_s + COMMIT_S)
             has_records = self._is_behind = self._has_records()
-            if self._must_commit:
+            if self._must_commit or self.is_stopping():
                 break
             if has_backlog and not has_records and loop.time() < began_s + COMMIT_S:
                 await self._collect()
@@ -751,7 +770,7 @@ class TransactionalEngine:
         """Let the tasks process records in turns, until none is ready, ``until_s`` passes, or a commit is needed."""
         loop, idle = asyncio.get_running_loop(), 0
         changed_bytes = sum(task.changed_bytes for task in self._touched.values())
-        while idle < len(self._pending) and loop.time() < until_s:
+        while idle < len(self._pending) and loop.time() < until_s and not self.is_stopping():
             topic_partition = next(iter(self._pending))
             task = self._pending[topic_partition] = self._pending.pop(topic_partition)  # the others come first next
             if not self._is_ready(topic_partition, task):
@@ -775,7 +794,8 @@ class TransactionalEngine:
         task.batch_sizer.begin()
         try:
             # The memory of changes is checked only between turns.
-            count = task.merge.handle(min(task.batch_sizer.records, self._app.memory_bytes // 4 // RECORD_BYTES))
+            limit = min(task.batch_sizer.records, task.steps.room, self._app.memory_bytes // 4 // RECORD_BYTES)
+            count = task.merge.handle(limit)
         except OttlaError:
             if not task.must_start_again:
                 raise

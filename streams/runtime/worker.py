@@ -6,7 +6,7 @@ import logging
 import threading
 import time
 import uuid
-from collections.abc import AsyncIterator, Collection, Container, Mapping, Sequence
+from collections.abc import AsyncIterator, Callable, Collection, Container, Mapping, Sequence
 from contextlib import AsyncExitStack, aclosing, asynccontextmanager
 from functools import partial
 from pathlib import Path
@@ -33,6 +33,7 @@ from ottla.client.spi.cluster import (
     resume_expired_offsets,
     send_heartbeat,
 )
+from ottla.client.spi.handlers import Stop
 from ottla.client.spi.http import HttpAuthenticator, TlsOptions, WorkerTls, is_loopback
 from ottla.client.spi.records import TopicPartitionKey
 
@@ -171,8 +172,21 @@ class ApplicationWorker:
         self._watch: PartitionWatch | None = None
         self._copartitioning: CopartitionCheck | None = None
         self._first_limits: Mapping[str, RecordLimits] = {}  # as they were when the engine started
+        self._is_stopping: Callable[[], bool] = lambda: False
         self.engine: TransactionalEngine | None = None
         self.address: str | None = None  # of the open port
+
+    async def run_until(self, stop: Stop) -> None:
+        """Run as ``run`` does. At ``stop``, commit the work that has begun, within its grace period, and return."""
+
+        async def until_committed() -> None:
+            await stop.requested.wait()
+            if self.engine is not None:
+                await run_together(self.engine.commit_last(), [stop.until_expired()])
+
+        self._is_stopping = lambda: stop.is_requested
+        with stop.running():
+            await run_together(self.run(), [until_committed()])
 
     async def run(self) -> None:
         """Join the application's group, and run the assigned tasks until cancelled. Raises StepFailed, OttlaError."""
@@ -275,7 +289,9 @@ class ApplicationWorker:
             await until_no_older_format(client, app.graph)
             first = app.graph.topics[0], 0
             periods = await opened.enter_async_context(RegistryPeriods(client, app.name))
-            self._scheduler = Scheduler(app.schedules, periods, wall_clock_ms, lambda: first in consumer.assignment)
+            self._scheduler = Scheduler(
+                app.schedules, periods, wall_clock_ms, lambda: first in consumer.assignment and not self._is_stopping()
+            )
             servers = ",".join(map(str, client.cluster.succession.servers))
             async with kept_alive(servers, consumer, SESSION_S), consumer:
                 try:
@@ -397,6 +413,7 @@ class ApplicationWorker:
             copartitioning=self._copartitioning,
             positions=positions,
         )
+        engine.is_stopping = self._is_stopping
         decide_commits(consumer, engine.to_commit)
         return engine
 

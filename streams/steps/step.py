@@ -1,14 +1,11 @@
 """The base class of all steps (Kafka Streams' processors), and the context that the steps of one task share."""
 
-import asyncio
 import sys
 from abc import ABC, abstractmethod
-from collections.abc import Awaitable, Callable, Collection, Container, Mapping
-from concurrent.futures import ThreadPoolExecutor
+from collections.abc import Callable, Collection, Container, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal
 
-from ..awaitables import is_awaitable
 from ..errors import OnError, SharedValueChanged
 from ..joins.global_table import GlobalTable
 from ..outputs import Outputs
@@ -293,17 +290,3 @@ class Junction(Step):
 
     def feed(self, rows: Rows) -> None:
         self.pass_on(rows)
-
-
-# --- threads ----------------------------------------------------------------------------------------------------------
-
-
-def in_threads(function: Callable[[Any], Any], threads: int) -> Callable[[Any], Awaitable[Any]]:
-    """Return an asynchronous function that calls a blocking one in a pool of threads, which start when needed."""
-    pool = ThreadPoolExecutor(threads, thread_name_prefix="ottla-streams")
-
-    async def call(argument: Any) -> Any:
-        result = await asyncio.get_running_loop().run_in_executor(pool, function, argument)
-        return await result if is_awaitable(result) else result
-
-    return call

@@ -13,7 +13,6 @@ DOCS = Path(__file__).parents[2] / "docs"
 PAGES = ("guides/streams", "guides/windows", "guides/joins", "reference/streams", "reference/event-time")
 OF_THE_ENGINE = {
     "App": {"written_topics"},
-    "Retry": {"pauses_s"},
     "Store": {"changed_bytes", "changes", "commit", "committed", "fold", "framed", "load", "prefetch"}
     | {"move", "raw_keys", "remove", "roll_back", "stored", "unframed"}
     | {"encoded", "put_raw", "discard_raw", "time_index", "unwritten_keys", "has_log", "rewind", "end_log"},

@@ -8,7 +8,7 @@ import msgspec
 import pytest
 
 from ottla.client import ConfigError, OttlaError
-from ottla.streams import App, Count, Distinct, Record, Retry, Store, hopping, session, tumbling
+from ottla.streams import App, Count, Distinct, Record, Store, hopping, session, tumbling
 from ottla.streams.testing import BEGAN_MS
 
 
@@ -106,7 +106,7 @@ def shop() -> App:
         await asyncio.sleep(0.1)
         return Scored(order.amount * weights()["points"])
 
-    orders.map(score, concurrency=200, timeout="2s", retry=Retry(3, "100ms"), on_error="dead_letter").to("scored")
+    orders.map(score, concurrency=200, timeout="2s", attempts=3, on_error="dead_letter").to("scored")
     return app
 
 

@@ -9,7 +9,7 @@ from typing import Any
 import pytest
 
 from ottla.client import ConfigError
-from ottla.streams import App, Collect, Retry, StepFailed, session, tumbling, until
+from ottla.streams import App, Collect, StepFailed, session, tumbling, until
 
 pytestmark = pytest.mark.filterwarnings("error")  # such as "never awaited"
 
@@ -62,7 +62,7 @@ def test_each_step_without_a_store_awaits_and_keeps_the_order(form: str) -> None
         assert world.read("out") == [(str(each), -each) for first in (1, 2, 3, 5, 6) for each in (first, first + 30)]
 
 
-@pytest.mark.parametrize("options", [{}, {"threads": 2}, {"concurrency": 1, "timeout": "1s", "retry": Retry(2)}])
+@pytest.mark.parametrize("options", [{}, {"threads": 2}, {"concurrency": 1, "timeout": "1s", "attempts": 2}])
 @pytest.mark.parametrize("seed", range(3))
 def test_no_record_is_committed_before_its_effect(options: Any, seed: int) -> None:
     saved = set()

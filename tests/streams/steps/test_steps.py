@@ -11,7 +11,7 @@ import msgspec
 import pytest
 
 from ottla.client import ConfigError, OttlaError
-from ottla.streams import App, Record, Retry, StepFailed
+from ottla.streams import App, Record, StepFailed
 from ottla.streams.runtime.task import BatchSizer
 from ottla.streams.steps import plain
 
@@ -182,7 +182,7 @@ def test_a_call_is_repeated_and_limited_in_time() -> None:
             await asyncio.sleep(3600)
         return value
 
-    app.stream("in", value=int).map(ask, timeout="2s", retry=Retry(3, "100ms")).to("out")
+    app.stream("in", value=int).map(ask, timeout="2s", attempts=3).to("out")
     with app.test() as world:
         for value in range(4):
             world.send("in", value)
@@ -294,11 +294,11 @@ async def later(value: Any) -> Any:
     ("function", "options", "message"),
     [
         (len, {"concurrency": 5}, "concurrency is for functions that wait"),
-        (len, {"retry": Retry()}, "retry is for functions that wait"),
+        (len, {"attempts": 3}, "attempts is for functions that wait"),
         (later, {"threads": 5}, "threads is for plain functions"),
         (later, {"concurrency": 0}, "concurrency is 0"),
         (later, {"timeout": "soon"}, "timeout is 'soon'"),
-        (later, {"retry": Retry(0)}, "attempts is 0"),
+        (later, {"attempts": 0}, "attempts is 0"),
         (len, {"on_error": "ignore"}, "on_error is 'ignore'"),
         (len, {"onerror": "skip"}, "map has no option onerror"),
         ("len", {}, "which is not a function"),
