@@ -101,6 +101,7 @@ nav:
       - reference/helm.md
       - reference/python-api.md
       - reference/sdk-rules.md
+      - reference/handlers.md
       - reference/typed-records.md
       - reference/groups.md
       - reference/expiry.md
