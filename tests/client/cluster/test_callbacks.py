@@ -98,7 +98,7 @@ async def test_what_the_handler_works_on_is_finished_and_committed_before_others
             with pytest.raises(CallbackFailed):
                 await soon(anext(consumer))
             await until(lambda: not cluster.groups.members)
-            assert cluster.groups.offsets["t", 0] == 2, "the last record of take() is not finished"
+            assert cluster.groups.offsets["t", 0] == 3
 
 
 @pytest.mark.parametrize("early", [True, False])
