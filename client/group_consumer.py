@@ -497,6 +497,13 @@ def has_unfinished(consumer: GroupConsumer[Any, Any]) -> bool:
     return bool(consumer._unfinished.offsets())
 
 
+def delay_fetches(consumer: GroupConsumer[Any, Any], delay_s: float) -> None:
+    """Begin no fetch for a while, so that the records of that time arrive in one response."""
+    until_s = consumer._cluster.clock.monotonic() + delay_s
+    for partition in consumer._fetcher.partitions.values():
+        partition.muted_until_s = max(partition.muted_until_s, until_s)
+
+
 def is_at_end(consumer: GroupConsumer[Any, Any], topic: str, partition: int) -> bool:
     """Return whether a group consumer has returned all records of a partition.
 

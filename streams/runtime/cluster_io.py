@@ -13,7 +13,7 @@ from ottla.client import (
     Transaction,
     TransactionAborted,
 )
-from ottla.client.spi.cluster import hand_records_on, is_at_end, uncommitted_offsets
+from ottla.client.spi.cluster import delay_fetches, hand_records_on, is_at_end, uncommitted_offsets
 from ottla.client.spi.handlers import Traced, is_configured
 from ottla.client.spi.records import TopicPartitionKey
 
@@ -112,6 +112,9 @@ class ClusterTransactionalIO:
 
     def uncommitted(self) -> Mapping[TopicPartitionKey, int]:
         return uncommitted_offsets(self._consumer)
+
+    def delay_reads(self, delay_s: float) -> None:
+        delay_fetches(self._consumer, delay_s)
 
     def pause(self, topic_partition: TopicPartitionKey) -> None:
         if topic_partition in self._consumer.assignment:

@@ -90,6 +90,8 @@ RECORD_BYTES = 1_000
 """The assumed memory of a record. For BACKLOG and TRICKLE, a larger one counts as several."""
 TRICKLE = 200
 """If fewer records arrive at once in a linger, further ones stay prefetched until its end, and are read together."""
+FETCH_S = 0.01
+"""A trickle of records is fetched together, this long before the end of the linger."""
 INBOX_MAX = 20_000
 """A task with more unhandled records of a partition reads no further ones."""
 
@@ -115,6 +117,9 @@ class TransactionalIO(Protocol):
 
     def uncommitted(self) -> Mapping[TopicPartitionKey, int]:
         """Return the uncommitted positions, which also advance over transaction markers and aborted records."""
+
+    def delay_reads(self, delay_s: float) -> None:
+        """Fetch nothing for a while. ``is_at_end`` does not notice the records of that time."""
 
     def pause(self, topic_partition: TopicPartitionKey) -> None:
         """Return no more records of a partition until ``resume``."""
@@ -219,6 +224,8 @@ class TransactionalEngine:
         self._storages = storages
         self._is_test = is_test
         self._subtopologies = self._graph.subtopologies
+        # Otherwise tasks merge inputs, and must know at once whether one of them has further records.
+        self._reads_alone = not self._graph.ordered and len(self._subtopologies) == len(self._graph.topics)
         self._subtopologies_before = {
             topic: sorted(self._graph.subtopologies_before(topic)) for topic in self._graph.repartition_topics
         }
@@ -589,6 +596,8 @@ class TransactionalEngine:
         while self._collected < BACKLOG and not self._must_commit:
             if (left_s := began_s + LINGER_S - loop.time()) < 1e-6:
                 return
+            if is_trickle and self._reads_alone and left_s > FETCH_S:
+                self._transactional_io.delay_reads(left_s - FETCH_S)
             await (asyncio.sleep(left_s) if is_trickle else self._wait(left_s))
             before = self._collected
             await self._collect()

@@ -184,6 +184,8 @@ class MemoryTransactionalIO:
     def uncommitted(self) -> Mapping[TopicPartitionKey, int]:
         return {}
 
+    def delay_reads(self, delay_s: float) -> None: ...
+
     def pause(self, topic_partition: TopicPartitionKey) -> None:
         self._paused.add(topic_partition)
 

@@ -293,7 +293,7 @@ async def run_worker(cluster, app):
     ],
 )
 def test_no_clock_makes_the_records_of_a_streams_application_late(hosts, skews_s, is_repartitioned):
-    app = App("sales")
+    app = App("sales", idle="10s")
     sales = app.stream("sales", key=int, value=int)
     sales = sales.key_by(abs, key=int) if is_repartitioned else sales
     sales.window(tumbling("2s", grace=0)).count("counts").final().to("totals")

@@ -1,9 +1,15 @@
 """A window states its grace period, and a record that misses it is kept with the period that it would have needed."""
 
 import pytest
+from aiohttp import ClientSession
 
-from ottla.client import ConfigError
+from ottla.client import ConfigError, TopicNotFound, connect
+from ottla.client.testing import cluster
 from ottla.streams import App, calendar, hopping, session, sliding, tumbling, until
+from ottla.streams.tools.dead_letters import retry
+from tests.client.time_limit import limited
+from tests.helpers.polling import until as until_true
+from tests.streams.queries.serving import working
 
 from .timed_records import PAST_MS, send
 
@@ -56,3 +62,32 @@ def test_a_record_without_a_key_is_kept():
     with app.test() as world:
         world.send("in", "tea")
         assert world.read("dlq.streams-late", value=str) == [(None, "tea")]
+
+
+@pytest.mark.slow
+@limited
+async def test_a_worker_starts_only_if_it_can_keep_late_records_and_the_api_counts_them(tmp_path):
+    async def late():
+        async with session.get(f"http://{next(iter(servers))}/v1/streams/late") as response:
+            return (await response.json()).get("late_records")
+
+    app = App("late")
+    app.stream("in", key=str, value=str).window(tumbling("10s", grace=0)).count("counts")
+    with cluster(auto_create_topics_enable=False) as servers:
+        async with (
+            connect(servers) as client,
+            client.producer(key=str, value=str) as producer,
+            ClientSession() as session,
+        ):
+            await client.admin.create_topic("in", 1)
+            with pytest.raises(TopicNotFound, match=r"ottla topic create dlq\.streams-late"):
+                await app.serve(",".join(servers), data=str(tmp_path))
+            await client.admin.create_topic(app.dead_letters)
+            await producer.send_columns(
+                "in", ["x"] * 3, ["a"] * 3, timestamps_ms=[PAST_MS + it for it in (25_000, 1, 10_000)]
+            )
+            async with working(app, servers, tmp_path):
+                [found] = await until_true(late, interval_s=0.2)
+            assert (found["step"], found["records"], found["grace_ms"]) == ("counts", 2, 15_001)
+            assert 'grace="16s"' in found["text"]
+            assert await retry(client, app) == (0, 0), "a retry leaves late records alone"
