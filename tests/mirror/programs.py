@@ -193,4 +193,4 @@ class Programs:
     async def _stateless(self, client, name) -> None:
         app = App("stateless")
         app.stream("in", key=str, value=bytes).to("stateless")
-        await ApplicationWorker(app, ",".join(self.servers), None).run()
+        await ApplicationWorker(app, ",".join(self.servers), None, str(self.data)).run()
