@@ -284,15 +284,9 @@ class Runner:
         self, item: AnyJob | list[AnyJob], jobs: list[AnyJob], thread: "asyncio.Future[Outcome] | None"
     ) -> Exception | None:
         """Call the handler with ``item``, unless ``thread`` does so already, and return its error or None."""
-        running, attempts = self._source.running, self._attempts
-        begun = [(job, name, running.setdefault(name, [])) for job in jobs for name in (job_id(job),)]
-
-        def returned(is_ok: bool) -> None:
-            for job, name, waiting in begun:
-                running.pop(name, None)
-                while waiting:  # a handler that has called retry() returns, too
-                    waiting.pop().set_result(is_ok and not job.settled)
-
+        running, attempts, names = self._source.running, self._attempts, list(map(job_id, jobs))
+        for name in names:
+            running[name] = []
         error: Exception | None = RuntimeError()
         try:
             if attempts.is_async:
@@ -308,9 +302,14 @@ class Runner:
             return error
         finally:
             if thread is None or thread.done():
-                returned(error is None)
+                self._returned(jobs, names, is_ok=error is None)
             else:  # the run is cancelled, and the thread continues
-                thread.add_done_callback(lambda done: returned(_has_succeeded(*done.result())))
+                thread.add_done_callback(lambda done: self._returned(jobs, names, is_ok=_has_succeeded(*done.result())))
+
+    def _returned(self, jobs: list[AnyJob], names: list[JobId], *, is_ok: bool) -> None:
+        for index, name in enumerate(names):
+            for waiting in self._source.running.pop(name, ()):
+                waiting.set_result(is_ok and not jobs[index].settled)  # a handler that has called retry() returns, too
 
     async def _lend(self, jobs: list[AnyJob]) -> "asyncio.Future[Outcome]":
         """Let a thread call the handler with the job in ``jobs``, and then with prefetched ones.
@@ -380,5 +379,7 @@ def _name_of(item: AnyJob | list[AnyJob]) -> str:
 
 
 def _has_changed(clean: contextvars.Context) -> bool:
-    now = contextvars.copy_context()
-    return len(now) != len(clean) or any(now.get(variable) is not value for variable, value in clean.items())
+    try:
+        return contextvars.copy_context() != clean  # it compares no values while both share their variables
+    except Exception:  # a value that a handler has set cannot be compared
+        return True

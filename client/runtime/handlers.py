@@ -45,12 +45,24 @@ def _is_awaitable_type(kind: type) -> bool:
     return issubclass(kind, Awaitable)
 
 
+_pid = os.getpid()  # asking the system would be a tenth of a quick job's cost
+
+
+def _after_fork() -> None:
+    global _pid
+    _pid = os.getpid()
+
+
+if hasattr(os, "register_at_fork"):
+    os.register_at_fork(after_in_child=_after_fork)
+
+
 def end_if_forked(pid: int, error: BaseException | None) -> None:
     """Exit at once if this is a child that a handler forked, and that has returned from the handler.
 
     ``pid`` is the worker's process id. The child must not go on to settle or take jobs.
     """
-    if os.getpid() != pid:
+    if _pid != pid:
         code = error.code or 0 if isinstance(error, SystemExit) else int(error is not None)
         os._exit(code if isinstance(code, int) else 1)
 
