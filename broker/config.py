@@ -20,7 +20,7 @@ from ottla.common.units import plain_setting
 from ottla.protocol.addresses import Address
 from ottla.protocol.message import INT32_MAX
 
-from .settings import HOST_MAX, WILDCARDS, Settings, is_loopback, parse_advertised, setting_name
+from .settings import HOST_MAX, WILDCARDS, Settings, is_loopback, parse_advertised, parse_origins, setting_name
 
 # --- Validation -------------------------------------------------------------------------------------------------------
 # Checks of settings that depend on each other, or have rules that types cannot express.
@@ -100,6 +100,7 @@ def _check_listeners(settings: Settings, host: str) -> None:
             )
     _check_external("kafka.external", settings.kafka_external_address, settings.kafka_external_advertise)
     _check_external("http.external", settings.http_external_address, settings.http_external_advertise)
+    parse_origins(settings.http_allowed_origins or "")
 
 
 def _check_intervals(settings: Settings) -> None:

@@ -25,6 +25,7 @@ from .http.event_format import retry_reconnects
 from .http.external import external_response, is_external, mark_external
 from .http.memory import within_budget
 from .http.middleware import measuring, refuse_conditions, within_quota
+from .http.origins import allow_origins
 from .http.own_metrics import own_series, sees_all_metrics
 from .http.problem import invalid_request, json_response, problem, problems
 from .http.route_table import OF_CLIENTS, OF_NODES, OF_REGISTRY, REST, ROUTES, Peer, Rest, Route, Server
@@ -154,6 +155,7 @@ class HttpServer:
             ],
             client_max_size=self._settings.frame_bytes_max,
         )
+        allow_origins(app, self._settings.allowed_origins)
         for route in routes:
             for method in ("GET", "HEAD") if route.method == "GET" else (route.method,):
                 app.router.add_route(method, route.pattern, self._handler(route))

@@ -1,5 +1,6 @@
 """All settings of a node, with their types and defaults, and how users write their names."""
 
+import re
 from pathlib import Path
 from typing import Annotated
 
@@ -48,6 +49,17 @@ def parse_advertised(text: str, port: int, setting: str) -> tuple[str, int]:
     return host, port
 
 
+def parse_origins(text: str) -> frozenset[str]:
+    """Parse comma-separated origins into the form in which browsers send them. Raises ConfigError."""
+    origins = set()
+    for origin in filter(None, map(str.strip, text.lower().split(","))):
+        if not (found := re.fullmatch(r"(https?)://([a-z0-9_.-]+|\[[0-9a-f:]+\])(:[0-9]{1,5})?/?", origin)):
+            hint = "Name each origin, such as https://shop.example.com, without a wildcard or a path."
+            raise ConfigError(f"http.allowed.origins has {origin!r:.100}, not SCHEME://HOST[:PORT].", hint=hint)
+        origins.add(origin.removesuffix("/").removesuffix(":443" if found[1] == "https" else ":80"))
+    return frozenset(origins)
+
+
 # --- Settings ---------------------------------------------------------------------------------------------------------
 
 _Milliseconds = Annotated[int, msgspec.Meta(ge=1, le=86_400_000)]
@@ -69,6 +81,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     kafka_external_advertise: str | None = None  # HOST or HOST:PORT that its clients connect to
     http_external_listen: str = "off"  # HOST:PORT of a second HTTP listener, for clients of another network, or off
     http_external_advertise: str | None = None  # HOST or HOST:PORT that its clients connect to
+    http_allowed_origins: str | None = None  # of web pages that may read and follow keys, comma-separated
     schemas_http: str = "off"  # HOST:PORT of a second port with only the schema registry, or off
     advertise: str | None = None  # host that others reach this node by; http and kafka then default to all addresses
     join: str | None = None  # HOST:PORT of every voter, comma-separated; None: a cluster of its own
@@ -150,6 +163,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     group_share_partition_max_record_locks: Annotated[int, msgspec.Meta(ge=1, le=10_000)] = 2_000
 
     connections_max: _Count = 2_000  # of the HTTP port, and as many of the Kafka ports
+    connections_followers_max: _Count = 10_000  # event streams of single keys at an HTTP port, beside those
     connections_max_idle_ms: _Milliseconds = 600_000  # a Kafka connection without requests for this long is closed
     connections_max_reauth_ms: Annotated[int, msgspec.Meta(ge=0, le=86_400_000)] = 0  # limit of a login; 0: none
     kafka_request_bytes_max: _Bytes = 1 << 20  # of a Kafka request, except Produce and those that grow with a group
@@ -258,6 +272,10 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
             return parse_advertised(self.http_external_advertise, port, "http.external.advertise")
         assert self.http_external_address is not None
         return self.http_external_address[0], port
+
+    @property
+    def allowed_origins(self) -> frozenset[str]:
+        return parse_origins(self.http_allowed_origins or "")
 
     @property
     def http_hosts(self) -> list[str]:

@@ -524,14 +524,16 @@ class Client:
         limit: int | None = None,
         value: ValueKind[V] = bytes,  # type: ignore[assignment]
         key_type: KeyKind[K] | None = None,
+        wait_s: Duration = 0,
         timeout_s: Duration = 30,
     ) -> list[ConsumerRecord[K, V]]:
         """Return the records of a key, oldest first, including tombstones. Other arguments are as in ``get``.
 
         To read a long history in parts, give a ``limit``, and continue with ``start`` at the last offset plus one.
+        If the key has no record from ``start`` on, this waits ``wait_s`` for one, so such a loop follows the key.
         """
         decoding = self._key_decoding(key, key_type, value)
-        return await self.key_calls.history(topic, key, decoding, start, limit, timeout_s)
+        return await self.key_calls.history(topic, key, decoding, start, limit, wait_s, timeout_s)
 
     def _key_decoding(self, key: object, key_type: Any, value: Any) -> Decoding:
         if key is None:

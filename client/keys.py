@@ -9,12 +9,14 @@ outcome is unknown, the id is not used for another append: that attempt may stil
 
 import asyncio
 from collections.abc import Iterable, Sequence
-from contextlib import suppress
+from contextlib import AbstractContextManager, suppress
 from dataclasses import dataclass, field
 from enum import Enum
 from functools import partial
 from itertools import repeat
 from typing import Any, Final, NamedTuple
+
+from msgspec.structs import replace
 
 from ottla.common.durations import Duration, seconds_from_zero, seconds_of
 from ottla.log.batch.batch_builder import BatchBuilder
@@ -28,6 +30,7 @@ from ottla.protocol.keys import (
     HISTORY_PAGE_MAX,
     AppendIfRequest,
     ConditionalAppend,
+    KeyChanges,
     KeyLookup,
     KeyResult,
     KeysResponse,
@@ -47,6 +50,7 @@ from .cluster.tasks import TaskSupervisor
 from .consume.arguments import check_limit
 from .consume.reader import Decoding, decoded
 from .errors import ConfigError, Conflict, DeliveryTimeout, OttlaError, TopicNotFound, error_for
+from .key_followers import Follower, KeyFollowers
 from .produce.appender import content_size, encode_with, header_list
 from .records import ConsumerRecord, timestamp_error
 from .serializers import UndecodableRecord, Unframed
@@ -55,6 +59,8 @@ RESPONSE_TIMEOUT_S = 15.0
 """A leader responds within a few seconds, unless a quota delays it by up to ten."""
 POLL_S, POLLS_MAX, POLL_PAUSE_S = 20.0, 500, 0.5
 """Up to POLLS_MAX lookups long-poll for POLL_S at a time. Others poll after a pause, to leave room on connections."""
+HISTORY_POLLS_MAX = 16
+"""A history waits with a poll of its own while the client has fewer. Further ones share a poll for each partition."""
 REQUEST_BYTES_MAX = 256 << 10
 _MAY_BE_STORED = frozenset(
     code.stable_code
@@ -181,7 +187,8 @@ class KeyCalls:
         self._checked: dict[TopicId, set[int]] = {}  # the partitions that have only their own keys
         self._checking: dict[TopicId, asyncio.Lock] = {}
         self._sessions: list[_Session] = []  # those without an append in flight
-        self._polls = 0
+        self._polls = self._history_polls = 0
+        self._followers = KeyFollowers(self._changes, self._partitions, self._tasks)
         cluster.topic_users.add(self)
 
     def forget_deleted_topics(self) -> None:
@@ -194,6 +201,7 @@ class KeyCalls:
 
     async def close(self) -> None:
         """Fail the calls in flight."""
+        self._followers.close()
         await self._tasks.close()
 
     # --- reads -------------------------------------------------------------------------------------------------------
@@ -209,13 +217,8 @@ class KeyCalls:
         )
         encoded = await _encoded_key(topic, key, decoding, deadline)
         while True:
-            left_s = end_s - clock.monotonic()
-            wait_ms = int(min(left_s, POLL_S) * 1000) if left_s > 0 and self._polls < POLLS_MAX else 0
-            self._polls += bool(wait_ms)
-            try:
-                found, _ = await self._read(topic, encoded, None, 1, deadline, wait_ms)
-            finally:
-                self._polls -= bool(wait_ms)
+            wait_ms = self._poll_ms(end_s - clock.monotonic())
+            found, _ = await self._read(topic, encoded, None, 1, deadline, wait_ms)
             if found and found[0].value is not None:
                 if not await self._is_truncated(found[0], deadline):
                     return (await _decoded(found, decoding, deadline))[0]
@@ -224,25 +227,103 @@ class KeyCalls:
                 return None
             await asyncio.sleep(0 if wait_ms else min(left_s, POLL_PAUSE_S))
 
+    def _poll_ms(self, left_s: float) -> int:
+        return int(min(left_s, POLL_S) * 1000) if left_s > 0 and self._polls < POLLS_MAX else 0
+
     async def history(
-        self, topic: str, key: object, decoding: Decoding, start: int, limit: int | None, timeout_s: Duration
+        self,
+        topic: str,
+        key: object,
+        decoding: Decoding,
+        start: int,
+        limit: int | None,
+        wait_s: Duration,
+        timeout_s: Duration,
     ) -> list[ConsumerRecord[Any, Any]]:
         """Return up to ``limit`` records of a key from the offset ``start``, oldest first. See ``Client.history``."""
         if type(start) is not int or not 0 <= start < 1 << 63:
             raise ConfigError(f"start is {start!r:.100}.", hint="Give an offset.")
         check_limit(limit, "records")
-        deadline = Deadline(self._cluster, seconds_of("timeout_s", timeout_s))
+        clock, wait_s = self._cluster.clock, seconds_from_zero("wait_s", wait_s)
+        end_s, deadline = (
+            clock.monotonic() + wait_s,
+            Deadline(self._cluster, wait_s + seconds_of("timeout_s", timeout_s)),
+        )
         encoded = await _encoded_key(topic, key, decoding, deadline)
+        read = partial(self._pages, topic, encoded, decoding, start, limit, deadline)
+        if not wait_s:
+            return await read(0)
+        topic_id = (await deadline.retry(f"the leader of {topic}", partial(self._checked_topic, topic)))[1]
+        read = partial(read, topic_id=topic_id)
+        while self._history_polls < HISTORY_POLLS_MAX:
+            began_s, self._history_polls = clock.monotonic(), self._history_polls + 1
+            try:
+                records = await read(self._poll_ms(end_s - began_s))
+            finally:
+                self._history_polls -= 1
+            if records or end_s - clock.monotonic() < 0.001:
+                return records
+            await asyncio.sleep(min(end_s, began_s + POLL_PAUSE_S) - clock.monotonic())  # a node of 0.5.0 never waits
+        with self.following(topic, topic_id, encoded) as follower:
+            while not (records := await read(0, follower=follower)) and (left_s := end_s - clock.monotonic()) >= 0.001:
+                await follower.wait(left_s)
+            return records
+
+    async def _pages(
+        self,
+        topic: str,
+        key: bytes,
+        decoding: Decoding,
+        start: int,
+        limit: int | None,
+        deadline: Deadline,
+        wait_ms: int,
+        topic_id: TopicId | None = None,
+        follower: Follower | None = None,
+    ) -> list[ConsumerRecord[Any, Any]]:
         records: list[ConsumerRecord[Any, Any]] = []
         offset: int | None = start
         failovers = self._cluster.succession.failovers
         while offset is not None and (limit is None or len(records) < limit):
             count = HISTORY_PAGE_MAX if limit is None else min(HISTORY_PAGE_MAX, limit - len(records))
-            page, offset = await self._read(topic, encoded, offset, count, deadline)
+            lookup = KeyLookup(0, key, offset, count)
+            page, result = await self._ask(topic, lookup, deadline, 0 if records else wait_ms, topic_id)
             records += await _decoded(page, decoding, deadline)
+            offset = result.offset
+            if follower is not None and offset is None:
+                follower.is_pending = result.is_pending
             if failovers != self._cluster.succession.failovers:  # the pages may be of two histories
                 records, offset, failovers = [], start, self._cluster.succession.failovers
         return records
+
+    def following(self, topic: str, topic_id: TopicId, key: bytes) -> AbstractContextManager[Follower]:
+        """Return a context manager for a Follower, which waits until a key may have new records."""
+        return self._followers.following(topic, topic_id, key)
+
+    async def next_page(
+        self, topic: str, topic_id: TopicId, lookup: KeyLookup, decoding: Decoding, timeout_s: float
+    ) -> tuple[list[ConsumerRecord[Any, Any]], KeyResult]:
+        """Return a page of a key's history for a follower, with the leader's result. Ignores ``lookup.partition``.
+
+        An open transaction that blocks the history gives an empty page with ``is_pending``. Raises TopicNotFound if the
+        topic no longer has ``topic_id``.
+        """
+        deadline = Deadline(self._cluster, timeout_s)
+        records, result = await self._ask(topic, lookup, deadline, 0, topic_id, awaits_transactions=False)
+        return await _decoded(records, decoding, deadline), result
+
+    async def _changes(self, name: str, topic_id: TopicId, partition: int, start: int) -> KeyChanges | None:
+        async def attempt() -> KeyChanges | None:
+            topic, _ = await self._checked_topic(name, topic_id)
+            wait_ms = self._poll_ms(POLL_S)
+            changes = (await self._look_up(topic_id, KeyLookup(partition, None, start), wait_ms)).changes
+            if changes is not None and changes.partitions != len(topic.partitions):
+                await self._refresh(name)
+            await asyncio.sleep(0 if wait_ms else POLL_PAUSE_S)
+            return changes
+
+        deadline = Deadline(self._cluster, POLL_S + 2 * RESPONSE_TIMEOUT_S)
+        return await deadline.retry(f"the leader of {name}", attempt, partial(self._refresh, name))
 
     async def page(
         self, topic: str, key: bytes, decoding: Decoding, start: int | None, limit: int, timeout_s: float
@@ -276,17 +357,39 @@ class KeyCalls:
     async def _read(
         self, name: str, key: bytes, start: int | None, limit: int, deadline: Deadline, wait_ms: int = 0
     ) -> tuple[list[ConsumerRecord[Any, Any]], int | None]:
-        waits_ms = iter((wait_ms,))  # a retry does not wait again
+        records, result = await self._ask(name, KeyLookup(0, key, start, limit), deadline, wait_ms)
+        return records, result.offset
 
-        async def attempt() -> tuple[list[ConsumerRecord[Any, Any]], int | None]:
+    async def _ask(
+        self,
+        name: str,
+        lookup: KeyLookup,
+        deadline: Deadline,
+        wait_ms: int,
+        expected_id: TopicId | None = None,
+        *,
+        awaits_transactions: bool = True,
+    ) -> tuple[list[ConsumerRecord[Any, Any]], KeyResult]:
+        """Send a lookup to the partition of its key, with retries."""
+        waits_ms, key = iter((wait_ms,)), lookup.key or b""  # a retry does not wait again
+
+        async def attempt() -> tuple[list[ConsumerRecord[Any, Any]], KeyResult]:
             poll_ms = next(waits_ms, 0)
-            topic, topic_id = await self._checked_topic(name)
+            topic, topic_id = await self._checked_topic(name, expected_id)
+            if poll_ms and self._polls >= POLLS_MAX:  # others have begun to poll during that await
+                await asyncio.sleep(min(POLL_PAUSE_S, poll_ms / 1000))
+                poll_ms = 0
             partition = key_partition(key, len(topic.partitions))
-            result = await self._look_up(topic_id, KeyLookup(partition, key, start, limit), poll_ms)
+            try:
+                result = await self._look_up(topic_id, replace(lookup, partition=partition), poll_ms)
+            except OttlaError as error:
+                if awaits_transactions or error.code != ErrorCode.UNSTABLE_OFFSET_COMMIT.stable_code:
+                    raise
+                result = KeyResult(is_pending=True)
             return [
                 ConsumerRecord(name, partition, each.offset, each.timestamp_ms, key, each.value, each.headers)
                 for each in result.records
-            ], result.offset
+            ], result
 
         return await deadline.retry(f"the leader of {name}", attempt, partial(self._refresh, name))
 
@@ -297,13 +400,18 @@ class KeyCalls:
             if isinstance(failed, ClusterReplaced):
                 raise
 
-    async def _checked_topic(self, name: str) -> tuple[TopicMetadata, TopicId]:
+    async def _partitions(self, name: str) -> int:
+        return len((await self._cluster.topic(name)).partitions)
+
+    async def _checked_topic(self, name: str, expected_id: TopicId | None = None) -> tuple[TopicMetadata, TopicId]:
         """Return a topic's metadata and id, after checking that no partition holds keys of other partitions.
 
         A lookup would miss such a key. Leaders refuse to store more such keys, so each topic is checked only once.
         """
         topic = await self._cluster.topic(name)
         assert topic.topic_id is not None
+        if expected_id not in (None, topic.topic_id):
+            raise TopicNotFound(f"the topic {name} was deleted.")
         if len(topic.partitions) > 1:
             checked = self._checked.setdefault(topic.topic_id, set())
             if len(checked) < len(topic.partitions):
@@ -347,12 +455,12 @@ class KeyCalls:
 
     async def _attempt(self, write: _Write) -> tuple[int, KeyResult]:
         name, key, records, _, after, expected_id = write.batch
-        topic, topic_id = await self._checked_topic(name)
+        topic, topic_id = await self._checked_topic(name, expected_id)
         if write.session is not None and write.session.moves != self._cluster.succession.moves:
             # The successor cannot recognize a retry, but the condition fails there if it has the records.
             write.may_be_copied |= write.sent_to is not None
             write.session = write.sent_to = None
-        if (earlier := write.sent_to) not in (None, topic_id) or expected_id not in (None, topic_id):
+        if (earlier := write.sent_to) not in (None, topic_id):
             raise TopicNotFound(f"the topic {name} was deleted.")
         session = write.session or await self._free_session()
         partition, write.session = key_partition(key, len(topic.partitions)), session
@@ -392,9 +500,12 @@ class KeyCalls:
         return leader
 
     async def _look_up(self, topic_id: TopicId, lookup: KeyLookup, wait_ms: int = 0) -> KeyResult:
-        return await self._call(
-            _Destination(self._leader(topic_id, lookup.partition).broker, topic_id, wait_ms), lookup
-        )
+        destination = _Destination(self._leader(topic_id, lookup.partition).broker, topic_id, wait_ms)
+        self._polls += bool(wait_ms)
+        try:
+            return await self._call(destination, lookup)
+        finally:
+            self._polls -= bool(wait_ms)
 
     async def _call(
         self, destination: _Destination, item: KeyLookup | ConditionalAppend, batch: bytes = b""

@@ -4,6 +4,7 @@ A request batches a client's concurrent lookups or appends for one leader. Each 
 """
 
 from collections.abc import Mapping
+from hashlib import blake2b
 from typing import Annotated
 
 import msgspec
@@ -17,6 +18,12 @@ INDEX_RETENTION = {"retention.bytes": "-1", "retention.ms": "-1"}
 """The defaults of a topic that is created with a key index: retention would cut off the beginning of each history."""
 KEY_INDEX = "key.index"
 HISTORY_PAGE_MAX = 1_000
+FINGERPRINT_BYTES = 4
+
+
+def fingerprint_of(key: bytes) -> bytes:
+    """Return the beginning of a key's digest in the index. A collision only costs a lookup that finds nothing."""
+    return blake2b(key, digest_size=16).digest()[:FINGERPRINT_BYTES]
 
 
 def is_indexed(configs: Mapping[str, str]) -> bool:
@@ -27,17 +34,19 @@ def is_indexed(configs: Mapping[str, str]) -> bool:
 class KeyLookup(Message):
     """Requests a key's newest record, or with ``start`` up to ``limit`` of its records from that offset on.
 
-    Without a ``key``, it only asks whether the partition's index can be used.
+    ``leader_epoch`` is that of the record before ``start``, if the client has read it and wants to notice its loss.
+    Without a ``key``, it asks for the KeyChanges from ``start`` on, or only whether the partition's index can be used.
     """
 
     partition: Int32
     key: bytes | None
     start: FetchOffset | None = None
     limit: Annotated[int, msgspec.Meta(ge=1, le=HISTORY_PAGE_MAX)] = 1
+    leader_epoch: Int32 | None = None
 
 
 class ReadKeysRequest(Message, tag="read_keys"):
-    """Look up keys on their partitions' leader. A request with one lookup may wait ``max_wait_ms`` for a value."""
+    """Look up keys on their partitions' leader. A request with one lookup may wait ``max_wait_ms`` for a result."""
 
     topic_id: TopicId
     lookups: Annotated[tuple[KeyLookup, ...], Many]
@@ -51,6 +60,21 @@ class KeyRecord(Message):
     timestamp_ms: int
     value: bytes | None
     headers: tuple[tuple[str, bytes | None], ...]
+    leader_epoch: LeaderEpoch | None = None
+
+
+class KeyChanges(Message):
+    """The keys of a partition that may have new records between a lookup's ``start`` and ``end``.
+
+    ``fingerprints`` are concatenated, or None if any key may have changed. ``has_marker`` means that a transaction has
+    ended. ``end`` may be above the high watermark, so it is valid only within ``leader_epoch``.
+    """
+
+    end: Offset
+    fingerprints: bytes | None
+    has_marker: bool
+    leader_epoch: LeaderEpoch
+    partitions: int
 
 
 class KeyResult(Message):
@@ -69,6 +93,11 @@ class KeyResult(Message):
     """Where a history may continue, the base offset of an append, or the key's newest offset in a conflict."""
     is_conflict: bool = False
     log_append_time_ms: int | None = None
+    changes: KeyChanges | None = None
+    is_pending: bool = False
+    """An open transaction has records of the key behind those of this page of its history."""
+    diverges_at: Offset | None = None
+    """The log has lost the records of the lookup's ``leader_epoch`` from this offset on."""
 
 
 class KeysResponse(Message, tag="keys"):

@@ -19,7 +19,7 @@ from ottla.common.tasks import wait_at_most
 from ottla.log.batch.pieces import decoded_pieces
 from ottla.log.batch.records import RecordBatch
 from ottla.log.errors import LogError
-from ottla.log.model import Offset, TopicId
+from ottla.log.model import LeaderEpoch, Offset, TopicId
 from ottla.log.segment.key_entries import TOMBSTONE
 from ottla.log.segment.key_runs import IndexEntry
 from ottla.protocol.error_codes import ErrorCode
@@ -28,6 +28,7 @@ from ottla.protocol.keys import (
     KEY_INDEX,
     AppendIfRequest,
     ConditionalAppend,
+    KeyChanges,
     KeyLookup,
     KeyResult,
     KeysResponse,
@@ -211,11 +212,11 @@ class KeysApi:
     async def read(self, request: ReadKeysRequest, bytes_max: int) -> KeysResponse:
         """Handle a request's key lookups as linearizable reads. Raises ApiError."""
         await self._barrier.wait()
-        if request.max_wait_ms and len(request.lookups) == 1 and request.lookups[0].start is None:
-            polled = self._poll(request.topic_id, request.lookups[0], min(POLL_S_MAX, request.max_wait_ms / 1000))
+        left = min(bytes_max, RESPONSE_BYTES_MAX)
+        if request.max_wait_ms and len(request.lookups) == 1:
+            polled = self._poll(request.topic_id, request.lookups[0], min(POLL_S_MAX, request.max_wait_ms / 1000), left)
             return await self._response([await self._outcome(request.topic_id, request.lookups[0].partition, polled)])
-        until_s, left = self._clock.monotonic() + INDEX_WAIT_S, min(bytes_max, RESPONSE_BYTES_MAX)
-        outcomes = []
+        until_s, outcomes = self._clock.monotonic() + INDEX_WAIT_S, []
         for lookup in request.lookups:
             work = self._look_up(request.topic_id, lookup, until_s, left)
             outcomes.append(found := await self._outcome(request.topic_id, lookup.partition, work))
@@ -228,9 +229,15 @@ class KeysApi:
         served, result, size = self._served(topic_id, lookup.partition), KeyResult(), 0
         if lookup.key is None:
             await served.index.reach(served.replica.log.log_end_offset, until_s)
+            if lookup.start is not None:
+                result = KeyResult(changes=(changes := _changes(served, lookup.start)))
+                size = len(changes.fingerprints or b"")
+        elif (offset := _divergence(served.replica, lookup)) is not None:
+            result = KeyResult(diverges_at=offset)
         elif lookup.start is not None:
             page = await self._finder(served, lookup.key, until_s).history(lookup.start, lookup.limit, bytes_max)
-            result, size = KeyResult(records=tuple(page.records), offset=page.next_offset), page.size
+            result = KeyResult(records=tuple(page.records), offset=page.next_offset, is_pending=page.is_pending)
+            size = page.size
         elif (newest := await self._finder(served, lookup.key, until_s).newest()) is not None:
             result, size = KeyResult(records=(newest,)), size_of(newest)
         self._check(served)
@@ -238,19 +245,17 @@ class KeysApi:
             self._manager.note_read(served.replica, acting_client(), size)
         return _Pending(served, result.records[-1].offset + 1 if result.records else 0, result, size)
 
-    async def _poll(self, topic_id: TopicId, lookup: KeyLookup, wait_s: float) -> _Pending:
-        """Repeat a lookup whenever its key may have changed, until the key has a value or ``wait_s`` has passed."""
+    async def _poll(self, topic_id: TopicId, lookup: KeyLookup, wait_s: float, bytes_max: int) -> _Pending:
+        """Repeat a lookup whenever its key may have changed, until it finds something or ``wait_s`` has passed."""
         served, end_s = self._served(topic_id, lookup.partition), self._clock.monotonic() + wait_s
-        with served.index.watching(lookup.key or b"") as changed:
+        partitions = served.replica.log.config.key_partitions
+        with served.index.watching(lookup.key) as changed:
             while True:
                 changed.clear()
-                found = await self._look_up(topic_id, lookup, self._clock.monotonic() + INDEX_WAIT_S, 1)
+                found = await self._look_up(topic_id, lookup, self._clock.monotonic() + INDEX_WAIT_S, bytes_max)
                 left_s = end_s - self._clock.monotonic()
-                if (
-                    left_s <= 0
-                    or found.served != served
-                    or any(each.value is not None for each in found.result.records)
-                ):
+                has_grown = partitions != served.replica.log.config.key_partitions
+                if left_s <= 0 or found.served != served or has_grown or _ends_wait(lookup, found.result):
                     return found
                 await wait_at_most(left_s, changed.wait())
 
@@ -329,6 +334,29 @@ def _holds(after: int | None, last: IndexEntry | None) -> bool:
     if after is None:
         return last is None or bool(last.flags & TOMBSTONE)
     return last is not None and last.offset == after
+
+
+def _changes(served: _Served, start: int) -> KeyChanges:
+    replica, leader, index = served
+    partitions = replica.log.config.key_partitions
+    return KeyChanges(index.end, index.changed_keys(start), index.marker_end > start, leader.leader_epoch, partitions)
+
+
+def _divergence(replica: Replica, lookup: KeyLookup) -> Offset | None:
+    """Return the offset from which the log has lost the records that the client has read, or None if it has them."""
+    if lookup.start is None or lookup.leader_epoch is None:
+        return None
+    found = replica.log.end_offset_for_epoch(LeaderEpoch(lookup.leader_epoch))
+    end = replica.log.log_end_offset if found is None else found.offset
+    return end if end < lookup.start else None
+
+
+def _ends_wait(lookup: KeyLookup, result: KeyResult) -> bool:
+    if result.changes is not None:
+        return result.changes.fingerprints != b"" or result.changes.has_marker
+    if lookup.start is None:
+        return any(each.value is not None for each in result.records)
+    return bool(result.records) or result.offset is not None or result.diverges_at is not None
 
 
 def _is_stored(replica: Replica, batch: RecordBatch) -> bool:

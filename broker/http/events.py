@@ -5,7 +5,7 @@ Only the consumer's read-ahead and one block of text are buffered for a reader. 
 """
 
 import asyncio
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable
 from typing import Any
 
 import msgspec
@@ -41,51 +41,30 @@ class ReaderStalled(Exception):
     """The HTTP client of an event stream has stopped reading it."""
 
 
-class EventStream:
-    """One response with server-sent events.
+class EventResponse:
+    """One response with server-sent events, which are written within the caller's quota and permissions."""
 
-    ``show`` converts a record to JSON types. ``one`` is true if the stream has a single partition.
-    """
-
-    def __init__(
-        self,
-        request: web.Request,
-        source: OpenConsumer,
-        topic_id: str,
-        *,
-        one: bool,
-        show: Callable[[ConsumerRecord], dict[str, Any]],
-    ) -> None:
+    def __init__(self, request: web.Request) -> None:
         self.response = web.StreamResponse(headers=HEADERS)
         self._request = request
-        self._consumer = source.consumer
-        self._topic_id = topic_id
-        self._one = one
-        self._show = show
-        self._has_ids = one or len(source.consumer.partitions) <= PARTITIONS_MAX
-        self._positions = dict(source.positions)
-        self._gaps = source.gaps
-        self._left: int | None = None  # records until the limit
 
-    async def run(self, limit: int | None) -> None:
-        """Send events until the reader disconnects or has received ``limit`` records."""
-        self._left = limit
+    async def _respond(self, opening: bytes, send: Callable[[], Awaitable[None]]) -> None:
+        """Send ``opening``, and call ``send``, which returns when the stream has reached its limit."""
         await self.response.prepare(self._request)
         when_revoked(self._end_with)
         try:
-            opening = f"retry: {RETRY_MS}\n".encode() + self._id_line() + b"\n"
-            await self._write(opening + b"".join(event("gap", gap) for gap in self._gaps))
-            while self._left != 0:
-                try:
-                    await self._pump()
-                except OttlaError as error:
-                    await self._reposition(error)
+            await self._write(f"retry: {RETRY_MS}\n".encode() + self._id_line() + b"\n" + opening)
+            await send()
             await self._write(f"retry: {NEVER_MS}\n\n".encode())
         except OttlaError as error:
             current_caller().note_refusal(error)
             await self._end_with(error)
         except ReaderStalled:
             self._abort()
+
+    def _id_line(self) -> bytes:
+        """Return the ``id:`` line that encodes the current position, or b"" if the stream has no ids."""
+        raise NotImplementedError
 
     async def _end_with(self, error: OttlaError) -> web.StreamResponse:
         count_errors([error.code])
@@ -104,6 +83,55 @@ class EventStream:
         if isinstance(error, LogTruncated):  # with the id from which a reconnect continues
             return self._id_line() + event("error", {"code": error.code, "detail": error.args[0]})
         return event("error", {"code": error.code, "detail": str(error)})
+
+    async def _write(self, block: bytes) -> None:
+        while not await may_send(len(block)):
+            await self._write_now(b": over the quota\n\n")
+        await self._write_now(block)
+
+    async def _write_now(self, block: bytes) -> None:
+        try:
+            await write_while_read(self._request, self.response, block, STALL_S)
+        except TimeoutError:
+            raise ReaderStalled from None
+
+
+class EventStream(EventResponse):
+    """The records of a consumer as server-sent events.
+
+    ``show`` converts a record to JSON types. ``one`` is true if the stream has a single partition.
+    """
+
+    def __init__(
+        self,
+        request: web.Request,
+        source: OpenConsumer,
+        topic_id: str,
+        *,
+        one: bool,
+        show: Callable[[ConsumerRecord], dict[str, Any]],
+    ) -> None:
+        super().__init__(request)
+        self._consumer = source.consumer
+        self._topic_id = topic_id
+        self._one = one
+        self._show = show
+        self._has_ids = one or len(source.consumer.partitions) <= PARTITIONS_MAX
+        self._positions = dict(source.positions)
+        self._gaps = source.gaps
+        self._left: int | None = None  # records until the limit
+
+    async def run(self, limit: int | None) -> None:
+        """Send events until the reader disconnects or has received ``limit`` records."""
+        self._left = limit
+        await self._respond(b"".join(event("gap", gap) for gap in self._gaps), self._follow)
+
+    async def _follow(self) -> None:
+        while self._left != 0:
+            try:
+                await self._pump()
+            except OttlaError as error:
+                await self._reposition(error)
 
     async def _reposition(self, error: OttlaError) -> None:
         """Handle a consumer's error about an invalid offset. Any other ``error`` is raised again.
@@ -166,24 +194,12 @@ class EventStream:
             await self._write(bytes(block))
 
     def _id_line(self) -> bytes:
-        """Return the event's ``id:`` line, which encodes the current positions, or b"" if the stream has no ids."""
         if self._one and self._positions:
             [(number, position)] = self._positions.items()
             return f"id: {id_of_partition(self._topic_id, number, position)}\n".encode()
         if self._one or not self._has_ids:
             return b""
         return f"id: {id_of_positions(self._topic_id, self._positions)}\n".encode()
-
-    async def _write(self, block: bytes) -> None:
-        while not await may_send(len(block)):
-            await self._write_now(b": over the quota\n\n")
-        await self._write_now(block)
-
-    async def _write_now(self, block: bytes) -> None:
-        try:
-            await write_while_read(self._request, self.response, block, STALL_S)
-        except TimeoutError:
-            raise ReaderStalled from None
 
 
 def _taken(block: bytearray) -> bytes:

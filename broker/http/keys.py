@@ -29,6 +29,8 @@ from ottla.protocol.schemas import id_in
 from ottla.raft.metadata.image import LogTruncation, MetadataImage
 from ottla.raft.metadata.mirror_decisions import TRUNCATIONS_KEPT
 
+from .event_format import SSE
+from .key_events import KeyStream, Turns
 from .memory import request_memory
 from .problem import SEE_REFERENCE, json_response, problem
 from .produce import position, read_outgoing, with_warning
@@ -55,11 +57,12 @@ class KeyQuery(msgspec.Struct, forbid_unknown_fields=True):
 class KeyHistoryQuery(msgspec.Struct, forbid_unknown_fields=True):
     """URL parameters of a key's history: up to ``limit`` records from offset ``from``.
 
-    ``type`` is JSON, STRING or BINARY.
+    ``wait_s``: how long to wait if there is none. ``type`` is JSON, STRING or BINARY.
     """
 
     start: Annotated[int, msgspec.Meta(ge=0, le=OFFSET_MAX)] = msgspec.field(default=0, name="from")
     limit: Annotated[int, msgspec.Meta(ge=1, le=HISTORY_PAGE_MAX)] = READ_LIMIT_DEFAULT
+    wait_s: Annotated[float, msgspec.Meta(ge=0, le=WAIT_S_MAX)] = 0.0
     type: str | None = None
 
 
@@ -111,6 +114,7 @@ class KeyHandlers:
         self._client = client
         self._image = image
         self._producer = producer
+        self._stream_turns = Turns()
 
     async def get_key(self, request: web.Request) -> web.Response:
         """Return the newest record of a key, with its ETag."""
@@ -136,20 +140,26 @@ class KeyHandlers:
             await client.get(topic, key, wait_s=query.wait_s)
         return await request_memory().read(SMALL_READ_BYTES, respond)
 
-    async def key_history(self, request: web.Request) -> web.Response:
-        """Return a page of a key's records, oldest first."""
+    async def key_history(self, request: web.Request) -> web.StreamResponse:
+        """Return a page of a key's records, oldest first, or follow the key with server-sent events."""
         try:
             key, query = _key(request), typed_query(request, KeyHistoryQuery)
             kind = data_type(query.type)
         except ValueError as error:
             raise _invalid(str(error)) from error
-        read = partial(_read, await self._client(), self._image, request.match_info["topic"], key, query.start)
+        client, topic = await self._client(), request.match_info["topic"]
+        if SSE in request.headers.get("accept", "") and request.method == "GET":
+            stream = KeyStream(request, client, key, _decoding(client, is_raw=kind == "BINARY"), kind)
+            return await stream.run(query.start, query.limit if "limit" in request.query else None, self._stream_turns)
+        read = partial(_read, client, self._image, topic, key, query.start)
 
         async def respond() -> web.Response:
             records, next_offset, tag = await read(query.limit, is_raw=kind == "BINARY")
-            note_read(request.match_info["topic"], records)
+            note_read(topic, records)
             return json_response(KeyHistory([show_record(record, kind) for record in records], next_offset, tag))
 
+        if query.wait_s:  # without a reservation, as in ``get_key``
+            await client.history(topic, key, start=query.start, limit=1, wait_s=query.wait_s)
         return await request_memory().read(LARGE_READ_BYTES, respond)
 
     async def put_key(self, request: web.Request) -> web.Response:
@@ -216,6 +226,11 @@ async def _encoded(client: Client, topic: str, key: bytes, given: Posted | None)
     return record, warning
 
 
+def _decoding(client: Client, *, is_raw: bool) -> Decoding:
+    codec = Labelled(formats_of(client), is_raw=is_raw)
+    return Decoding(codec.bound(client.cluster, "key"), codec.bound(client.cluster, "value"))
+
+
 async def _read(
     client: Client,
     image: Callable[[], MetadataImage],
@@ -226,9 +241,7 @@ async def _read(
     *,
     is_raw: bool,
 ) -> _Page:
-    cluster = client.cluster
-    codec = Labelled(formats_of(client), is_raw=is_raw)
-    decoding = Decoding(codec.bound(cluster, "key"), codec.bound(cluster, "value"))
+    cluster, decoding = client.cluster, _decoding(client, is_raw=is_raw)
     while True:
         topic_id, before = (await cluster.topic(name)).topic_id, image()
         records, next_offset = await client.key_calls.page(name, key, decoding, start, limit, TIMEOUT_S)

@@ -14,6 +14,7 @@ from ottla.client.client import Client
 from ottla.client.consume.times import parse_time
 from ottla.client.consumer import Consumer
 from ottla.client.schemas.labelled import Labelled
+from ottla.common.errors import OttlaError
 from ottla.log.batch.checksum import crc32c
 from ottla.protocol.log_ends import with_plain_end
 from ottla.protocol.offsets import EARLIEST, LATEST
@@ -174,8 +175,13 @@ class EventPosition(NamedTuple):
     waits: bool = False
 
 
-class BadEventId(ValueError):
+class BadEventId(OttlaError):
     """The last event id of a reconnecting reader is malformed, or belongs to another topic or partition."""
+
+    code = "OTTLA-INVALID-EVENT-ID"
+
+    def __init__(self, message: str) -> None:
+        super().__init__(message, hint="Connect without Last-Event-ID, or with one that this stream has sent.")
 
 
 def id_of_partition(topic_id: str, partition: int, position: EventPosition) -> str:

@@ -29,7 +29,6 @@ from .read_options import (
     ISOLATIONS,
     OFFSET_MAX,
     PARTITION_MAX,
-    BadEventId,
     EventPosition,
     LastRecords,
     ReadOptions,
@@ -184,9 +183,6 @@ class RecordHandlers:
                 note_read(topic, ())
                 await stream.run(options.limit)
                 return stream.response
-        except BadEventId as error:
-            hint = f"Connect without {LAST_EVENT_ID}, or with one that this stream has sent."
-            return problem(400, "OTTLA-INVALID-EVENT-ID", str(error), hint=hint)
         finally:
             batches.release()
             self._sse -= 1

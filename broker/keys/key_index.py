@@ -23,6 +23,7 @@ Invariants:
 """
 
 import asyncio
+from bisect import bisect_left
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, suppress
@@ -63,6 +64,7 @@ from ottla.log.segment.key_runs import (
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.key_hash import misplaced_keys
+from ottla.protocol.keys import FINGERPRINT_BYTES
 
 from ..errors import ApiError
 from ..replication.replica import Replica
@@ -87,6 +89,8 @@ STALE_BYTES_MIN = 4 << 20
 OPEN_RUNS_MAX = 32
 PIECES_PER_CALL = 8
 WAIT_S_MIN, RETRY_S, LONG_S = 0.001, 1.0, 86_400.0
+_ANY_KEY = b""
+"""Takes the place of a digest for those who wait for all keys."""
 
 
 @dataclass(slots=True)
@@ -143,6 +147,10 @@ def files_in(storage: Storage, directory: Path) -> list[Path]:
     return [directory / name for name in storage.listdir(directory) if name.endswith(SUFFIX)]
 
 
+def _offset_at(entries: bytes | bytearray, at: int) -> int:
+    return int(ENTRY.unpack_from(entries, at)[1])
+
+
 class KeyIndex:
     """The key index of one replica. ``end`` is the first offset that is not indexed yet."""
 
@@ -157,6 +165,9 @@ class KeyIndex:
         self._runs: list[KeyRun] = []
         self._tail = bytearray()  # entries in the order of their offsets
         self._tail_start, self._tail_log_bytes, self._misplaced = self.end, 0, -1
+        self.marker_end = 0  # the offset behind the last transaction marker that was indexed
+        self._flushed, self._flushed_start = b"", self.end  # the previous tail, kept while ``changed_keys`` is in use
+        self._is_followed = False  # ``changed_keys`` was called since the last flush
         self._unfinished: BatchKeys | None = None  # the batch that contains ``end``
         self._seen = self._log_state()
         self._version = 0
@@ -246,10 +257,25 @@ class KeyIndex:
     def _tail_entry(self, at: int) -> IndexEntry:
         return IndexEntry(*ENTRY.unpack_from(self._tail, at)[1:])
 
+    def changed_keys(self, start: int) -> bytes | None:
+        """Return the fingerprints of the keys from ``start`` to ``end``, or None if the memory lacks some of them."""
+        self._is_followed = True
+        if not self._flushed_start <= start <= self.end:
+            return None
+        found = set()
+        for entries in (self._flushed, self._tail):
+            places = range(0, len(entries), ENTRY.size)
+            first = bisect_left(places, start, key=partial(_offset_at, entries))
+            found |= {bytes(entries[at : at + FINGERPRINT_BYTES]) for at in places[first:]}
+        return b"".join(sorted(found))
+
     @contextmanager
-    def watching(self, key: bytes) -> Iterator[asyncio.Event]:
-        """Yield an event that is set whenever a key may have a new value, or the partition a new leader."""
-        digest, event = digest_of(key), asyncio.Event()
+    def watching(self, key: bytes | None) -> Iterator[asyncio.Event]:
+        """Yield an event that is set whenever a key may have a new value, or the partition a new leader.
+
+        None stands for all keys.
+        """
+        digest, event = _ANY_KEY if key is None else digest_of(key), asyncio.Event()
         self._waiters.setdefault(digest, {})[event] = None
         self.replica.watch(self)
         try:
@@ -312,6 +338,7 @@ class KeyIndex:
         if self._seen != (state := self._log_state()):
             has_moved, self._seen = self._seen[1] != own.moves, state
             self._keep([] if has_moved else self._matching(self._runs))
+            self._wake(self._waiters)
         elif self.end < own.log_start_offset:
             self._keep([])
 
@@ -336,6 +363,7 @@ class KeyIndex:
         self._runs, self._version = runs, self._version + 1
         self.end = self._tail_start = runs[-1].extent.end if runs else self.replica.log.log_start_offset
         self._tail, self._tail_log_bytes, self._misplaced, self._unfinished = bytearray(), 0, -1, None
+        self._flushed, self._flushed_start = b"", self.end
 
     def _discard(self, run: KeyRun, error: Exception) -> DamagedRun:
         if run in self._runs:
@@ -374,7 +402,7 @@ class KeyIndex:
             self._tail_log_bytes += batch.size_bytes
             self._count(BATCH_COST)
             if batch.is_control:
-                self.end = batch.next_offset
+                self.end = self.marker_end = batch.next_offset
                 self._wake(self._waiters)
             else:
                 self._add_batch(BatchKeys(batch))
@@ -403,7 +431,7 @@ class KeyIndex:
         if partitions > 1 and (wrong := misplaced_keys(batch.keys, self.replica.partition, partitions)):
             self._note_misplaced(max(at for key, at in zip(batch.keys, batch.offsets, strict=True) if key in wrong))
         if self._waiters:
-            self._wake(self._waiters.keys() & {entry[:DIGEST_BYTES] for entry in split_entries(entries)})
+            self._wake(self._waiters.keys() & {_ANY_KEY, *(each[:DIGEST_BYTES] for each in split_entries(entries))})
 
     def add_appended(self, digest: bytes, entry: IndexEntry, size: int) -> None:
         """Index a single-record batch that was just appended, so that the next conditional append need not read it."""
@@ -490,6 +518,8 @@ class KeyIndex:
         if (run := await self._write(map(sorted_entries, [tail]), extent)) is not None:
             self._runs = [*self._runs, run]
             del self._tail[: len(tail)]
+            self._flushed, self._flushed_start = (tail, extent.start) if self._is_followed else (b"", extent.end)
+            self._is_followed = False
             self._tail_start, self._tail_log_bytes = extent.end, self._tail_log_bytes - extent.log_bytes
             self.maintain()
 

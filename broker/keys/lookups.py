@@ -41,11 +41,15 @@ class _Candidate(NamedTuple):
 
 
 class HistoryPage(NamedTuple):
-    """One page of a key's history. ``size`` is in bytes, and ``next_offset`` is None on the last page."""
+    """One page of a key's history. ``size`` is in bytes, and ``next_offset`` is None on the last page.
+
+    ``is_pending`` means that records of an open transaction follow.
+    """
 
     records: list[KeyRecord]
     size: int
     next_offset: Offset | None
+    is_pending: bool = False
 
 
 def size_of(record: KeyRecord) -> int:
@@ -96,12 +100,12 @@ class KeyFinder:
                 records.append(found.record)
                 size += size_of(found.record)
         if len(entries) < HISTORY_PAGE_MAX:
-            return HistoryPage(records, size, None)
+            return HistoryPage(records, size, None, is_behind_open)
         if not is_behind_open:
             return HistoryPage(records, size, Offset(entries[-1].offset + 1))
         if (newest := await self.newest()) is not None and newest.offset > entries[-1].offset:
             raise self._undecided()
-        return HistoryPage(records, size, None)
+        return HistoryPage(records, size, None, is_pending=True)
 
     async def last(self) -> IndexEntry | None:
         """Return the key's last entry that is not aborted, for a conditional append. Valid until the next await.
@@ -165,7 +169,8 @@ class KeyFinder:
         at = bisect_left(columns.offsets, offset)
         if at == len(columns.offsets) or (columns.offsets[at], columns.keys[at]) != (offset, self._key):
             return None
-        record = KeyRecord(offset, columns.timestamps[at], columns.values[at], tuple(columns.headers[at]))
+        headers = tuple(columns.headers[at])
+        record = KeyRecord(offset, columns.timestamps[at], columns.values[at], headers, own.epoch_of(offset))
         if not batch.is_transactional:
             return _Candidate(record, None)
         for transaction in own.open_transactions():

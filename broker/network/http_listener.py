@@ -5,12 +5,14 @@ import math
 import ssl
 from collections import Counter
 from collections.abc import Callable
+from contextvars import ContextVar
 from functools import partial
 from typing import Any, cast
 
 from aiohttp import web
 from aiohttp.typedefs import Handler, Middleware
 
+from ottla.common.errors import OttlaError
 from ottla.raft.peers.session import when_proved
 
 from ..http.problem import problem
@@ -116,6 +118,7 @@ class ConnectionLimiter:
         *,
         connections_max: int,
         handshake_s: float,
+        followers_max: int = 0,
         on_kafka: Callable[[str], None] = lambda host: None,
         over_quota_s: Callable[[str], float] = lambda host: 0.0,
         files: FileBudget | None = None,
@@ -124,14 +127,16 @@ class ConnectionLimiter:
         self._files = files
         self._buffer = bytearray(READ_BYTES)
         self._connections_max = connections_max
+        self._followers_max = followers_max
         self._handshake_s = handshake_s
         self._on_kafka = on_kafka
         self._over_quota_s = over_quota_s
         self._silent: dict[asyncio.BaseProtocol, asyncio.TimerHandle] = {}
-        # Invariant: each open connection is in exactly one of these three.
+        # Invariant: each open connection is in exactly one of these four.
         self._pending: dict[asyncio.BaseProtocol, str] = {}  # with its host; the oldest comes first
         self._clients: set[asyncio.BaseProtocol] = set()
         self._nodes: set[asyncio.BaseProtocol] = set()
+        self._followers: set[asyncio.BaseProtocol] = set()
         self._abandonable: dict[asyncio.BaseProtocol, asyncio.Task[Any]] = {}  # the running request, if it may end
 
     def __call__(self) -> asyncio.BaseProtocol:
@@ -152,6 +157,7 @@ class ConnectionLimiter:
         self._pending.pop(protocol, None)
         self._clients.discard(protocol)
         self._nodes.discard(protocol)
+        self._followers.discard(protocol)
         if (task := self._abandonable.pop(protocol, None)) is not None:
             asyncio.get_running_loop().call_later(ABANDONED_S, task.cancel)
 
@@ -198,6 +204,20 @@ class ConnectionLimiter:
         if self._pending.pop(protocol, None) is not None or protocol in self._clients:
             self._clients.discard(protocol)
             self._nodes.add(protocol)
+
+    def admit_follower(self, request: web.Request) -> None:
+        """Count a client's connection as the follower of a key until it closes. Raises OttlaError at their limit.
+
+        Followers leave ``connections.max``, and half of the node's file descriptors, to producers and consumers.
+        """
+        limit = self._followers_max if self._files is None else min(self._followers_max, self._files.clients_end // 2)
+        if len(self._followers) >= limit:
+            cause = "connections.followers.max" if limit == self._followers_max else "its limit of open files"
+            detail = f"this node serves {limit} followers of keys, which is all that {cause} allows."
+            raise OttlaError(detail, hint="Use another node.", code="OTTLA-TOO-MANY-STREAMS", retriable=True)
+        if request.protocol in self._clients:  # or else it is closed already
+            self._clients.remove(request.protocol)
+            self._followers.add(request.protocol)
 
     def is_of_node(self, transport: asyncio.BaseTransport) -> bool:
         """Return whether the other side of this connection has proved that it is a node."""
@@ -270,6 +290,14 @@ def _over_quota(wait_s: float) -> web.Response:
     return response
 
 
+_limiter: ContextVar[ConnectionLimiter] = ContextVar("limiter")
+
+
+def admit_follower(request: web.Request) -> None:
+    """Call ``ConnectionLimiter.admit_follower`` for the current request, whose response must close the connection."""
+    _limiter.get().admit_follower(request)
+
+
 def limiter_middleware(
     guard: Callable[[], ConnectionLimiter | None], ends_with_connection: Callable[[web.Request], bool]
 ) -> Middleware:
@@ -282,6 +310,7 @@ def limiter_middleware(
             current.request_arrived(request)
             if (refused := current.refuse(request)) is not None:
                 return refused
+            _limiter.set(current)
             when_proved(partial(current.node_authenticated, request.protocol))
             if ends_with_connection(request):
                 return await current.until_abandoned(request, handler)
@@ -334,6 +363,7 @@ class HttpListener:
             self._runner.server,
             connections_max=self._settings.connections_max,
             handshake_s=self._settings.handshake_timeout_ms / 1000,
+            followers_max=self._settings.connections_followers_max,
             on_kafka=self._on_kafka,
             over_quota_s=self._over_quota_s,
             files=self._files,

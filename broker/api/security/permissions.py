@@ -139,8 +139,8 @@ def of_progress(request: Any, image: MetadataImage) -> Iterable[str]:
 
 
 def if_keys(request: Any, image: MetadataImage) -> Iterable[str | None]:
-    """Return the topic to authorize if any lookup has a key. A lookup without one only checks that the index works."""
-    has_keys = any(lookup.key is not None for lookup in request.lookups)
+    """Return the topic to authorize unless all lookups only check that the index works."""
+    has_keys = any(lookup.key is not None or lookup.start is not None for lookup in request.lookups)
     return topics_by_id("topic_id")(request, image) if has_keys else ()
 
 

@@ -29,6 +29,7 @@ from ottla.broker.http.events import EventStream
 from ottla.broker.http.rest.search import _Search
 from ottla.broker.kafka.codec.messages import uuid_of
 from ottla.broker.kafka.versions import ApiKey
+from ottla.broker.keys.key_index import KeyIndex
 from ottla.broker.replication.replica import Replica
 from ottla.broker.security.reauthorization import Reauthorization
 from ottla.broker.share.share_partition_manager import SharePartitionManager
@@ -43,6 +44,7 @@ from ottla.protocol.committed_offsets import OffsetFetchRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import FetchPartition, FetchRequest
 from ottla.protocol.jobs import OpenQueueRequest, TakeJobsRequest
+from ottla.protocol.keys import KeyLookup, ReadKeysRequest
 from ottla.streams import App
 from ottla.streams.queries.events import _Reader
 from ottla.streams.queries.service import QueryService
@@ -425,6 +427,18 @@ async def http_events_that_were_read_ahead(scene: Scene) -> Start:
     return events(scene)
 
 
+async def http_events_of_a_key(scene: Scene) -> Start:
+    await scene.admin.admin.alter_topic_config(scene.name, {"key.index": "true"})
+    scene.waits_in(KeyIndex, "watching")
+    return lambda: scene.http("GET", f"/v1/topics/{scene.name}/keys/k/history", headers={"accept": "text/event-stream"})
+
+
+async def sdk_key_changes(scene: Scene) -> Start:
+    await scene.admin.admin.alter_topic_config(scene.name, {"key.index": "true"})
+    scene.waits_in(KeyIndex, "watching")
+    return sdk_error(scene, ReadKeysRequest(scene.topic_id, (KeyLookup(0, None, 0),), 30_000))
+
+
 async def http_read(scene: Scene) -> Start:
     await scene.write()
     scene.hold(dispatch, "fetch")
@@ -539,6 +553,8 @@ KINDS = {
     "HTTP lease, group": Kind(http_lease, *READ_GROUP),
     "HTTP events": Kind(http_events, *READ_TOPIC),
     "HTTP events that were read ahead": Kind(http_events_that_were_read_ahead, *READ_TOPIC),
+    "HTTP events of a key": Kind(http_events_of_a_key, *READ_TOPIC),
+    "SDK changes of keys": Kind(sdk_key_changes, *READ_TOPIC),
     "HTTP read": Kind(http_read, *READ_TOPIC),
     "HTTP search": Kind(http_search, *READ_TOPIC),
     "query of a streams application": Kind(streams_query, "read", "group", GROUP),
