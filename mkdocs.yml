@@ -31,6 +31,7 @@ nav:
       - guides/groups.md
       - guides/queues.md
       - guides/ordered-queues.md
+      - guides/webhooks.md
       - guides/event-sourcing.md
       - guides/web-services.md
       - guides/django.md
