@@ -25,7 +25,8 @@ KINDS = {
 
 def counting(kind, **options):
     app = App("late")
-    stream = app.stream("in", key=str, value=str).map(str.upper).key_by(str, key=str)
+    stream = app.stream("in", key=str, value=str).map(str.upper)
+    stream = stream.key_by(str, key=str, value=str if kind == "until" else None)
     if kind == "join":
         one, other = (app.stream(topic, key=str, value=str) for topic in ("in", "in"))
         one.join(other.filter(lambda _: False), max, within="10s", name="counts", **options)
