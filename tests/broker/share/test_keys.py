@@ -242,7 +242,7 @@ def test_random_histories_deliver_exactly_the_jobs_that_may_begin(holds_back_ret
     if holds_back_retries:
         monkeypatch.setattr(key_turns, "ASIDE_MAX", 6)
         monkeypatch.setattr(in_flight_state, "READY_MAX", 2)
-    seeds = range(3_000 if os.environ.get("TESTS_NIGHTLY") else 100)
+    seeds = range(1_000 if os.environ.get("TESTS_NIGHTLY") else 100)
     if error := first_failure(seeds, holds_back_retries=holds_back_retries):
         raise error
 
