@@ -117,6 +117,7 @@ def test_latest_waits_for_a_leader_or_fails():
             await producer.send("lone", b"old")
         async with client.consumer("lone", group="known") as consumer:
             await consumer.poll(LONG_S)
+            await consumer.commit()
         host = await leader_host(client, "lone", 0)
         cluster.kill(host)
         await asyncio.sleep(10)
