@@ -222,6 +222,7 @@ class HttpServer:
         self._streams.finish()
         if self._node.components is not None:
             self._node.components.api.polls.end()
+            self._node.components.api.keys.finish()
 
     async def answered(self) -> None:
         """Wait until every request has completed."""

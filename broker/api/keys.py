@@ -126,6 +126,14 @@ class KeysApi:
         self._turns = TurnLimit(RECORDS_PER_TURN)
         # The producers whose retries were refused. A delayed earlier attempt must not be stored after that.
         self._refused_retries: dict[int | None, None] = {}
+        self._polls: dict[asyncio.Event, None] = {}  # what wakes each waiting lookup
+        self._is_finished = False
+
+    def finish(self) -> None:
+        """Complete all waiting lookups, and all later ones, without waiting. The node is about to stop."""
+        self._is_finished = True
+        for changed in self._polls:
+            changed.set()
 
     async def stop(self) -> None:
         await self._tasks.stop()
@@ -248,16 +256,18 @@ class KeysApi:
     async def _poll(self, topic_id: TopicId, lookup: KeyLookup, wait_s: float, bytes_max: int) -> _Pending:
         """Repeat a lookup whenever its key may have changed, until it finds something or ``wait_s`` has passed."""
         served, end_s = self._served(topic_id, lookup.partition), self._clock.monotonic() + wait_s
-        partitions = served.replica.log.config.key_partitions
         with served.index.watching(lookup.key) as changed:
-            while True:
-                changed.clear()
-                found = await self._look_up(topic_id, lookup, self._clock.monotonic() + INDEX_WAIT_S, bytes_max)
-                left_s = end_s - self._clock.monotonic()
-                has_grown = partitions != served.replica.log.config.key_partitions
-                if left_s <= 0 or found.served != served or has_grown or _ends_wait(lookup, found.result):
-                    return found
-                await wait_at_most(left_s, changed.wait())
+            self._polls[changed] = None
+            try:
+                while True:
+                    changed.clear()
+                    found = await self._look_up(topic_id, lookup, self._clock.monotonic() + INDEX_WAIT_S, bytes_max)
+                    left_s = 0 if self._is_finished else end_s - self._clock.monotonic()
+                    if left_s <= 0 or found.served != served or _ends_wait(lookup, found.result):
+                        return found
+                    await wait_at_most(left_s, changed.wait())
+            finally:
+                del self._polls[changed]
 
     # --- conditional appends -----------------------------------------------------------------------------------------
 

@@ -1,5 +1,7 @@
 """Formats server-sent events, and keeps an EventSource retrying after a refused reconnect. Imports no SDK code."""
 
+from collections.abc import Callable
+from contextvars import ContextVar
 from typing import Any
 
 import msgspec
@@ -15,6 +17,9 @@ HEADERS = {"Content-Type": SSE, "Cache-Control": "no-store", "X-Accel-Buffering"
 RETRY_MS = 2_000
 """A browser reconnects after this time."""
 RETRIABLE_STATUSES = (429, 503, 504)
+
+follower_admission: ContextVar[Callable[[web.Request], None]] = ContextVar("follower_admission")
+"""Moves a request's connection to its port's limit for followers of keys. Its response must close the connection."""
 
 
 def event(name: str, data: dict[str, Any]) -> bytes:

@@ -21,12 +21,11 @@ from ottla.log.model import TopicId
 from ottla.protocol.key_hash import key_partition
 from ottla.protocol.keys import KeyLookup
 
-from ..network.http_listener import admit_follower
-from .event_format import LAST_EVENT_ID
+from .event_format import LAST_EVENT_ID, follower_admission
 from .events import EventResponse
 from .memory import request_memory
 from .read_options import OFFSET_MAX, EventPosition, id_of_partition, positions_of
-from .record_json import show_record
+from .record_json import DataType, show_record
 from .traffic import note_read
 
 KEEP_ALIVE_S = 30.0
@@ -52,7 +51,9 @@ class _Page(msgspec.Struct):
 class KeyStream(EventResponse):
     """One response with the records of a key. ``kind`` is the type as which they are shown, if one was chosen."""
 
-    def __init__(self, request: web.Request, client: Client, key: bytes, decoding: Decoding, kind: str | None) -> None:
+    def __init__(
+        self, request: web.Request, client: Client, key: bytes, decoding: Decoding, kind: DataType | None
+    ) -> None:
         super().__init__(request)
         self._client = client
         self._topic = request.match_info["topic"]
@@ -74,7 +75,7 @@ class KeyStream(EventResponse):
             self._position = positions_of(seen, self._topic_id, self._partition, len(topic.partitions))[self._partition]
         reads = turns.setdefault((self._topic_id, self._partition), asyncio.Semaphore(READS_MAX))
         await self._check()
-        admit_follower(self._request)
+        follower_admission.get()(self._request)
         self.response.force_close()
         note_read(self._topic, ())
         with self._client.key_calls.following(self._topic, self._topic_id, self._key) as follower:

@@ -5,7 +5,6 @@ import math
 import ssl
 from collections import Counter
 from collections.abc import Callable
-from contextvars import ContextVar
 from functools import partial
 from typing import Any, cast
 
@@ -15,6 +14,7 @@ from aiohttp.typedefs import Handler, Middleware
 from ottla.common.errors import OttlaError
 from ottla.raft.peers.session import when_proved
 
+from ..http.event_format import follower_admission
 from ..http.problem import problem
 from ..metrics.logs import port_of
 from ..resources.file_budget import LAST_FILES, OPERATOR_FILES, Budgets, ClientPortLimits, FileBudget
@@ -290,14 +290,6 @@ def _over_quota(wait_s: float) -> web.Response:
     return response
 
 
-_limiter: ContextVar[ConnectionLimiter] = ContextVar("limiter")
-
-
-def admit_follower(request: web.Request) -> None:
-    """Call ``ConnectionLimiter.admit_follower`` for the current request, whose response must close the connection."""
-    _limiter.get().admit_follower(request)
-
-
 def limiter_middleware(
     guard: Callable[[], ConnectionLimiter | None], ends_with_connection: Callable[[web.Request], bool]
 ) -> Middleware:
@@ -310,7 +302,7 @@ def limiter_middleware(
             current.request_arrived(request)
             if (refused := current.refuse(request)) is not None:
                 return refused
-            _limiter.set(current)
+            follower_admission.set(current.admit_follower)
             when_proved(partial(current.node_authenticated, request.protocol))
             if ends_with_connection(request):
                 return await current.until_abandoned(request, handler)

@@ -9,6 +9,7 @@ import aiohttp
 import pytest
 
 import ottla.client as ottla
+from ottla.broker.api.keys import KeysApi
 from ottla.broker.http import events, key_events
 from ottla.broker.http.read_options import EventPosition, id_of_partition
 from ottla.broker.keys import key_index
@@ -17,7 +18,8 @@ from ottla.client import keys, sync
 from ottla.client.testing import cluster
 from ottla.common.errors import ConfigError
 from ottla.log.segment.key_entries import digest_of
-from ottla.protocol.keys import FINGERPRINT_BYTES, fingerprint_of
+from ottla.protocol.key_hash import key_partition
+from ottla.protocol.keys import FINGERPRINT_BYTES, KeyLookup, KeyResult, ReadKeysRequest, fingerprint_of
 from tests.broker.http.event_stream import EVENTS, parsed
 
 pytestmark = pytest.mark.slow
@@ -154,6 +156,31 @@ async def test_a_stream_ends_with_its_topic(scene, is_recreated):
     assert await stream.next() is None
     again = (await scene.follow("ann", stream.last_id)).response
     assert again.status == (400 if is_recreated else 404)
+
+
+async def test_a_stream_ends_when_its_topic_loses_the_index(scene):
+    await scene.send("ann", "old")
+    stream = await scene.follow("ann")
+    assert await stream.values(1) == ["old"]
+    await scene.client.admin.alter_topic_config(scene.topic, {"key.index": "false"})
+    assert ((await stream.next()).data["code"], await stream.next()) == ("OTTLA-INVALID-CONFIG", None)
+
+
+async def test_a_stopping_node_completes_its_waits(scene, monkeypatch):
+    apis, poll = [], KeysApi._poll
+    monkeypatch.setattr(
+        KeysApi, "_poll", lambda api, *rest: apis.append((api, asyncio.get_running_loop())) or poll(api, *rest)
+    )
+    await scene.client.history(scene.topic, "ann")
+    topic_id = (await scene.client.cluster.topic(scene.topic)).topic_id
+    connection = await scene.client.cluster.connection(1, "fetch")
+    request = ReadKeysRequest(topic_id, (KeyLookup(key_partition(b"ann", 3), b"ann", 0),), 30_000)
+    response = asyncio.ensure_future(connection.request(request, timeout_s=15))
+    await asyncio.sleep(0.3)
+    api, loop = apis[-1]
+    monkeypatch.setattr(api, "_is_finished", False)  # which is undone for the other tests
+    loop.call_soon_threadsafe(api.finish)
+    assert (await response).message.results == (KeyResult(),)
 
 
 async def test_a_topic_without_an_index_is_refused(scene):
