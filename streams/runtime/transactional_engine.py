@@ -701,9 +701,7 @@ class TransactionalEngine:
         loop = asyncio.get_running_loop()
         began_s = loop.time()
         if not self._is_behind:
-            await self._collect()
-            if outputs is not None and not self._pacer.may_skip:  # one turn for each task costs less than two
-                await self._linger(began_s)
+            await self._collect_first(began_s, may_linger=outputs is not None)
         while True:
             has_backlog, self._collected = self._collected >= BACKLOG, 0
             await self._handle(outputs, began_s + COMMIT_S)
@@ -733,6 +731,12 @@ class TransactionalEngine:
             await self._collect()
             self._tick()
         await self._until_calls_end()
+
+    async def _collect_first(self, began_s: float, *, may_linger: bool) -> None:
+        """Collect the records for the first turns. A linger comes first, since one turn costs a task less than two."""
+        await self._collect()
+        if may_linger and not self._pacer.may_skip:
+            await self._linger(began_s)
 
     def _has_results(self) -> bool:
         """Whether there are outputs or store changes to commit, and no asynchronous call is running.
