@@ -21,13 +21,13 @@ from tests.broker.http.event_stream import parsed
 from tests.helpers.polling import until
 
 pytest.importorskip("opentelemetry.sdk", reason="OpenTelemetry is not installed")
-pytestmark = pytest.mark.slow
 
 EXAMPLE = Path(__file__).parents[2] / "examples/webhooks"
 HEALTHY = [f"tenant-{number}" for number in range(20)]
 SPANS = ("send webhooks", "process webhooks", "send webhook-statuses")
 
 
+@pytest.mark.slow
 def test_the_tests_of_the_example_pass(tmp_path):
     command = [sys.executable, "-B", "-m", "pytest", "-c", os.devnull, "--rootdir", tmp_path, "--noconftest", EXAMPLE]
     done = subprocess.run(command, capture_output=True, text=True, timeout=100)
@@ -101,6 +101,7 @@ async def statuses(response, count):
     return found
 
 
+@pytest.mark.slow
 async def test_other_tenants_are_served_beside_a_slow_one_and_one_that_is_down(tmp_path):
     endpoints = Endpoints()
     async with cluster() as servers, test_utils.RawTestServer(endpoints.handle) as server:
@@ -144,3 +145,24 @@ async def check_service(http, endpoints):
             assert refused.status == 401
     async with http.post("/events", data="{", headers=login("busy") | {"Content-Type": "application/json"}) as invalid:
         assert invalid.status == 400
+
+
+@pytest.mark.real_system
+async def test_the_status_page_shows_each_webhook_once_with_its_last_state(tmp_path):
+    playwright = pytest.importorskip("playwright.async_api", reason="playwright is not installed")
+    from tests.console.browser import CHROMIUM, launch_options
+
+    if CHROMIUM is None:
+        pytest.skip("Chromium is not installed")
+    async with (
+        cluster() as servers,
+        test_utils.RawTestServer(Endpoints().handle) as server,
+        service(servers, [("busy", server.make_url("/busy"))], tmp_path) as http,
+        playwright.async_playwright() as tools,
+        await tools.chromium.launch(**launch_options()) as browser,
+    ):
+        page = await browser.new_page(http_credentials={"username": "busy", "password": "p-busy"})
+        await page.goto((tmp_path / "output").read_text().split()[2])
+        await playwright.expect(page.get_by_role("status")).to_have_text("Live", timeout=30_000)
+        [sent] = await post(http, "busy")
+        await playwright.expect(page.locator("tbody td")).to_have_text([sent, "delivered", "2", ""], timeout=30_000)
