@@ -401,7 +401,8 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "TOO-MANY-CONNECTIONS TOO-MANY-STREAMS": (
         "The node has too many connections, or 200 event streams: of this user in the security modes `trial` and "
-        "`on`, else in all. Streams of single keys have the limit `connections.followers.max` instead. A streams worker also serves at most 200.",
+        "`on`, else in all. Streams of single keys have the limit `connections.followers.max` instead. "
+        "A streams worker also serves at most 200.",
         "Use another node. For more connections, raise `connections.max` or the [limit of open "
         "files](cluster.md#open-files).",
     ),
