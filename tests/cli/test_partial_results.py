@@ -5,6 +5,7 @@ import errno
 import sys
 from collections.abc import Iterator
 from types import SimpleNamespace
+from unittest.mock import AsyncMock
 
 import pytest
 
@@ -131,6 +132,8 @@ def test_dead_jobs_that_are_not_given_back_fail_the_command(
 
     monkeypatch.setattr("ottla.client.dead_letters.QueueDeadJobs.read", letters)
     monkeypatch.setattr("ottla.client.dead_letters.revive_jobs", revive)
+    for recording in ("_check_recording", "_record"):  # these dead letters are in no topic
+        monkeypatch.setattr(f"ottla.client.dead_letters.QueueDeadJobs.{recording}", AsyncMock())
     assert run(["queue", "dead", "bills", "-g", "workers", "--retry", "-y", "--servers", servers.servers[0]]) == code
 
 
