@@ -13,7 +13,7 @@ from itertools import batched
 
 import uvloop
 
-from tests.benchmarks.bench_keys import new_node
+from tests.benchmarks.bench_queue_keys import new_node
 
 
 async def follow(address, key):

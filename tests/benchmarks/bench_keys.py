@@ -1,8 +1,8 @@
-"""What one key's backlog costs the other keys of a queue, and its leader. It uses one node and one partition.
+"""The key index on three nodes: beside NATS JetStream, its cost for producing, and with many keys.
 
-    python -m tests.benchmarks.bench_keys [backlog] [limit] [cost] [drain] [--jobs 1000000] [--rounds 3]
+    python -m tests.benchmarks.bench_keys nats|produce|scale [--rounds 3] [--keys 10000000]
 
-Nothing is asserted. ``cost`` and ``drain`` also run with earlier releases.
+Values have 100 bytes, and all clients are in Python, with default settings. Nothing is asserted.
 """
 
 import argparse
@@ -12,156 +12,132 @@ import random
 import statistics
 import tempfile
 import time
-from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from collections import defaultdict
+from collections.abc import Awaitable, Callable
 from pathlib import Path
 
 import uvloop
 
-from ottla.client.client import Client, connect
-from tests.processes.harness import Cluster, NodeProcess
+from ottla.client import NEW, Client, connect
+from tests.processes.harness import Cluster
 
+from .nats_cluster import NatsServers
+
+VALUE = bytes(100)
+TASKS, CALLS = 64, 12_800
+HISTORY, HISTORIES = 20, 500
+Figures = defaultdict[str, list[float]]
 _numbers = itertools.count()
 
 
-@asynccontextmanager
-async def new_node() -> AsyncIterator[tuple[NodeProcess, Client]]:
-    with tempfile.TemporaryDirectory() as directory:
-        async with Cluster(Path(directory), 1) as cluster, connect(cluster.servers) as client:
-            yield cluster.node(1), client
+async def rate(call: Callable[[int], Awaitable[object]], tasks: int = TASKS, calls: int = CALLS) -> float:
+    """Return the calls per second of so many tasks, each of which calls with its number."""
+
+    async def repeat(number: int) -> None:
+        for _ in range(calls // tasks):
+            await call(number)
+
+    began = time.perf_counter()
+    await asyncio.gather(*map(repeat, range(tasks)))
+    return calls / (time.perf_counter() - began)
 
 
-async def filled(client: Client, keys) -> str:
-    await client.admin.create_topic(name := f"jobs-{next(_numbers)}", partitions=1)
-    async with client.producer() as producer:
-        for some in itertools.batched(keys, 5_000, strict=False):
-            for key in some:
-                producer.send_nowait(name, bytes(100), key=key)
-            await producer.flush()
+async def new_topic(client: Client, *, indexed: bool = True) -> str:
+    name = f"keys-{next(_numbers)}"
+    await client.admin.create_topic(name, partitions=3, replication=3, config={"key.index": indexed})
     return name
 
 
-async def others_p99_ms(client: Client, name: str, job_s: float, key_concurrency: int) -> float:
-    """Return the p99 wait of 1,000 keys that send a job each, at 100 a second, to 20 handlers."""
-    waits = []
+async def beside_nats(cluster: Cluster, client: Client, found: Figures, rounds: int, directory: Path) -> None:
+    import nats
 
-    async def handle(job) -> None:
-        if not job.key.startswith(b"big"):
-            waits.append(time.perf_counter() - float(job.value))
-        if len(waits) == 1_000:
-            queue.stop()
-        await asyncio.sleep(job_s)
+    topic, producer, offsets, revisions = await new_topic(client), client.producer(), {}, {}
+    async with NatsServers(directory) as servers:
+        await (await servers.client()).close()
+        connection = await nats.connect([f"nats://127.0.0.1:{port}" for port in servers.ports])
+        store = await connection.jetstream().create_key_value(bucket="keys", replicas=3, history=64)
 
-    await client.admin.set_queue(name, key_concurrency=key_concurrency)
-    async with client.queue(name, group=name) as queue, client.producer(linger_ms=0) as producer:
-        running = asyncio.create_task(queue.run(handle, concurrency=20))
-        await asyncio.sleep(0.5)
-        for number in range(1_000):
-            await asyncio.sleep(0.01)
-            producer.send_nowait(name, b"%f" % time.perf_counter(), key=b"%d" % number)
-        await running
-    return 1000 * sorted(waits)[990]
+        async def send(number: int) -> None:
+            offsets[number] = (await producer.send(topic, VALUE, b"%d" % number, after=offsets.get(number, NEW))).offset
 
+        async def update(number: int) -> None:
+            revisions[number] = await store.update(str(number), VALUE, revisions.get(number))
 
-async def backlog(jobs: int, rounds: int) -> None:
-    for count, tenants in (jobs // 10, 1), (jobs, 1), (jobs // 10, 2), (jobs, 2):
-        async with new_node() as (node, client):
-            name = await filled(client, (b"big-%d" % (number % tenants) for number in range(count)))
-            async with client.queue(name, group=name):
-                pass
-            rss, cpu_s, began = node.rss_bytes(), node.cpu_seconds(), time.perf_counter()
-            while sum(key.waiting for key in (await client.admin.describe_queue(name, name)).keys) < count:
-                pass
-            print(
-                f"{count:9,} jobs of {tenants} keys: scanned in {time.perf_counter() - began:.1f} s, with "
-                f"{node.cpu_seconds() - cpu_s:.1f} s of CPU and {(node.rss_bytes() - rss) / 1e6:.1f} MB more memory"
-            )
-            for case in [(0.02, 5), (0.02, 0), (0.001, 0)] * (rounds if (count, tenants) == (jobs, 1) else 0):
-                alone_ms = await others_p99_ms(client, await filled(client, ()), *case)
-                beside_ms = await others_p99_ms(client, name, *case)
-                print(
-                    f"p99 wait with jobs of {case[0]} s and the limit {case[1]}: {alone_ms:.1f} ms alone, and "
-                    f"{beside_ms:.1f} ms beside the backlog, which is {beside_ms / alone_ms:.2f} times as much"
-                )
+        pairs = {
+            "appends with a condition": (send, update),
+            "gets": (lambda number: client.get(topic, b"%d" % number), lambda number: store.get(str(number))),
+        }
+        for _, (tasks, calls), (name, (own, other)) in itertools.product(
+            range(rounds), ((TASKS, CALLS), (1, 1_000)), pairs.items()
+        ):
+            ours, theirs = await rate(own, tasks, calls), await rate(other, tasks, calls)
+            found[f"{name}, {tasks} at once, per second"].append(ours)
+            found[f"{name}, {tasks} at once, to NATS"].append(ours / theirs)
+        await connection.close()
 
 
-async def limit(jobs: int, rounds: int) -> None:
-    """Ten keys with a limit of five have jobs of 200 ms, for 100 handlers."""
-    deliveries = []
-
-    async def handle(job) -> None:
-        deliveries.append(job.acquisition)
-        await asyncio.sleep(0.2)
-
-    async with new_node() as (_, client):
-        name = await filled(client, (b"%d" % (number % 10) for number in range(2_500)))
-        await client.admin.set_queue(name, key_concurrency=5)
-        async with client.queue(name, group=name) as queue:
-            began = time.perf_counter()
-            await queue.run(handle, concurrency=100, limit=2_500)
-            share = 2_500 * 0.2 / 50 / (time.perf_counter() - began)
-        print(f"limit of five: {share:.0%} of the possible rate, {sum(deliveries) / 2_500:.2f} deliveries of each job")
+async def fill(client: Client, topic: str, keys: range, *, indexed: bool = True) -> float:
+    """Send a record for each key, and return the records per second until all are indexed."""
+    began = time.perf_counter()
+    async with client.producer() as producer:
+        for some in range(0, len(keys), 20_000):
+            for number in keys[some : some + 20_000]:
+                producer.send_nowait(topic, VALUE, b"key-%d" % number)
+            await producer.flush()
+    for number in keys[-20:] if indexed else ():
+        assert await client.get(topic, b"key-%d" % number, timeout_s=600)
+    return len(keys) / (time.perf_counter() - began)
 
 
-async def cost(jobs: int, rounds: int) -> None:
-    """The CPU time of the node and the worker for each job, in bursts of 200 that are worked off at once."""
-
-    async def handle(job) -> None:
-        nonlocal left
-        if not (left := left - 1):
-            is_empty.set()
-
-    async with new_node() as (node, client):
-        for label, keys in ("no keys", 0), ("20 keys", 20), ("a key for each job", 10**9):
-            found = []
-            for _ in range(rounds):
-                name, is_empty = await filled(client, ()), asyncio.Event()
-                async with client.queue(name, group=name) as queue, client.producer() as producer:
-                    running = asyncio.create_task(queue.run(handle, concurrency=20))
-                    node_s, own_s = node.cpu_seconds(), time.process_time()
-                    for burst in itertools.batched(range(40_000), left := 200, strict=True):
-                        left = len(burst)
-                        is_empty.clear()
-                        for number in burst:
-                            producer.send_nowait(name, bytes(100), key=b"%d" % (number % keys) if keys else None)
-                        await is_empty.wait()
-                    found.append(((node.cpu_seconds() - node_s) / 0.04, (time.process_time() - own_s) / 0.04))
-                    queue.stop()
-                    await running
-            node_us, own_us = map(statistics.median, zip(*found, strict=True))
-            print(f"{label:20} {node_us:5.1f} µs in the node, and {own_us:5.1f} µs in the program")
+async def producing(cluster: Cluster, client: Client, found: Figures, rounds: int) -> None:
+    for _ in range(rounds):
+        plain = await fill(client, await new_topic(client, indexed=False), range(500_000), indexed=False)
+        indexed = await fill(client, await new_topic(client), range(500_000))
+        found["records per second with the index"].append(indexed)
+        found["to the rate without it"].append(indexed / plain)
 
 
-async def drain(jobs: int, rounds: int) -> None:
-    """The node's CPU time for each job of a backlog of 100,000."""
+async def filled(client: Client, keys: int) -> str:
+    """Return a topic with so many keys. The records of each long history are spread over the whole log."""
+    topic = await new_topic(client)
+    for part in range(HISTORY):
+        await fill(client, topic, range(keys * part // HISTORY, keys * (part + 1) // HISTORY))
+        await fill(client, topic, range(-HISTORIES, 0))
+    return topic
 
-    async def handle(job) -> None:
-        pass
 
-    shapes = {
-        "no keys": lambda number: None,
-        "a key for each job": lambda number: b"%d" % number,
-        "200 keys in random order": lambda number: b"%d" % random.randrange(200),
-        "200 keys, one after another": lambda number: b"%d" % (number // 500),
+async def scaling(cluster: Cluster, client: Client, found: Figures, rounds: int, keys: int) -> None:
+    await fill(client, await new_topic(client, indexed=False), range(keys // 5), indexed=False)
+    before = [node.rss_bytes() for node in cluster]
+    topics = {count: await filled(client, count) for count in (keys // 10, keys)}
+    calls = {
+        "get": lambda topic, count: client.get(topic, b"key-%d" % random.randrange(count)),
+        "history": lambda topic, count: client.history(topic, b"key-%d" % random.randrange(-HISTORIES, 0)),
     }
-    async with new_node() as (node, client):
-        for label, key_of in shapes.items():
-            name = await filled(client, map(key_of, range(100_000)))
-            async with client.queue(name, group=name) as queue:
-                node_s = node.cpu_seconds()
-                await queue.run(handle, concurrency=100, limit=100_000)
-            print(f"{label:30} {(node.cpu_seconds() - node_s) * 10:5.1f} µs in the node")
+    for _, (name, call) in itertools.product(range(rounds), calls.items()):
+        few, many = [await rate(lambda _: call(topic, count), 1, 500) for count, topic in topics.items()]  # noqa: B023
+        found[f"{name} among {keys:,} keys, ms"].append(1000 / many)
+        found[f"{name}, to its time among a tenth of them"].append(few / many)
+    found["MB that a node has grown"] += [(n.rss_bytes() - size) / 1e6 for n, size in zip(cluster, before, strict=True)]
 
 
-async def main(parts: list[str], jobs: int, rounds: int) -> None:
-    for part in (backlog, limit, cost, drain):
-        if not parts or part.__name__ in parts:
-            await part(jobs, rounds)
+async def main(what: str, rounds: int, keys: int) -> None:
+    found: Figures = defaultdict(list)
+    with tempfile.TemporaryDirectory() as directory:
+        async with Cluster(Path(directory), 3) as cluster, connect(cluster.servers) as client:
+            if what == "nats":
+                await beside_nats(cluster, client, found, rounds, Path(directory))
+            elif what == "produce":
+                await producing(cluster, client, found, rounds)
+            else:
+                await scaling(cluster, client, found, rounds, keys)
+    for name, figures in found.items():
+        print(f"{name:56} {statistics.median(figures):10.2f}   ({min(figures):.2f} to {max(figures):.2f})")
 
 
 if __name__ == "__main__":
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("parts", nargs="*", choices=["backlog", "limit", "cost", "drain"])
-    parser.add_argument("--jobs", type=int, default=1_000_000)
+    parser.add_argument("what", choices=("nats", "produce", "scale"))
     parser.add_argument("--rounds", type=int, default=3)
+    parser.add_argument("--keys", type=int, default=10_000_000)
     uvloop.run(main(**vars(parser.parse_args())))
