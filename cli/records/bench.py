@@ -211,6 +211,8 @@ async def measure_consume(client: "Client", topic: str, records: int | None, gro
 
     It reads to the topic's current end, or about ``records`` records if given. A group begins at its committed offsets.
     """
+    from ottla.client.group_consumer import GroupConsumer
+
     clock = client.cluster.clock
     begins, ends = await _bounds(client, topic, group)
     left = sum(max(0, end - begins[number]) for number, end in ends.items())
@@ -232,6 +234,8 @@ async def measure_consume(client: "Client", topic: str, records: int | None, gro
                 size += sum(len(record.value or b"") + len(record.key or b"") for record in batch)
                 ended_s = clock.monotonic()
                 bar.advance(len(batch))
+        if isinstance(consumer, GroupConsumer):
+            await consumer.commit()
     seconds = max(ended_s - started_s, 1e-9)
     return {
         "topic": topic,

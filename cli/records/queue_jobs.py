@@ -2,6 +2,7 @@
 
 import asyncio
 import errno
+import logging
 import os
 import shutil
 import signal
@@ -87,6 +88,7 @@ class _Worker:
 
     async def run(self, client: "Client") -> int:
         from ottla.client.queue.processes import ProcessPool, run_until_failure
+        from ottla.client.queue.queue import stop_log
         from ottla.client.runtime.stopping import GRACE_S
 
         options = self._options
@@ -101,6 +103,9 @@ class _Worker:
             await opened.enter_async_context(queue)
             if threading.current_thread() is threading.main_thread():
                 asyncio.get_running_loop().remove_signal_handler(signal.SIGTERM)  # which would cancel everything
+                stop_log.setLevel(logging.INFO)
+                stop_log.addHandler(shown := logging.StreamHandler())
+                opened.callback(stop_log.removeHandler, shown)
             run = partial(run_until_failure, queue, self._run_job, eprint)
             if self._function is not None:
                 run = partial(queue.run, self._function)

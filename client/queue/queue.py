@@ -35,6 +35,8 @@ from .shared_fetcher import QueueCallbacks, SharedFetcher, SharedFetchers
 from .turns import PrefetchTurns
 
 log = logging.getLogger("ottla.client")
+stop_log = log.getChild("stop")
+"""`ottla queue work` shows these messages, although they are no warnings."""
 
 AHEAD_S = 0.1
 """A worker prefetches as many jobs as its handlers finish within this time."""
@@ -695,7 +697,7 @@ class Queue[K = bytes, V = bytes]:
     def _stop_by_signal(self, grace_s: float | None) -> None:
         if grace_s is None and (count := len(self._in_progress)):
             self._soon(
-                partial(log.info, "SIGTERM: waiting for the running jobs (%d). A second one stops at once.", count)
+                partial(stop_log.info, "SIGTERM: waiting for the running jobs (%d). A second one stops at once.", count)
             )
         self.stop(grace_s=grace_s)
 

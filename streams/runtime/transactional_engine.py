@@ -706,7 +706,7 @@ class TransactionalEngine:
             has_backlog, self._collected = self._collected >= BACKLOG, 0
             await self._handle(outputs, began_s + COMMIT_S)
             has_records = self._is_behind = self._has_records()
-            if self._must_commit or self.is_stopping():
+            if self._must_commit:
                 break
             if has_backlog and not has_records and loop.time() < began_s + COMMIT_S:
                 await self._collect()
@@ -783,7 +783,10 @@ class TransactionalEngine:
         """Let the tasks process records in turns, until none is ready, ``until_s`` passes, or a commit is needed."""
         loop, idle = asyncio.get_running_loop(), 0
         changed_bytes = sum(task.changed_bytes for task in self._touched.values())
-        while idle < len(self._pending) and loop.time() < until_s and not self.is_stopping():
+        while idle < len(self._pending) and loop.time() < until_s:
+            if self.is_stopping():
+                self._must_commit = True
+                return
             topic_partition = next(iter(self._pending))
             task = self._pending[topic_partition] = self._pending.pop(topic_partition)  # the others come first next
             if not self._is_ready(topic_partition, task):
