@@ -30,13 +30,14 @@ from .produce.encoding import (
     RecordEncoding,
     encode_columns,
 )
-from .produce.failures import FailureReporter, calling_task
+from .produce.failures import FailureReporter
 from .produce.moved_batches import lost_schema
 from .produce.options import ProducerOptions, with_delivery
 from .produce.partitioner import StickyChoice, partition_for_key
 from .produce.record_placement import EncodedRecord, EncodedRecords, Placement, ProducerTopic, Staging, TopicPruner
 from .produce.send_spans import columns_span, send_span
 from .produce.sender import Sender
+from .produce.senders import calling_task
 from .produce.split_batches import BatchSplit
 from .produce.transactional_id import CurrentTransaction
 from .produce.unflushed import warn_at_end, warn_of_unflushed
@@ -748,7 +749,8 @@ class Producer(SendsColumns[K, V]):
         """Wait until all records sent so far are acknowledged or failed.
 
         Raises DeliveryFailed if records that the calling task or thread has sent with ``send_nowait`` have failed since
-        its last flush. In the task or thread that has opened the producer, this includes the records of all others.
+        its last flush. This includes the records of the tasks that it has waited for, as with ``gather``. In the task
+        or thread that has opened the producer, it includes the records of all others.
         The delivery timeout bounds a record's wait for space in the buffer, and then its delivery.
         """
         return self._flush(calling_task())  # now, since ``gather`` and ``shield`` run the coroutine in another task

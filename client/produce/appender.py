@@ -32,6 +32,7 @@ from ..errors import BufferFull, RequestFailed
 from ..metrics import ProducerCounters
 from ..records import TEN_DIGITS, timestamp_error
 from ..serializers import AnyCodec, ClusterCodec, UnencodableRecord, Unframed
+from .senders import note_parents
 from .split_batches import BatchSplit
 from .waiters import UNOBSERVED, CallerFuture, LazyFuture, LazyWaiter, Receipt, Waiter
 
@@ -465,7 +466,8 @@ class Appender:
         else:
             if waiter is None:
                 waiter = CallerFuture(loop=self._loop)
-                waiter.caller = current_task(self._loop)
+                waiter.caller = task = current_task(self._loop)
+                note_parents(task)
             if known is not None and partition is not None and known.accepts(partition, size):
                 known.batches[partition] = known.append(
                     known.targets[partition], key, value, fields, timestamp_ms, waiter, size, known.batch_bytes_max
@@ -500,6 +502,8 @@ class Appender:
             waiter = _new_future(LazyFuture)
             waiter._receipt, waiter._index = batch.receipt, index
             caller = current_task(self._loop)
+            if caller is not batch.caller:
+                note_parents(caller)
         else:
             waiter.link(batch.receipt, index)
             caller = waiter.caller

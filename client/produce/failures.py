@@ -2,8 +2,9 @@
 
 An error that ``send`` raises has reached its caller. Whether anybody looks at the future of ``send_nowait`` is unknown,
 so such a failure is *unraised*: it is logged, and kept for the record's *caller*, which is the task or thread that sent
-it. A ``flush`` raises only the failures of its own caller, since the requests of a web service share a producer. The
-producer's *owner* answers for all records, so its ``flush``, like ``close``, raises all that nobody has been told of.
+it. A ``flush`` raises only the failures of its own caller, and of the tasks whose parent that is (senders.py), since
+the requests of a web service share a producer. The producer's *owner* answers for all records, so its ``flush``, like
+``close``, raises all that nobody has been told of.
 """
 
 import asyncio
@@ -21,6 +22,7 @@ from ..metrics import ProducerCounters
 from ..runtime.handlers import describe
 from .accumulator import SendWaiter, SharedResult
 from .appender import PendingBatch
+from .senders import Sender, note_parents, with_parents
 from .transactional_id import CurrentTransaction
 from .waiters import Waiter
 
@@ -37,7 +39,9 @@ class _Unraised:
     topic: str
     error: Exception
     count: int  # those that the caller has not been told of
+    parents_count: int  # those of them that no parent has been told of
     unknown_count: int  # those of them that the owner has not been told of either
+    parents: Sequence[Sender] = ()
 
 
 class FailureReporter:
@@ -48,15 +52,15 @@ class FailureReporter:
         self._clock = clock
         self._transaction = transaction
         self._raised: weakref.WeakSet[asyncio.Future[Any]] = weakref.WeakSet()
-        self._callers: weakref.WeakKeyDictionary[asyncio.Future[Any], weakref.ref[object] | None]
+        self._callers: weakref.WeakKeyDictionary[asyncio.Future[Any], tuple[Sender, ...]]
         self._callers = weakref.WeakKeyDictionary()
         self._fresh: list[tuple[asyncio.Future[Any], object, str, int, Exception]] = []
         self._logged_s: dict[tuple[str, type], float] = {}
         self._unlogged: dict[tuple[str, type], tuple[int, Exception]] = {}
-        # By caller, with the latest failure last. None stands for callers that are unknown or have ended.
-        self._unraised: dict[weakref.ref[object] | None, _Unraised] = {}
+        # By caller, with the latest failure last. None stands for unknown callers, and ended ones without a parent.
+        self._unraised: dict[Sender | None, _Unraised] = {}
         self._prune_at = 0
-        self._owner: weakref.ref[object] | None = None
+        self._owner: Sender | None = None
         self.logs = True
 
     def set_owner(self, caller: object) -> None:
@@ -86,7 +90,7 @@ class FailureReporter:
             if isinstance(waiter, Waiter):
                 waiter.settle(error)
                 if self._transaction is None and not waiter.is_raised:
-                    self._note_unraised(waiter.caller or lazy_caller, topic, count, error)
+                    self._note_unraised(with_parents(waiter.caller or lazy_caller), topic, count, error)
             else:
                 future = waiter.future if isinstance(waiter, SharedResult) else waiter
                 if not future.done():
@@ -104,7 +108,8 @@ class FailureReporter:
 
     def note_caller(self, future: "asyncio.Future[Any]", caller: object) -> None:
         """Record who has sent the records of a plain future: one of columns, or of a cancelled ``send``."""
-        self._callers[future] = _key_of(caller)  # a task may refer to the future
+        note_parents(caller)
+        self._callers[future] = with_parents(caller)  # a task may refer to the future
 
     def refuse(self, topic: str, waiter: Waiter, error: Exception) -> None:
         """Fail the waiter of records from the blocking SDK that could not be added to the buffer."""
@@ -117,28 +122,33 @@ class FailureReporter:
     def count_refused(self, caller: object, topic: str, count: int, error: Exception) -> None:
         """Report records of the blocking ``send_nowait`` that have failed before they were buffered."""
         self._tally.refused += count
-        self._note_unraised(caller, topic, count, error)
+        self._note_unraised(with_parents(caller), topic, count, error)
 
     def _sort_fresh(self) -> None:
         fresh, self._fresh = self._fresh, []
         for future, lazy_caller, topic, count, error in fresh:
             if future not in self._raised:
-                noted = self._callers.get(future)
-                caller = getattr(future, "caller", lazy_caller) if noted is None else noted()
-                self._note_unraised(caller, topic, count, error)
+                senders = self._callers.get(future) or with_parents(getattr(future, "caller", lazy_caller))
+                self._note_unraised(senders, topic, count, error)
 
-    def _keep(self, key: "weakref.ref[object] | None", failed: _Unraised) -> None:
+    def _keep(self, senders: Sequence[Sender], failed: _Unraised) -> None:
+        """Keep failures for the first of a caller and its parents that still exists."""
+        living = [sender for sender in senders if sender() is not None]
+        key, failed.parents = living[0] if living else None, living[1:]
         if (earlier := self._unraised.pop(key, None)) is not None:
             failed.count += earlier.count
+            failed.parents_count += earlier.parents_count
             failed.unknown_count += earlier.unknown_count
         self._unraised[key] = failed
 
-    def _note_unraised(self, caller: object, topic: str, count: int, error: Exception) -> None:
+    def _note_unraised(self, senders: Sequence[Sender], topic: str, count: int, error: Exception) -> None:
         if len(self._unraised) > self._prune_at:  # otherwise each request of a service would leave an entry
             for key in [key for key in self._unraised if key is not None and key() is None]:
-                self._keep(None, self._unraised.pop(key))
+                ended = self._unraised.pop(key)
+                ended.count = ended.parents_count
+                self._keep(ended.parents, ended)
             self._prune_at = 2 * len(self._unraised)
-        self._keep(_key_of(caller), _Unraised(topic, error, count, count))
+        self._keep(senders, _Unraised(topic, error, count, count, count))
         kind = str(topic), type(error)
         earlier, _ = self._unlogged.get(kind, (0, error))
         self._unlogged[kind] = earlier + count, error
@@ -174,20 +184,20 @@ class FailureReporter:
                     count, last = count + failed.unknown_count, failed
                     failed.unknown_count = 0
                 if sender == key:
-                    failed.count = 0
-        elif (last := self._unraised.pop(key, None)) is not None:
-            count = last.count
+                    failed.count = failed.parents_count = 0
+        else:
+            for failed in self._unraised.values():
+                if failed.parents_count and key in failed.parents:
+                    count, last = count + failed.parents_count, failed
+                    failed.parents_count = failed.unknown_count = 0
+            if (own := self._unraised.pop(key, None)) is not None and own.count:
+                count, last = count + own.count, own
         if last is not None and count:
             message = f"{_records(count)} failed. The last one was for {last.topic}: {describe(last.error)}"
             raise DeliveryFailed(message, count) from last.error
 
 
-def calling_task() -> "asyncio.Task[Any] | None":
-    """Return the current task, or None in a callback or outside an event loop."""
-    return None if asyncio._get_running_loop() is None else asyncio.current_task()
-
-
-def _key_of(caller: object) -> "weakref.ref[object] | None":
+def _key_of(caller: object) -> Sender | None:
     return None if caller is None else weakref.ref(caller)
 
 

@@ -5,6 +5,7 @@ import gc
 import pickle
 import re
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import asynccontextmanager
 from datetime import UTC, datetime
 
 import pydantic
@@ -203,6 +204,61 @@ async def test_a_task_gets_only_the_failures_of_its_own_records(servers, fault):
         await client.admin.create_topic("shared", config=COMPACTED, exist_ok=True)
         await producer.send("shared", b"v", key=b"k")
         assert await asyncio.gather(*map(request, (0, 2, 0, 1))) == [(0, 0), (2, 0), (0, 0), (1, 0)]
+
+
+async def in_a_task_group(*coroutines):
+    async with asyncio.TaskGroup() as tasks:
+        for coroutine in coroutines:
+            tasks.create_task(coroutine)
+
+
+@pytest.mark.parametrize("fault", REFUSED)
+@pytest.mark.parametrize("together", [asyncio.gather, in_a_task_group])
+async def test_a_task_gets_the_failures_of_the_tasks_that_it_has_waited_for(servers, fault, together):
+    async def send():
+        REFUSED[fault](producer)
+
+    async def send_and_flush():
+        await send()
+        assert await failed_count(producer) == 1
+
+    async def request(count):
+        await together(send_and_flush(), *(send() for _ in range(count)))
+        await together(nested(count))
+        return await failed_count(producer), await failed_count(producer)
+
+    async def nested(count):
+        await together(*(send() for _ in range(count)))
+
+    async with ottla.connect(servers) as client, client.producer() as producer:
+        await client.admin.create_topic("shared", config=COMPACTED, exist_ok=True)
+        await producer.send("shared", b"v", key=b"k")
+        assert await asyncio.gather(*map(request, (0, 20, 0, 1))) == [(0, 0), (40, 0), (0, 0), (2, 0)]
+
+
+def test_a_middleware_gets_the_failures_of_its_request(servers):
+    import fastapi
+    from fastapi.testclient import TestClient
+
+    @asynccontextmanager
+    async def lifespan(app):
+        async with ottla.connect(servers) as client, client.producer() as app.state.producer:
+            yield
+
+    app = fastapi.FastAPI(lifespan=lifespan)
+
+    @app.middleware("http")
+    async def flush(request, call_next):
+        response = await call_next(request)
+        await app.state.producer.flush()
+        return response
+
+    @app.post("/{topic}")
+    async def post(topic: str):
+        app.state.producer.send_nowait(topic, b"v")
+
+    with TestClient(app, raise_server_exceptions=False) as web:
+        assert [web.post(f"/{topic}").status_code for topic in ("valid", "no spaces", "valid")] == [200, 500, 200]
 
 
 @pytest.mark.parametrize("fault", [*REFUSED, "encoding"])
