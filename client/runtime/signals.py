@@ -54,7 +54,7 @@ class _FlushAndDie:
         self._has_wakeup_fd = False
 
     def install(self, flush: Callable[[], None]) -> None:
-        if threading.current_thread() is not threading.main_thread() or not hasattr(signal, "pthread_kill"):
+        if not is_main_thread() or not hasattr(signal, "pthread_kill"):
             return
         if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
             self._flush = flush
@@ -107,13 +107,17 @@ if hasattr(os, "register_at_fork"):
     os.register_at_fork(after_in_child=_flush_and_die.after_fork)
 
 
+def is_main_thread() -> bool:
+    """Return whether this is the thread that can handle signals."""
+    return threading.current_thread() is threading.main_thread()
+
+
 def is_sigterm_unhandled() -> bool:
-    """Return whether this is the main thread, and the program has no SIGTERM handler of its own.
+    """Return whether the program has no SIGTERM handler of its own.
 
     The SDK must not replace such a handler: a server such as uvicorn would then never shut down.
     """
-    is_main = threading.current_thread() is threading.main_thread()
-    return is_main and signal.getsignal(signal.SIGTERM) in (signal.SIG_DFL, _sigterm, _flush_and_die)
+    return signal.getsignal(signal.SIGTERM) in (signal.SIG_DFL, _sigterm, _flush_and_die)
 
 
 def has_stoppable_workers() -> bool:
@@ -124,7 +128,7 @@ def has_stoppable_workers() -> bool:
 @contextmanager
 def stopped_by_sigterm(stop: Callable[[float | None], None]) -> Iterator[None]:
     """In the block, call ``stop(None)`` at the first SIGTERM, and ``stop(0)`` at the second. Raises ConfigError."""
-    if threading.current_thread() is not threading.main_thread():
+    if not is_main_thread():
         raise ConfigError("only the main thread gets signals.", hint="Call stop() from your signal handler.")
     if not _sigterm.stops:
         _sigterm.count = 0

@@ -27,7 +27,7 @@ from ottla.common.durations import Duration, seconds_from_zero
 
 from .cleanup import despite_cancellation
 from .native_threads import start_thread
-from .signals import has_stoppable_workers, is_sigterm_unhandled, stopped_by_sigterm
+from .signals import has_stoppable_workers, is_main_thread, is_sigterm_unhandled, stopped_by_sigterm
 
 log = logging.getLogger("ottla.client")
 
@@ -144,6 +144,7 @@ def _after_fork() -> None:
     """Keep a child that a handler has forked from calling the handler again, if it returns."""
     for stop in _stops:
         stop.is_requested = True
+    _termination.in_threads.clear()
 
 
 if hasattr(os, "register_at_fork"):
@@ -159,21 +160,40 @@ class _Termination:
     def __init__(self) -> None:
         self._pid: int | None = None  # a forked process has not got the signal
         self.deadlines_s: dict[object, float] = {}  # of the calls of ``run`` that have not returned
+        self.in_threads: list[Callable[[float | None], None]] = []  # stop the runs of threads, which get no signal
 
     @property
     def has_begun(self) -> bool:
         return self._pid == os.getpid()
 
+    @property
+    def has_workers(self) -> bool:
+        return bool(self.in_threads) or has_stoppable_workers()
+
     def begin(self) -> None:
         if not self.has_begun:
             self._pid = os.getpid()
+            for stop in self.in_threads.copy():
+                stop(None)
             start_thread(self._enforce, "ottla-sigterm")
+
+    @contextmanager
+    def following(self, stop: Callable[[float | None], None]) -> Iterator[None]:
+        """Call ``stop`` if the termination begins during the block."""
+        self.in_threads.append(stop)
+        try:
+            if self.has_begun:
+                stop(None)
+            yield
+        finally:
+            with suppress(ValueError):  # the process was forked
+                self.in_threads.remove(stop)
 
     def _enforce(self) -> None:
         exit_s = time.monotonic() + EXIT_S
         while time.monotonic() < min([exit_s, *self.deadlines_s.copy().values()]):
             time.sleep(CHECK_S)
-            if has_stoppable_workers():
+            if self.has_workers:
                 exit_s = time.monotonic() + EXIT_S
         log.warning("SIGTERM ends the program. To end it yourself, pass stop_on_sigterm=True to run().")
         if signal.getsignal(signal.SIGTERM) == signal.SIG_DFL:
@@ -191,7 +211,7 @@ def _is_terminating(wanted: bool | None) -> bool:
 
 async def let_others_finish(wanted: bool | None) -> None:
     """After SIGTERM, wait for the running workers, so that a new ``run``'s SystemExit does not cancel their calls."""
-    while _is_terminating(wanted) and has_stoppable_workers():  # noqa: ASYNC110
+    while _is_terminating(wanted) and _termination.has_workers:  # noqa: ASYNC110
         await asyncio.sleep(CHECK_S)
 
 
@@ -200,6 +220,7 @@ def finishing_at_sigterm(wanted: bool | None, stop: Callable[[float | None], Non
     """Make SIGTERM call ``stop`` during the block, if ``wanted``, which is ``stop_on_sigterm`` of ``run``.
 
     With None, this applies only if the program has no SIGTERM handler, and the signal then also ends the process.
+    Only the main thread can handle a signal, so a run in another thread stops when one in the main thread does.
     """
     if _is_terminating(wanted):
         raise SystemExit(EXIT_CODE)
@@ -215,7 +236,7 @@ def finishing_at_sigterm(wanted: bool | None, stop: Callable[[float | None], Non
         _termination.begin()
 
     try:
-        with stopped_by_sigterm(on_signal):
+        with stopped_by_sigterm(on_signal) if is_main_thread() else _termination.following(on_signal):
             yield
     finally:
         _termination.deadlines_s.pop(on_signal, None)

@@ -123,12 +123,13 @@ def test_a_send_ends_while_a_test_has_frozen_the_time(servers):
 # --- signals ----------------------------------------------------------------------------------------------------------
 
 BLOCKING = """
-import os, sys
+import os, select, sys
 import ottla.client.sync as ottla
 def handle(record):
     if record.offset == 3:
         print("handling", flush=True)
-        sys.stdin.readline()
+        while not select.select([0], [], [], 0.05)[0]:  # Python misses a signal that comes just before it blocks
+            pass
 with ottla.connect(sys.argv[1]) as client, client.consumer("signals", group=sys.argv[2]) as consumer:
     stop = consumer._inner._request_stop
     consumer._inner._request_stop = lambda grace_s: (stop(grace_s), os.write(1, b"stopping\\n"))
@@ -162,6 +163,34 @@ asyncio.run(main())
 def records(servers):
     with sync.connect(servers) as client, client.producer() as producer:
         producer.send_columns("signals", [b"v"] * 10)
+
+
+TWO_THREADS = """
+import os, signal, sys, threading, time
+import ottla.client.sync as ottla
+from ottla.client.runtime import stopping
+stopping.EXIT_S = 0.2
+begun = threading.Barrier(2, lambda: os.kill(os.getpid(), signal.SIGTERM))
+def work(group, seconds):
+    def handle(record):
+        if record.offset == 3:
+            begun.wait()
+            while not consumer._inner.is_stopped:
+                time.sleep(0.01)
+            time.sleep(seconds)
+    with ottla.connect(sys.argv[1]) as client, client.consumer("signals", group=group) as consumer:
+        consumer.run(handle)
+threading.Thread(target=work, args=("in-a-thread", 1)).start()
+work("beside-a-thread", 0)
+"""
+
+
+@pytest.mark.usefixtures("records")
+def test_sigterm_also_stops_the_run_of_another_thread(servers):
+    subprocess.run(command(TWO_THREADS, servers), timeout=SECONDS_MAX, check=False)
+    with sync.connect(servers) as client:
+        for group in ("in-a-thread", "beside-a-thread"):
+            assert [each.committed for each in client.admin.describe_group(group).partitions] == [4]
 
 
 @pytest.mark.usefixtures("records")
