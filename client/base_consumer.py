@@ -12,6 +12,8 @@ from ottla.log.model import TopicPartition
 from ottla.protocol.log_ends import with_plain_end
 from ottla.protocol.offsets import AT_TIME, EARLIEST, LATEST
 
+from .cluster.grants import to_produce
+from .cluster.late_imports import late_import
 from .cluster.metadata import Cluster
 from .consume.arguments import check_batches
 from .consume.failed_records import DeadLetterProducer
@@ -156,6 +158,21 @@ class BaseConsumer[K = bytes, V = bytes](ABC):
         self.is_stopped = True
         if self._stop is not None:
             self._stop.request(grace_s)
+
+    @abstractmethod
+    def _read_topics(self) -> Iterable[str]:
+        """Return the topics that this consumer reads now."""
+
+    def _would_read(self, topic: str) -> bool:
+        """Return whether this consumer reads the topic, or would once it exists."""
+        return topic in self._read_topics()
+
+    async def _require_writing(self, topics: Iterable[str]) -> None:
+        with late_import:
+            from .administration.permissions import require_all
+
+        needs = [need for topic in sorted(topics) for need in to_produce(topic)]
+        await require_all(self._cluster, "the dead letters of this consumer", needs)
 
     async def _after_run(self) -> None:
         """Called when ``run`` ends normally."""

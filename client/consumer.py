@@ -68,6 +68,9 @@ class Consumer(BaseConsumer[K, V]):
 
     # --- lifecycle ----------------------------------------------------------------------------------------------------
 
+    def _read_topics(self) -> Iterable[str]:
+        return (self.topic,)
+
     async def start(self) -> None:
         """Look up the topic and start offsets, and begin to fetch. Idempotent. Raises TopicNotFound, ConnectFailed."""
         await self._found()

@@ -16,6 +16,7 @@ from ottla.common.tasks import retrieve_exception
 from ottla.log.model import Offset, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.offsets import EARLIEST, LATEST
+from ottla.protocol.topic_patterns import matching
 
 from .base_consumer import BaseConsumer
 from .cluster.grants import advising_grants, to_consume
@@ -141,6 +142,13 @@ class GroupConsumer(BaseConsumer[K, V]):
             return False
         self._membership.heartbeat_soon()  # it drops the partitions
         return True
+
+    def _read_topics(self) -> Iterable[str]:
+        return self._subscribed.topics
+
+    def _would_read(self, topic: str) -> bool:
+        pattern = self._subscribed.pattern
+        return super()._would_read(topic) if pattern is None else bool(matching(pattern, [topic]))
 
     @property
     def topics(self) -> tuple[str, ...]:

@@ -7,7 +7,7 @@ counted in memory, for the first unfinished record of each partition.
 
 import asyncio
 import logging
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, Protocol
 
@@ -55,26 +55,30 @@ class DeadLetterProducer(Protocol):
     async def _close(self, timeout_s: float) -> None: ...
 
 
+class FailingConsumer(Protocol):
+    """The part of a consumer's interface that FailedRecords uses."""
+
+    _group: str | None
+    _cluster: Cluster
+    _fetcher: Fetcher
+    _unfinished: UnfinishedRecords
+    _new_producer: Callable[[], DeadLetterProducer]
+
+    def _read_topics(self) -> Iterable[str]: ...
+
+    def _would_read(self, topic: str) -> bool: ...
+
+    async def _require_writing(self, topics: Iterable[str]) -> None: ...
+
+
 class FailedRecords:
     """The retries and dead letters of one call of ``run``. Only ``list_size`` may be called outside the event loop."""
 
-    def __init__(
-        self,
-        cluster: Cluster,
-        fetcher: Fetcher,
-        unfinished: UnfinishedRecords,
-        group: str | None,
-        policy: RetryPolicy,
-        dead_letters: str | None,
-        new_producer: Callable[[], DeadLetterProducer],
-    ) -> None:
-        self._cluster = cluster
-        self._fetcher = fetcher
-        self._unfinished = unfinished
-        self._group = group
+    def __init__(self, consumer: FailingConsumer, policy: RetryPolicy, dead_letters: str | None) -> None:
+        self._consumer = consumer
+        self._fetcher = consumer._fetcher
         self._policy = policy
         self._dead_letters = dead_letters
-        self._new_producer = new_producer
         self._producer: DeadLetterProducer | None = None
         self._attempts: dict[Key, tuple[int, int]] = {}  # the offset that has failed, and its used attempts
         self._alone_until: dict[Key, int] = {}  # the last offsets of a failed list
@@ -108,7 +112,7 @@ class FailedRecords:
             return True
         firsts = first_offsets(records)
         attempt = 1 + max(self._used_attempts(key, offset) for key, offset in firsts.items())
-        delay_s = self._policy.delay_s(error, attempt, self._cluster.rng.random())
+        delay_s = self._policy.delay_s(error, attempt, self._consumer._cluster.rng.random())
         if len(records) > 1 and (delay_s is None or not isinstance(error, Retry)):
             log.warning("%s has failed, so its records are tried one by one: %s", name, reason_of(error))
             self._alone_until = self._alone_until | {record[:2]: record.offset for record in records}
@@ -162,25 +166,34 @@ class FailedRecords:
             # The abort of a transaction seeks back to ``restart_at``, and may have done so already.
             partition.restart_at = after = Offset(stored.offset + 1)
             if partition.position == stored.offset and not delivery.has(index):
-                self._unfinished.seek(partition, after)
+                self._consumer._unfinished.seek(partition, after)
         return True
 
+    async def check(self) -> None:
+        """Raise ConfigError or NotAuthorized now, if the first dead letter of a present topic would cause them."""
+        if self._dead_letters is not None:
+            await self._consumer._require_writing({self._topic_for(topic) for topic in self._consumer._read_topics()})
+
+    def _topic_for(self, origin: str) -> str:
+        topic = queue_topic(origin) if self._dead_letters == PER_TOPIC else str(self._dead_letters)
+        if self._consumer._would_read(topic):
+            hint = "Give dead_letters a topic that this consumer does not read."
+            raise ConfigError(f"the dead letters in {topic} would be read again for ever.", hint=hint)
+        return topic
+
     async def _write(self, record: Record, reason: str, attempts: int) -> str:
-        topic = queue_topic(record.topic) if self._dead_letters == PER_TOPIC else str(self._dead_letters)
-        if topic == record.topic:
-            hint = "Give dead_letters another topic."
-            raise ConfigError(f"the dead letter of a record of {topic} would be read again for ever.", hint=hint)
+        topic = self._topic_for(record.topic)
         about = {
             "topic": record.topic,
             "partition": record.partition,
             "offset": record.offset,
-            "group": self._group or "",
+            "group": self._consumer._group or "",
             "delivery.count": attempts,
             "message": reason[:REASON_CHARS_MAX],
         }
         headers = [(DEAD_LETTER_HEADER + name, str(it).encode(errors="replace")) for name, it in about.items()]
         if self._producer is None:
-            self._producer = self._new_producer()
+            self._producer = self._consumer._new_producer()
         with suppress(RecordTooLarge):
             await self._producer.send(topic, record.value, record.key, [*record.headers, *headers])
             return topic

@@ -20,7 +20,6 @@ from typing import Any, NamedTuple, Protocol
 from ottla.common.durations import Duration, seconds_of
 from ottla.protocol.jobs import DEFAULT_ATTEMPTS
 
-from ..cluster.metadata import Cluster
 from ..errors import ConfigError
 from ..runtime.attempts import Attempts
 from ..runtime.handlers import TURN_S, completed, needs_await
@@ -28,11 +27,10 @@ from ..runtime.retries import RetryPolicy, delay_range_s
 from ..runtime.stopping import Stop, grace_of
 from ..runtime.traces import attempt_spans
 from .arguments import check_whole
-from .failed_records import DeadLetterProducer, FailedRecords, Item, check_dead_letters, name_of
-from .fetcher import Fetcher
+from .failed_records import FailedRecords, FailingConsumer, Item, check_dead_letters, name_of
 from .reader import Decode, RecordReader
 from .single_reader import ReaderGuard
-from .unfinished_records import Delivery, Record, UnfinishedRecords, handled_delivery
+from .unfinished_records import Delivery, Record, handled_delivery
 
 log = logging.getLogger("ottla.client")
 
@@ -81,18 +79,13 @@ def run_options(
     return RunOptions(concurrency, batch, limit_s, retries, dead_letters, grace_of(grace_s))
 
 
-class RunningConsumer(Protocol):
+class RunningConsumer(FailingConsumer, Protocol):
     """The part of a consumer's interface that ConsumerRunner uses."""
 
-    _group: str | None
     is_stopped: bool
     _stop: Stop | None
-    _cluster: Cluster
-    _fetcher: Fetcher
     _reader: RecordReader
-    _unfinished: UnfinishedRecords
     _guard: ReaderGuard
-    _new_producer: Callable[[], DeadLetterProducer]
 
     async def _ready(self, reader: object) -> None: ...
 
@@ -121,15 +114,7 @@ class ConsumerRunner:
         self._may_await = may_await
         self._unfinished = consumer._unfinished
         self._stop = Stop(options.grace_s)
-        self._failed = FailedRecords(
-            consumer._cluster,
-            consumer._fetcher,
-            self._unfinished,
-            consumer._group,
-            options.retries,
-            options.dead_letters,
-            lambda: consumer._new_producer(),
-        )
+        self._failed = FailedRecords(consumer, options.retries, options.dead_letters)
         self._decode = decode
         self._reading = asyncio.Lock()
         self._reading_task: asyncio.Task[Any] | None = None
@@ -142,6 +127,7 @@ class ConsumerRunner:
         consumer, options, stop, until_end = self.consumer, self._options, self._stop, self._until_end
         await consumer._ready(self)
         until_end.enter_context(consumer._guard)
+        await self._failed.check()
         # A record is decoded just before its handler, so interceptors and ``on_error`` see no record early.
         self._decode = until_end.enter_context(consumer._reader.undecoded()) or self._decode
         self._unfinished.concurrency = options.concurrency

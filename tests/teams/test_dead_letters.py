@@ -55,6 +55,15 @@ def test_naming_a_topic_needs_the_permission_to_write_it(shared: Shared, topic: 
         client.admin.set_queue("a.other", dead_letters=topic)
 
 
+def test_a_consumer_does_not_start_without_the_permission_for_its_dead_letters(shared: Shared) -> None:
+    with shared.connect("a") as client, client.producer() as producer:
+        producer.send("a.bills", b"bill")
+        with client.consumer("a.bills", group="a.billing") as consumer:
+            with pytest.raises(NotAuthorized, match=r"acl grant a produce dlq\.b\.bills"):
+                consumer.run(lambda _: consumer.stop(), dead_letters="dlq.b.bills")
+            consumer.run(lambda _: consumer.stop(), dead_letters="dlq.*")
+
+
 @pytest.mark.parametrize("key", [ApiKey.ALTER_CONFIGS, ApiKey.INCREMENTAL_ALTER_CONFIGS])
 def test_the_same_holds_for_kafkas_tools(shared: Shared, key: ApiKey) -> None:
     request = request_class(key, 1)

@@ -202,6 +202,19 @@ async def test_a_record_whose_dead_letter_cannot_be_written_is_not_finished(clie
     assert await committed(client, topic) == [1]
 
 
+async def test_a_consumer_that_would_read_its_dead_letters_does_not_start(client, topic):
+    await fill(client, topic, 1)
+    await fill(client, f"{topic}-2", 1)
+    for reads, target in (
+        ({"pattern": f".*{topic}"}, "dlq.*"),
+        ({"topic": [topic, f"{topic}-2"]}, f"{topic}-2"),
+        ({"topic": topic, "group": None}, topic),
+    ):
+        async with client.consumer(**{"group": topic} | reads) as consumer:
+            with pytest.raises(ottla.ConfigError, match="read again for ever"):
+                await consumer.run(lambda _: consumer.stop(), dead_letters=target)
+
+
 async def test_the_record_of_an_aborted_transaction_gets_one_dead_letter(client, topic):
     await fill(client, topic, 4)
     calls = Counter()
