@@ -2,7 +2,6 @@
 
 import asyncio
 import errno
-import logging
 import os
 import shutil
 import signal
@@ -88,7 +87,7 @@ class _Worker:
 
     async def run(self, client: "Client") -> int:
         from ottla.client.queue.processes import ProcessPool, run_until_failure
-        from ottla.client.queue.queue import stop_log
+        from ottla.client.queue.queue import showing_stops
         from ottla.client.runtime.stopping import GRACE_S
 
         options = self._options
@@ -103,9 +102,7 @@ class _Worker:
             await opened.enter_async_context(queue)
             if threading.current_thread() is threading.main_thread():
                 asyncio.get_running_loop().remove_signal_handler(signal.SIGTERM)  # which would cancel everything
-                stop_log.setLevel(logging.INFO)
-                stop_log.addHandler(shown := logging.StreamHandler())
-                opened.callback(stop_log.removeHandler, shown)
+                opened.enter_context(showing_stops())
             run = partial(run_until_failure, queue, self._run_job, eprint)
             if self._function is not None:
                 run = partial(queue.run, self._function)

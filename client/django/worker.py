@@ -40,6 +40,7 @@ from ..errors import (
 from ..produce.encoding import RecordEncoding
 from ..queue.job import Job
 from ..queue.processes import JobFailure, ProcessPool, WorkerFailed, run_until_failure
+from ..queue.queue import showing_stops
 from ..queue.runner import Outcomes
 from ..runtime.handlers import HandlerThreads
 from ..runtime.retries import Reject
@@ -71,7 +72,7 @@ class TaskWorker:
 
     def run(self, *, processes: int | None = None, **options: Any) -> Outcomes:
         """Run queued tasks until SIGTERM or Ctrl-C. The other options are those of ``Queue.run``. Raises OttlaError."""
-        with deferring_logs():  # a log handler may use the ORM, which Django refuses in an event loop
+        with showing_stops(), deferring_logs():  # a log handler may use the ORM, which Django refuses in an event loop
             return asyncio.run(self._run(processes, **options))
 
     async def _run(self, processes: int | None, timeout_s: float | None = None, **options: Any) -> Outcomes:

@@ -4,8 +4,8 @@ import asyncio
 import logging
 import weakref
 from collections import deque
-from collections.abc import AsyncIterator, Callable, Coroutine, Sequence
-from contextlib import suppress
+from collections.abc import AsyncIterator, Callable, Coroutine, Iterator, Sequence
+from contextlib import contextmanager, suppress
 from functools import partial
 from math import inf
 from types import TracebackType
@@ -63,6 +63,17 @@ class OpenTimeout(OttlaError, TimeoutError):
 
     code = "OTTLA-REQUEST-TIMED-OUT"
     retriable = True
+
+
+@contextmanager
+def showing_stops() -> Iterator[None]:
+    """Print the notice of a SIGTERM during the block, because the user of a command waits for its end."""
+    stop_log.setLevel(logging.INFO)
+    stop_log.addHandler(shown := logging.StreamHandler())
+    try:
+        yield
+    finally:
+        stop_log.removeHandler(shown)
 
 
 class Queue[K = bytes, V = bytes]:

@@ -14,7 +14,7 @@ from tools.reference_pages import ROOT
 
 pytestmark = pytest.mark.slow
 
-BLOCKING = ("client/sync.py", "client/blocking/*.py")
+BLOCKING = ("client/sync.py", "client/blocking/*.py", "client/handler_tests.py")
 INPUTS = {"prices": ("tea", 3), "sales": ("tea", 2), "lines": (None, "green tea")}
 
 

@@ -1,6 +1,7 @@
 """A handler for every kind of job, which notes each call in a file, and a worker of the SDK around it."""
 
 import asyncio
+import logging
 import multiprocessing
 import os
 import resource
@@ -75,6 +76,8 @@ async def work(servers, topic):
 
 if __name__ == "__main__":
     sdk, servers, topic = sys.argv[1:]
+    logging.basicConfig()
+    logging.getLogger("ottla.client.stop").setLevel(logging.INFO)
     if sdk == "asyncio":
         asyncio.run(work(servers, topic))
     else:
