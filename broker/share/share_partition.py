@@ -124,6 +124,7 @@ class SharePartition:
         self.is_draining = False  # this node is about to hand the partition over
         self.is_throttled = False  # in the last call of ``has_jobs``, only the group's rate kept jobs back
         self.closed: ApiError | None = None
+        self.has_refused = False  # a request has waited for the load, and got that error
         self.used_s = context.clock.monotonic()
         self.reader = ShareLogReader(replica, context.delays)
         self.committed_start: Offset | None = None  # all jobs below it are finished permanently; None while loading
@@ -219,6 +220,7 @@ class SharePartition:
         """Return the in-flight records once they are loaded. Raises ApiError."""
         await self._loaded.wait()
         if self.closed is not None:
+            self.has_refused = True
             raise self.closed
         assert self.in_flight is not None
         return self.in_flight

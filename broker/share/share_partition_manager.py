@@ -417,8 +417,8 @@ class SharePartitionManager:
             found.close(ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has another leader epoch now"))
             refused = found.closed
             del self._share_partitions[key]
-            if refused is not None and refused.error is ErrorCode.GROUP_ID_NOT_FOUND:
-                raise refused  # the next request reads the state again
+            if refused is not None and refused.error is ErrorCode.GROUP_ID_NOT_FOUND and not found.has_refused:
+                raise refused  # to a fetch that did not wait for the load; the next request reads the state again
             found = None
         if found is None:
             replica.require_complete()
