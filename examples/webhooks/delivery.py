@@ -73,8 +73,9 @@ class Courier:
             ) as response:
                 status, delay_s = response.status, retry_after_s(response.headers.get("Retry-After", ""))
         except (aiohttp.ClientError, TimeoutError) as error:
-            raise ottla.Retry(f"no response: {type(error).__name__}", whole_key=True) from error
-        if status in (429, 502, 503, 504):  # the tenant's other webhooks would fail too
+            is_down = isinstance(error, aiohttp.ClientConnectorError)  # before it has seen this webhook
+            raise ottla.Retry(f"no response: {type(error).__name__}", whole_key=is_down) from error
+        if status in (429, 503):  # the endpoint asks for a pause
             raise ottla.Retry(f"status {status}", delay_s=delay_s, whole_key=True)
         if status == 408 or status >= 500:
             raise ottla.Retry(f"status {status}", delay_s=delay_s)

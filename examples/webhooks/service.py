@@ -25,10 +25,12 @@ PAGE = Path(__file__).with_name("status.html")
 
 
 async def set_up(client: ottla.Client) -> None:
-    """Create the topics, and set the limits for each tenant."""
-    await client.admin.create_topic(JOBS, config={"retention.groups": GROUP}, exist_ok=True)
-    await client.admin.create_topic(STATUSES, config={"key.index": "true", "retention.ms": 86_400_000}, exist_ok=True)
+    """At the first start, set the limits for each tenant, and create the topics."""
+    if any(topic.name == JOBS for topic in await client.admin.list_topics(current=True)):
+        return  # the limits now belong to the operator
     await client.admin.set_queue(GROUP, key_concurrency=5, key_rate=20)
+    await client.admin.create_topic(STATUSES, config={"key.index": "true", "retention.ms": 86_400_000}, exist_ok=True)
+    await client.admin.create_topic(JOBS, config={"retention.groups": GROUP}, exist_ok=True)
 
 
 async def work(client: ottla.Client, tenants: Mapping[str, Tenant]) -> None:

@@ -39,13 +39,15 @@ def test_retry_after_postpones_the_whole_tenant() -> None:
     [
         (204, False, "done", "delivered"),
         (500, False, "retry", "retrying"),
+        (502, False, "retry", "retrying"),
+        (504, False, "retry", "retrying"),
         (500, True, "dead", "failed"),
         (410, False, "dead", "failed"),
         (307, False, "dead", "failed"),
     ],
 )
 def test_the_status_decides_the_outcome(status: int, is_last: bool, state: str, shown: str) -> None:
-    """None of these responses postpones the tenant."""
+    """One webhook can cause each of these responses, so none postpones the tenant."""
     outcome, states = asyncio.run(attempt(web.Response(status=status), is_last=is_last))
     assert (outcome.state, outcome.whole_key, states) == (state, False, [shown])
 

@@ -5,6 +5,7 @@ import base64
 import hmac
 import json
 import os
+import shutil
 import socket
 import subprocess
 import sys
@@ -20,6 +21,8 @@ from ottla.client.testing import cluster
 from tests.broker.http.event_stream import parsed
 from tests.helpers.polling import until
 
+from .pages import ISOLATED, ROOT, blocks_of, main
+
 pytest.importorskip("opentelemetry.sdk", reason="OpenTelemetry is not installed")
 
 EXAMPLE = Path(__file__).parents[2] / "examples/webhooks"
@@ -32,6 +35,24 @@ def test_the_tests_of_the_example_pass(tmp_path):
     command = [sys.executable, "-B", "-m", "pytest", "-c", os.devnull, "--rootdir", tmp_path, "--noconftest", EXAMPLE]
     done = subprocess.run(command, capture_output=True, text=True, timeout=100)
     assert done.returncode == 0, done.stdout
+
+
+@pytest.mark.real_system
+def test_the_service_runs_with_the_permissions_of_the_guide(tmp_path):
+    if not all(map(shutil.which, ("unshare", "ip", "curl"))) or subprocess.call([*ISOLATED, "true"]):
+        pytest.skip("unshare, ip or curl is not installed, or namespaces are not allowed")
+    [grants] = [block.text for block in blocks_of(ROOT / "docs/guides/webhooks.md") if "acl grant" in block.text]
+    commands = [
+        "ottla dev -n 1 --detach --secure",
+        "export OTTLA_SERVERS=127.0.0.1:7080",
+        "ottla login 127.0.0.1:7080 --user admin --password-file ottla-dev/admin.password -y",
+        *grants.splitlines(),
+        f"python -B {EXAMPLE}/service.py {EXAMPLE}/tenants.toml    # until Ctrl-C\nlistening at ...",
+        "curl -fsu ann:ann-password --json 1 127.0.0.1:8000/events",
+        "grep -m 1 retrying < <(curl -fsNu ann:ann-password 127.0.0.1:8000/statuses 2>&1)",
+    ]
+    (page := tmp_path / "page.md").write_text("".join(["```console\n", *(f"$ {each}\n" for each in commands), "```\n"]))
+    assert main(str(page)) == 0
 
 
 class Endpoints:
