@@ -5,6 +5,7 @@ the creation time of the share partition's state, it identifies one lock permane
 can acknowledge the job.
 """
 
+from collections.abc import Iterable
 from hashlib import blake2b
 from typing import Annotated
 from urllib.parse import quote, unquote_to_bytes
@@ -40,6 +41,9 @@ JOBS_MAX = 10_000
 TAKE_TIMEOUT_S = 10.0
 """How long a worker waits for the response to a TakeJobsRequest beyond ``max_wait_ms``. It ignores a later one."""
 Int64 = Annotated[int, msgspec.Meta(ge=0, le=2**63 - 1)]
+KeyName = Annotated[bytes, msgspec.Meta(max_length=KEY_BYTES_SHOWN + 16)]
+"""A result of ``key_name``."""
+NO_JOB = Offset(-1)
 ACK, RETRY, REJECT, RENEW, GIVE_BACK = "ack", "retry", "reject", "renew", "give_back"
 POSTPONE = "postpone"
 WHOLE_KEY = "_key"
@@ -183,11 +187,12 @@ class WaitingStopped(Message, tag="stop_waiting"):
 
 
 class DescribeJobsRequest(Message, tag="describe_jobs"):
-    """Request a group's progress in partitions that the receiving broker leads."""
+    """Request a group's progress in partitions that the receiving broker leads, and with ``key`` in only that key."""
 
     group_id: GroupId
     topic_id: TopicId
     partitions: Annotated[tuple[Int32, ...], OfTopic]
+    key: KeyName | None = None
 
 
 class HeldJob(Message):
@@ -204,6 +209,7 @@ class BlockingKey(Message):
 
     Its first unfinished job is at ``offset``, and has the timestamp ``oldest_ms``. ``blocked`` jobs wait for the key
     and not for a worker. ``reason`` says why: "ordered", "paused", "postponed", "concurrency", "rate" or "retries".
+    A postponement lasts until ``postponed_ms``. A paused key may have no job at all, and then has the offset -1.
     """
 
     topic: str
@@ -215,6 +221,18 @@ class BlockingKey(Message):
     running: int = 0
     oldest_ms: int | None = None
     reason: str = ""
+    postponed_ms: int | None = None
+
+
+def shown_keys(keys: Iterable[BlockingKey]) -> tuple[BlockingKey, ...]:
+    """Choose among the keys of several partitions those with the most waiting jobs, and all paused ones."""
+    shown: list[BlockingKey] = []
+    names: set[bytes] = set()
+    for each in sorted(keys, key=lambda each: (-each.waiting, each.offset == NO_JOB)):
+        if (len(shown) < KEYS_SHOWN or each.reason == "paused") and (each.offset != NO_JOB or each.key not in names):
+            shown.append(each)
+            names.add(each.key)
+    return tuple(shown)
 
 
 class DescribedJobs(Message):
@@ -245,7 +263,7 @@ class DescribedJobs(Message):
 class DescribeJobsResponse(Message, tag="describe_jobs"):
     """Response to DescribeJobsRequest. The partitions are in the order of the request.
 
-    ``keys`` has the record keys with the most waiting jobs, if the user may read the topic.
+    ``keys`` has the record keys with the most waiting jobs and the paused ones, if the user may read the topic.
     """
 
     partitions: tuple[DescribedJobs, ...]
@@ -274,8 +292,37 @@ class ReviveJobsResponse(Message, tag="revive_jobs"):
     errors: tuple[ErrorCode, ...]
 
 
-JobRequest = TakeJobsRequest | SettleJobsRequest | StopWaitingRequest | DescribeJobsRequest | ReviveJobsRequest
-JobResponse = TakeJobsResponse | SettleJobsResponse | WaitingStopped | DescribeJobsResponse | ReviveJobsResponse
+class ResumeKeyRequest(Message, tag="resume_key"):
+    """End the postponement of a key in partitions that the receiving broker leads."""
+
+    group_id: GroupId
+    topic_id: TopicId
+    partitions: Annotated[tuple[Int32, ...], OfTopic]
+    key: KeyName
+
+
+class ResumeKeyResponse(Message, tag="resume_key"):
+    """The result for each partition. INVALID_RECORD_STATE: the key is not postponed there."""
+
+    errors: tuple[ErrorCode, ...]
+
+
+JobRequest = (
+    TakeJobsRequest
+    | SettleJobsRequest
+    | StopWaitingRequest
+    | DescribeJobsRequest
+    | ReviveJobsRequest
+    | ResumeKeyRequest
+)
+JobResponse = (
+    TakeJobsResponse
+    | SettleJobsResponse
+    | WaitingStopped
+    | DescribeJobsResponse
+    | ReviveJobsResponse
+    | ResumeKeyResponse
+)
 
 
 # --- queues -----------------------------------------------------------------------------------------------------------

@@ -265,6 +265,9 @@ _ROWS: Mapping[type, Row] = {
     jobs.TakeJobsRequest: Row(to_jobs, (_READ_GROUP, _READ_TOPIC_ID), READ),
     jobs.SettleJobsRequest: Row(to_jobs, (_READ_GROUP, _READ_TOPIC_ID), ROUTINE),
     jobs.ReviveJobsRequest: Row(to_jobs, (_READ_GROUP, _READ_TOPIC_ID), rules.revive_jobs),
+    jobs.ResumeKeyRequest: Row(
+        to_jobs, (PerName("alter-configs", "group", names.in_field("group_id")), _DESCRIBE_TOPIC_ID), rules.resume_key
+    ),
     jobs.DescribeJobsRequest: Row(
         to_jobs, (_DESCRIBE_GROUP, _DESCRIBE_TOPIC_ID, Filtered("read", "topic", "keys", "topic")), READ
     ),

@@ -1,13 +1,11 @@
 """Handles the SDK's requests for the jobs of queues (share groups)."""
 
 import asyncio
-from heapq import nlargest
 
 from ottla.common.cluster_clock import observed_s
 from ottla.log.model import Offset
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import (
-    KEYS_SHOWN,
     TAKE_TIMEOUT_S,
     WHOLE_KEY,
     BlockingKey,
@@ -18,6 +16,8 @@ from ottla.protocol.jobs import (
     HeldJob,
     JobRequest,
     JobResponse,
+    ResumeKeyRequest,
+    ResumeKeyResponse,
     ReviveJobsRequest,
     ReviveJobsResponse,
     SettleJobsRequest,
@@ -28,6 +28,7 @@ from ottla.protocol.jobs import (
     TakenJobs,
     TakeResult,
     WaitingStopped,
+    shown_keys,
 )
 
 from ..errors import ApiError
@@ -71,10 +72,12 @@ class ShareApi:
                 keys_found: list[BlockingKey] = []
                 until_s = asyncio.get_running_loop().time() + SCAN_S
                 described = [await self._describe(request, each, keys_found, until_s) for each in request.partitions]
-                longest = nlargest(KEYS_SHOWN, keys_found, key=lambda each: each.waiting)
-                return DescribeJobsResponse(tuple(described), tuple(longest)), []
+                return DescribeJobsResponse(tuple(described), shown_keys(keys_found)), []
             case ReviveJobsRequest():
                 return ReviveJobsResponse(await self._revive_all(request)), []
+            case ResumeKeyRequest():
+                resumed = await asyncio.gather(*(self._resume(request, each) for each in request.partitions))
+                return ResumeKeyResponse(tuple(resumed)), []
 
     # --- acquisition --------------------------------------------------------------------------------------------------
 
@@ -128,10 +131,27 @@ class ShareApi:
             in_flight = await share_partition.loaded()
             await share_partition.scan_keys(until_s)
             in_flight.count_keys()
-            keys += await share_partition.replica.loader.read(describe_keys, share_partition)
+            keys += await share_partition.replica.loader.read(describe_keys, share_partition, request.key)
             return await share_partition.replica.loader.read(_described, share_partition)
         except ApiError as refused:
             return DescribedJobs(partition, refused.error, str(refused))
+
+    async def _resume(self, request: ResumeKeyRequest, partition: int) -> ErrorCode:
+        try:
+            share_partition = self.queues.share_partition(
+                SharePartitionKey(request.group_id, request.topic_id, partition)
+            )
+            in_flight = await share_partition.loaded()
+            if request.key not in in_flight.keys.postponed:
+                return ErrorCode.INVALID_RECORD_STATE
+            # A new leader must find the key's delayed jobs first.
+            await share_partition.scan_keys(asyncio.get_running_loop().time() + SCAN_S)
+            in_flight.end_postponement(request.key, self.queues.clock.now_ms())
+            share_partition.state_changed()
+            await share_partition.committed()
+        except ApiError as refused:
+            return refused.error
+        return ErrorCode.NONE
 
     async def _revive_all(self, request: ReviveJobsRequest) -> tuple[ErrorCode, ...]:
         by_partition: dict[int, list[DeadJob]] = {}
@@ -209,6 +229,6 @@ def _described(share_partition: SharePartition) -> DescribedJobs:
         dying=len(jobs.archiving),
         oldest_ms=share_partition.reader.timestamp_ms(share_partition.first_unfinished),
         held=tuple(sorted(held, key=lambda each: each.left_ms)[:HELD_SHOWN]),
-        blocked=count_blocked(jobs.keys),
+        blocked=count_blocked(jobs),
         is_stalled=jobs.is_full and (jobs.end < share_partition.replica.high_watermark or jobs.buckets.size > 0),
     )

@@ -41,8 +41,8 @@ from .traffic import note_read, note_written
 LEASES_MAX = 1_000
 WAIT_S_MAX = 60.0
 QUOTED_KEY = (
-    "A key without a type is stored as JSON, with its quotes, so it has no order with the same string from other "
-    'clients. Give it "type": "STRING"; "type": "JSON" omits this warning.'
+    "A key without a type is stored as JSON, with its quotes, so it shares no order, limit or pause with the "
+    'same string from other clients. Give it "type": "STRING"; "type": "JSON" omits this warning.'
 )
 DelaySeconds = Annotated[float, msgspec.Meta(ge=0, le=2_000_000)]
 

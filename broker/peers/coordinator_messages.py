@@ -52,8 +52,9 @@ class StateBatch(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     ``not_before_ms`` (ms since 1970). Jobs in the state ARCHIVING have the ``reason`` for their dead letters.
     ``failures`` counts the attempts that are known to have ended without an expired lock.
 
-    A bucket overlaps the other ranges. It has ``taking`` jobs, the first of which is due at ``not_before_ms``.
-    So does a parked ``key`` with ``count`` jobs; see ``share.parked_keys``. A postponed ``key`` has no offsets, and
+    A bucket overlaps the other ranges. It has ``taking`` jobs, the first of which is due at ``not_before_ms``, apart
+    from those of the keys that are parked in it, which its field ``key`` encodes; see ``share.delay_buckets``. A parked
+    ``key`` with ``count`` jobs overlaps them too; see ``share.parked_keys``. A postponed ``key`` has no offsets, and
     gets no deliveries until ``not_before_ms``.
     """
 
@@ -69,6 +70,11 @@ class StateBatch(msgspec.Struct, frozen=True, array_like=True, omit_defaults=Tru
     key: bytes | None = None
     count: int = 0
     bound_ms: int = 0
+
+    @property
+    def is_of_keys(self) -> bool:
+        """Whether this entry needs KEY_STATES_LEVEL."""
+        return self.state in KEY_STATES or self.key is not None
 
     def between(self, first: Offset, last: Offset) -> "StateBatch":
         """Return the part of the range within these offsets."""

@@ -370,7 +370,7 @@ class InFlightRecords:
         parked = self.keys.parked.all.get(key.name)
         if parked is not None and parked.bound_ms <= due_ms <= now_ms and self.keys.ranges >= READY_MAX:
             now_ms = 0  # it is due, but can be neither parked nor ready
-        elif not (self.buckets.size or self.delayed >= BUCKETS_FROM):
+        elif not (self.buckets.size or self.delayed >= BUCKETS_FROM or self._leaves_in_bucket(key.name)):
             return False
         if not self.buckets.add(offset, due_ms, now_ms, key.name):
             return False
@@ -391,26 +391,36 @@ class InFlightRecords:
                 buckets.scan = buckets.scan or BucketScan(bucket)
                 break
             scanned = self.next_scan_offset
-            for number, name in buckets.take(bucket, now_ms):
+            taken = buckets.take(bucket, now_ms, self._leaves_in_bucket)
+            left -= len(taken) or BUCKET_JOBS_MAX // 2  # parking them is work too
+            for number, name in taken:
                 self._finished.remove(offset := Offset(number))
                 self._change(offset)
                 if offset < scanned:  # otherwise the scan will find it
                     self.keys.add(self.keys.get(name), offset, offset + 1)
-                left -= 1
         self.advance()
         return has_loaded or left < BUCKET_JOBS_MAX
+
+    def _leaves_in_bucket(self, name: KeyName) -> bool:
+        return self.stores_keys and self.keys.is_supplied(name)
 
     def has_due_bucket(self, now_ms: int) -> bool:
         return self.buckets.scan is None and self._needed_bucket(now_ms) is not None
 
     def _needed_bucket(self, now_ms: int) -> Bucket | None:
         keys = self.keys
-        has_room = keys.in_line < LINE_MAX and len(keys.all) < KEYS_MAX and keys.ranges < 2 * READY_MAX + len(keys.all)
+        has_room = keys.in_line < LINE_MAX and len(keys.all) < KEYS_MAX and keys.ranges < 4 * READY_MAX + len(keys.all)
         is_at_barrier = self.buckets.barriers and self.next_scan_offset >= self._barrier
         if is_at_barrier and ((has_room and self.delayed < UNPARKED_MAX) or self._awaits_scan):
             return next(iter(self.buckets.barriers))
+        if not has_room:
+            return None
+        for name, buckets in self.buckets.parked.items():
+            # Until the scan has passed the bucket, the key may have ready jobs that it does not know of.
+            if not self._leaves_in_bucket(name) and (first := next(iter(buckets))).last < self.next_scan_offset:
+                return first
         bucket = self.buckets.earliest
-        return bucket if has_room and bucket is not None and bucket.wake_ms <= now_ms else None
+        return bucket if bucket is not None and bucket.wake_ms <= now_ms else None
 
     @property
     def _barrier(self) -> Offset:
@@ -611,6 +621,7 @@ class InFlightRecords:
         if (job := self._jobs.get(offset)) is not None:
             job.key = key
             self.keys.postpone(key, job.postpones_key_ms)
+            job.goes_last |= job.acquisition > 0 and 0 < job.not_before_ms <= self.keys.postponed.get(name, 0)
             self._place(offset, job)
             self.keys.update(key)
         elif due_ms > now_ms:
@@ -625,7 +636,7 @@ class InFlightRecords:
         fits_bucket = bool(due_ms) and (key.name is None or not keys.limits.ordered)
         if parked is not None and due_ms <= parked.latest_ms:
             if fits_bucket:
-                self.buckets.pass_over(due_ms)
+                self.buckets.pass_over(due_ms, key.name)
             self._park(key, offset, offset + 1, due_ms, now_ms)
             return True
         is_in_bucket = fits_bucket and self._add_to_bucket(offset, due_ms, now_ms, key)
@@ -839,6 +850,7 @@ class InFlightRecords:
         self.keys.begin(key, 1)
         self._turns.append(key)
         job.acquisition += 1
+        job.goes_last = False
         job.stage, job.until_s, job.member = RecordState.HELD, None, member
         self.held += 1
         self._change(offset)
@@ -909,7 +921,8 @@ class InFlightRecords:
         """Apply a worker's acknowledgement of one job. Returns False if it is refused, because the lock was lost.
 
         The worker identifies itself by ``acquisition`` or by ``member``. A delay of None means the group's backoff.
-        With ``whole_key``, the delay of RETRY or POSTPONE also applies to all other jobs with the same key.
+        With ``whole_key``, RETRY or POSTPONE also postpones all other jobs with the same key: for the delay, or else
+        for the group's first backoff, since the job's own attempts say nothing about those jobs.
         """
         if offset < self.start:
             return offset not in self._latest_dead if how is AcknowledgeType.ACK else how is not AcknowledgeType.RENEW
@@ -926,8 +939,8 @@ class InFlightRecords:
         if member is not None and member != job.member:
             return False
         if whole_key:
-            delay_ms = self._backoff_ms(job.attempts) if delay_ms is None else delay_ms
-            if self._postpone_key(job, now_ms, now_ms + delay_ms):
+            key_ms = self._backoff_ms(1) if delay_ms is None else delay_ms
+            if self._postpone_key(job, now_ms, now_ms + key_ms):
                 how = AcknowledgeType.POSTPONE
         self._apply(offset, job, how, now_s, now_ms, delay_ms, reason)
         return True
@@ -935,12 +948,25 @@ class InFlightRecords:
     def _postpone_key(self, job: InFlightRecord, now_ms: int, until_ms: int) -> bool:
         """Postpone a job's key. Returns whether it was postponed already, so that another job has used an attempt."""
         self.keys.wake(now_ms)
+        job.goes_last = until_ms > now_ms
         if job.key is None:
             job.postpones_key_ms = until_ms
             return False
         was_postponed = job.key.name in self.keys.postponed
         self.keys.postpone(job.key, until_ms)
         return was_postponed
+
+    def end_postponement(self, name: bytes, now_ms: int) -> None:
+        """End a key's postponement, and the retry delays of its jobs, among which is the one that has caused it."""
+        self.keys.wake(now_ms)
+        self.keys.postponed.pop(name, None)
+        self.keys.changed[name] = None
+        key = self.keys.get(name)
+        for offset in map(Offset, list(key.aside)):
+            if (job := self._jobs[offset]).not_before_ms and job.acquisition:
+                self._change(offset)
+                self._end_delay(offset, job)
+        self.keys.update(key)
 
     def _apply(
         self,
@@ -1062,12 +1088,20 @@ class InFlightRecords:
             time_ms, offset = heappop(self._times)
             job = self._jobs.get(offset)
             if job is not None and job.stage is RecordState.AVAILABLE and job.not_before_ms == time_ms:
-                job.not_before_ms = 0
-                self.delayed -= 1
-                if job.key is not None:
-                    self.keys.end_aside(job.key, offset)
-                    self.keys.add(job.key, offset, offset + 1)
-                    self.keys.update(job.key)
+                self._end_delay(offset, job)
+
+    def _end_delay(self, offset: Offset, job: InFlightRecord) -> None:
+        job.not_before_ms = 0
+        self.delayed -= 1
+        if job.key is None:
+            return
+        if job.goes_last and job.key.name is not None and not self.keys.limits.ordered:
+            self.count_keys()
+            self.keys.add_last(job.key, offset, self.end)
+        else:
+            self.keys.end_aside(job.key, offset)
+            self.keys.add(job.key, offset, offset + 1)
+        self.keys.update(job.key)
 
     @property
     def next_lock_s(self) -> float:

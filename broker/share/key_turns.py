@@ -118,6 +118,8 @@ class KeyTurns:
 
     def update(self, key: Key) -> None:
         """Put a key that has changed into its place in the line, or take it out, or forget it if nothing is left."""
+        if key.last:
+            self._release_last(key)
         rests = bool(self.postponed or self._next_ms) and self._rests(key.name)
         place = key.running if (key.waiting or self.parked.all) and not rests and self._may_run(key) else OUT_OF_LINE
         if place != key.place:
@@ -147,9 +149,12 @@ class KeyTurns:
         if key.aside and limits.ordered:
             if key.aside[0] < first:
                 return False
-        elif len(key.aside) >= max(1, (ASIDE_MAX - self.aside) // ASIDE_SHARE):
+        elif key.aside and self._has_too_many_aside(key):
             return False
         return key.name not in limits.paused and not (key.running and self.aside >= 1.5 * ASIDE_MAX)
+
+    def _has_too_many_aside(self, key: Key) -> bool:
+        return len(key.aside) >= (ASIDE_MAX - self.aside) // ASIDE_SHARE
 
     def next_offset(self, key: Key) -> int | None:
         """Return the lowest offset of a key's ready and parked jobs. None if there is none, or it is not cached."""
@@ -221,6 +226,13 @@ class KeyTurns:
             return True
         return self.ranges >= READY_MAX and key.ready[-1] != first
 
+    def is_supplied(self, name: KeyName) -> bool:
+        """Return whether a key needs no further ready jobs now, because it has enough or gets no deliveries."""
+        if name in self.limits.paused or name in self.postponed:
+            return True
+        key = self.all.get(name)
+        return key is not None and key.waiting >= (1 if self.ranges >= READY_MAX else KEY_READY_MAX)
+
     def add(self, key: Key, first: int, end: int) -> None:
         """Make the jobs from ``first`` to ``end`` (exclusive) ready, and update the key."""
         self.ranges += add_range(key.ready, first, end)
@@ -250,6 +262,25 @@ class KeyTurns:
         insort(key.aside, offset)
         self.aside += 1
         self.update(key)
+
+    def add_last(self, key: Key, offset: int, end: int) -> None:
+        """Let a job that is aside, and now due, follow the key's other jobs below ``end``.
+
+        This is for a job that has postponed its key. It may be the only one that fails, and if it came first after
+        each postponement, the others would never run.
+        """
+        if not key.last:
+            key.last, key.last_behind = [], end
+        key.last.append(offset)
+
+    def _release_last(self, key: Key) -> None:
+        parked = self.parked.all.get(key.name)
+        first = min(key.ready[0] if key.waiting else inf, inf if parked is None else parked.first)
+        if first >= key.last_behind or self._has_too_many_aside(key):
+            offsets, key.last = key.last or (), None
+            for offset in offsets:
+                self.end_aside(key, offset)
+                self.add(key, offset, offset + 1)
 
     def end_aside(self, key: Key, offset: int) -> None:
         del key.aside[bisect_left(key.aside, offset)]

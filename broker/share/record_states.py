@@ -36,10 +36,11 @@ class AcknowledgeType(Enum):
 class Key:
     """The unfinished jobs with one key. ``ready`` has the ranges of those that are due, and ``waiting`` counts them.
 
-    ``aside`` has the sorted offsets of those that are delayed or archiving. See ``KeyTurns``.
+    ``aside`` has the sorted offsets of those that are delayed or archiving. It also has those in ``last``, which are
+    due, but wait until the key's other jobs below the offset ``last_behind`` have been delivered. See ``KeyTurns``.
     """
 
-    __slots__ = ("aside", "name", "place", "ready", "running", "waiting")
+    __slots__ = ("aside", "last", "last_behind", "name", "place", "ready", "running", "waiting")
 
     def __init__(self, name: bytes | None) -> None:
         self.name = name
@@ -47,6 +48,8 @@ class Key:
         self.waiting = 0
         self.running = 0
         self.aside: list[int] = []
+        self.last: list[int] | None = None
+        self.last_behind = 0
         self.place = OUT_OF_LINE  # its number of running jobs when it entered the line
 
     @property
@@ -72,6 +75,7 @@ class InFlightRecord:
     expiries: int = 0
     key: Key | None = None
     postpones_key_ms: int = 0  # until when, if its worker asked for that before the key was known
+    goes_last: bool = False  # it has postponed its key; a new leader infers this from the end of its delay
 
     @property
     def attempts(self) -> int:

@@ -65,9 +65,11 @@ def queue_app() -> typer.Typer:
         description="Pause delivery. Workers finish their running jobs.",
         epilog=examples("ottla queue pause jobs -g workers", "ottla queue pause jobs -g workers --key tenant-7"),
     )(_pause)
-    app.command("resume", description="Resume delivery.", epilog=examples("ottla queue resume jobs -g workers"))(
-        _resume
-    )
+    app.command(
+        "resume",
+        description="Resume delivery. With --key, this also ends a postponement of that key.",
+        epilog=examples("ottla queue resume jobs -g workers", "ottla queue resume jobs -g workers --key tenant-7"),
+    )(_resume)
     return app
 
 

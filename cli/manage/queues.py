@@ -5,6 +5,7 @@ import time
 from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
+from datetime import UTC, datetime
 from typing import TYPE_CHECKING, Any
 
 import typer
@@ -123,11 +124,11 @@ def _show_table(document: dict[str, Any]) -> None:
         if name not in ("blocked", "problem") or any(row[name] for row in document["partitions"])
     ]
     show_table(document["partitions"], columns)
-    if document["dead_letters"] == COUNTED_MAX:
-        document = {
-            **document,
-            "keys": [{**row, "dead_letters": f"{row['dead_letters']}+"} for row in document["keys"]],
-        }
+    for row in document["keys"]:
+        if document["dead_letters"] == COUNTED_MAX:
+            row["dead_letters"] = f"{row['dead_letters']}+"
+        if row["reason"] == "postponed":
+            row["reason"] = f"postponed until {_time_text(row['postponed_ms'])}"
     for name, own_columns in (("workers", WORKER_COLUMNS), ("jobs", JOB_COLUMNS), ("keys", KEY_COLUMNS)):
         if document[name]:
             print()
@@ -180,13 +181,31 @@ def pause(servers: str, topic: str, group: str, key: str | None, *, paused: bool
     async def apply(client: "Client") -> bool:
         changed = await client.admin.pause_queue(topic, group, paused=paused, key=key)
         await _warn_if_unknown(client, group)
+        if paused and key is not None:
+            await _warn_if_no_job(client, topic, group, key)
         return changed
 
     needs = [Need("describe", "topic", topic), Need("alter-configs", "group", group)]
     changed = with_client(servers, apply, needs=[*needs, Need("describe", "group", group, is_optional=True)])
     state = "paused" if paused else "delivered again"
     jobs = f"The jobs of {topic}" if key is None else f"The jobs of {topic} with the key {key!r}"
-    eprint(f"{jobs} are {state} for {group}." if changed else f"Nothing changed: they were {state} before.")
+    before = "paused before" if paused else "not paused" if key is None else "neither paused nor postponed"
+    eprint(f"{jobs} are {state} for {group}." if changed else f"Nothing changed: they were {before}.")
+
+
+async def _warn_if_no_job(client: "Client", topic: str, group: str, key: str) -> None:
+    """Warn of a key that may be mistyped. That is no failure, since a key can be paused before it has jobs."""
+    from ottla.client.administration.queues import describe_queue
+
+    with suppress(OttlaError):  # the pause needs neither the leaders nor the permission to see keys
+        found = await describe_queue(client.cluster, topic, group, key)
+        is_known = found.keys and not any(each.error for each in found.partitions)
+        if is_known and not any(each.waiting for each in found.keys):
+            eprint(
+                f"Warning: found no waiting job with the key {key!r}. Keys are compared as bytes, so a key that was "
+                f"sent as JSON, as over HTTP without a type, has quotes. "
+                f"List the keys: ottla queue show {topic} -g {group}"
+            )
 
 
 # --- Dead letters -----------------------------------------------------------------------------------------------------
@@ -247,17 +266,19 @@ def list_dead(servers: str, topic: str, group: str, key: str | None, output: Out
 
 
 def _row(dead_letter: "DeadLetterDescription") -> dict[str, Any]:
-    from datetime import UTC, datetime
-
     return {
         "partition": dead_letter.partition,
         "offset": dead_letter.offset,
         "attempts": dead_letter.attempts,
-        "died": datetime.fromtimestamp(dead_letter.record.timestamp_ms / 1000, UTC).isoformat(timespec="seconds"),
+        "died": _time_text(dead_letter.record.timestamp_ms),
         "reason": dead_letter.reason,
         "key": _shortened(dead_letter.key),
         "value": _shortened(dead_letter.value),
     }
+
+
+def _time_text(time_ms: int) -> str:
+    return datetime.fromtimestamp(time_ms / 1000, UTC).isoformat(timespec="seconds")
 
 
 def _shortened(content: bytes | None) -> str | None:

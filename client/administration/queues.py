@@ -13,7 +13,7 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import (
     JOBS_MAX,
     KEY_BYTES_SHOWN,
-    KEYS_SHOWN,
+    NO_JOB,
     PAUSED_KEYS,
     BlockingKey,
     DeadJob,
@@ -21,9 +21,13 @@ from ottla.protocol.jobs import (
     DescribeJobsRequest,
     DescribeJobsResponse,
     HeldJob,
+    ResumeKeyRequest,
+    ResumeKeyResponse,
     ReviveJobsRequest,
     ReviveJobsResponse,
+    key_name,
     paused_entry,
+    shown_keys,
 )
 from ottla.protocol.message import pieces
 from ottla.protocol.offsets import AT_TIME, LATEST
@@ -80,9 +84,9 @@ class _QueueElements(NamedTuple):
 class QueueDescription(_QueueElements):
     """The jobs of one topic for one group.
 
-    ``keys`` has the ten record keys with the most waiting jobs, if the user may read them. Each has the ``key``, the
-    numbers of its ``waiting`` and ``running`` jobs, the ``oldest_ms`` of its first job, and the ``reason`` if it gets
-    no deliveries.
+    ``keys`` has the ten record keys with the most waiting jobs, and all paused ones, if the user may read them. Each
+    has the ``key``, the numbers of its ``waiting`` and ``running`` jobs, the ``oldest_ms`` of its first job, and the
+    ``reason`` if it gets no deliveries. A postponed key has the end of that as ``postponed_ms`` (ms since 1970).
 
     ``workers`` is None if the group's coordinator did not respond.
     """
@@ -160,16 +164,18 @@ class RetriedJobs(NamedTuple):
     failed: Mapping[str, int]
 
 
-async def describe_queue(cluster: Cluster, topic: str, group: str) -> QueueDescription:
-    """Describe a queue's jobs and workers. Raises TopicNotFound, and RequestFailed if the group never used it."""
+async def describe_queue(cluster: Cluster, topic: str, group: str, key: str | None = None) -> QueueDescription:
+    """Describe a queue's jobs and workers. With ``key``, no other key is listed.
+
+    Raises TopicNotFound, and RequestFailed if the group never used the topic.
+    """
     known = await cluster.current_topic(topic)
     assert known.topic_id is not None
-    topic_id = known.topic_id
-
+    topic_id, name = known.topic_id, None if key is None else key_name(key_bytes(key))
     keys: list[BlockingKey] = []
 
     async def send(broker: BrokerId, numbers: list[int]) -> dict[int, DescribedJobs | OttlaError]:
-        return await _describe(cluster, broker, DescribeJobsRequest(group, topic_id, tuple(numbers)), keys)
+        return await _describe(cluster, broker, DescribeJobsRequest(group, topic_id, tuple(numbers), name), keys)
 
     numbers = [state.partition for state in known.partitions]
     responses = await send_to_leaders(cluster, topic_id, numbers, send, timeout_s=TIMEOUT_S)
@@ -182,7 +188,7 @@ async def describe_queue(cluster: Cluster, topic: str, group: str) -> QueueDescr
             workers = await queue_workers(cluster, topic, group)
     partitions = tuple(_partition(number, responses[number]) for number in numbers)
     queue = QueueDescription(topic, group, partitions)
-    queue.keys, queue.workers = tuple(sorted(keys, key=lambda key: -key.waiting)[:KEYS_SHOWN]), workers
+    queue.keys, queue.workers = shown_keys(keys), workers
     return queue
 
 
@@ -275,6 +281,35 @@ def _retriable(errors: Sequence[ErrorCode]) -> OttlaError | None:
     return next((error_for(error, "") for error in errors if error.retriable), None)
 
 
+async def _end_postponement(cluster: Cluster, topic: str, group: str, key: bytes) -> bool:
+    """End a key's postponement, and return whether it had one. Senders choose its partition, so all are asked."""
+    known = await cluster.current_topic(topic)
+    assert known.topic_id is not None
+    topic_id = known.topic_id
+
+    async def send(broker: BrokerId, numbers: list[int]) -> dict[int, bool | OttlaError]:
+        request = ResumeKeyRequest(group, topic_id, tuple(numbers), key_name(key))
+        try:
+            response = await ask_broker(cluster, broker, request, TIMEOUT_S)
+        except ConnectionLost as lost:
+            return dict.fromkeys(numbers, lost)
+        if isinstance(response, ErrorResponse):
+            return dict.fromkeys(numbers, error_for(response.error, response.message))
+        assert isinstance(response, ResumeKeyResponse)
+        results = {ErrorCode.NONE: True, ErrorCode.INVALID_RECORD_STATE: False, ErrorCode.GROUP_ID_NOT_FOUND: False}
+        return {
+            number: results[error] if error in results else error_for(error, f"{topic}-{number} may postpone the key")
+            for number, error in zip(numbers, response.errors, strict=True)
+        }
+
+    numbers = [state.partition for state in known.partitions]
+    ended = (await send_to_leaders(cluster, topic_id, numbers, send, timeout_s=TIMEOUT_S)).values()
+    for each in ended:
+        if isinstance(each, OttlaError):
+            raise each
+    return any(ended)
+
+
 class QueueAdmin:
     """The part of ``Admin`` that changes how queues deliver their jobs."""
 
@@ -335,15 +370,17 @@ class QueueAdmin:
     async def pause_queue(self, topic: str, group: str, *, paused: bool = True, key: str | bytes | None = None) -> bool:
         """Pause or resume the delivery of a topic's jobs to a group, or only of those with ``key``.
 
-        Returns False if that changes nothing. A key stays paused when its whole queue is resumed.
+        Resuming a key also ends its postponement. A key stays paused or postponed when its whole queue is resumed.
+        Returns False if nothing changes.
         """
         await self._cluster.current_topic(topic)
         name, element = (PAUSED, topic) if key is None else (PAUSED_KEYS, paused_entry(topic, key_bytes(key)))
         configs = {entry.name: entry.value for entry in await describe_configs(self._cluster, group=group)}
-        if (element in configs.get(name, "").split(",")) == paused:
-            return False
-        await alter_group_list(self._cluster, group, name, element, is_present=paused)
-        return True
+        if is_changed := (element in configs.get(name, "").split(",")) != paused:
+            await alter_group_list(self._cluster, group, name, element, is_present=paused)
+        if key is not None and not paused:
+            is_changed |= await _end_postponement(self._cluster, topic, group, key_bytes(key))
+        return is_changed
 
 
 def key_bytes(key: str | bytes) -> bytes:
@@ -403,13 +440,14 @@ def queue_document(found: QueueDescription, now_ms: int) -> dict[str, Any]:
         "keys": [
             {
                 "key": key_text(each.key),
-                "partition": each.partition,
-                "offset": each.offset,
+                "partition": None if each.offset == NO_JOB else each.partition,
+                "offset": None if each.offset == NO_JOB else each.offset,
                 "blocked": each.blocked,
                 "waiting": each.waiting,
                 "running": each.running,
                 "oldest_s": _age_s(each.oldest_ms, now_ms),
                 "reason": each.reason or None,
+                "postponed_ms": each.postponed_ms,
             }
             for each in found.keys
         ],

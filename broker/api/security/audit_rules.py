@@ -257,6 +257,16 @@ async def revive_jobs(call: Call) -> Finish:
     return finish
 
 
+async def resume_key(call: Call) -> Finish:
+    """Audit the end of a postponement. The key is a part of the records, so the line does not name it."""
+
+    def finish(response: Response | None) -> None:
+        if not all(getattr(response, "errors", (ErrorCode.NONE,))):
+            _line(call, "alter", f"group:{call.request.group_id}", f"topic={_topic(call)} key=resumed")(response)
+
+    return finish
+
+
 # --- the cluster and its connectors -----------------------------------------------------------------------------------
 
 

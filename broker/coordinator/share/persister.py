@@ -13,7 +13,6 @@ from ottla.raft.metadata.feature_levels import KEY_STATES_LEVEL
 from ...errors import ApiError
 from ...peers.controller_channel import LinkLost
 from ...peers.coordinator_messages import (
-    KEY_STATES,
     DeleteState,
     InitializeState,
     ReadState,
@@ -201,7 +200,7 @@ def snapshot_in(key: SharePartitionKey, progress: bytes, level: int) -> ShareSna
         raise ApiError(ErrorCode.INVALID_REQUEST, f"the progress of {key.group} cannot be read: {error}") from error
     assert record is not None
     assert isinstance(record.value, ShareSnapshot)
-    if level < KEY_STATES_LEVEL and any(each.state in KEY_STATES for each in record.value.jobs):
+    if level < KEY_STATES_LEVEL and any(each.is_of_keys for each in record.value.jobs):
         problem = f"the progress of {key.group} has parked or postponed keys, which need level {KEY_STATES_LEVEL}"
         raise ApiError(ErrorCode.UNSUPPORTED_VERSION, f"{problem}. In this cluster, type: ottla upgrade finalize")
     return record.value

@@ -1,7 +1,7 @@
 import { Action, Command, Dialog, Loaded, Paged, Problem, html, link, usePoll, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
 import { DeadLetters } from './programs.js';
-import { atLeast, span } from './readers.js';
+import { atLeast, moment, span } from './readers.js';
 import { duration, whole } from './text.js';
 
 function DeadCount({ data }) {
@@ -32,9 +32,11 @@ function Retry({ path, topic, group, only, close, done }) {
 }
 
 const REASONS = {
-  ordered: 'its earlier job', paused: 'an operator: it is paused', postponed: 'the end of its postponement',
+  ordered: 'its earlier job', paused: 'an operator: it is paused',
   concurrency: 'its limit of running jobs', rate: 'its rate', retries: 'its retries',
 };
+
+const reasonOf = (key) => (key.reason === 'postponed' ? `the end of its postponement, ${moment(key.postponed_ms)}` : REASONS[key.reason] ?? 'its turn');
 
 // A long or binary key is not shown as it is stored, so the page cannot name it in a request.
 const isWhole = (key) => new TextEncoder().encode(key).length < 100 && !key.includes('\\x');
@@ -43,9 +45,9 @@ function Keys({ keys, dead, refusal, retry }) {
   const deadOf = (key) => (Object.hasOwn(dead, key) ? dead[key] : 0);
   return html`<table><thead><tr><th>Key</th><th class="number">Waiting</th><th class="number">In progress</th><th class="number">Oldest job</th>
       <th>Waits for</th><th class="number">Dead letters</th></tr></thead>
-    <tbody>${keys.map((each) => html`<tr key=${`${each.partition}-${each.offset}`}><td class="mono wrap">${each.key}</td>
+    <tbody>${keys.map((each) => html`<tr key=${`${each.partition}-${each.offset}-${each.key}`}><td class="mono wrap">${each.key}</td>
       <td class="number">${whole(each.waiting)}</td><td class="number">${whole(each.running)}</td>
-      <td class="number">${each.oldest_s === null ? '–' : span(each.oldest_s)}</td><td>${REASONS[each.reason] ?? 'its turn'}</td>
+      <td class="number">${each.oldest_s === null ? '–' : span(each.oldest_s)}</td><td>${reasonOf(each)}</td>
       <td class="number">${dead ? whole(deadOf(each.key)) : '–'}${dead && deadOf(each.key) > 0 && isWhole(each.key)
         && html` <${Action} refusal=${refusal} onClick=${() => retry(each.key)}>Retry this key<//>`}</td></tr>`)}</tbody></table>`;
 }

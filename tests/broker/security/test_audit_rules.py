@@ -52,6 +52,12 @@ def node(lines: list[str]) -> Any:
             jobs.ReviveJobsResponse((0, 1)),
             "done retry group:g topic=t jobs=1",
         ),
+        (
+            jobs.ResumeKeyRequest("g", "id", (0, 1), b"k"),
+            jobs.ResumeKeyResponse((1, 0)),
+            "done alter group:g topic=t key=resumed",
+        ),
+        (jobs.ResumeKeyRequest("g", "id", (0, 1), b"k"), jobs.ResumeKeyResponse((1, 1)), ""),
         (LeaveGroupRequest("g", (LeavingMember("", "i"),)), LEFT, "done alter group:g {'member': 'i'}"),
         (LeaveGroupRequest("g", (LeavingMember("m", "i"),)), LEFT, ""),
         (SEEK, ErrorResponse(ErrorCode.REQUEST_TIMED_OUT, ""), "unknown seek group:g {('t', 0): 2} {('t', 0): 5}"),

@@ -189,6 +189,16 @@ class Model:
                 self.postponed[self.key(offset)] = partition.now_ms + 3_000
         partition.settle(offset, how, **more)
 
+    def resume(self):
+        partition, key = self.partition, self.rng.choice(self.keys)
+        if key is not None and self.postponed.get(key, 0) > partition.now_ms:
+            while partition.step():
+                pass
+            partition.jobs.end_postponement(key, partition.now_ms)
+            partition.write()
+            del self.postponed[key]
+            self.not_before |= {offset: 0 for offset in self.not_before if self.log[offset] and self.key(offset) == key}
+
     def write_dead_letters(self):
         for offset in sorted(self.dying):
             self.partition.jobs.dead_lettered(offset)
@@ -265,6 +275,8 @@ class Model:
         for key in keys.all.values():
             totals.update(waiting=key.waiting, ranges=len(key.ready) // 2, aside=len(key.aside), in_line=key.is_in_line)
         assert all(getattr(keys, name) == count for name, count in totals.items())
+        pairs = {(name, bucket) for name, buckets in jobs.buckets.parked.items() for bucket in buckets}
+        assert pairs == {(name, bucket) for bucket in jobs.buckets.all for name in bucket.parked}
         assert keys.parked.size == sum(each.size for each in keys.parked.all.values())
 
     def check_running(self):
@@ -286,6 +298,7 @@ class Model:
             self.undo: 2,
             self.check_running: 1,
             self.configure: 1,
+            self.resume: 1,
             self.revive: 0.5,
             self.trim: 0.3,
             self.compact: 0.5,

@@ -2,6 +2,7 @@
 
 import os
 from collections import Counter
+from types import SimpleNamespace
 
 import pytest
 
@@ -26,7 +27,7 @@ def small_limits(monkeypatch):
         key_turns: {"KEY_READY_MAX": 3, "READY_MAX": 5},
         parked_keys: {"KEY_CACHED_MIN": 1, "KEY_CACHED_MAX": 3, "CACHED_MAX": 4, "SCAN_OFFSETS_MAX": 17},
         in_flight_state: {"BUCKETS_FROM": 2, "READY_MAX": 1_000, "FRESH_MAX": 9},
-        delay_buckets: {"BUCKET_JOBS_MAX": 6, "LOADED_MS": 500},
+        delay_buckets: {"BUCKET_JOBS_MAX": 6, "LOADED_MS": 500, "LOADED_JOBS_MAX": 9, "PARKED_JOBS_MIN": 2},
     }.items():
         for name, value in values.items():
             monkeypatch.setattr(module, name, value)
@@ -116,6 +117,62 @@ def test_a_key_is_postponed_before_a_new_leader_knows_it():
     assert partition.take() == [2]
 
 
+@pytest.mark.usefixtures("small_limits")
+@pytest.mark.parametrize("has_new_leader", [False, True])
+@pytest.mark.parametrize("how", [RETRY, AcknowledgeType.POSTPONE])
+@pytest.mark.parametrize("delay_ms", [None, 5_000])
+def test_a_job_that_postpones_its_key_follows_the_jobs_that_wait_when_it_is_due(delay_ms, how, has_new_leader):
+    partition = Partition(jobs(*[b"a"] * 50), retry_s=1, retry_s_max=3_600)
+    partition.settle(*partition.take(1), how, delay_ms=delay_ms, whole_key=True)
+    if has_new_leader:
+        partition.fail_over()
+    assert partition.take() == []
+    partition.wait(delay_ms or 1_000)
+    partition.log += jobs(b"a")
+    assert partition.work_off(1) == [*range(1, 50), 0, 50]
+
+
+def test_jobs_that_go_last_do_not_stop_their_key_by_their_number(monkeypatch):
+    monkeypatch.setattr(key_turns, "ASIDE_MAX", 90)
+    partition = Partition(jobs(*[b"down"] * 50))
+    for _ in range(30):
+        partition.settle(*partition.take(1), RETRY, delay_ms=1_000, whole_key=True)
+        partition.wait(1_000)
+    assert sorted(partition.work_off()) == list(range(50))
+
+
+def test_a_job_that_has_failed_often_postpones_later_jobs_only_by_the_first_delay():
+    partition = Partition(jobs(b"a"), retry_s=1, retry_s_max=3_600)
+    for _ in range(10):
+        partition.wait(3_600_000)
+        partition.settle(*partition.take(), RETRY, whole_key=True)
+    partition.log += jobs(b"a")
+    partition.wait(999)
+    assert partition.take() == []
+    partition.wait(1)
+    assert partition.take() == [1]
+
+
+@pytest.mark.parametrize("ordered", [False, True])
+def test_a_job_that_holds_up_none_or_must_come_first_waits_only_for_its_delay(ordered):
+    partition = Partition(jobs(*[b"a"] * (1 + ordered)), ordered=ordered, retry_s_max=3_600)
+    for _ in range(4):
+        assert partition.take(1) == [0]
+        partition.settle(0, RETRY, delay_ms=5_000, whole_key=True)
+        partition.wait(5_000)
+
+
+@pytest.mark.parametrize("has_new_leader", [False, True])
+def test_ending_a_postponement_also_frees_its_job_but_no_scheduled_one(has_new_leader):
+    partition = Partition([*jobs(b"a", b"a"), (b"a", 60_000)])
+    partition.settle(*partition.take(1), RETRY, delay_ms=86_400_000, whole_key=True)
+    partition.jobs.end_postponement(b"a", partition.now_ms)
+    partition.write()
+    if has_new_leader:
+        partition.fail_over()
+    assert partition.work_off(1) == ([0, 1] if has_new_leader else [1, 0])
+
+
 def test_failing_keys_stop_using_attempts_and_hold_up_no_other(monkeypatch):
     monkeypatch.setattr(key_turns, "ASIDE_MAX", 90)
     partition = Partition(jobs(*[b"down"] * 500))
@@ -197,6 +254,44 @@ def test_the_state_of_a_backlog_does_not_grow_with_its_jobs(ordered, due_ms):
     assert (len(partition.stored.jobs), partition.stored.start) == (0, 900)
 
 
+@pytest.mark.parametrize("has_new_leader", [False, True])
+@pytest.mark.parametrize("limits", [{"paused_keys": frozenset({("t", b"big")})}, {"key_rate": 0.001}])
+@pytest.mark.parametrize("step_ms", [0, 1], ids=["together", "in succession"])
+def test_a_scheduled_backlog_is_parked_and_holds_up_no_other_delayed_job(step_ms, limits, has_new_leader, monkeypatch):
+    monkeypatch.setattr(in_flight_state, "READY_MAX", 100)
+    monkeypatch.setattr(in_flight_state, "BUCKETS_FROM", 10)
+    monkeypatch.setattr(key_turns, "KEY_READY_MAX", 20)
+    monkeypatch.setattr(delay_buckets, "BUCKET_JOBS_MAX", 100)
+    log = [(b"big" if number % 2 else None, 5_000 + number * step_ms) for number in range(3_000)]
+    partition, done = Partition([*log, (b"reminder", 9_000)], batch=100, **limits), []
+    for _ in range(10):
+        done += partition.work_off()
+        partition.wait(900)
+        if has_new_leader:
+            partition.move()
+            partition.change(key_rate=0, paused_keys=frozenset({("t", b"big")}))  # the rate would begin anew
+    assert Counter(partition.keys_of(done)) >= Counter({None: 1_500, b"reminder": 1})
+    assert partition.jobs.keys.ranges < 100
+    assert len(partition.stored.jobs) < 130
+    assert partition.jobs.count_waiting(0, 3_001, partition.now_ms) == 3_001 - len(done)
+    with pytest.raises(ApiError, match="ottla upgrade finalize"):
+        snapshot_in(KEY, partition.stored.portable(), 6)
+    partition.change(key_rate=0, paused_keys=frozenset())
+    assert sorted(done + partition.work_off()) == list(range(3_001))
+
+
+def test_the_delayed_jobs_of_a_paused_key_are_parked_even_if_they_come_singly():
+    partition = Partition(paused_keys=frozenset({("t", b"big")}), batch=1)
+    for number in range(300):
+        partition.log += [(b"big", partition.now_ms + 50), (b"other", 0)]
+        assert partition.work_off() == [2 * number + 1]
+        partition.wait(100)
+    assert (partition.take(), partition.jobs.keys.ranges, len(partition.stored.jobs)) == ([], 0, 2)
+    partition.move()
+    partition.change(paused_keys=frozenset())
+    assert partition.work_off() == list(range(0, 600, 2))
+
+
 def test_parked_keys_share_their_scans(monkeypatch):
     monkeypatch.setattr(key_turns, "KEY_READY_MAX", 3)
     monkeypatch.setattr(parked_keys, "KEY_CACHED_MAX", 20)
@@ -250,6 +345,7 @@ def test_random_histories_deliver_exactly_the_jobs_that_may_begin(holds_back_ret
 PLANTED = {
     "a bound is not recorded": (parked_keys.ParkedKeys, "pass_over", lambda *_: None),
     "a bucket keeps a parked job": (delay_buckets.DelayBuckets, "pass_over", lambda *_: None),
+    "a bucket forgets its parked keys": (delay_buckets, "_PARKED", SimpleNamespace(decode=lambda _: [])),
     "the start passes parked jobs": (parked_keys.ParkedKeys, "first", property(lambda _: 1 << 60)),
     "parked keys are not restored": (parked_keys.ParkedKeys, "restore", lambda *_: None),
     "a new leader does not wait for its scan": (in_flight_state.InFlightRecords, "_awaits_scan", False),

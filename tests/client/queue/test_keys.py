@@ -3,6 +3,7 @@
 import asyncio
 import json
 from collections import Counter
+from datetime import UTC, datetime
 
 import aiohttp
 import pytest
@@ -25,8 +26,8 @@ def name(request):
     return request.node.name[5:35] + request.node.name.partition("[")[2].strip("]")
 
 
-async def fill(client, topic, keys, value=b"", **settings):
-    await client.admin.create_topic(topic, partitions=1, exist_ok=True)
+async def fill(client, topic, keys, value=b"", partitions=1, **settings):
+    await client.admin.create_topic(topic, partitions=partitions, exist_ok=True)
     await client.admin.set_queue(topic, **settings)
     async with client.producer() as producer:
         await asyncio.gather(*(producer.send(topic, value, key=key) for key in keys))
@@ -55,7 +56,8 @@ def command(servers, capsys, name):
             await asyncio.to_thread(run, ["queue", verb, *topic, "-g", name, *options, "--servers", servers.servers[0]])
             == 0
         )
-        return capsys.readouterr().out
+        printed = capsys.readouterr()
+        return printed.out if verb in ("show", "dead") else printed.err
 
     return type_
 
@@ -74,9 +76,38 @@ async def test_limits_and_pauses_of_keys_apply_to_http_workers_and_are_shown(cli
     retries = [{"lease": job["lease"], "delay_s": 600, "whole_key": True} for job in jobs[2:]]
     assert await call(servers, name, "leases/settle", {"retry": retries}) == {"lost": []}
     assert await shown() == [("ann", 4, 2, "concurrency"), ("eve", 4, 0, "postponed"), ("b,o:b", 3, 0, "paused")]
-    assert "postponed" in await command("show")
     assert await client.admin.pause_queue(name, name, paused=False, key=b"b,o:b")
     assert [job["offset"] for job in await lease(servers, name)] == [6, 7]
+
+
+async def test_a_postponement_shows_its_end_and_is_ended_by_resume(client, servers, command, name):
+    key = "long" * 50
+    await fill(client, name, [key.encode()] * 3, partitions=3)
+    [job] = await lease(servers, name, limit=1)
+    await call(
+        servers, name, "leases/settle", {"retry": [{"lease": job["lease"], "delay_s": 86_400, "whole_key": True}]}
+    )
+    [row] = json.loads(await command("show", "-o", "json"))["keys"]
+    assert row["postponed_ms"] >= (await client.admin.describe_queue(name, name)).oldest_ms + 86_400_000
+    until_text = datetime.fromtimestamp(row["postponed_ms"] // 1000, UTC).isoformat()
+    assert f"postponed until {until_text}" in await command("show")
+    assert "neither paused nor postponed" in await command("resume", "--key", "other")
+    assert "are delivered again" in await command("resume", "--key", key)
+    assert [(job["offset"], job["attempt"]) for job in await lease(servers, name)] == [(0, 2), (1, 1), (2, 1)]
+    assert not await client.admin.pause_queue(name, name, paused=False, key=key)
+
+
+async def test_a_pause_warns_of_a_key_without_jobs_and_all_paused_keys_are_listed(client, command, name):
+    await fill(client, name, [b"%d" % number for number in range(12)] * 2 + [b"huge"], partitions=3)
+    async with client.queue(name, group=name):
+        assert "no waiting job with the key 'hgue'" in await command("pause", "--key", "hgue")
+        assert "Warning" not in await command("pause", "--key", "huge")
+    keys = json.loads(await command("show", "-o", "json"))["keys"]
+    assert [(each["key"], each["waiting"], each["reason"], each["offset"] is None) for each in keys[10:]] == [
+        ("huge", 1, "paused", False),
+        ("hgue", 0, "paused", True),
+    ]
+    assert "hgue" in await command("show")
 
 
 async def test_a_handler_postpones_its_key(client, name):
