@@ -50,7 +50,7 @@ EXPECTED_LINES = re.compile(
     | A\ consumer\ of\ the\ group\ shipping\ waits\ for\ \d+\ partitions?\ .*  # of a killed web worker
     | .*\ The\ (client|producer)\ keeps\ trying\. | .*The\ cluster\ answers\ again,\ .*  # the node has stalled
     | \S+\ \(\S+\)\ has\ blocked\ the\ event\ loop\ for\ [\d.]+\ s\.\ .*  # a stall; a handler has two frames
-    | Working\ on\ tasks\.default\ .* | \d+\ done,\ 0\ failed\.
+    | Working\ on\ shop\.tasks\.default\ .* | \d+\ done,\ 0\ failed\.
     """,
     re.VERBOSE,
 )
