@@ -43,8 +43,9 @@ from .produce.transactional_id import CurrentTransaction
 from .produce.unflushed import warn_at_end, warn_of_unflushed
 from .produce.waiters import Waiter
 from .records import K, V
+from .runtime import traces
 from .runtime.cleanup import despite_cancellation
-from .runtime.traces import OTEL, modules
+from .runtime.traces import OTEL, PROVIDER, modules
 from .serializers import Unframed
 from .tables import require_arrow
 
@@ -512,7 +513,9 @@ class Producer(SendsColumns[K, V]):
                     producer.send_nowait("orders", item)
                 await producer.flush()
         """
-        if OTEL in modules and (span := send_span(topic, headers)) is not None:
+        # This repeats ``is_configured``, so that a program that has only imported OpenTelemetry pays no call.
+        is_traced = OTEL in modules and (traces.is_instrumented or getattr(modules[OTEL], PROVIDER, None) is not None)
+        if is_traced and (span := send_span(topic, headers)) is not None:
             return span.call(
                 self.send_nowait,
                 topic,

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any
 if TYPE_CHECKING:
     from .spans import Processing
 
-OTEL = "opentelemetry.trace"
+OTEL, PROVIDER = "opentelemetry.trace", "_TRACER_PROVIDER"
 is_instrumented = False
 
 
@@ -19,7 +19,7 @@ def is_configured() -> bool:
     """Return whether the program has set OpenTelemetry's tracer provider, or has called ``instrument``."""
     # The public get_tracer_provider() reads the environment, which costs as much as a send. Many libraries import
     # OpenTelemetry in programs that never configure it.
-    return is_instrumented or getattr(modules.get(OTEL), "_TRACER_PROVIDER", None) is not None
+    return is_instrumented or getattr(modules.get(OTEL), PROVIDER, None) is not None
 
 
 def attempt_spans(group: str | None, step: str | None = None) -> "Callable[[Any], Processing] | None":

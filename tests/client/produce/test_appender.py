@@ -34,6 +34,7 @@ async def client(brokers: FakeCluster) -> AsyncIterator[Client]:
 
 @pytest.mark.parametrize("headers", [None, {"h": b"v"}, [("h", b"v")]])
 async def test_only_the_first_record_of_a_batch_reaches_the_accumulator(client, headers) -> None:
+    pytest.importorskip("opentelemetry.trace")  # as web frameworks do, without configuring it
     keys = [b"%d" % number for number in range(500)]
     async with client.producer() as producer:
         await producer.send("t", b"")
