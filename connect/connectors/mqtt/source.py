@@ -12,6 +12,8 @@ from urllib.parse import unquote, urlsplit
 
 from paho.mqtt.client import Client, MQTTMessage, topic_matches_sub
 from paho.mqtt.enums import CallbackAPIVersion, MQTTProtocolVersion
+from paho.mqtt.packettypes import PacketTypes
+from paho.mqtt.properties import Properties
 
 from ottla.client import Client as OttlaClient, ConfigError
 
@@ -28,12 +30,20 @@ RETAINED = (("mqtt.retained", b"true"),)
 CLIENT_MAX = 23
 """Every broker accepts a client id of this length."""
 PORTS = {"mqtt": 1883, "mqtts": 8883}
-REFUSED = {"Bad user name or password", "Not authorized", "Unsupported protocol version", "Client identifier not valid"}
+UNSUPPORTED = "Unsupported protocol version"
+REFUSED = {"Bad user name or password", "Not authorized", UNSUPPORTED, "Client identifier not valid"}
 """The broker's reason codes that are not retriable."""
 LOST = "%s may have lost %d messages of QoS 0: it ended before they were stored, and the broker does not repeat them."
 CONNECT_S = 10.0
 BUFFER_BYTES, MESSAGE_BYTES = 16 << 20, 500
 """The connection is not read while BUFFER_BYTES of messages wait. Each counts as its payload plus MESSAGE_BYTES."""
+IN_FLIGHT = BUFFER_BYTES // MESSAGE_BYTES
+"""How many messages may be unacknowledged. MQTT 3.1.1 cannot ask for this, and Mosquitto then allows 20."""
+NEVER_EXPIRES = 0xFFFF_FFFF
+
+
+class _NoVersion5(Exception):
+    """The broker speaks only MQTT 3.1.1."""
 
 
 class MqttSource(Source):
@@ -79,12 +89,24 @@ class MqttSource(Source):
         """
         self._subscribed, self._requested_filters = subscribed, list[str]()
         self._is_persistent = bool(client) and not clean
-        address = urlsplit(self.url.reveal())
+        self._wanted = [] if clean else self.filters
+        self._client_id = client
+        await self._begin_session(MQTTProtocolVersion.MQTTv5)
+
+    async def _begin_session(self, protocol: MQTTProtocolVersion) -> None:
+        address, is_clean = urlsplit(self.url.reveal()), not self._is_persistent
+        self._is_version_5 = protocol == MQTTProtocolVersion.MQTTv5
+        options: dict[str, Any] = {}
+        if self._is_version_5:
+            properties = Properties(PacketTypes.CONNECT)  # type: ignore[no-untyped-call]
+            properties.ReceiveMaximum = IN_FLIGHT
+            properties.SessionExpiryInterval = 0 if is_clean else NEVER_EXPIRES
+            options = {"clean_start": is_clean, "properties": properties}
         self._mqtt = Client(
             CallbackAPIVersion.VERSION2,
-            client_id=client,
-            clean_session=not self._is_persistent,
-            protocol=MQTTProtocolVersion.MQTTv311,
+            client_id=self._client_id,
+            clean_session=None if self._is_version_5 else is_clean,
+            protocol=protocol,
             reconnect_on_failure=False,
             manual_ack=True,
         )
@@ -93,23 +115,36 @@ class MqttSource(Source):
         if address.username:
             self._mqtt.username_pw_set(unquote(address.username), unquote(address.password or ""))
         self._mqtt.on_connect, self._mqtt.on_subscribe = self._connected, self._acknowledged
-        self._wanted = [] if clean else self.filters
         self._mqtt.on_disconnect = lambda *about: self._enqueue(
             ConnectionError(f"the MQTT broker has disconnected: {about[-2]}")
         )
         self._mqtt.on_message = lambda _client, _data, message: self._received(message)
-        await asyncio.to_thread(self._mqtt.connect, address.hostname or "", address.port or PORTS[address.scheme])
+        port = address.port or PORTS[address.scheme]
+        await asyncio.to_thread(self._mqtt.connect, address.hostname or "", port, **options)
         self._mqtt.loop_start()
+
+    async def _end_connection(self) -> None:
+        self._mqtt.on_disconnect = None
+        self._mqtt.disconnect()
+        await asyncio.to_thread(self._mqtt.loop_stop)
+        self._mqtt.reinitialise()  # otherwise only the garbage collector closes the sockets that wake its thread
+
+    async def _next_event(self) -> MQTTMessage | None:
+        """Wait for an event, and raise it if it is an error. A broker that refuses MQTT 5 is asked for 3.1.1."""
+        while isinstance(event := await self._waiting.get(), _NoVersion5):
+            await self._end_connection()
+            self._waiting = asyncio.Queue()  # the old one has the disconnection
+            await self._begin_session(MQTTProtocolVersion.MQTTv311)
+        if isinstance(event, Exception):
+            raise event
+        return event
 
     async def close(self) -> None:
         if hasattr(self, "_mqtt"):
             with self._has_capacity:
                 self._is_closed = True
                 self._has_capacity.notify()
-            self._mqtt.on_disconnect = None
-            self._mqtt.disconnect()
-            await asyncio.to_thread(self._mqtt.loop_stop)
-            self._mqtt.reinitialise()  # otherwise only the garbage collector closes the sockets that wake its thread
+            await self._end_connection()
             left: list[MqttEvent] = [message for _, message in self._unconfirmed]
             left += [self._waiting.get_nowait() for _ in range(self._waiting.qsize())]
             lost = sum(isinstance(each, MQTTMessage) and each.qos == 0 for each in left)
@@ -130,8 +165,7 @@ class MqttSource(Source):
         try:
             await self._connect(client, None, clean=True)
             async with asyncio.timeout(CONNECT_S):
-                if isinstance(event := await self._waiting.get(), Exception):
-                    raise event
+                await self._next_event()
         finally:
             await self.close()
         return True
@@ -141,6 +175,9 @@ class MqttSource(Source):
 
         Existing subscriptions are not renewed, because the broker would then repeat its retained messages.
         """
+        if str(reason) == UNSUPPORTED and self._is_version_5:
+            self._enqueue(_NoVersion5())
+            return
         if reason.is_failure:
             kind = ConfigError if str(reason) in REFUSED else ConnectionError
             self._enqueue(kind(f"the MQTT broker refuses the connection: {reason}."))
@@ -207,10 +244,7 @@ class MqttSource(Source):
         while True:
             if self._waiting.empty() and self._is_connected:
                 yield CaughtUp()
-            event = await self._waiting.get()
-            if isinstance(event, Exception):
-                raise event
-            if event is None:
+            if (event := await self._next_event()) is None:
                 self._is_connected, session = True, {"client": client, "filters": self.filters}
                 yield Position({"number": number, **session})
                 continue

@@ -77,6 +77,41 @@ async def test_the_broker_keeps_messages_until_they_are_stored(monkeypatch: pyte
         publisher.reinitialise()
 
 
+@pytest.mark.real_system
+@limited
+async def test_a_stall_loses_nothing_beyond_the_queue_of_the_broker() -> None:
+    """By default, Mosquitto keeps 20 messages in flight and 1,000 in its queue. A session of 0.5.0 is continued."""
+    with mosquitto() as url:
+        from paho.mqtt import publish
+        from paho.mqtt.enums import MQTTProtocolVersion
+
+        async def send(numbers: range) -> None:
+            messages = [("a", str(number), 1, False) for number in numbers]
+            await asyncio.to_thread(publish.multiple, messages, "127.0.0.1", int(url.rpartition(":")[2]))
+
+        def new_source() -> Any:
+            return check_connector("doors", {"use": "mqtt-source", "url": url, "filters": "a", "topic": "t"}).make()
+
+        source = new_source()
+        begin_session = source._begin_session
+        source._begin_session = lambda _: begin_session(MQTTProtocolVersion.MQTTv311)
+        await source.open()
+        async with aclosing(source.read("", None)) as items:
+            await anext(items)
+        await source.close()
+        await send(range(10))
+        source, values = new_source(), list[int]()
+        await source.open()
+        async with aclosing(source.read("", {"number": 0, "client": "ottla-doors", "filters": ["a"]})) as items:
+            await anext(items)
+            await send(range(10, 3000))
+            while len(values) < 3000:  # and none is acknowledged
+                if isinstance(item := await anext(items), Record):
+                    values.append(int(item.value))
+        await source.close()
+        assert values == list(range(3000))
+
+
 async def test_an_address_of_something_else_is_refused() -> None:
     pytest.importorskip("paho.mqtt")
     with pytest.raises(ConfigError, match="url is not the address of an MQTT broker"):
@@ -166,7 +201,10 @@ async def test_messages_of_qos_0_that_were_not_stored_are_reported(caplog: pytes
 
 @limited
 async def test_a_message_whose_topic_is_no_text_is_a_dead_letter_and_is_acknowledged() -> None:
-    """Mosquitto refuses such a topic from its publisher, so this broker is one that does not check it."""
+    """Mosquitto refuses such a topic from its publisher, so this broker is one that does not check it.
+
+    It also speaks only MQTT 3.1.1.
+    """
     pytest.importorskip("paho.mqtt")
     acknowledged: asyncio.Queue[bytes] = asyncio.Queue()
 
@@ -175,7 +213,9 @@ async def test_a_message_whose_topic_is_no_text_is_a_dead_letter_and_is_acknowle
             return await reader.readexactly((await reader.readexactly(2))[1])
 
         with closing(writer):
-            await packet()
+            if (await packet())[6] != 4:
+                writer.write(b"\x20\x02\x00\x01")  # CONNACK with "unacceptable protocol version"
+                return
             writer.write(b"\x20\x02\x00\x00")  # CONNACK
             writer.write(b"\x90\x03" + (await packet())[:2] + b"\x01")  # SUBACK
             for number, topic in enumerate((b"a/\xff", b"a/b"), 1):
