@@ -7,12 +7,13 @@ import subprocess
 import tempfile
 import time
 from collections.abc import Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import ExitStack, contextmanager
 from pathlib import Path
 from urllib.parse import urlsplit
 
 import pytest
 
+from tests.helpers.polling import wait_until
 from tests.helpers.ports import free_ports
 
 
@@ -54,12 +55,32 @@ def redis() -> Iterator[str]:
 
 
 @contextmanager
+def redis_cluster() -> Iterator[list[str]]:
+    """Yield the URLs of a new Redis Cluster of two shards, which need a password."""
+    from redis import Redis
+
+    command, ports = program("redis-server"), free_ports(4)
+    with ExitStack() as opened:
+        shards = []
+        for port, bus_port, slots in zip(ports[:2], ports[2:], ((0, 8191), (8192, 16383)), strict=True):
+            directory = Path(opened.enter_context(tempfile.TemporaryDirectory(prefix="ottla-redis-")))
+            settings = ["--port", str(port), "--bind", "127.0.0.1", "--save", "", "--requirepass", "tea"]
+            settings += ["--cluster-enabled", "yes", "--cluster-port", str(bus_port)]
+            opened.enter_context(running([command, *settings], port, directory))
+            shards.append(opened.enter_context(Redis("127.0.0.1", port, password="tea")))
+            shards[-1].execute_command("CLUSTER", "ADDSLOTSRANGE", *slots)
+        shards[0].execute_command("CLUSTER", "MEET", "127.0.0.1", ports[1], ports[3])
+        wait_until(lambda: all(shard.cluster("INFO")["cluster_state"] == "ok" for shard in shards))
+        yield [f"redis://:tea@127.0.0.1:{port}/0" for port in ports[:2]]
+
+
+@contextmanager
 def mosquitto() -> Iterator[str]:
     """Yield the URL of a new MQTT broker."""
     command, port = program("mosquitto"), free_ports(1)[0]
     with tempfile.TemporaryDirectory(prefix="ottla-mosquitto-") as directory:
         settings = Path(directory) / "settings"
-        settings.write_text(f"listener {port} 127.0.0.1\nallow_anonymous true\nmax_inflight_messages 0\n")
+        settings.write_text(f"listener {port} 127.0.0.1\nallow_anonymous true\n")
         with running([command, "-c", str(settings)], port, Path(directory)):
             yield f"mqtt://127.0.0.1:{port}"
 

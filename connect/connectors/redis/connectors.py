@@ -1,4 +1,4 @@
-"""The source for Redis streams, and the connection that it shares with the sink."""
+"""The source for Redis streams."""
 
 import logging
 import zlib
@@ -6,32 +6,13 @@ from collections import Counter
 from collections.abc import AsyncIterator
 from typing import Any
 
-from redis.asyncio import Redis
-
-from ottla.client import ConfigError
-
 from ...connector import Source
 from ...model import Bad, CaughtUp, Items, Record, up_to
 from ...secrets import Secret
+from .servers import Servers
 
 log = logging.getLogger("ottla.connect")
 
-
-# --- connection -------------------------------------------------------------------------------------------------------
-
-TIMEOUT_S = 60.0
-"""The timeout for a response of the server."""
-
-
-def connected(url: Secret) -> "Redis":
-    """Return a Redis client, which connects at its first command. Raises ConfigError if the URL is invalid."""
-    try:
-        return Redis.from_url(url.reveal(), socket_timeout=TIMEOUT_S, socket_connect_timeout=TIMEOUT_S)
-    except ValueError:  # its message may have parts of the URL
-        raise ConfigError("url is not the address of Redis.", hint="It has the form redis://HOST:6379/0.") from None
-
-
-# --- source -----------------------------------------------------------------------------------------------------------
 
 TRIMMED = "%s has missed %s entries of %s after %s: they were removed before it read them."
 RECREATED = "%s may have missed entries after %s: %s was created again, or restored from an older copy."
@@ -56,14 +37,12 @@ class RedisSource(Source):
     origin_settings = ("url",)
 
     async def open(self) -> None:
-        self._redis = connected(self.url)
-        self._redis.set_response_callback("XREAD", _entries)
-        self._redis.set_response_callback("XRANGE", lambda response, **_options: response)
-        await self._redis.ping()
+        self._servers = Servers(self.url)
+        await self._servers.open()
 
     async def close(self) -> None:
-        if hasattr(self, "_redis"):
-            await self._redis.aclose()
+        if hasattr(self, "_servers"):
+            await self._servers.close()
 
     async def units(self) -> list[str]:
         return self.streams
@@ -76,8 +55,11 @@ class RedisSource(Source):
         """
         last, count = (position["id"], position["count"]) if isinstance(position, dict) else (position, None)
         checksums = position.get("checksums", {}) if isinstance(position, dict) else {}  # by id, which users may edit
+        redis = await self._servers.owner_of(unit)
+        redis.set_response_callback("XREAD", _entries)
+        redis.set_response_callback("XRANGE", lambda response, **_options: response)
         while True:
-            async with self._redis.pipeline(transaction=True) as pipeline:
+            async with redis.pipeline(transaction=True) as pipeline:
                 pipeline.xinfo_stream(unit)
                 pipeline.xread({unit: last or "0-0"}, ENTRIES_AT_ONCE)
                 pipeline.xrange(unit, last or "0-0", last or "0-0")
@@ -89,7 +71,7 @@ class RedisSource(Source):
                 last = count = None
                 continue
             if not entries:
-                if await self._redis.xread({unit: last or "0-0"}, 1, WAIT_MS):
+                if await redis.xread({unit: last or "0-0"}, 1, WAIT_MS):
                     continue
                 yield CaughtUp(RESPONSE_S)
                 return

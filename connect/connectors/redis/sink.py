@@ -4,6 +4,9 @@ The id of an entry follows from its offset, so Redis rejects a repeated one. The
 checkpoints of the input partition whose stream that would be without transforms, each with the last ids of its streams.
 It changes in the transaction that adds the entries. Redis may lose single keys, so a checkpoint counts only as far as
 its streams confirm it. The field ``writer`` has the key of the checkpoint whose records the stream has.
+
+In a Redis Cluster, a transaction covers only one hash slot. So each input partition has its own transaction, and the
+hash is named ``{STREAM}:checkpoint``, which has the slot of its stream.
 """
 
 import logging
@@ -15,6 +18,8 @@ from typing import Any
 
 import msgspec
 from msgspec.structs import replace
+from redis.asyncio import Redis
+from redis.crc import key_slot
 from redis.exceptions import NoPermissionError, ResponseError, WatchError
 
 from ottla.client import ConfigError
@@ -25,7 +30,7 @@ from ...errors import CheckpointConflict, DestinationError
 from ...model import Batch, Record
 from ...outputs import OUTPUTS_MAX, foreign_output, shared_output, updates_of
 from ...secrets import Secret
-from .connectors import connected
+from .servers import Servers
 
 log = logging.getLogger("ottla.connect")
 
@@ -39,6 +44,8 @@ SUFFIX, WRITER = ":checkpoint", b"writer"
 
 Hashes = dict[str, dict[bytes, bytes]]
 """The fields of ``STREAM:checkpoint``, by stream."""
+Entries = dict[tuple[str, int], dict[str, list[Record]]]
+"""The records of a batch, by input partition and stream."""
 
 
 class _State(msgspec.Struct):
@@ -75,12 +82,12 @@ class RedisSink(Sink):
     async def open(self) -> None:
         if "{partition}" not in self.stream:
             raise ConfigError("stream needs {partition}: each partition has a stream.")
-        self._redis = connected(self.url)
-        await self._redis.ping()
+        self._servers = Servers(self.url)
+        await self._servers.open()
 
     async def close(self) -> None:
-        if hasattr(self, "_redis"):
-            await self._redis.aclose()
+        if hasattr(self, "_servers"):
+            await self._servers.close()
 
     def destination_identity(self) -> object:
         return self.stream
@@ -88,18 +95,32 @@ class RedisSink(Sink):
     def _name(self, topic: str, partition: int) -> str:
         return self.stream.replace("{partition}", str(partition)).replace("{topic}", topic)
 
+    def _hash_of(self, stream: str) -> str:
+        if not self._servers.is_cluster or _slot(stream + SUFFIX) == _slot(stream):
+            return stream + SUFFIX
+        if _slot(tagged := f"{{{stream}}}{SUFFIX}") != _slot(stream):
+            raise ConfigError(f"the braces in the stream {stream} are no hash tag.", hint="Set stream.")
+        return tagged
+
+    def _by_slot(self, partitions: Iterable[tuple[str, int]]) -> Iterable[list[tuple[str, int]]]:
+        """Return the groups of input partitions that can share a transaction."""
+        groups: dict[int, list[tuple[str, int]]] = {}
+        for key in partitions:
+            groups.setdefault(_slot(self._name(*key)) if self._servers.is_cluster else 0, []).append(key)
+        return groups.values()
+
     @cached_property
     def _unstored(self) -> Hashes:
         """The hashes of a sink that may not store them. They outlast a reconnection."""
         return {}
 
-    async def _check_permissions(self, stream: str) -> bool:
+    async def _check_permissions(self, redis: Redis, stream: str) -> bool:
         try:
-            async with self._redis.pipeline() as pipeline:
-                await pipeline.watch(stream + SUFFIX)
+            async with redis.pipeline() as pipeline:
+                await pipeline.watch(self._hash_of(stream))
                 pipeline.multi()  # type: ignore[no-untyped-call]
-                pipeline.hgetall(stream + SUFFIX)
-                pipeline.hset(stream + SUFFIX, "version", "1")
+                pipeline.hgetall(self._hash_of(stream))
+                pipeline.hset(self._hash_of(stream), "version", "1")
                 await pipeline.execute()
         except NoPermissionError:
             text = "%s takes its position from the last ids. Allow it WATCH, UNWATCH, HGETALL and HSET on *%s."
@@ -109,11 +130,11 @@ class RedisSink(Sink):
             pass
         return True
 
-    async def _read(self, streams: Collection[str]) -> tuple[Hashes, dict[str, _State], dict[str, int]]:
+    async def _read(self, redis: Redis, streams: Collection[str]) -> tuple[Hashes, dict[str, _State], dict[str, int]]:
         """Return the hashes of streams, the states in them by key, and the last id of each stream that either names."""
-        async with self._redis.pipeline(transaction=False) as pipeline:
+        async with redis.pipeline(transaction=False) as pipeline:
             for name in streams if self._may_store else ():
-                pipeline.hgetall(name + SUFFIX)
+                pipeline.hgetall(self._hash_of(name))
             found = await pipeline.execute() or [dict(self._unstored.get(name, ())) for name in streams]
             texts = ((key.decode(), text) for fields in found for key, text in fields.items() if b"/" in key)
             states = {key: msgspec.json.decode(text, type=_State) for key, text in texts}
@@ -132,10 +153,14 @@ class RedisSink(Sink):
         return dict(zip(streams, found, strict=True)), states, lasts
 
     async def load_checkpoints(self, partitions: Sequence[tuple[str, int]]) -> Iterable[Checkpoint]:
+        return [found for some in self._by_slot(partitions) for found in await self._load(some)]
+
+    async def _load(self, partitions: Sequence[tuple[str, int]]) -> list[Checkpoint]:
         names = {self._name(*key): key for key in partitions}
+        redis = await self._servers.owner_of(next(iter(names)))
         if self._may_store is None:
-            self._may_store = await self._check_permissions(next(iter(names)))
-        hashes, states, lasts = await self._read(names)
+            self._may_store = await self._check_permissions(redis, next(iter(names)))
+        hashes, states, lasts = await self._read(redis, names)
         found = [state.verified(lasts) for state in states.values()]
         for name, key in names.items():
             epoch, offset = divmod(lasts[name], EPOCH_OFFSETS)
@@ -144,32 +169,42 @@ class RedisSink(Sink):
                 found.append(bare)
         return found
 
-    def _by_stream(self, batch: Batch) -> dict[tuple[str, int], dict[str, list[Record]]]:
+    def _by_stream(self, batch: Batch) -> Entries:
         """Group records by their input partition, and then by their stream."""
-        entries: dict[tuple[str, int], dict[str, list[Record]]] = {key: {} for key in batch.ends}
+        entries: Entries = {key: {} for key in batch.ends}
         inputs: dict[str, tuple[str, int]] = {}
         for (output, key), some in groupby(batch, lambda it: ((it.topic, it.partition or 0), it.coordinates[:2])):
             if inputs.setdefault(name := self._name(*output), key) != key:
                 raise shared_output(name, "{}-{}".format(*inputs[name]), "{}-{}".format(*key))
+            if self._servers.is_cluster and _slot(name) != _slot(self._name(*key)):
+                raise ConfigError(
+                    f"Redis Cluster cannot write {name} together with the checkpoint of {self._name(*key)}.",
+                    hint='Give the streams of a partition one hash tag: stream = "{topic}-{{partition}}".',
+                )
             entries[key].setdefault(name, []).extend(some)
         return entries
 
     async def write(self, batch: Batch) -> None:
-        entries = self._by_stream(batch)
+        entries, updates = self._by_stream(batch), list(updates_of(batch))
+        for some in self._by_slot(entries):
+            await self._write({key: entries[key] for key in some}, [it for it in updates if _input(it) in some])
+
+    async def _write(self, entries: Entries, updates: Iterable[CheckpointUpdate]) -> None:
         names = {*(self._name(*key) for key in entries), *chain.from_iterable(entries.values())}
+        redis = await self._servers.owner_of(next(iter(names)))
         try:
-            async with self._redis.pipeline() as pipeline:
-                if self._may_store and names:
-                    await pipeline.watch(*(name + SUFFIX for name in names), *(() if self._has_nomkstream else names))
+            async with redis.pipeline() as pipeline:
+                if self._may_store:
+                    await pipeline.watch(*map(self._hash_of, names), *(() if self._has_nomkstream else names))
                     pipeline.multi()  # type: ignore[no-untyped-call]
-                hashes, states, lasts = await self._read(names)
-                for update in updates_of(batch):
-                    streams = entries[update.new.topic, update.new.partition]
+                hashes, states, lasts = await self._read(redis, names)
+                for update in updates:
+                    streams = entries[_input(update)]
                     self._advance(update, states.get(update.new.key), streams, hashes, lasts)
                     for name, records in streams.items():
                         self._add(pipeline, name, records, update.new, exists=lasts[name] > 0)
                 for name, fields in hashes.items() if self._may_store else ():
-                    pipeline.execute_command("HSET", name + SUFFIX, *chain.from_iterable(fields.items()))
+                    pipeline.execute_command("HSET", self._hash_of(name), *chain.from_iterable(fields.items()))
                 responses = await pipeline.execute(raise_on_error=False)
         except WatchError as error:
             raise CheckpointConflict from error
@@ -226,6 +261,14 @@ class RedisSink(Sink):
         for record in batch:
             fields = ", ".join(f"{field!r}: {value!r}" for field, value in _fields(record))
             yield f"XADD {self._name(record.topic, record.partition or 0)} {_number(record, 1)} {{{fields}}}"
+
+
+def _slot(key: str) -> int:
+    return key_slot(key.encode())
+
+
+def _input(update: CheckpointUpdate) -> tuple[str, int]:
+    return update.new.topic, update.new.partition
 
 
 def _number(record: Record, first: int) -> str:

@@ -322,8 +322,8 @@ async def test_a_stream_that_a_write_evicts_is_written_again() -> None:
                 await sink.write(Batch([Record("full", b"v", partition=0, offset=1)]))
                 read = sink._read
 
-                async def read_and_evict(streams):
-                    found = await read(streams)
+                async def read_and_evict(*arguments):
+                    found = await read(*arguments)
                     await store.config_set("maxmemory-policy", "allkeys-lru")
                     await store.config_set("maxmemory", "6mb")
                     return found
