@@ -191,7 +191,7 @@ class Bucket:
             text = text.replace(secret, "***")
         text, _, debug = text.partition("Debug source:")
         text = " ".join(text.split()) or type(error).__name__
-        status = _status(text)
+        status = http_status(text)
         if found := re.search(r"<Code>([\w.-]{1,64})</Code>|\(code: ([\w.-]{1,64})\)", text):
             code, reason = found[1] or found[2], re.search("<Message>(.+?)</Message>", text)
             request = re.split(r"<\?xml|<Error", text)[0].rstrip(": \ufeff")
@@ -204,7 +204,8 @@ class Bucket:
         return _kind_of_error(error, status)(text if self.key_problem else text[:MESSAGE_MAX], code)
 
 
-def _status(text: str) -> str:
+def http_status(text: str) -> str:
+    """Return the status in the text of an error of the library, or an empty string."""
     found = re.search(r"status code: (\d{3})", text)
     return found[1] if found else ""
 
@@ -291,7 +292,7 @@ class BucketStore:
         try:
             obstore.delete(self._bucket.client(), names)
         except LIBRARY_ERRORS as error:
-            status = _status(str(error))
+            status = http_status(str(error))
             is_refused = status == "501" or (status.startswith("4") and status not in ("408", "429"))
             if is_refused or "invalid DeleteObjects response" in str(error):
                 return False

@@ -1,5 +1,6 @@
 """The folder of a sink in an object store."""
 
+import asyncio
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
@@ -8,13 +9,15 @@ from typing import Any
 import obstore
 from obstore.exceptions import AlreadyExistsError, PreconditionError
 
-from ottla.log.remote.bucket_store import LIBRARY_ERRORS, Bucket
+from ottla.log.remote.bucket_store import LIBRARY_ERRORS, Bucket, http_status
 from ottla.log.remote.store import AccessDenied
 
 from ...model import DestinationError
 from ..parquet.folder import Denied
 
 PROBES = 3
+REWRITE_S, REWRITES = 1.0, 30
+"""Google Cloud Storage and R2 allow one write a second to a name. A refused write is tried this often."""
 
 
 def store_failure(what: str, bucket: Bucket, error: Exception) -> DestinationError:
@@ -75,13 +78,13 @@ class ObjectFolder:
         return False
 
     async def may_replace(self, name: str) -> bool:
-        put = partial(obstore.put_async, self._bucket.client(), name, b"", use_multipart=False)
+        put = partial(self._rewrite, name, b"")
         with self._failing(f"{name} cannot be written"), suppress(Denied), self._denials():
             for _ in range(PROBES):  # other tasks may try at the same time
-                version: Any = await put()
+                version: Any = await put("overwrite")
                 await obstore.head_async(self._bucket.client(), name)
                 with suppress(*LIBRARY_ERRORS):
-                    await put(mode=_condition(version))
+                    await put(_condition(version))
                     return True
             self._has_conditions = False  # so only the names of objects fence other tasks
             return True
@@ -98,8 +101,20 @@ class ObjectFolder:
     async def replace(self, name: str, data: bytes, version: Any) -> object:
         mode: Any = "create" if version is None else _condition(version) if self._has_conditions else "overwrite"
         with self._failing(f"{name} cannot be written"), suppress(AlreadyExistsError, PreconditionError):
-            return await obstore.put_async(self._bucket.client(), name, data, mode=mode, use_multipart=False)
+            return await self._rewrite(name, data, mode)
         return None
+
+    async def _rewrite(self, name: str, data: bytes, mode: Any) -> object:
+        """Write a name that may have been written just before, and wait if the store limits the rate of that."""
+        put = partial(obstore.put_async, self._bucket.client(), name, data, mode=mode, use_multipart=False)
+        for _ in range(REWRITES - 1):
+            try:
+                return await put()
+            except LIBRARY_ERRORS as error:
+                if http_status(str(error)) != "429":
+                    raise
+            await asyncio.sleep(REWRITE_S)
+        return await put()
 
     @contextmanager
     def _denials(self) -> Iterator[None]:

@@ -96,7 +96,7 @@ class FileChains:
         if not may_store and self._may_store is None:
             log.warning("%s may not read and replace %s, so it stores no checkpoints there.", owner, name)
         elif may_store and self._may_store is False:
-            log.warning("%s has regained access to its checkpoints, and stores them again.", owner)
+            log.info("%s has regained access to its checkpoints, and stores them again.", owner)
         self._may_store = may_store
 
     async def _has_checkpoint(self, partitions: Iterable[TopicPartitionKey]) -> bool:
@@ -158,15 +158,20 @@ class FileChains:
 
     async def write(self, batch: Batch, outputs: Sequence[Output]) -> dict[TopicPartitionKey, int]:
         """Write the outputs of a batch, and its checkpoints. Returns their offsets, which may be ahead of the batch."""
-        inputs, ends = inputs_of(batch), dict[TopicPartitionKey, int]()
+        inputs, written = inputs_of(batch), list[tuple[_State, object]]()
         for update in updates_of(batch):
             key = update.new.topic, update.new.partition
             if self._may_store is False:
                 await self._check_permissions([key], update.new.owner)
-            ends[key] = await self._write(update, [each for each in outputs if inputs[each.records[:2]] == key])
-        return ends
+            written.append(await self._write(update, [each for each in outputs if inputs[each.records[:2]] == key]))
+        # These come last, so that a store that allows one write a second to a name delays a batch only once.
+        for state, version in written:
+            await self._save(state, version)
+        ends = (state.checkpoint for state, _ in written)
+        return {(end.topic, end.partition): end.offset if self._may_store else LOST for end in ends}
 
-    async def _write(self, update: CheckpointUpdate, outputs: Sequence[Output]) -> int:
+    async def _write(self, update: CheckpointUpdate, outputs: Sequence[Output]) -> tuple[_State, object]:
+        """Create the files of one input partition. Returns the state to save, and the version that it replaces."""
         (expected, new), (state, version) = update, await self._read(update.new.key)
         listed = None if expected is None or expected.owner else expected
         done = written_offset(update, state.checkpoint if state else listed)
@@ -178,8 +183,7 @@ class FileChains:
         for chain, last in list(state.chains.items())[:-OUTPUTS_MAX]:
             if (last.planned or last).end <= new.offset:
                 del state.chains[chain]
-        await self._save(state, version)
-        return state.checkpoint.offset if self._may_store else LOST
+        return state, version
 
     async def _append(self, state: _State, version: object, output: Output, done: int) -> object:
         """Create the files for those records that a chain lacks. Returns the version of the checkpoint file."""

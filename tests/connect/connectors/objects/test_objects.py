@@ -8,10 +8,12 @@ import json
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
 from email.utils import formatdate
+from types import SimpleNamespace
 from typing import Any
 
 import pytest
 from aiohttp import ClientSession, web
+from aiohttp.test_utils import TestServer
 
 from ottla.client import ConfigError
 from ottla.connect import Bad, DestinationError, Record
@@ -62,6 +64,35 @@ async def test_an_object_that_exists_is_taken_as_it_is(store: Any, settings: dic
     found = {name: gzip.decompress(data) for name, data in (await objects(store)).items()}
     first, second = f"all/1970-01-02/t-0-{5:019}.jsonl.gz", f"all/1970-01-02/t-0-{9:019}.jsonl.gz"
     assert found == {first: b"0\n1\n2\n3\n", second: b"4\n5\n"}
+
+
+@limited
+async def test_a_store_that_limits_the_writes_to_a_name_gets_all_records(store, settings, monkeypatch) -> None:
+    """Google Cloud Storage and R2 answer a second write within a second with 429. Here a second is a sleep."""
+    recent, sleeps = set[str](), list[float]()
+
+    async def sleep(seconds: float) -> None:
+        sleeps.append(seconds)
+        recent.clear()
+
+    async def forward(request: web.Request) -> web.Response:
+        body = await request.read()
+        if request.method == "PUT":
+            if request.path in recent:
+                return web.Response(status=429, text="<Error><Code>SlowDown</Code></Error>")
+            recent.add(request.path)
+        url = settings["endpoint"] + request.raw_path
+        async with session.request(request.method, url, data=body or None, headers=request.headers) as response:
+            return web.Response(status=response.status, body=await response.read(), headers=response.headers)
+
+    monkeypatch.setattr("ottla.connect.connectors.objects.folder.asyncio", SimpleNamespace(sleep=sleep))
+    app = web.Application()
+    app.router.add_route("*", "/{path:.*}", forward)
+    async with ClientSession() as session, TestServer(app) as server:
+        sink = await opened(settings | {"endpoint": f"http://127.0.0.1:{server.port}"})
+        await sink.write(Batch([Record("t", b"%d" % n, partition=n, offset=0) for n in range(5)]))
+    assert sorted((await objects(store)).values()) == [b"%d\n" % n for n in range(5)]
+    assert sleeps == [1.0, 1.0], "one for the probe of the permissions, and one for all partitions of the batch"
 
 
 async def opened(settings: dict[str, Any]) -> Any:
