@@ -12,6 +12,7 @@ CONNECTORS = """
 use = "sqlite-source"
 file = "shop.db"
 tables = ["products"]
+append_only = true
 
 [reports]
 use = "sqlite-sink"

@@ -436,7 +436,8 @@ async def test_a_source_works_after_one_refusal(
         with closing(sqlite3.connect(file)) as database:
             database.executescript("CREATE TABLE t(name TEXT PRIMARY KEY); INSERT INTO t VALUES ('tea')")
         source = check_connector(
-            f"{user}.t", {"use": use, "file": str(file), "tables": ["t"], "topic": "sqlite.{table}"}
+            f"{user}.t",
+            {"use": use, "file": str(file), "tables": ["t"], "append_only": True, "topic": "sqlite.{table}"},
         )
     await shared.add_user(user)
     with shared.login(user):

@@ -77,6 +77,8 @@ class Connectors:
 
         No row may be lost or repeated.
         """
+        file = self.workspace.directory / FILE  # the changelog's upgrade step for sqlite-source
+        file.write_text(file.read_text().replace("[table_by_rowid]\n", "[table_by_rowid]\nappend_only = true\n"))
         has_moved = not {"restore", "switch"}.isdisjoint(self.steps)
         with self.workspace.node(SECOND if has_moved else FIRST) as node:
             self._run_round(node, RECORDED_ROUNDS)

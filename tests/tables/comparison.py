@@ -161,7 +161,12 @@ class Comparison(logging.Handler):
             "in_csv": {"use": "files-source", "files": [csv]},
             "in_jsonl": {"use": "files-source", "files": [jsonl]},
             "in_postgres": {"use": "postgres-source", "url": self.url, "tables": ["original"]},
-            "in_sqlite": {"use": "sqlite-source", "file": self.directory / "source.db", "tables": ["original"]},
+            "in_sqlite": {
+                "use": "sqlite-source",
+                "file": self.directory / "source.db",
+                "tables": ["original"],
+                "append_only": True,
+            },
         }
         self.connect(
             {topic: settings | {"topic": topic} for topic, settings in sources.items()},

@@ -285,8 +285,7 @@ SHARED_KEY_HINT = "They would replace each other. Give the rows keys that are no
 class SqliteSource(Source):
     """Reads and polls tables. Each row becomes a JSON object, with its primary key as the record's key.
 
-    New rows are found by their rowid. If rows change, name a column that grows with each change. Deleted rows are not
-    noticed. If rowids are reused, rows may be duplicated.
+    It needs either ``column``, to find changed rows, or ``append_only``. Deleted rows are not noticed.
     """
 
     file: str
@@ -299,11 +298,19 @@ class SqliteSource(Source):
     """Whether it may write to a topic that has another source's table. Rows with equal keys replace each other."""
     column: str = ""
     """A column that grows with each change, such as ``updated_at``. A view needs one."""
+    append_only: bool = False
+    """States that rows never change. Without ``column``, new rows are then found by their rowid."""
 
     captures_tables = True
     origin_settings = ()  # a position has digests of rows
 
     def open(self) -> None:  # type: ignore[override]
+        if not (self.column or self.append_only):
+            raise ConfigError(
+                "sqlite-source would miss the updates of rows, because it has no column that shows them.",
+                hint='Set column to one that grows with each change, such as column = "updated_at". '
+                "If rows never change, set append_only = true.",
+            )
         self._count_at_s: dict[str, float] = {}
         self._warned_s: dict[str, float] = {}
         self._key_types: dict[tuple[str, str], set[type]] = {}

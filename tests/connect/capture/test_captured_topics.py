@@ -50,7 +50,8 @@ def sqlite_source(name, file, topic, script="", **settings):
     with closing(sqlite3.connect(file)) as database:
         database.executescript(script)
     return check_connector(
-        name, {"use": "sqlite-source", "file": str(file), "tables": "users", "topic": topic} | settings
+        name,
+        {"use": "sqlite-source", "file": str(file), "tables": "users", "append_only": True, "topic": topic} | settings,
     )
 
 

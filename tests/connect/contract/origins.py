@@ -88,7 +88,7 @@ class SqliteTable(Origin):
         in_sqlite(self.directory / "db", TABLE)
 
     def settings(self, topic):
-        return {"file": str(self.directory / "db"), "tables": ["t"], "topic": topic}
+        return {"file": str(self.directory / "db"), "tables": ["t"], "topic": topic, "append_only": True}
 
     def add(self, rows, topic):
         in_sqlite(self.directory / "db", insert(rows))

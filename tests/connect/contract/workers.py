@@ -26,11 +26,13 @@ class Fault(NamedTuple):
 
 
 class ForkServer:
-    def __init__(self, process):
-        self._process = process
+    def __init__(self, process, release):
+        self._process, self._release = process, release
         self.modules, self.ended = [], []  # for the next request. Until then, no other process gets an ended one's id
 
     def start(self, directory, servers, name, settings, environment, fault=None):
+        if self._release is not None:  # this setting is an upgrade step
+            settings = {name: value for name, value in settings.items() if name != "append_only"}
         report = directory / f"{name}-{next(NUMBERS)}.log"
         request = {"directory": str(directory), "servers": servers, "name": name, "settings": settings}
         request |= {"environment": environment, "fault": fault, "report": str(report)}
@@ -47,7 +49,7 @@ def fork_server(release=None):
     command = [sys.executable, "-P", "-m", f"{__package__}.worker_program"]
     environment |= {"OPENBLAS_NUM_THREADS": "1", "KEY": "x"}
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True, env=environment) as server:
-        yield ForkServer(server)
+        yield ForkServer(server, release)
 
 
 class Worker:

@@ -157,7 +157,13 @@ async def test_routing_by_content_causes_no_warning(client, name, file, caplog):
 async def test_only_the_table_of_a_deleted_topic_is_read_again(client, name, tmp_path):
     for table in "ab":
         lite(tmp_path / "db", f"CREATE TABLE {table} AS SELECT 1 AS n")
-    settings = {"use": "sqlite-source", "file": str(tmp_path / "db"), "tables": "a,b", "topic": name + "{table}"}
+    settings = {
+        "use": "sqlite-source",
+        "file": str(tmp_path / "db"),
+        "tables": "a,b",
+        "append_only": True,
+        "topic": name + "{table}",
+    }
     await drain(client, check_connector(name, settings))
     await client.admin.delete_topic(f"{name}a")
     await drain(client, check_connector(name, settings))

@@ -82,7 +82,13 @@ async def working(shared: Shared, team: str, word: str, directory: Path) -> Asyn
     copy = sqlite3.connect(directory / "out.db")
     copy.execute(f"CREATE TABLE copy({word} TEXT PRIMARY KEY)")
     (directory / f"{word}.log").write_text(f"{word}\n")
-    source = {"use": "sqlite-source", "file": str(directory / "in.db"), "tables": [word], "topic": team + ".{table}"}
+    source = {
+        "use": "sqlite-source",
+        "file": str(directory / "in.db"),
+        "tables": [word],
+        "topic": team + ".{table}",
+        "append_only": True,
+    }
     sink = {"use": "sqlite-sink", "file": str(directory / "out.db"), "table": "copy", "topics": [own]}
     archive = {"use": "files-sink", "directory": str(directory), "format": "parquet", "topics": [own]}
     standalone = [check_connector(f"{own}-{number}", each) for number, each in enumerate((source, sink, archive))]

@@ -43,7 +43,7 @@ async def test_a_killed_source_loses_and_repeats_nothing(file: str) -> None:
             (None, 1.5, b"\xff", "é", 2**62)[number],
         )
     for column in ("", "at"):
-        settings = {"file": file, "tables": "people", "topic": "t.{table}", "column": column}
+        settings = {"file": file, "tables": "people", "topic": "t.{table}", "column": column, "append_only": not column}
         found = await check_source(lambda given=settings: configured(SqliteSource, given), every=3)
         assert found == [
             ("t.people", b"-2", b'{"id":-2,"name":"n0","at":1,"more":null}'),
@@ -52,6 +52,11 @@ async def test_a_killed_source_loses_and_repeats_nothing(file: str) -> None:
             ("t.people", b"1", '{"id":1,"name":"n3","at":1,"more":"é"}'.encode()),
             ("t.people", b"2", b'{"id":2,"name":"n4","at":1,"more":4611686018427387904}'),
         ]
+
+
+async def test_a_source_that_could_miss_updates_does_not_start(file: str) -> None:
+    with pytest.raises(ConfigError, match=r"(?s)would miss the updates.*append_only = true"):
+        await read_source(configured(SqliteSource, {"file": file, "tables": "people"}))
 
 
 @limited
@@ -78,7 +83,9 @@ async def test_what_is_missing_is_named(file: str, tmp_path: Path) -> None:
         ({"tables": "names"}, "names has no rowid"),
     ):
         with pytest.raises(ConfigError, match=message):
-            await read_source(configured(SqliteSource, {"file": file, "tables": "people", **settings}))
+            await read_source(
+                configured(SqliteSource, {"file": file, "tables": "people", "append_only": True, **settings})
+            )
 
 
 @limited
@@ -129,7 +136,9 @@ class Reader:
     def after(self, script: str) -> list[str]:
         with closing(sqlite3.connect(self.file)) as database:
             database.executescript(script)
-        source: Any = configured(SqliteSource, {"file": self.file, "tables": "t", "column": self.column})
+        source: Any = configured(
+            SqliteSource, {"file": self.file, "tables": "t", "column": self.column, "append_only": not self.column}
+        )
         source.open()
         notes, self.sizes = [], []
         for item in source.read("t", self.position):
@@ -250,7 +259,7 @@ async def test_rows_that_would_share_a_record_key_are_dead_letters(
 ) -> None:
     run(file, f"CREATE TABLE t (a, b, PRIMARY KEY ({key}))")
     run(file, f"INSERT INTO t VALUES {rows}")
-    source: Any = configured(SqliteSource, {"file": file, "tables": "t"})
+    source: Any = configured(SqliteSource, {"file": file, "tables": "t", "append_only": True})
     found = await read_source(source)
     assert [json.loads(value or b"")["b"] for topic, _, value in found if topic == "t"] == delivered
     dead = [value or b"" for topic, _, value in found if topic == "dead"]

@@ -264,7 +264,7 @@ async def test_a_table_of_sqlite_is_copied_with_its_blobs_and_generated_columns(
             "CREATE TABLE things (id BLOB PRIMARY KEY, r REAL, t TEXT, b BLOB, twice INT AS (length(id) * 2));"
             "INSERT INTO things VALUES (x'00ff', 9e999, 'AP8=', x'01'), (x'', 0.1, '007', NULL)"
         )
-    source = configured(SqliteSource, {"file": str(tmp_path / "source.db"), "tables": "things"})
+    source = configured(SqliteSource, {"file": str(tmp_path / "source.db"), "tables": "things", "append_only": True})
     source.open()
     (records,) = source.read("things", None)
     await copy.write(*(Record("t", encoded(r.value), encoded(r.key), r.headers) for r in records), create=True)
