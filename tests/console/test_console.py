@@ -329,6 +329,8 @@ def test_a_queue_shows_its_waiting_keys_and_retries_one(page: Page, servers: Loc
                 queue.take().reject("no address")
                 client.admin.pause_queue("hooks", "hooks", key=key)
                 producer.send("hooks", b"", key=key)
+            producer.send("hooks", b"", key="late")
+            queue.take().retry(delay_s=600, whole_key=True)
 
     by_sdk(servers, fill_queue)
     page.goto(url(servers, "groups/hooks"))
@@ -339,6 +341,7 @@ def test_a_queue_shows_its_waiting_keys_and_retries_one(page: Page, servers: Loc
     page.get_by_role("dialog").get_by_role("button", name="Close").last.click()
     expect(page.get_by_role("row", name=re.compile("^a&<b> 2 0 .* it is paused 0$"))).to_be_visible()
     expect(page.get_by_role("row", name=re.compile("^eve 1 0 .* it is paused 1 "))).to_be_visible()
+    expect(page.get_by_role("row", name=re.compile(r"^late 1 0 .* its postponement, .*\d\d:\d\d 0$"))).to_be_visible()
 
 
 def test_keys_lead_through_the_screens(page: Page, servers: LocalCluster) -> None:
