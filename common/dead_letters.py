@@ -16,6 +16,9 @@ STREAMS_HEADERS = ("__streams.errors.", "ottla.streams.")
 """The prefixes of the headers that describe why a record failed. Those with underscores are Kafka's."""
 STREAMS_GRACE_HEADER = "ottla.streams.grace"
 """The header of a late record's dead letter with the grace period that would have included it, in milliseconds."""
+STREAMS_MOVER_HEADER = "ottla.streams.moved.by"
+"""The header of a late record's dead letter with the earlier record of its input partition that had moved the watermark
+past it, as TOPIC:PARTITION:OFFSET. A record that was in order in its partition has none."""
 
 
 def grace_text(grace_ms: int) -> str:

@@ -58,6 +58,14 @@ class LateRecord(Exception):
         self.grace_ms = grace_ms
 
 
+class FutureRecord(Exception):
+    """The reason in the dead letter of a record whose window would not close for a long time, or ever."""
+
+    def __init__(self, time_ms: int, now_ms: int) -> None:
+        unit = "; it may be in microseconds or nanoseconds instead of milliseconds" if time_ms > 100 * now_ms else ""
+        super().__init__(f"its event time, {time_ms}, is over an hour ahead of the clock, {now_ms}{unit}")
+
+
 class NoMatch(Exception):
     """The reason in the dead letter of a record that has found no row in a table."""
 

@@ -139,7 +139,7 @@ def _with_stream(
     spec = JoinSpec(function, (stores[0], stores[1]), keeps, reach, waits_ms, given.on_error)
     node = TopologyNode(graph.name(f"join {name}"), partial(StreamJoinStep, spec=spec), may_mask=True)
     if reach is not None:
-        graph.keeping.add(node.name)
+        graph.graces_ms[node.name] = waits_ms
     for number, stream in enumerate(partitioned):
         entry = TopologyNode(
             graph.name(f"{('left', 'right')[number]} of {name}"), partial(StreamSide, side=number), [node]

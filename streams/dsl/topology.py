@@ -70,9 +70,10 @@ class Topology:
         self.tables: set[str] = set()
         self.global_tables: dict[str, GlobalTableSpec] = {}
         self.codecs: list[Codec[Any] | None] = []  # of all topics
-        self.keeping: set[str] = set()  # the steps whose late or unmatched records become dead letters
+        self.keeping: set[str] = set()  # the lookup joins whose late or unmatched records become dead letters
         self.follows_time = False
         self.disorder_ms = 0  # the largest of all inputs
+        self.graces_ms: dict[str, int] = {}  # of the windows and joins whose records may be late, by step
         self._expiries: dict[str, TopologyNode] = {}  # the steps that delete expired entries, by store
         self._names: set[str] = set()
         self._joined: dict[str, str] = {}  # union-find: the parent of each topic of a subtopology, except its root
@@ -163,6 +164,11 @@ class Topology:
         for source in list(self.sources):
             if source.topic in self.repartition_topics and node in _behind(source):
                 self.order(source.topic)
+
+    @property
+    def grace_ms(self) -> int | None:
+        """The shortest grace period, or None if no step has one."""
+        return min(self.graces_ms.values(), default=None)
 
     @property
     def has_watermarks(self) -> bool:

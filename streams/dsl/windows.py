@@ -80,7 +80,7 @@ class Results[K, V, W]:
         )
         source._node.outputs.append(self._window)
         if not isinstance(kind, CountedKind):
-            source._graph.keeping.add(self._window.name)
+            source._graph.graces_ms[self._window.name] = kind.grace_ms
 
     def final(self) -> "Stream[K, W]":
         """Emit each result once, when its window closes. Its timestamp is 1 ms before the window's end."""
@@ -132,7 +132,7 @@ class Results[K, V, W]:
         )
         make = partial(FixedWindows, starts_of=window_of_final(kind))
         ranked = Windowed(with_one_key(pairs, pair), kind._replace(grace_ms=0))._folded(store, fold, options, make=make)
-        self._source._graph.keeping.discard(ranked._window.name)  # final results are never late
+        del self._source._graph.graces_ms[ranked._window.name]  # final results are never late
         return ranked
 
     def late(self) -> "Stream[K, V]":
@@ -141,7 +141,6 @@ class Results[K, V, W]:
         The header ``ottla.streams.late`` has a lower bound for the milliseconds by which each was behind the watermark.
         """
         self._late.are_wanted = True
-        self._source._graph.keeping.discard(self._window.name)
         late = self._port("late", partial(LateValuesOutput, late=self._late))
         types = self._source._types
         return late._at(late._node, types._replace(value=self._late) if self._without_values else types)

@@ -25,7 +25,7 @@ from ..steps.source import WRITTEN
 from ..steps.step import INCOMPLETE, REACH, Step, TaskContext
 from ..values import copied, copied_all
 from ..windows.kinds import Calendar, FixedKind
-from ..windows.step import ROWS_MAX
+from ..windows.step import ROWS_MAX, without_future
 from .buffer import JoinBuffer, time_of
 from .steps import with_values
 from .views import END_OF_TIME
@@ -117,6 +117,8 @@ class StreamJoinStep(PlainStep):
     def feed_side(self, rows: Rows, side: int) -> None:
         self._counts.records += len(rows.values)
         rows, run = with_values(self, rows), self._context.run
+        if self._spec.reach is not None:
+            rows = without_future(self, self._context, rows)
         if run is None:
             self._join(self._join_rows(rows, repeat(self._received_ms), repeat(0), side), self._received_ms)
             return

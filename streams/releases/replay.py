@@ -30,7 +30,7 @@ from ..runtime.app_definition import AppDefinition
 from ..runtime.input_merge import Inbox
 from ..runtime.repartition import NONE_PENDING, WatermarkRecord, channel_of
 from ..runtime.stateful_task import StatefulTask, TaskInputs
-from ..runtime.watermarks import NEVER, Follows, IdlePolicy, InputProgress, TimeContext
+from ..runtime.watermarks import FOLLOWERS, NEVER, Follows, IdlePolicy, InputProgress, TimeContext
 from ..state.changelog import ClusterChangelogs
 from ..state.store import Store
 from ..state.task_file import TaskFile
@@ -171,9 +171,8 @@ class Replay:
         """Create the tasks with the stores of the file, and the entries of the changelogs ``copied``."""
         changelogs = CopiedChangelogs(ClusterChangelogs(self._deployment.client), copied, self._file)
         graph, progress = self._graph, InputProgress()
-        time = TimeContext(
-            IdlePolicy(Follows.NOTHING), progress, {}, (), is_watched=False, disorder_ms=graph.disorder_ms
-        )
+        time = TimeContext(IdlePolicy(Follows.NOTHING), progress, {}, (), is_watched=False)
+        time = time._replace(disorder_ms=graph.disorder_ms, grace_ms=graph.grace_ms)
 
         def make_context(stores: dict[str, Store[Any, Any]], times: dict[str, int]) -> TaskContext:
             failures = _Failures(NoOutputs(), self._app.dead_letters, self._counts, limits)
@@ -282,10 +281,12 @@ class Replay:
 
     async def _fill_inbox(self, task: StatefulTask) -> None:
         inbox = self._inboxes[task]
-        for topic in [topic for topic, count in inbox.counts.items() if not count]:
+        for topic in inbox.counts:
             partition = topic, task.number
-            batch = self._dequeue(partition) if topic in self._broadcast else await self._fetch(partition)
-            if batch is not None:
+            if topic not in self._broadcast:
+                while inbox.counts[topic] <= FOLLOWERS and (batch := await self._fetch(partition)) is not None:
+                    inbox.add(batch, self._now_ms)
+            elif not inbox.counts[topic] and (batch := self._dequeue(partition)) is not None:
                 inbox.add(batch, self._now_ms)
 
     async def _fetch(self, partition: TopicPartitionKey) -> InputBatch | None:

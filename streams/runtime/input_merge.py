@@ -14,6 +14,9 @@ earlier one, so the records of the other inputs wait:
   task has sent the results of all input that was written before them, by the wall clock. If the task reads only the
   channels of one subtopology, the records still wait for earlier results of that subtopology's open windows and timers.
 
+The last records of a partition also wait if one of them is a jump that lacks its followers: see ``watermarks``. They
+wait until the partition is read to its end, and on a cluster until it has had no record for FOLLOWERS_MS.
+
 If the task allows it, the records of all inputs are taken together, as a run: see ``interleaving``.
 
 Nothing waits for a channel that depends on the task's own results, which would be a deadlock.
@@ -36,7 +39,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from enum import Enum, auto
 from heapq import heappush, heapreplace
-from itertools import accumulate, compress, islice, repeat
+from itertools import accumulate, chain, compress, islice, repeat
 from operator import attrgetter
 from typing import Any, NamedTuple
 
@@ -59,7 +62,7 @@ from .repartition import (
     read_mark,
 )
 from .task import Task
-from .watermarks import AHEAD_MS, NEVER, InputProgress, not_ahead, plausible
+from .watermarks import AHEAD_MS, FOLLOWERS, FOLLOWERS_MS, NEVER, InputProgress, not_ahead
 
 log = logging.getLogger("ottla.streams")
 
@@ -396,6 +399,7 @@ class Inbox:
     def __init__(self, topics: Sequence[str]) -> None:
         self.queues: dict[str, deque[Unread]] = {topic: deque() for topic in topics}
         self.counts = dict.fromkeys(topics, 0)
+        self._taken: list[InputBatch] = []  # the last batch, which a task may still be processing record by record
 
     def add(self, batch: InputBatch, now_ms: int) -> None:
         self.queues[batch.topic].append(Unread(batch, now_ms + 1))
@@ -407,7 +411,28 @@ class Inbox:
         while records_max and self.queues[topic]:
             parts.append(self._take_first(topic, records_max))
             records_max -= len(parts[-1].offsets)
-        return concatenated(parts)
+        self._taken = [concatenated(parts)]
+        return self._taken[0]
+
+    def following(self, topic: str, offset: int) -> InputBatch | None:
+        """Return up to FOLLOWERS records after an offset, which is at least that of the last processed record."""
+        parts, missing = [], FOLLOWERS
+        for batch in chain(self._taken, (unread.batch for unread in self.queues[topic])):
+            if batch.topic == topic and batch.offsets[-1] > offset:
+                begin = bisect_right(batch.offsets, offset)
+                parts.append(batch.part(begin, begin + missing))
+                missing, offset = missing - len(parts[-1].offsets), parts[-1].offsets[-1]
+                if not missing:
+                    break
+        return concatenated(parts) if parts else None
+
+    def split_first(self, topic: str, count: int) -> None:
+        """Let the first batch of a topic end after at most ``count`` more records, unless it has its merge keys."""
+        queue = self.queues[topic]
+        if not queue[0].keys and queue[0].at + count < len(queue[0].batch.offsets):
+            first = queue[0]
+            first.batch, rest = first.batch.split(first.at + count)
+            queue.insert(1, Unread(rest, first.read_ms))
 
     def _take_first(self, topic: str, records_max: int) -> InputBatch:
         first = self.queues[topic][0]
@@ -423,6 +448,7 @@ class Inbox:
         return {(topic, number): queue[0].batch.offsets[queue[0].at] for topic, queue in self.queues.items() if queue}
 
     def clear(self, topic: str | None = None) -> None:
+        self._taken = []
         for name, queue in self.queues.items():
             if topic in (None, name):
                 queue.clear()
@@ -476,7 +502,8 @@ class InputMerger:
     """Feeds a task the records of its inputs, merged in event-time order.
 
     ``channels`` has the channels of each repartition topic that the task reads. ``may_have_more`` returns whether a
-    topic has records that are not in the inbox yet.
+    topic has records that are not in the inbox yet. If ``clock`` is set, jumps also wait for records that are not
+    written yet.
     """
 
     def __init__(
@@ -503,6 +530,7 @@ class InputMerger:
         # the records of another stream would be delayed by the windows' grace period.
         only = next(iter(channels.values())) if channels and len(self._ranks) == 1 and not self._is_single else None
         self._sorted = only if only is not None and only.has_one_subtopology else None
+        self.clock: Callable[[], int] | None = None
         self._last_topic = ""
         self._complete_ms = NEVER
 
@@ -573,7 +601,7 @@ class InputMerger:
         """
         queues = self._inbox.queues
         if self._is_single:
-            return next((_Turn(topic) for topic, queue in queues.items() if queue), None)
+            return next((_Turn(topic) for topic in queues if self._ready(topic)), None)
         if self._awaits_end():
             return None
         heads = self._heads()
@@ -585,15 +613,44 @@ class InputMerger:
         return next((_Turn(topic, reads=True) for topic in wanted if queues[topic]), awaited if heads else None)
 
     def _awaits_end(self) -> bool:
-        """Whether a partition without a waiting record may still deliver an earlier one than the other inputs."""
-        return any(not self._inbox.queues[topic] and self._may_have_more(topic) for topic in self._plain)
+        """Whether a partition without a ready record may still deliver an earlier one than the other inputs."""
+        counts = self._inbox.counts
+        return any(not self._ready(topic) if counts[topic] else self._may_have_more(topic) for topic in self._plain)
+
+    def _ready(self, topic: str) -> int:
+        """Return how many records of a topic's inbox need not wait for followers."""
+        count, queue = self._inbox.counts[topic], self._inbox.queues[topic]
+        if not count or topic in self._channels:
+            return count
+        read_ms = queue[-1].read_ms
+        sources = [source for source in self._task.sources_of(topic) if source.may_jump(read_ms)]
+        is_recent = self.clock is not None and abs(self.clock() - read_ms) < FOLLOWERS_MS
+        if not sources or not (is_recent or self._may_have_more(topic)):
+            return count
+        if count > FOLLOWERS:  # whether the last ones have a jump is known once the others are processed
+            return count - FOLLOWERS
+        last = concatenated([unread.batch.part(unread.at) for unread in queue])
+        return 0 if any(source.needs_followers(last, read_ms) for source in sources) else count
+
+    def _first(self, topic: str) -> Unread | None:
+        """Return the first batch of a partition with its merge keys, or None if no record is ready."""
+        if not (count := self._ready(topic)):
+            return None
+        self._inbox.split_first(topic, count)
+        first = self._inbox.queues[topic][0]
+        if not first.keys:
+            first.keys = list(accumulate(self._task.trusted_times(first.batch, first.read_ms), max))
+            first.written = first.keys
+            if self._task.has_own_times(topic):
+                stamps = accumulate(not_ahead(first.batch.times, first.read_ms), max)
+                first.written = list(map(max, first.keys, stamps))
+        return first
 
     def _heads(self) -> list[_Head]:
         """Return the first waiting record of each input, in merge order."""
         heads = []
         for topic in self._plain:
-            if queue := self._inbox.queues[topic]:
-                first = self._with_keys(queue[0])
+            if (first := self._first(topic)) is not None:
                 position = first.keys[first.at], self._ranks[topic], 0
                 heads.append(_Head(position, first.written[first.at], topic, first.read_ms))
         for topic, channels in self._channels.items():
@@ -603,16 +660,6 @@ class InputMerger:
                     position = row.merge_key, self._ranks[topic], channel.rank
                     heads.append(_Head(position, row.written_ms, topic, chunk.sent_ms))
         return sorted(heads)
-
-    def _with_keys(self, unread: Unread) -> Unread:
-        if not unread.keys:
-            stamps = not_ahead(unread.batch.times, unread.read_ms)
-            unread.keys = unread.written = list(accumulate(stamps, max))
-            if self._task.has_own_times(unread.batch.topic):
-                times = plausible(self._task.event_times(unread.batch), unread.batch.times, unread.read_ms)
-                unread.keys = list(accumulate(times, max))
-                unread.written = list(map(max, unread.keys, unread.written))
-        return unread
 
     def _limit(self, heads: Sequence[_Head]) -> tuple[MergePosition, str]:
         """Return the earliest merge position at which an empty channel may still deliver a record, and its topic."""
@@ -649,7 +696,8 @@ class InputMerger:
     def _take_turn(self, turn: _Turn, records_max: int) -> int:
         topic, inbox, channels = turn.topic, self._inbox, self._channels.get(turn.topic)
         if channels is None:
-            batch = inbox.take(topic, records_max if self._is_single else min(records_max, self._plain_count(turn)))
+            count = max(1, self._ready(topic)) if self._is_single else self._plain_count(turn)
+            batch = inbox.take(topic, min(records_max, count))
             self._task.feed(batch)
             return len(batch.offsets)
         if turn.reads:
@@ -760,14 +808,14 @@ class InputMerger:
                     parts[topic].append(self._inbox.take(topic, more_topics.count(topic)))
         timed = {topic: self._batch_of(self._channels[topic], taken) for topic, taken in rows.items()}
         ahead: dict[str, list[int]] = {}
-        for topic, queue in self._inbox.queues.items():
+        for topic in self._ranks:
             if topic in self._channels:
                 ahead[topic] = [
                     *(timed[topic].watermarks if topic in timed else ()),
                     self._channels[topic].watermark_ms,
                 ]
             elif self._task.has_due_times:  # as in ``_before_due``
-                next_ms = self._with_keys(queue[0]).keys[queue[0].at] if queue else NEVER
+                next_ms = NEVER if (first := self._first(topic)) is None else first.keys[first.at]
                 ahead[topic] = self._task.past_only([*compress(times, map(topic.__eq__, topics)), next_ms])
         self._task.feed_run(MergedRun([*map(concatenated, parts.values()), *timed.values()], topics, times, ahead))
         if topics[-1] in self._channels:
@@ -805,8 +853,7 @@ class InputMerger:
                 for channel in self._channels[topic].all:
                     if channel.chunks:
                         yield _waiting_in(channel.chunks[0], count, rank, topic)
-            elif queue := self._inbox.queues[topic]:
-                first = self._with_keys(queue[0])
+            elif (first := self._first(topic)) is not None:
                 keys, written = first.keys[first.at : first.at + count], first.written[first.at : first.at + count]
                 columns: list[Iterable[Any]] = [keys, repeat(rank), repeat(0), written, repeat(topic), repeat(None)]
                 yield zip(*columns, strict=False)

@@ -79,9 +79,10 @@ class StatefulTask:
             context.times = {}
             context.on_error = "skip" if catch_up.skips_failures else context.on_error
             context.time = context.time and TimeContext(
-                IdlePolicy(Follows.NOTHING), inputs.progress, {}, (), is_watched=False
+                IdlePolicy(Follows.NOTHING), inputs.progress, {}, (), is_watched=False, has_outliers=False
             )
             catch_up.start(self._store_positions.history, context.now_ms, context.moved)
+        context.following = inputs.inbox.following
         self.steps = Task(graph, self.subtopology, context)
         if self._store_positions is not None:
             context.restart_expiries(self._store_positions.new_ttls)
@@ -92,6 +93,8 @@ class StatefulTask:
             channels[topic].on_gap = partial(self.steps.miss, topic)
         channels = dict(sorted(channels.items()))
         self.merge = InputMerger(self.steps, self.number, inputs.inbox, channels, inputs.may_have_more, inputs.progress)
+        if context.time is not None and context.time.is_watched:
+            self.merge.clock = context.now_ms
         if self._store_positions is not None and not self.is_catching_up:
             self._store_positions.report_gaps(self.steps)
 

@@ -9,7 +9,7 @@ from ..joins.streams import StreamJoinStep, StreamSide
 from ..rows import InputBatch, MergedRun, rows_of
 from ..steps.calls import CallStep
 from ..steps.send import SendStep
-from ..steps.source import SourceStep, event_times_of
+from ..steps.source import SourceStep
 from ..steps.step import Step, TaskContext
 from .interleaving import Interleaver, Segment, plan_runs
 from .watermarks import NEVER
@@ -108,9 +108,14 @@ class Task:
         """Return whether a ``time`` function extracts a topic's event times from its values."""
         return any(step.given.time is not None for step in self._entries[topic])
 
-    def event_times(self, batch: InputBatch) -> Sequence[int]:
-        """Return the event times of a batch's records, without processing the batch."""
-        return event_times_of(self._entries[batch.topic], batch)
+    def trusted_times(self, batch: InputBatch, now_ms: int) -> Sequence[int]:
+        """Return the times up to which the next records of a topic may move a watermark, without processing them."""
+        sources = self._entries[batch.topic]
+        source = next((step for step in sources if step.given.time is not None), sources[0])
+        return source.trusted(source.event_times(batch), batch, now_ms)
+
+    def sources_of(self, topic: str) -> Sequence[SourceStep]:
+        return self._entries[topic]
 
     def advance(self, topic: str, time_ms: int) -> None:
         """Advance the source steps of a repartition topic to the watermark ``time_ms``."""

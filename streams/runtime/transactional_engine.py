@@ -60,7 +60,7 @@ from .commit_pacer import CommitPacer
 from .copartitioning import CopartitionCheck
 from .input_merge import Inbox, MergeState
 from .stateful_task import StatefulTask, TaskInputs
-from .watermarks import InputProgress, TimeContext
+from .watermarks import FOLLOWERS, InputProgress, TimeContext
 
 log = logging.getLogger("ottla.streams")
 
@@ -231,9 +231,8 @@ class TransactionalEngine:
         }
         self._progress = InputProgress() if progress is None else progress
         warns = set(self._graph.topics) - self._graph.tables if self._graph.follows_time else set[str]()
-        time = TimeContext(
-            app.idle_policy, self._progress, self._graph.partners, warns, not is_test, self._graph.disorder_ms
-        )
+        delays = self._graph.disorder_ms, self._graph.grace_ms
+        time = TimeContext(app.idle_policy, self._progress, self._graph.partners, warns, not is_test, *delays)
         self._time = time if self._graph.has_watermarks else None
         self._are_marks_wanted = False
         self._marked_ms = 0
@@ -535,14 +534,14 @@ class TransactionalEngine:
             self._awaiting_marks.discard(task_key)
 
     def _awaits_end(self) -> bool:
-        """Whether buffered records may be waiting for another partition of their task to be read to its end.
+        """Whether buffered records may be waiting for a partition of their task to be read to its end.
 
         A partition can reach its end without delivering a record that would wake the engine, so the engine must poll.
         """
         inboxes = ((task_key[1], self._inbox(task_key).counts) for task_key in self._pending)
         waiting = ((number, counts) for number, counts in inboxes if any(counts.values()))
-        empty = ((topic, number) for number, counts in waiting for topic, count in counts.items() if not count)
-        return not all(map(self._transactional_io.is_at_end, empty))
+        low = ((topic, number) for number, counts in waiting for topic, count in counts.items() if count <= FOLLOWERS)
+        return not all(map(self._transactional_io.is_at_end, low))
 
     def _end_poll_s(self) -> float:
         """Return the pause before ``_awaits_end`` is checked again. It doubles, up to a limit, while no records arrive.

@@ -14,10 +14,10 @@ from typing import Any
 
 from ottla.client import RecordTooLarge
 from ottla.client.spi.records import codec_for
-from ottla.common.dead_letters import STREAMS_GRACE_HEADER
+from ottla.common.dead_letters import STREAMS_GRACE_HEADER, STREAMS_MOVER_HEADER
 
 from ..awaitables import refuse_awaitables
-from ..errors import ACTIONS, LateRecord, MissingKey, NoMatch, OnError, ProgramError, StepFailed
+from ..errors import ACTIONS, FutureRecord, LateRecord, MissingKey, NoMatch, OnError, ProgramError, StepFailed
 from ..outputs import Outputs
 from ..rows import Headers, InputRecordOrigin, synthetic_rows
 from .topic_limits import TIMESTAMP, RecordLimits, TopicLimits
@@ -32,6 +32,7 @@ LOG_INTERVAL_S = 60.0
 KEPT = "it is kept as a dead letter"
 REASONS = {
     "late": "it is later than disorder and grace allow",
+    "future": "its event time is over an hour ahead of the clock",
     "skipped": 'the step failed, and on_error is "skip"',
     "no_key": "it has no key",
     "no_value": "it has no value",
@@ -199,9 +200,14 @@ class FailureHandler:
     def _dead_letter(self, step: str, record: InputRecordOrigin, row: Row, error: Exception, attempts: int) -> Row:
         """Return the dead letter of a record, with Kafka Streams' error headers and some of Ottla's."""
         is_input = not row or step not in self.behind_masks
+        mover = dict(record.headers).get(STREAMS_MOVER_HEADER) if record.offset >= 0 else None
+        if mover is not None:
+            record = record._replace(headers=tuple(it for it in record.headers if it[0] != STREAMS_MOVER_HEADER))
         if not is_input:
             record = record._replace(key=row[0], value=row[1], headers=row[3])
-        trace = "" if isinstance(error, LateRecord | NoMatch) else "".join(traceback.format_exception(error))
+        trace = (
+            "" if isinstance(error, FutureRecord | LateRecord | NoMatch) else "".join(traceback.format_exception(error))
+        )
         about: dict[str, object] = {
             "__streams.errors.exception": type(error).__qualname__,
             "__streams.errors.message": str(error),
@@ -215,6 +221,9 @@ class FailureHandler:
         }
         if isinstance(error, LateRecord) and error.grace_ms is not None:
             about[STREAMS_GRACE_HEADER] = error.grace_ms
+            if mover is not None:
+                about[STREAMS_MOVER_HEADER] = location = mover.decode(errors="replace")
+                about["__streams.errors.message"] = f"{error}; the record {location} had moved the watermark"
         if not is_input and record.offset >= 0:  # the result of a window or timer has no input record
             about[INCOMPLETE] = "true"
         parts: dict[str, object] = {"key": record.key, "value": record.value}

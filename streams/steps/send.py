@@ -9,12 +9,12 @@ from typing import Any
 from ottla.client import Codec
 from ottla.client.spi.records import encoder_for, header_list
 
-from ..rows import Headers, InputRecordOrigin, Rows, TimedBatch, synthetic_rows
+from ..rows import Headers, InputRecordOrigin, MixedBatch, Rows, TimedBatch, synthetic_rows
 from ..runtime.repartition import ORDER, ORDER_TIMES, gap_headers
 from ..runtime.watermarks import NEVER
 from ..state.own_bytes import with_records
 from .plain import MAP, PlainStep, UserFunction
-from .source import WRITTEN, milliseconds, unless_none
+from .source import WRITTEN, milliseconds, mover_of, unless_none
 from .step import TaskContext
 from .topic_limits import REPARTITION_TIMESTAMP, TIMESTAMP, RecordLimits
 
@@ -143,6 +143,8 @@ class RepartitionSendStep(SendStep):
             context.marks[topic] = NEVER
 
     def feed(self, rows: Rows) -> None:
+        if not isinstance(rows.batch, MixedBatch) and any(map(rows.batch.headers.__getitem__, rows.indices)):
+            rows = _with_movers(rows)
         if self._is_ordered:
             self._context.sent.add(self.topic)
             rows = rows._replace(headers=self._with_order(rows))
@@ -199,6 +201,15 @@ class OwnBytesSendStep(RepartitionSendStep):
         self, what: str, codec: Codec[Any] | None, column: Sequence[Any], rows: Rows
     ) -> tuple[Sequence[Any], Rows]:
         return super()._encoded(what, codec, with_records(rows) if what == "value" else column, rows)
+
+
+def _with_movers(rows: Rows) -> Rows:
+    """Give rows the header of their input records that a dead letter downstream may need. See ``SourceStep``."""
+    if rows.batch.partition < 0:  # they have no input records
+        return rows
+    movers = map(mover_of, map(rows.batch.headers.__getitem__, rows.indices))
+    pairs = zip(rows.headers, movers, strict=True)
+    return rows._replace(headers=[(*_listed(some), *mover) if mover else some for some, mover in pairs])
 
 
 def _listed(headers: Any) -> Any:

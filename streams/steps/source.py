@@ -8,9 +8,10 @@ from typing import Any, NamedTuple
 
 from ottla.client import Codec
 from ottla.client.spi.records import JsonCodec, timestamp_error
+from ottla.common.dead_letters import STREAMS_MOVER_HEADER
 
 from ..awaitables import refuse_awaitables, synchronous
-from ..rows import InputBatch, Rows, TimedBatch
+from ..rows import Headers, InputBatch, Rows, TimedBatch
 from ..runtime.watermarks import AHEAD_MS, IDLE_MS, NEVER, PartitionWatermark, not_ahead, plausible
 from ..state.codecs import format_of
 from .plain import KEY_BY, MAP, TIME, PlainStep, StepOperation, UserFunction
@@ -40,6 +41,9 @@ class SourceStep(PlainStep):
 
     The results are the same as if the watermark advanced before each record. A batch is split only where a window,
     timer or expiry may be due in one of the ``timed`` steps, which follow the watermark.
+
+    A record that may be late gets STREAMS_MOVER_HEADER as its last header. It is only in the batch and in repartition
+    topics, and not in the rows, so dead letters have it, and functions and outputs do not.
     """
 
     is_stateless = True
@@ -49,6 +53,8 @@ class SourceStep(PlainStep):
         self.given = given
         self.newest_ms = NEVER  # the largest event time that the step has forwarded, or reported as missed
         self.timed: Sequence[Step] = ()
+        self._is_repartition = is_repartition
+        self._peeked: tuple[Sequence[int], Sequence[int]] = (), ()  # the last offsets and times that ``_peek`` has read
         self._decoders: list[tuple[UserFunction, StepOperation, int]] = []
         if given.key is not None:
             self._decoders.append((_decoder(given.key), KEY_BY, 0))
@@ -64,6 +70,8 @@ class SourceStep(PlainStep):
 
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
+        if self._is_repartition and any(rows.headers):
+            rows = rows._replace(headers=[some[:-1] if mover_of(some) else some for some in rows.headers])
         for function, operation, column in self._decoders:
             given: Sequence[Any] = rows[column]
             self._function = function if operation is TIME else unless_none(function, given)
@@ -85,14 +93,48 @@ class SourceStep(PlainStep):
             by_index = dict(zip(rows.indices, times, strict=True))
             times = [by_index.get(index, NEVER) for index in range(len(batch.offsets))]
         now_ms = self._context.now_ms()
-        watermarks = time.seen(plausible(times, batch.times, now_ms), now_ms)
+        trusted = self.trusted(times, batch, now_ms)
+        watermarks, movers = time.seen_with_movers(times, trusted, batch.offsets, now_ms)
+        if movers:
+            batch = batch._replace(headers=(headers := list(batch.headers)))
+            for index, offset in movers.items():
+                location = f"{batch.topic}:{batch.partition}:{offset}"
+                headers[index] = (*headers[index], (STREAMS_MOVER_HEADER, location.encode()))
         if (largest_ms := max(times)) > now_ms + IDLE_MS and self._counts.may_log("ahead"):
             log.warning(
                 "%s: the record at offset %d of partition %d has the time %d, which is ahead of the clock, %d. Such "
-                "records are handled, but close no window early.",
+                "records close no window early.",
                 *(self.name, batch.offsets[times.index(largest_ms)], batch.partition, largest_ms, now_ms),
             )
         return TimedBatch.of(batch, watermarks, watermarks, batch.times)
+
+    def trusted(self, times: Sequence[int], batch: InputBatch, now_ms: int) -> Sequence[int]:
+        """Return the times up to which the records of the next batch may move the watermark, given their own."""
+
+        def following() -> Sequence[int]:
+            after = self._context.following(batch.topic, batch.offsets[-1])
+            return () if after is None else plausible(self._peek(after), after.times, now_ms)
+
+        limited = plausible(times, batch.times, now_ms)
+        return limited if self._time is None else self._time.without_outliers(limited, times, following, now_ms)
+
+    def may_jump(self, now_ms: int) -> bool:
+        """Whether a record that has arrived by this time can be a jump. See ``watermarks``."""
+        return self._time is not None and self._time.may_jump(now_ms)
+
+    def needs_followers(self, batch: InputBatch, read_ms: int) -> bool:
+        """Whether the next batch has a jump that may turn out to be an outlier."""
+        time, times = self._time, self._peek(batch)
+        return (
+            time is not None
+            and time.has_jump(plausible(times, batch.times, read_ms))
+            and not time.is_live(times, read_ms)
+        )
+
+    def _peek(self, batch: InputBatch) -> Sequence[int]:
+        if batch.offsets != self._peeked[0]:
+            self._peeked = batch.offsets, self.event_times(batch)
+        return self._peeked[1]
 
     def _pass_on_timed(self, rows: Rows, batch: TimedBatch) -> None:
         count, begin, times = len(rows.values), 0, self._context.times
@@ -115,7 +157,8 @@ class SourceStep(PlainStep):
     def event_times(self, batch: InputBatch) -> Sequence[int]:
         """Return the event times of a batch without processing it. A record whose time cannot be read gets NEVER."""
         codec, time = self.given.value, self.given.time
-        assert time is not None
+        if time is None:
+            return batch.times
 
         def time_of(data: bytes | None) -> int:
             try:
@@ -135,6 +178,11 @@ class SourceStep(PlainStep):
 def next_split_ms(timed: Sequence[Step], time_ms: int) -> int:
     """Return the first watermark after ``time_ms`` at which something may be due in one of these steps."""
     return min([step.next_due_ms(time_ms) if step.is_direct else time_ms + 1 for step in timed])
+
+
+def mover_of(headers: Headers) -> Headers:
+    """Return STREAMS_MOVER_HEADER if it is the last of a record's headers, or else no header."""
+    return headers[-1:] if headers and headers[-1][0] == STREAMS_MOVER_HEADER else ()
 
 
 def event_times_of(sources: Iterable[Step], batch: InputBatch) -> Sequence[int]:

@@ -9,7 +9,7 @@ from typing import Any, Literal
 from ..errors import OnError, SharedValueChanged
 from ..joins.global_table import GlobalTable
 from ..outputs import Outputs
-from ..rows import InputRecordOrigin, MergedRun, Rows, TimedBatch
+from ..rows import InputBatch, InputRecordOrigin, MergedRun, Rows, TimedBatch
 from ..runtime.watermarks import AHEAD_MS, NEVER, TimeContext
 from ..state.store import Expiry, Store, StoreSpec
 from ..values import copied_all
@@ -62,6 +62,7 @@ class TaskContext:
     run: MergedRun | None = None  # the interleaved records that the task is processing
     partitions: Mapping[str, int] = field(default_factory=dict)  # the partition count of each topic
     handled_ms: int = NEVER  # by the wall clock; all input that was written before it is processed
+    following: Callable[[str, int], InputBatch | None] = lambda topic, offset: None  # see ``Inbox.following``
 
     def store(self, spec: StoreSpec) -> Store[Any, Any]:
         """Return the task's partition of a store, which is created on first use."""

@@ -156,7 +156,7 @@ class StartChecks:
         self._values_max = values_max
         self._internal = internal_configs(app.graph)
         # A late or unmatched record must not stop a worker, so its dead letter must be possible from the start.
-        self._outputs = [*app.graph.outputs, *[app.dead_letters] * bool(app.graph.keeping)]
+        self._outputs = [*app.graph.outputs, *[app.dead_letters] * bool(app.graph.keeping or app.graph.graces_ms)]
         self._inputs = sorted({*app.graph.topics, *app.graph.global_tables} - {*app.graph.repartition_topics})
         self._topics: dict[str, TopicMetadata] = {}
         self.registry = WorkerRegistry()

@@ -17,6 +17,7 @@ from abc import abstractmethod
 from bisect import bisect_left
 from collections import defaultdict
 from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from functools import cached_property
 from itertools import count, repeat
 from operator import sub
@@ -25,9 +26,9 @@ from typing import Any, NamedTuple
 from ottla.client import Codec
 from ottla.client.spi.records import FunctionCodec
 
-from ..errors import LateRecord, MissingKey, OnError, StateRefused, StoreUnreadable
+from ..errors import FutureRecord, LateRecord, MissingKey, OnError, StateRefused, StoreUnreadable
 from ..rows import END, START, Headers, InputRecordOrigin, Rows, TimedBatch, Window, synthetic_rows
-from ..runtime.watermarks import NEVER
+from ..runtime.watermarks import AHEAD_MS, NEVER
 from ..state.codecs import BYTES, Bounded, bound_of
 from ..state.steps import Fold, merged
 from ..state.store import ALWAYS, Store, StoreSpec
@@ -72,6 +73,22 @@ def with_late_value(rows: Rows, position: int, reason: Exception) -> tuple[Input
     if (data := dict(record.headers).get(VALUE)) is not None:
         record = record._replace(value=data, headers=tuple(each for each in record.headers if each[0] != VALUE))
     return record, rows.row(position), reason
+
+
+def without_future(step: Step, context: TaskContext, rows: Rows) -> Rows:
+    """Write the rows that are over AHEAD_MS in the future as dead letters, and return the others.
+
+    No watermark reaches their times soon, so a window or a join of streams would hold them without any result.
+    """
+    now_ms = context.now_ms()
+    with suppress(TypeError):  # a function has set a time of another type, for which only its own row must fail
+        if max(rows.times, default=NEVER) <= now_ms + AHEAD_MS:
+            return rows
+    if not (future := [at for at, it in enumerate(rows.times) if type(it) is int and it > now_ms + AHEAD_MS]):
+        return rows
+    step.dropped("future", len(future), rows.origin(future[0]), KEPT)
+    context.failures.keep(step.name, [with_late_value(rows, at, FutureRecord(rows.times[at], now_ms)) for at in future])
+    return rows.without(future)
 
 
 class WindowOutput(Step):
@@ -299,6 +316,8 @@ class WindowStep(PlainStep):
 
     def feed(self, rows: Rows) -> None:
         self._counts.records += len(rows.values)
+        if self.time_key and not (rows := without_future(self, self._context, rows)).values:
+            return
         if not self.takes_batches or not isinstance(rows.batch, TimedBatch):
             self._feed(rows)
             return

@@ -27,7 +27,7 @@ pytestmark = pytest.mark.slow
 WINDOWS = "tumbling", "hopping", "sliding", "session"
 JOINS = "table", "inner", "left"
 PARTITIONERS = partition_for_key, lambda key, count: zlib.crc32(key) % count
-SPAN_MS = 200_000
+SPAN_MS, DAY_MS = 200_000, 86_400_000
 
 
 @dataclass
@@ -106,7 +106,7 @@ def drawn_records(rng, case):
     ]
 
 
-def run(case, records, seed, *, repartitions=False):
+def run(case, records, seed, *, repartitions=False, is_backlog=False):
     """Return the results, the ids of the dead letters, and the records as rows of the table ``input``."""
     rng, rows = Random(seed), []
     options = {"partitions": case.partitions, "workers": case.workers, "batch": rng.choice((3, 100))}
@@ -114,14 +114,16 @@ def run(case, records, seed, *, repartitions=False):
         for number, (arrival_ms, topic, key, time_ms, stamp_ms) in enumerate(records):
             if arrival_ms > world.now_ms:
                 world._loop.run_until_complete(asyncio.sleep((arrival_ms - world.now_ms) / 1000))
-            if rng.random() < 0.15:
+            if rng.random() < 0.15 and not is_backlog:
                 world.advance(0.001)  # lets the workers notice idle partitions
-            if rng.random() < 0.03:
+            if rng.random() < 0.03 and not is_backlog:
                 world.crash()
             partition = PARTITIONERS[case.partitioners[topic]](key.encode(), case.partitions)
             value = {"id": number, "name": key, "time": time_ms}
             world.send(topic, value, key=key, timestamp_ms=stamp_ms, partition=partition)
             rows.append((number, topic, key, time_ms, stamp_ms, world.now_ms))
+        for _ in range(5 * is_backlog):
+            world.crash()
         world.advance("2h")
         for topic in ("a",) if case.kind == "table" else case.partitioners:
             for partition in range(case.partitions):
@@ -228,6 +230,52 @@ def judge(kind, seed):
 @pytest.mark.parametrize("kind", [*WINDOWS, *JOINS])
 def test_each_record_is_in_the_results_or_is_a_dead_letter(kind, seed):
     judge(kind, seed)
+
+
+def records_with_a_wrong_time(rng, case, fault):
+    """Return a backlog that is in order but for one row, or for one device. Its timestamps say when it was written."""
+    keys, records = [f"k{number}" for number in range(5 * case.partitions + 1)], []
+    for time_ms in range(-SPAN_MS, 0, 10_000):
+        for key in rng.sample(keys, len(keys)):
+            for topic in case.partitioners:
+                ahead_ms = 180_000 * (fault == "device" and (topic, key) == ("a", "k0"))
+                records.append([BEGAN_MS, topic, key, BEGAN_MS + time_ms + ahead_ms, BEGAN_MS])
+    if fault == "row":
+        for record in records:
+            record[3] -= 30 * DAY_MS
+        rng.choice(records[: len(records) // 2])[3] += 25 * DAY_MS
+    return records
+
+
+def judge_backlog(kind, fault, seed):
+    rng = Random(f"{kind} {fault} {seed}")
+    case = Case.drawn(rng, kind)
+    case.has_own_times, case.partitions, case.partitioners = (
+        True,
+        rng.choice((1, 2)),
+        dict.fromkeys(case.partitioners, 0),
+    )
+    case.grace_ms = max(case.grace_ms, 20_000)  # a clock that is wrong by less than 10 s is not noticed
+    print(case)
+    results, dead, rows = run(case, records_with_a_wrong_time(rng, case, fault), seed, is_backlog=True)
+    assert not dead, "a wrong time has made records late"
+    with database(rows, dead) as db:
+        (judge_join if kind in JOINS else judge_windows)(case, db, results)
+
+
+@pytest.mark.parametrize("seed", range(3))
+@pytest.mark.parametrize("fault", ["row", "device"])
+@pytest.mark.parametrize("kind", [*WINDOWS, "inner", "left"])
+def test_one_wrong_time_or_clock_in_a_backlog_makes_no_record_late(kind, fault, seed):
+    judge_backlog(kind, fault, seed)
+
+
+@pytest.mark.parametrize("fault", ["row", "device"])
+def test_a_planted_bug_in_a_backlog_is_noticed(fault, monkeypatch):
+    monkeypatch.setattr(watermarks.PartitionWatermark, "without_outliers", lambda _, times, *more: times)
+    with pytest.raises(AssertionError, match="has made records late"):  # noqa: PT012
+        for number in range(30):
+            judge_backlog("tumbling", fault, number)
 
 
 BUGS = {

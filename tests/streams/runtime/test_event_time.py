@@ -146,6 +146,14 @@ def test_a_fast_clock_changes_no_result_of_other_keys(wrong: str, ahead_ms: int)
         assert (world.read("out"), world.dropped) == ([("a", 6)] * 2, {})
 
 
+@pytest.mark.parametrize(("seconds", "expected"), [((5, 10, 15), []), ((190, 195, 200), [1])], ids=["wrong", "gap"])
+def test_a_jump_counts_unless_the_next_records_contradict_it(seconds: tuple[int, ...], expected: list[int]) -> None:
+    with minutes().test(batch=1) as world:
+        for second in (0, 185, *seconds):
+            world.send("in", 1, key="a", timestamp_ms=YESTERDAY + 1000 * second)
+        assert (values(world), world.dropped) == (expected, {})
+
+
 @pytest.mark.parametrize("rekeyed", [False, True])
 def test_a_backlog_is_no_silence_for_timers_of_the_wall_clock(rekeyed: bool, monkeypatch: pytest.MonkeyPatch) -> None:
     app = App("silence")
@@ -439,6 +447,7 @@ def test_dropped_records_are_counted_by_step_and_reason_and_logged_once(caplog: 
     numbers.window(tumbling("1m", grace=0)).count("counts")
     with app.test() as world, caplog.at_level(logging.WARNING):
         world.send("in", 1, key="a")
+        world.advance("1s")
         for _ in range(3):
             world.send("in", 0, key="a")
             world.send("in", 1)

@@ -48,7 +48,7 @@ async def read(client: ottla.Client, topic: str, count: int) -> list[tuple[bytes
 async def run_until(app: App, servers: LocalCluster, client: ottla.Client, data: Path, counts: dict[str, int]) -> None:
     """Run a worker until the topics have these numbers of records."""
     for topic in counts:
-        if topic != app.dead_letters:
+        if topic not in {each.name for each in await client.admin.list_topics(current=True)}:
             await client.admin.create_topic(topic)
     worker = asyncio.create_task(app.serve(",".join(servers), data=str(data)))
     try:

@@ -6,6 +6,7 @@ from aiohttp import ClientSession
 from ottla.client import ConfigError, TopicNotFound, connect
 from ottla.client.testing import cluster
 from ottla.streams import App, calendar, hopping, session, sliding, tumbling, until
+from ottla.streams.testing import BEGAN_MS
 from ottla.streams.tools.dead_letters import retry
 from tests.client.time_limit import limited
 from tests.helpers.polling import until as until_true
@@ -23,12 +24,12 @@ KINDS = {
 }
 
 
-def counting(kind, **options):
+def counting(kind, time=None, **options):
     app = App("late")
-    stream = app.stream("in", key=str, value=str).map(str.upper)
+    stream = app.stream("in", key=str, value=str, time=time).map(str.upper)
     stream = stream.key_by(str, key=str, value=str if kind == "until" else None)
     if kind == "join":
-        one, other = (app.stream(topic, key=str, value=str) for topic in ("in", "in"))
+        one, other = (app.stream(topic, key=str, value=str, time=time) for topic in ("in", "in"))
         one.join(other.filter(lambda _: False), max, within="10s", name="counts", **options)
     else:
         stream.window(KINDS[kind](**options)).count("counts").final().to("out")
@@ -55,6 +56,43 @@ def test_a_dead_letter_has_the_value_and_the_shortest_grace_period_that_includes
     assert b"old" in letter.value.lower()
     grace_ms = int(dict(letter.headers)["ottla.streams.grace"])
     assert [len(late_letters(kind, f"{period_ms}ms")) for period_ms in (grace_ms - 1, grace_ms)] == [1, 0]
+
+
+@pytest.mark.parametrize("kind", [*KINDS, "join"])
+def test_a_dead_letter_names_the_record_that_moved_the_watermark(kind):
+    [letter] = late_letters(kind, "1s")
+    assert [value for name, value in letter.headers if name == "ottla.streams.moved.by"] == [b"in:0:0"]
+    assert dict(letter.headers)["__streams.errors.message"].endswith(b"the record in:0:0 had moved the watermark")
+
+
+@pytest.mark.parametrize("rekeyed", [False, True])
+def test_only_dead_letters_have_the_header_of_that_record(rekeyed):
+    app = App("late")
+    stream = app.stream("in", key=str, value=str)
+    stream = stream.repartition() if rekeyed else stream
+    stream.window(tumbling("10s", grace=0)).count("counts")
+    stream.to("out")
+    with app.test() as world:
+        for record in ((1_000, "a", "x"), (60_000, "a", "x"), (2_000, "a", "x"), (90_000, "a", "x"), (3_000, "a", "x")):
+            send(world, record)
+            world.advance("1s")
+        assert [each.headers for each in world.records("out")] == [()] * 5
+        movers = [dict(each.headers)["ottla.streams.moved.by"] for each in world.records("dlq.streams-late")]
+        assert movers == [b"in:0:1", b"in:0:3"]
+
+
+@pytest.mark.parametrize("kind", [*KINDS, "join"])
+@pytest.mark.parametrize("time_ms", [BEGAN_MS * 1000, BEGAN_MS * 10**6, 2_085_978_496_000], ids=["us", "ns", "2036"])
+def test_a_time_far_in_the_future_is_a_dead_letter(kind, time_ms):
+    with counting(kind, time=int, grace="1s").test() as world:
+        world.send("in", str(time_ms), key="a")
+        letters = world.records("dlq.streams-late")
+        assert len(letters) == 1
+        assert str(time_ms).encode() in letters[0].value
+        headers = dict(letters[0].headers)
+        assert headers["__streams.errors.exception"] == b"FutureRecord"
+        assert (b"microseconds" in headers["__streams.errors.message"]) == (time_ms > 10**14)
+        assert [reason for _, reason in world.dropped] == ["future"]
 
 
 def test_a_record_without_a_key_is_kept():
