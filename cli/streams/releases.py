@@ -7,7 +7,7 @@ from pathlib import Path
 from ottla.client.administration.losses import deletion_loss
 from ottla.client.client import Client
 from ottla.common.command_errors import UsageProblem
-from ottla.common.messages import eprint
+from ottla.common.messages import counted, eprint
 from ottla.streams.releases.deployment import describe_ranges
 from ottla.streams.tools.plan import FAILURES, plan as plan_release
 from ottla.streams.tools.rebuild import Rebuild
@@ -102,6 +102,10 @@ def reset(program: str, servers: str, to: str, inputs: list[str], *, dry_run: bo
         eprint(f"These tables are read from their start, since other stores need all rows: {', '.join(found.whole)}.")
     if found.kept:
         eprint(f"These tables are kept, since their inputs have lost records: {', '.join(found.kept)}.")
+    if found.dismissed:
+        eprint(f"The reset dismisses {counted(found.dismissed, 'dead letter')} of records that are processed again.")
+    if found.waiting:
+        eprint(f"It keeps {counted(found.waiting, 'dead letter')} of records that may not be processed again.")
     action = f"{', '.join(found.deleted) or 'no topics'}, and let {app.name} read {', '.join(inputs) or 'its inputs'}"
     if dry_run:
         eprint(f"Would delete {action} from {to}.")

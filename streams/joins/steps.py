@@ -1,19 +1,21 @@
 """Steps that materialize and transform tables, and the stream-table, table-table and foreign-key joins."""
 
 import logging
+from collections import deque
 from collections.abc import Callable, Sequence
 from heapq import heappop, heappush
 from itertools import count
 from typing import Any, NamedTuple
 
 from ..errors import LateRecord, MissingKey, NoMatch, OnError, StoreUnreadable
-from ..rows import Rows, synthetic_rows
+from ..rows import InputRecordOrigin, Rows, synthetic_rows
 from ..state.own_bytes import with_records
 from ..state.store import StoreSpec
 from ..steps.failures import KEPT
 from ..steps.plain import FLAT_MAP, MAP, PlainStep
 from ..steps.step import Step, TaskContext
 from ..values import copied
+from .global_table import GlobalTable
 from .views import (
     END_OF_TIME,
     VERSIONS,
@@ -28,6 +30,10 @@ from .views import (
 )
 
 log = logging.getLogger("ottla.streams")
+
+MISSES_MAX = 50
+"""How many of its last records without a row a left join remembers, to say so if the row arrives after all."""
+MISSES_MS = 10_000
 
 UNKNOWN_VALUE: Any = object()
 """The value before a change if it is not known, for example because a function fails for it. It equals no value."""
@@ -243,6 +249,9 @@ class LookupJoinStep(PlainStep):
         versioned = [spec for spec in specs if spec.meaning == VERSIONS or spec.ttl_ms]
         table, self._has_history = view(context), bool(versioned)
         self._drops = drops
+        self._table = table
+        self._misses: deque[tuple[int, Any, InputRecordOrigin]] = deque(maxlen=MISSES_MAX)  # when, key and record
+        self._logs_misses = keeps_all and on is None and not versioned and isinstance(table, LatestView | GlobalTable)
         for spec in versioned:
             horizon_of(context, spec).delays.append((self, 0))
 
@@ -292,6 +301,8 @@ class LookupJoinStep(PlainStep):
             self.dropped("no_key", 1, rows.origin(index), "" if self._drops else KEPT)
             return None if self._drops else MissingKey("a record without a key has no row in a table")
         self._counts.unmatched += 1
+        if self._logs_misses and rows.keys[index] is not None:
+            self._misses.append((self._context.now_ms(), copied(rows.keys[index]), rows.origin(index)))
         if result or self._drops:
             return None
         if self._counts.may_log("unmatched"):
@@ -301,6 +312,19 @@ class LookupJoinStep(PlainStep):
                 *(self.name, rows.keys[index]),
             )
         return NoMatch("the table had no row for it")
+
+    def save(self) -> None:
+        """Log a record that was joined with None, if its row has arrived since. Its result cannot be withdrawn."""
+        while self._misses and self._misses[0][0] < self._context.now_ms() - MISSES_MS:
+            self._misses.popleft()
+        if record := next((record for _, key, record in self._misses if has_source(self._table, key)), None):
+            self._misses.clear()
+            if self._counts.may_log("unmatched"):
+                log.warning(
+                    "%s: the record %s-%d at offset %d was joined with None, and its row has arrived after it. Write "
+                    "rows first, or join the records again with ottla streams reset FILE --input STREAM.",
+                    *(self.name, *record[:3]),
+                )
 
 
 class Side(Step):

@@ -89,6 +89,10 @@ class Lineage:
         names |= {self.name_of(node.target) for node in nodes if node.target in self.graph.repartition_topics}
         return sorted(names & self.topics.keys())
 
+    def steps_after(self, topics: Collection[str]) -> set[str]:
+        """Return the names of the steps that the records of these topics lead to."""
+        return {node.name for node in self._after(source for source in self.graph.sources if source.topic in topics)}
+
     def stores_with(self, repartition_topic: str) -> list[str]:
         """Return the store after which a repartition topic is named. For that of a lookup, all that it feeds."""
         name = self.name_of(repartition_topic).removesuffix(REPARTITION_SUFFIX)

@@ -2,6 +2,7 @@
 
 import asyncio
 import logging
+import re
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Sequence
 from contextlib import AsyncExitStack, aclosing
@@ -10,16 +11,18 @@ from typing import Any, NamedTuple
 from ottla.client import Client, ConfigError, ConsumerRecord, Transaction
 from ottla.client.spi.cluster import Need, require_all
 from ottla.client.spi.dead_letters import describe_dead_letter, error_headers, records_at, waiting_records
-from ottla.common.dead_letters import STREAMS_HEADERS, retry_group
+from ottla.common.dead_letters import STREAMS_HEADERS, STREAMS_MOVER_HEADER, retry_group
+from ottla.common.messages import counted
 
 from ..app import App
 from ..dsl.topic_codecs import learn, open_codecs
 from ..dsl.topology import open_resources
-from ..errors import LateRecord, MissingKey, NoMatch
+from ..errors import FutureRecord, LateRecord, MissingKey, NoMatch
 from ..joins.global_table import GlobalTable
 from ..registry.entries import SUFFIX
 from ..registry.formats import FormatRecorder
 from ..registry.reader import read_snapshot
+from ..releases.lineage import Lineage
 from ..rows import END, START, InputBatch, InputRecordOrigin, Rows, batches_of, synthetic_rows
 from ..runtime.cluster_io import TransactionSender
 from ..runtime.repartition import ORDER
@@ -31,7 +34,8 @@ from ..windows.step import LATE
 
 log = logging.getLogger("ottla.streams")
 
-RESEND = "Write them to the input again, or rebuild the store with a longer grace period. Then use --dismiss."
+LEFT_OUT = {kind.__name__ for kind in (FutureRecord, LateRecord, MissingKey, NoMatch)}
+"""The errors of records that a step with a store has left out although no function has failed for them."""
 
 
 class StepDeadLetter(NamedTuple):
@@ -56,9 +60,17 @@ class StepDeadLetter(NamedTuple):
         return f"{self.record.topic}:{self.record.partition}:{self.record.offset}"
 
     @property
-    def has_not_failed(self) -> bool:
-        """Whether a step with a store has left the record out although no function has failed for it."""
-        return self.error.partition(":")[0] in (kind.__name__ for kind in (LateRecord, MissingKey, NoMatch))
+    def kind(self) -> str:
+        """The class of the error."""
+        return self.error.partition(":")[0]
+
+    @property
+    def not_before(self) -> tuple[str, int, int]:
+        """The topic, partition and offset of the input record, or of an earlier one in its original input partition."""
+        mover = (dict(self.stored.headers).get(STREAMS_MOVER_HEADER) or b"").decode(errors="replace")
+        found = re.fullmatch(r"(.+):([0-9]{1,9}):([0-9]{1,19})", mover)
+        is_forwarded = found is not None and found[1] != self.record.topic
+        return (found[1], int(found[2]), int(found[3])) if found and is_forwarded else self.record[:3]
 
     def matches(self, step: str | None, locations: Collection[str]) -> bool:
         """Return whether it is of this step and of one of these records. None and no locations match all."""
@@ -120,9 +132,9 @@ async def retry(client: Client, app: App, step: str | None = None, locations: Co
     await require_all(client.cluster, f"a retry for {app.name}", _retry_needs(app))
     waiting = await waiting_dead_letters(client, app)
     matching = [each for each in waiting if each.matches(step, locations)]
-    if kept := sum(each.has_not_failed for each in matching):
-        log.warning("%d dead letters are late, unmatched or keyless records, which a retry leaves. %s", kept, RESEND)
-    matching = await _completed(client, [each for each in matching if not each.has_not_failed])
+    for advice in recoveries(app, matching):
+        log.warning("%s", advice)
+    matching = await _completed(client, [each for each in matching if each.kind not in LEFT_OUT])
     chosen = [dead_letter for dead_letter in matching if dead_letter.is_whole]
     gone = len(matching) - len(chosen)
     if gone:
@@ -146,9 +158,38 @@ async def retry(client: Client, app: App, step: str | None = None, locations: Co
     return StepRetryResult(len(chosen) - failed, failed + gone)
 
 
+def recoveries(app: App, dead_letters: Sequence[StepDeadLetter]) -> list[str]:
+    """Say how the records that a retry leaves can still get into the results."""
+    kinds, lineage = Counter(each.kind for each in dead_letters), Lineage(app.graph)
+    inputs = [topic for topic in app.graph.topics if topic not in app.graph.repartition_topics]
+    joins = {each.step for each in dead_letters if each.kind == NoMatch.__name__}
+    # Only the streams are read again, so that they find the rows which the tables have by now.
+    streams = {topic for topic in inputs if joins & lineage.steps_after([topic])}
+    while (
+        others := {it for topic in streams for name in lineage.fed[topic] for it in lineage.inputs_of(name)} - streams
+    ):
+        streams |= others
+    command = " ".join(["ottla streams reset FILE", *(f"--input {topic}" for topic in sorted(streams))])
+    reset = f"stop the workers, and run: {command}"
+    advice = {
+        NoMatch.__name__: f"To join them with the rows that the table has now, unless it has a history, {reset}",
+        LateRecord.__name__: f"To count them, first raise grace if ottla status suggests it. Then {reset}",
+        FutureRecord.__name__: "Write them again with their right time, and then use --dismiss.",
+        MissingKey.__name__: "Write them again with a key, and then use --dismiss.",
+    }
+    found = [
+        f"A retry leaves {counted(kinds[kind], 'dead letter')} with {kind}. {text}"
+        for kind, text in advice.items()
+        if kinds[kind]
+    ]
+    if kinds[NoMatch.__name__] or kinds[LateRecord.__name__]:
+        found.append("The reset repeats all results of the records that the inputs still have.")
+    return found
+
+
 async def dismiss(client: Client, app: App, chosen: Sequence[StepDeadLetter]) -> int:
     """Give up those of these dead letters that still wait, and return their number. Raises OttlaError."""
-    await require_all(client.cluster, f"dismissing dead letters of {app.name}", _settling_needs(app))
+    await require_all(client.cluster, f"dismissing dead letters of {app.name}", settling_needs(app))
     waiting, places = await waiting_dead_letters(client, app), {each[:2] for each in chosen}
     if chosen := [each for each in waiting if each[:2] in places]:
         app.limits = TopicLimits(await read_limits(client, [app.dead_letters]))
@@ -176,7 +217,8 @@ async def _settle(
     await transaction.commit_offsets(ends, retry_group(app.name))
 
 
-def _settling_needs(app: App) -> Iterator[Need]:
+def settling_needs(app: App) -> Iterator[Need]:
+    """Yield the permissions that dismissing dead letters needs."""
     yield from (Need("read", "topic", app.dead_letters), Need("read", "group", retry_group(app.name)))
     yield Need("write", "transactional-id", retry_group(app.name))
     yield Need("write", "topic", app.dead_letters, is_optional=True)
@@ -184,7 +226,7 @@ def _settling_needs(app: App) -> Iterator[Need]:
 
 def _retry_needs(app: App) -> Iterator[Need]:
     """Yield the permissions that a retry needs. Which of the optional ones it uses depends on the dead letters."""
-    yield from _settling_needs(app)
+    yield from settling_needs(app)
     graph, registry = app.graph, app.name + SUFFIX
     for topic in (*graph.outputs, *graph.repartition_topics, registry):
         yield Need("write", "topic", topic, is_optional=True)

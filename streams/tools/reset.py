@@ -1,9 +1,12 @@
 """The application reset tool: it empties stores, and moves the offsets of their inputs.
 
 The stores' positions then say what they lack, so tables catch up, and incomplete windows are withheld.
+
+The dead letters of records that will be processed again are dismissed, since each of these records gets a new one if it
+needs it. Any other dead letter may be the last copy of its record, so it stays if there is doubt.
 """
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from typing import NamedTuple
 
@@ -19,16 +22,22 @@ from ..registry.reader import WorkerRegistry, read_snapshot
 from ..releases.deployment import Deployment, pending_changelog, times_of
 from ..releases.lineage import Lineage
 from ..releases.positions import InputPositions
+from .dead_letters import StepDeadLetter, dismiss, settling_needs, waiting_dead_letters
 
 EARLIEST = "earliest"
 
 
 class ResetResult(NamedTuple):
-    """The topics that a reset deletes, the inputs that it reads from their start, and the tables that it keeps."""
+    """The topics that a reset deletes, the inputs that it reads from their start, and the tables that it keeps.
+
+    Of the waiting dead letters, it dismisses ``dismissed``, and leaves ``waiting``.
+    """
 
     deleted: list[str]
     whole: list[str]
     kept: list[str]
+    dismissed: int
+    waiting: int
 
 
 async def reset(
@@ -43,7 +52,9 @@ async def reset(
     moved = _checked_inputs(lineage, inputs)
     names = _fed_topics(lineage, moved)
     is_whole = len(moved) + len(graph.repartition_topics) == len(graph.topics)
-    await _check_permissions(client, app.name, moved, [*names, app.name + SUFFIX] if is_whole else names)
+    has_letters = any(topic.name == app.dead_letters for topic in await client.admin.list_topics(current=True))
+    needs = _needs(app.name, moved, [*names, app.name + SUFFIX] if is_whole else names)
+    await require_all(client.cluster, f"a reset of {app.name}", [*needs, *(settling_needs(app) if has_letters else ())])
     whole = [] if to == EARLIEST else [topic for topic in moved if lineage.needs_whole_input(topic)]
     changes = await client.admin.set_offsets(app.name, to, topics=moved, validate_only=True)
     changes += await client.admin.set_offsets(app.name, EARLIEST, topics=whole, validate_only=True) if whole else ()
@@ -53,15 +64,39 @@ async def reset(
     names += [pending_changelog(topic) for topic in graph.repartition_topics if topic in names]  # see ``keep_order``
     names += [app.name + SUFFIX] * (is_whole and not kept)
     deleted = await _deletable(deployment, [it for it in names if it not in of_kept], with_unused=is_whole)
+    offsets = {(it.topic, it.partition): it.after for it in changes}
+    waiting = await waiting_dead_letters(client, app) if has_letters else []
+    obsolete = _processed_again(lineage, waiting, offsets)
     if not validate_only:
-        await _apply(deployment, deleted, {(it.topic, it.partition): it.after for it in changes})
-    return ResetResult(deleted, whole, kept)
+        await _apply(deployment, deleted, offsets)
+        if obsolete:
+            await dismiss(client, app, obsolete)
+    return ResetResult(deleted, whole, kept, len(obsolete), len(waiting) - len(obsolete))
 
 
-async def _check_permissions(client: Client, app: str, inputs: Collection[str], internal: Collection[str]) -> None:
+def _needs(app: str, inputs: Collection[str], internal: Collection[str]) -> list[Need]:
     needs = [Need("read", "group", app), *(Need("read", "topic", topic) for topic in inputs)]
-    needs += (Need("delete", "topic", topic) for topic in internal)
-    await require_all(client.cluster, f"a reset of {app}", needs)
+    return needs + [Need("delete", "topic", topic) for topic in internal]
+
+
+def _processed_again(
+    lineage: Lineage, dead_letters: Sequence[StepDeadLetter], offsets: Mapping[tuple[str, int], int]
+) -> list[StepDeadLetter]:
+    """Return the dead letters whose records the application will process again, if it continues at ``offsets``."""
+    graph = lineage.graph
+    complete = {topic for topic, _ in offsets} - {topic for (topic, _), offset in offsets.items() if offset}
+    others = set(graph.topics).difference(graph.repartition_topics, complete)
+    # Records of repartition topics and results of windows do not say from which input record they derive.
+    steps = lineage.steps_after(complete) - lineage.steps_after(others)
+
+    def comes_again(dead_letter: StepDeadLetter) -> bool:
+        topic, partition, offset = dead_letter.not_before
+        if (topic, partition) in offsets and offset >= offsets[topic, partition]:
+            return True
+        topic, _, offset = dead_letter.record[:3]
+        return (offset < 0 or topic in graph.repartition_topics) and dead_letter.step in steps
+
+    return list(filter(comes_again, dead_letters))
 
 
 async def _deletable(deployment: Deployment, own: Collection[str], *, with_unused: bool) -> list[str]:

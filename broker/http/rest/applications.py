@@ -65,15 +65,18 @@ class StreamsPart(msgspec.Struct, kw_only=True):
 
 
 class LateStep(msgspec.Struct):
-    """How many late ``records`` of a step wait as dead letters, and the grace period that would have included them.
+    """How many late ``records`` of a step wait as dead letters, and why.
 
-    Unless ``exact``, there may be more. ``text`` says the same in a sentence.
+    ``in_order`` of them were in order in their input partitions, and ``outdated`` ones need a grace period of over a
+    day. ``grace_ms`` would have included the others. Unless ``exact``, there may be more. ``text`` says the same.
     """
 
     step: str
     records: int
     grace_ms: int
     exact: bool
+    in_order: int
+    outdated: int
     text: str
 
 

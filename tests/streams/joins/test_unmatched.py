@@ -51,6 +51,16 @@ def test_a_program_that_expects_misses_gets_no_dead_letters(kind, options, resul
         assert 'ottla_streams_unmatched_total{app="sales",step="located"} ' in page
 
 
+@pytest.mark.parametrize("arrives", [False, True])
+def test_a_left_join_names_a_record_whose_row_arrives_after_it(arrives, caplog):
+    with sales({}, "left_join").test() as world:
+        world.send("sales", "tea", key="new")
+        world.advance("5ms")
+        world.send("shops", "north", key="new" if arrives else "another")
+        assert world.read("out") == [("new", "nowhere")]
+    assert ("the record sales-0 at offset 0 was joined with None" in caplog.text) == arrives
+
+
 @pytest.mark.parametrize(("kind", "unmatched"), [("join", "keep"), ("left_join", "drop")])
 def test_a_wrong_option_is_refused(kind, unmatched):
     with pytest.raises(ConfigError, match="unmatched is"):
