@@ -173,7 +173,8 @@ def recoveries(app: App, dead_letters: Sequence[StepDeadLetter]) -> list[str]:
     reset = f"stop the workers, and run: {command}"
     advice = {
         NoMatch.__name__: f"To join them with the rows that the table has now, unless it has a history, {reset}",
-        LateRecord.__name__: f"To count them, first raise grace if ottla status suggests it. Then {reset}",
+        LateRecord.__name__: "To count them, first raise grace if ottla status suggests it, or let time= correct a "
+        f"wrong time. Then {reset}",
         FutureRecord.__name__: "Write them again with their right time, and then use --dismiss.",
         MissingKey.__name__: "Write them again with a key, and then use --dismiss.",
     }

@@ -55,7 +55,7 @@ def test_the_mirror_follows_its_source(servers, tmp_path):
 
 def test_page_views_are_counted_by_minute():
     names = runpy.run_path(str(EXAMPLES / "page_views.py"))
-    with names["app"].test() as world:
+    with names["app"].test(start=names["datetime"].fromisoformat("2026-01-05T10:01:30Z")) as world:
         for line in (EXAMPLES / "views.jsonl").read_text().splitlines():
             fields = json.loads(line)
             world.send("views", names["View"](**fields | {"at": names["datetime"].fromisoformat(fields["at"])}))
