@@ -52,6 +52,7 @@ nav:
       - guides/databases.md
       - guides/lake.md
       - guides/debezium.md
+      - guides/debezium-avro.md
       - guides/mysql.md
       - guides/services.md
       - guides/custom-connectors.md

@@ -449,7 +449,7 @@ class Client:
         partitions: Iterable[int] | None = None,
         columns: Iterable[str] | Mapping[str, Any] | None = None,
         schema: Any = None,
-        latest: bool | Literal["merge"] = False,
+        latest: bool | Literal["merge"] | None = None,
         key: type | None = None,
         value: type | None = None,
         sample: int | None = 1000,
@@ -463,7 +463,7 @@ class Client:
         * ``columns``: the names of the wanted columns, or a mapping from these to their types.
         * ``schema``: a mapping with the types of some fields; or an Arrow schema or a class for all fields.
         * ``latest``: only the newest row of each key that is not deleted. With "merge", a field that a JSON object
-          lacks keeps its earlier value.
+          lacks keeps its earlier value. It is the default for a captured database table; False gives its changes.
         * ``key``: ``str``, ``bytes`` or ``int``. ``value``: ``dict`` for fields, or ``str`` or ``bytes`` for one
           column. By default both are inferred.
         * ``sample``: how many records inference reads at each end of a partition: all if None, or with ``latest``.

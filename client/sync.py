@@ -407,7 +407,7 @@ class Client(BlockingWrapper):
         partitions: Iterable[int] | None = None,
         columns: Iterable[str] | Mapping[str, Any] | None = None,
         schema: Any = None,
-        latest: bool | Literal["merge"] = False,
+        latest: bool | Literal["merge"] | None = None,
         key: type | None = None,
         value: type | None = None,
         sample: int | None = 1000,

@@ -12,6 +12,7 @@ from typing import Any, Literal, cast
 
 from ottla.client import Client, ConfigError
 from ottla.client.capture.captured_tables import CapturedTable
+from ottla.client.spi.schemas import Form
 
 from .capture.topics import CaptureTopics
 from .checkpoints import Checkpoint, Strategy
@@ -236,10 +237,12 @@ class Sink(Connector):
     # What records mean to the destination. These decide what ``write`` gets, and how dead letters are retried.
     applies_truncate = False
     """Whether ``write`` understands records with the header ``ottla.truncate``. Otherwise they are dead letters."""
-    writes_rows = False
-    """Whether records with a schema come with all their fields, and the headers ``ottla.unset`` and ``ottla.blobs``."""
     only_appends = False
     """Whether no record ever replaces an earlier one in the destination."""
+
+    def record_form(self) -> Form:
+        """Return the form of JSON in which transforms and ``write`` get records that have a schema."""
+        return "shown"
 
     def waiting_for(self) -> str:
         """Return why readers do not see the written records yet, or "", for the task's status. It must not block."""

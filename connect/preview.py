@@ -7,7 +7,7 @@ from contextlib import AsyncExitStack, aclosing, suppress
 from typing import Any
 
 from ottla.client import ConsumerRecord, OttlaError, RecordColumns, TopicNotFound, connect
-from ottla.client.spi.schemas import Readable
+from ottla.client.spi.schemas import SchemaCache
 
 from .configuration import Configured
 from .connector import Sink, Source
@@ -16,11 +16,10 @@ from .secrets import hide
 from .tasks.calls import call, iterate
 from .tasks.encoding import Form, SchemaForm, encoded
 from .tasks.masking import Unmaskable, masked_dead_letters
-from .tasks.sink.group_inputs import as_json
 from .tasks.sink.transformed import SinkTransforms
 from .tasks.transforms import Chain, Transform, chain
 from .topic_selection import TopicSelection
-from .typed_sink import TypedSink
+from .typed_sink import TypedSink, decoded
 
 QUIET_S = 5.0
 
@@ -143,5 +142,4 @@ async def _first(connector: Configured, sink: Sink, servers: str, count: int, *,
                         found.append(record)
                         if len(found) >= limit:
                             break
-        codec = None if isinstance(sink, TypedSink) else Readable().bound(client.cluster, "value")
-        return Batch.of([await as_json(columns, codec, sink) for columns in RecordColumns.by_partition(found)])
+        return Batch.of(await decoded(list(RecordColumns.by_partition(found)), SchemaCache(client.cluster), sink))

@@ -1,15 +1,12 @@
-"""The base class of sinks that keep the types of records with a schema, such as those for Parquet."""
+"""How sinks get records with a schema: as JSON, or as they are stored if they keep the types, as those for Parquet."""
 
 from collections.abc import Sequence
 
 from ottla.client import Client, OttlaError
-from ottla.client.spi.schemas import SchemaCache
+from ottla.client.spi.schemas import SchemaCache, as_json, learn_schemas, with_tombstones
 
 from .connector import Sink
-from .model import Bad, Batch, DestinationError
-
-LOOKUPS_MAX = 50
-"""The number of schemas that are requested at once."""
+from .model import Bad, Batch, Columns, DestinationError
 
 
 class BadRecords(Exception):
@@ -29,6 +26,7 @@ class TypedSink(Sink):
 
     previews_each_topic = False
     """Whether `ottla connect try` reads its number of records from each topic, instead of from all together."""
+    decodes_keys = decodes_values = True
     _registry: SchemaCache | None = None
 
     def attach(self, client: Client) -> None:
@@ -40,16 +38,23 @@ class TypedSink(Sink):
         assert self._registry is not None, "attach was not called"
         return self._registry
 
-    def schema_ids(self, batch: Batch) -> set[int]:
-        """Return the ids of the registry schemas that may be needed to decode this batch."""
-        raise NotImplementedError
-
     async def learn_schemas(self, batch: Batch) -> None:
-        """Fetch and cache the batch's schemas. A registry failure raises DestinationError: no record is at fault."""
-        try:
-            for topic in dict.fromkeys(each.topic for each in batch.columns):
-                ids = sorted(self.schema_ids(Batch.of([each for each in batch.columns if each.topic == topic])))
-                for start in range(0, len(ids), LOOKUPS_MAX):
-                    await self.registry.learn(ids[start : start + LOOKUPS_MAX], topic)
-        except OttlaError as error:
-            raise DestinationError(f"the schemas of the records cannot be fetched: {error.args[0]}") from error
+        """Fetch and cache the batch's schemas. Raises DestinationError."""
+        await _learn(batch.columns, self.registry, keys=self.decodes_keys, values=self.decodes_values)
+
+
+async def decoded(partitions: Sequence[Columns], registry: SchemaCache, sink: Sink) -> Sequence[Columns]:
+    """Convert records to the ``record_form`` of a sink, unless it is a TypedSink. Raises DestinationError."""
+    if isinstance(sink, TypedSink):
+        return list(map(with_tombstones, partitions)) if sink.decodes_values else partitions
+    await _learn(partitions, registry)
+    return [as_json(records, registry, sink.record_form()) for records in partitions]
+
+
+async def _learn(partitions: Sequence[Columns], registry: SchemaCache, **parts: bool) -> None:
+    """If the registry does not answer, no record is at fault, so the task restarts and reads the records again."""
+    try:
+        for records in partitions:
+            await learn_schemas(registry, records, **parts)
+    except OttlaError as error:
+        raise DestinationError(f"the schemas of the records cannot be fetched: {error.args[0]}") from error

@@ -20,6 +20,7 @@ _TYPES_HINT = (
 )
 _HINTS = {
     "on_error=": "Skip such records with --skip-undecodable, or read all values as text with --values text.",
+    "Give latest=False": "Read the change events themselves with --history.",
     "`since`": "Records were deleted during the query. Run it again, perhaps with a later --since.",
     "other offsets": "Records were deleted during the query. Run it again, perhaps with a later --since.",
 }
@@ -68,6 +69,8 @@ class TableFlags:
         types: Sequence[str],
         latest: bool,
         latest_of: Sequence[str],
+        history: bool,
+        history_of: Sequence[str],
         merge: bool,
         sample: str,
     ) -> None:
@@ -78,6 +81,9 @@ class TableFlags:
         self._arguments: dict[str, dict[str, Any]] = {"": {"sample": None if sample == "all" else int(sample)}}
         for topic in [*latest_of, *([""] if latest else [])]:
             self._of(topic)["latest"] = "merge" if merge else True
+        for topic in [*history_of, *([""] if history else [])]:
+            if self._of(topic).setdefault("latest", False):
+                raise UsageProblem(f"{topic or 'a query'} cannot have both the newest rows and the history")
         for flag, texts in scoped.items():
             for text in texts or ():
                 self._add(flag, text)

@@ -43,6 +43,13 @@ def sql_command(
         list[str] | None,
         typer.Option(metavar="TOPIC", description="Like --latest, for this topic only; may be repeated."),
     ] = None,
+    history: Annotated[
+        bool, typer.Option("--history", description="Use all changes of a captured table, and not its current rows.")
+    ] = False,
+    history_of: Annotated[
+        list[str] | None,
+        typer.Option(metavar="TOPIC", description="Like --history, for this topic only; may be repeated."),
+    ] = None,
     merge: Annotated[
         bool, typer.Option("--merge", description="In the newest rows, a missing field keeps its earlier value.")
     ] = False,
@@ -122,6 +129,8 @@ def sql_command(
         types=types or [],
         latest=latest,
         latest_of=latest_of or [],
+        history=history,
+        history_of=history_of or [],
         merge=merge,
         sample=sample,
     )

@@ -13,8 +13,6 @@ from ottla.client.cluster import reachability
 from ottla.client.errors import OttlaError
 from ottla.common.messages import eprint
 
-from .history import HistoryCheck
-
 _SDK_ADVICE, _ADVICE = "give types or a larger sample", "use --type FIELD=TYPE or --sample all"
 
 
@@ -65,7 +63,6 @@ class ScannedTopic(ScannedTable):
         self.done = self.total = 0
         self._on_progress = on_progress
         self._first_skipped: OttlaError | None = None
-        self._is_latest, self._has_history = bool(arguments.get("latest")), False
         self._table = client.table(
             topic, on_error=self._skip if skips else "raise", on_progress=self._advance, **arguments
         )
@@ -79,19 +76,10 @@ class ScannedTopic(ScannedTable):
         self._on_progress()
 
     def _scan(self) -> Generator[pa.RecordBatch]:
-        check = HistoryCheck()
-        for batch in self._table.batches():
-            if not self._is_latest and not self._has_history:
-                self._has_history = check.has_old_rows(batch)
-            yield batch
+        yield from self._table.batches()
 
     def warnings(self) -> Iterator[str]:
         topic, count = self._table.topic, self._table.skipped_records
-        if self._has_history:
-            yield (
-                f"{topic} has the changes of a table, so the result may include superseded and deleted rows. "
-                f"For its current rows, add --latest-of {topic}"
-            )
         if self._first_skipped is not None:
             yield f"Records of {topic} that were skipped: {count}. The first: {self._first_skipped.args[0]}"
 

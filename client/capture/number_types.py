@@ -55,3 +55,9 @@ def number_type(declared: object) -> NumberType | None:
 def exact_fraction(text: str) -> float | Decimal:
     """Parse a JSON number as a float, or as a Decimal if a float would lose digits."""
     return number if Decimal(repr(number := float(text))) == Decimal(text) else Decimal(text)
+
+
+class JsonFraction(str):
+    """The original text of a JSON number with a fraction or an exponent, kept so that no digits are lost."""
+
+    __slots__ = ()

@@ -21,6 +21,7 @@ lower generation that it meets afterwards, in other partitions, are superseded, 
 """
 
 from base64 import b64encode
+from collections.abc import Mapping
 from functools import lru_cache
 from typing import Any
 
@@ -45,6 +46,8 @@ PLACEHOLDERS: dict[str, Any] = {
 }
 """Debezium's placeholders for unchanged TOAST values, by type. Other types use ``PLACEHOLDER`` or a list of it."""
 ALL_PLACEHOLDERS = [PLACEHOLDER, [PLACEHOLDER], [PLACEHOLDERS["bytea"]], *PLACEHOLDERS.values()]
+ALL_PLACEHOLDERS += PLACEHOLDER.encode(), [PLACEHOLDER.encode()]  # in Avro, or once Base64 is decoded
+_SCALAR_PLACEHOLDERS = frozenset(each for each in ALL_PLACEHOLDERS if not isinstance(each, list))
 
 
 class TableHeader(msgspec.Struct, frozen=True, omit_defaults=True):
@@ -102,3 +105,13 @@ def table_of(headers: tuple[Header, ...]) -> TableHeader | None:
 def parse_names(value: bytes) -> tuple[str, ...]:
     """Decode a header with a list of columns, such as ``ottla.key``. Raises msgspec.MsgspecError."""
     return msgspec.json.decode(value, type=tuple[str, ...])
+
+
+def with_placeholders(row: Mapping[str, Any]) -> tuple[str, ...]:
+    """Return the columns of a row that have one of Debezium's placeholders."""
+    try:
+        if _SCALAR_PLACEHOLDERS.isdisjoint(row.values()):
+            return ()
+    except TypeError:  # an array or an object
+        pass
+    return tuple([name for name, value in row.items() if value in ALL_PLACEHOLDERS])

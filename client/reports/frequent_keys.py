@@ -117,7 +117,7 @@ async def frequent_keys(
         first_ms=min(counts.times, default=None),
         last_ms=max(counts.times, default=None),
         limited_by=limited_by,
-        keys=await _shown(ReadableCodec(SchemaCache(client.cluster)), topic, counts),
+        keys=await _shown(ReadableCodec(SchemaCache(client.cluster), "key"), topic, counts),
     )
 
 

@@ -1,6 +1,7 @@
 """Records in Avro, written and read by fastavro."""
 
 import json
+from collections.abc import Callable
 from functools import lru_cache, partial
 from io import BytesIO
 from typing import Any
@@ -21,6 +22,19 @@ from .codec import KnownSchema, RecordFormatCodec
 @lru_cache(maxsize=1_000)
 def _parsed(text: str) -> Any:
     return fastavro.parse_schema(json.loads(text))
+
+
+def plain_reader(text: str) -> Callable[[bytes], Any]:
+    """Return the function that decodes a value by its writer's schema, and refuses bytes that follow it."""
+    schema = _parsed(text)
+
+    def read(data: bytes) -> Any:
+        found = fastavro.schemaless_reader(source := BytesIO(data), schema, None)
+        if left := len(data) - source.tell():
+            raise ValueError(f"{left} bytes follow its last field")
+        return found
+
+    return read
 
 
 class AvroFormat(RecordFormatCodec[Any]):

@@ -10,15 +10,17 @@ import copy
 import logging
 from abc import ABC, abstractmethod
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Any, Literal, NamedTuple, TypeVar
 
 from ottla.log.batch.varints import decode_varint
-from ottla.protocol.schemas import PREFIX_SIZE, context_of, id_in, in_context, prefix_of
+from ottla.protocol.message import pieces
+from ottla.protocol.schemas import MAGIC, PREFIX_SIZE, context_of, id_in, in_context, prefix_of, without_context
 
 from ..administration.schemas import SchemaIncompatible, SchemaNotFound, ask_registry
 from ..cluster.metadata import UNCHECKED_MIN, Cluster
 from ..cluster.moves import Move, SiteListener
-from ..errors import ConfigError
+from ..errors import ConfigError, NotAuthorized
 from ..serializers import ClusterCodec, Codec, NeedsCluster, UnencodableRecord, Unframed
 
 log = logging.getLogger("ottla.client")
@@ -28,6 +30,8 @@ log = logging.getLogger("ottla.client")
 
 TYPE_DEFAULT = "AVRO"
 NOT_FOUND = 40403
+LOOKUPS_MAX = 50
+"""The most schemas that are requested concurrently."""
 
 
 class KnownSchema(NamedTuple):
@@ -51,6 +55,15 @@ class Reference(NamedTuple):
     version: int
 
 
+def is_foreign(versions: Iterable[Mapping[str, Any]], topic: str) -> bool:
+    """Return whether a schema with these versions belongs only to other topics, and so to no key of ``topic``.
+
+    A subject that is named after a record, and not after a topic, may belong to any.
+    """
+    subjects = {without_context(each["subject"]) for each in versions}
+    return bool(subjects) and f"{topic}-key" not in subjects and all(it.endswith(("-key", "-value")) for it in subjects)
+
+
 class SchemaCache:
     """A cache of the registry's schemas. An id is immutable, so each is fetched once. "Not found" is never cached.
 
@@ -64,16 +77,21 @@ class SchemaCache:
         self._colliding: dict[int, set[str]] = {}  # the topics for which such an id was fetched
         self._conflicts: dict[int, str] = {}
         self._doubted: set[int] = set()  # a failover may have lost these ids, and the successor uses them again
+        self._of_keys: set[tuple[str, int]] = set()  # the ids that the keys of each topic can have
 
     def listen(self, listener: SiteListener) -> None:
         self._cluster.succession.listen(listener)
 
     def site_changed(self, move: Move | None) -> None:
         if move is not None and not move.is_lossless:
-            self._doubted = set(self._known)
+            self._doubted, self._of_keys = set(self._known), set()
 
     def schema(self, schema_id: int) -> KnownSchema | None:
         return self._known.get(schema_id)
+
+    def key_schema(self, topic: str, schema_id: int) -> KnownSchema | None:
+        """Return a schema that ``learn_keys`` has found to be one of the topic's keys."""
+        return self._known.get(schema_id) if (topic, schema_id) in self._of_keys else None
 
     def knows_topic(self, topic: str) -> bool:
         return self._cluster.known_topic(topic) is not None
@@ -87,7 +105,27 @@ class SchemaCache:
 
         The ids are from records of ``topic``, whose subjects select the registry's schema context.
         """
-        await asyncio.gather(*(self._learn(schema_id, topic) for schema_id in ids if self.lacks(schema_id, topic)))
+        for some in pieces([schema_id for schema_id in ids if self.lacks(schema_id, topic)], LOOKUPS_MAX):
+            await asyncio.gather(*(self._learn(schema_id, topic) for schema_id in some))
+
+    async def learn_keys(self, ids: Iterable[int], topic: str) -> None:
+        """Fetch the schemas that the keys of a topic seem to have, and find out which they can have. Raises OttlaError.
+
+        Other binary keys, such as those of Kafka's LongSerializer, often begin like the id of another topic's schema.
+        """
+        new = [each for each in ids if (topic, each) not in self._of_keys]
+        with suppress(NotAuthorized):  # whoever may read a topic may see its own subjects
+            await self.learn(new, topic)
+        for schema_id in new:
+            if schema_id in self._known and not is_foreign(await self.versions(schema_id), topic):
+                self._of_keys.add((topic, schema_id))
+
+    async def versions(self, schema_id: int) -> list[dict[str, Any]]:
+        """Return the subjects and versions of a schema that the user may see. Raises OttlaError."""
+        with suppress(SchemaNotFound, NotAuthorized):  # as for a schema of another context
+            path = ("schemas", "ids", str(schema_id), "versions")
+            return list(await ask_registry(self._cluster, "GET", *path, query={"deleted": "true"}))
+        return []
 
     def lacks(self, schema_id: int, topic: str) -> bool:
         if schema_id in self._colliding:
@@ -456,3 +494,19 @@ def _unframed(content: bytes, framed: Callable[[], Awaitable[bytes]]) -> Unframe
     unframed = Unframed(bytes(PREFIX_SIZE) + content)
     unframed.framed = framed
     return unframed
+
+
+def may_have_schemas(contents: Sequence[bytes | None]) -> bool:
+    """Return whether any key or value begins with the magic byte that precedes a schema id.
+
+    That byte is zero, so such data sorts first, and ``min`` finds it without a loop in Python.
+    """
+    return min(filter(None, contents), default=b"{")[0] == MAGIC
+
+
+def schema_ids(contents: Sequence[bytes | None]) -> set[int]:
+    """Return the schema ids with which these keys or values seem to begin. Other binary data may yield false ids."""
+    if not may_have_schemas(contents):
+        return set()
+    found = {data[1:PREFIX_SIZE] for data in contents if data and data[0] == MAGIC and len(data) >= PREFIX_SIZE}
+    return {number for each in found if 0 < (number := int.from_bytes(each)) < 1 << 31}

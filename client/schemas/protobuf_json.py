@@ -27,33 +27,6 @@ def shown(content: bytes, written: KnownSchema, *, with_defaults: bool = False) 
     return json.dumps(fields, ensure_ascii=False).encode()
 
 
-def shown_row(content: bytes, written: KnownSchema) -> tuple[bytes, list[str], list[str]]:
-    """Decode a message. Returns (JSON with all fields, names of non-null bytes fields, names of unset fields)."""
-    message = _message(content, written)
-    row = MessageToDict(message, preserving_proto_field_name=True)
-    if message.DESCRIPTOR.file.package == "google.protobuf":  # these have their own JSON forms
-        return json.dumps(row).encode(), [], []
-    defaults, binary = _fields(message.__class__)
-    unset = [name for name in defaults if name not in row]
-    row = defaults | row
-    return json.dumps(row).encode(), [name for name in binary if row[name] is not None], unset
-
-
-@lru_cache(maxsize=100)
-def _fields(kind: Any) -> tuple[dict[str, Any], list[str]]:
-    """Return the JSON value that each field of a message class has when unset, and the names of its bytes fields."""
-    zeros = MessageToDict(kind(), always_print_fields_with_no_presence=True, preserving_proto_field_name=True)
-    fields = kind.DESCRIPTOR.fields
-    binary = [
-        field.name
-        for field in fields
-        if field.type == field.TYPE_BYTES
-        or getattr(field.message_type, "full_name", "") == "google.protobuf.BytesValue"
-        if zeros.get(field.name) != []
-    ]
-    return {field.name: zeros.get(field.name) for field in fields}, binary
-
-
 def _message(content: bytes, written: KnownSchema) -> Any:
     message_indexes, at = read_message_indexes(content, 0)
     return message_class(written, message_indexes).FromString(content[at:])

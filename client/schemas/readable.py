@@ -1,22 +1,26 @@
 """Makes records human-readable: those with a schema are converted to JSON, and all others stay unchanged."""
 
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable
 from contextlib import suppress
-from typing import Any, NamedTuple
+from functools import lru_cache, partial
+from typing import Any
 
 import msgspec
 
+from ottla.common.extras import missing_extra
 from ottla.common.non_finite import encode_json
 from ottla.common.tasks import wait_at_most
-from ottla.protocol.schemas import MAGIC, PREFIX_SIZE, id_in
+from ottla.protocol.schemas import PREFIX_SIZE, id_in
 
 from ..cluster.metadata import Cluster
-from ..errors import OttlaError
+from ..errors import ConfigError, OttlaError
 from ..serializers import ClusterCodec, Codec, FunctionCodec, NeedsCluster
-from .codec import KnownSchema, SchemaCache
+from .codec import KnownSchema, SchemaCache, schema_ids
 
 LEARN_S = 5.0
 """Records are shown as they are if the registry does not respond within this time."""
+LONG_BYTES = 8
+"""Kafka's LongSerializer writes 8 bytes, which often begin like a schema id."""
 
 
 class Readable(NeedsCluster[bytes]):
@@ -33,71 +37,58 @@ class Readable(NeedsCluster[bytes]):
         return FunctionCodec(bytes, bytes)
 
     def bound(self, cluster: Cluster, what: str) -> "ReadableCodec":
-        return ReadableCodec(SchemaCache(cluster), with_branches=self._with_branches)
-
-
-class JsonRow(NamedTuple):
-    """A key or value as JSON for a table. ``blobs`` names its bytes fields, ``unset`` its unset Protobuf fields."""
-
-    data: bytes | None
-    blobs: Sequence[str] = ()
-    unset: Sequence[str] = ()
+        return ReadableCodec(SchemaCache(cluster), what, with_branches=self._with_branches)
 
 
 class ReadableCodec(ClusterCodec[bytes]):
     """A read-only codec that converts Avro, Protobuf and JSON Schema records to plain JSON."""
 
-    def __init__(self, registry: SchemaCache, *, with_branches: bool = False) -> None:
-        self._with_branches = with_branches
-        self._registry = registry
+    def __init__(self, registry: SchemaCache, what: str, *, with_branches: bool = False) -> None:
+        self._registry, self._is_key, self._with_branches = registry, what == "key", with_branches
+        self._topic = ""
 
     def for_topic(self, topic: str) -> Any:
         raise NotImplementedError("this codec only reads")
 
     async def learn(self, contents: Iterable[bytes | None], topic: str = "") -> bool:
         """Fetch the schemas of these keys or values, ignoring failures. Returns whether any has a known schema."""
-        found = {data[1:PREFIX_SIZE] for data in contents if data and data[0] == MAGIC and len(data) >= PREFIX_SIZE}
-        ids = [int.from_bytes(each, "big") for each in found]
+        ids, self._topic = schema_ids(list(contents)), topic
+        learn = self._registry.learn_keys if self._is_key else self._registry.learn
         with suppress(OttlaError):
-            await wait_at_most(LEARN_S, self._registry.learn(ids, topic))
+            await wait_at_most(LEARN_S, learn(ids, topic))
         return any(self._registry.schema(each) is not None for each in ids)
 
     def decode(self, data: bytes, /) -> bytes:
-        """Convert a key or value that has a schema id to JSON. Other or undecodable data is returned unchanged."""
-        schema_id = id_in(data)
-        written = None if schema_id is None else self._registry.schema(schema_id)
-        if written is None:
-            return data
-        try:
-            return shown(data[PREFIX_SIZE:], written, with_branches=self._with_branches)
-        except Exception:  # foreign bytes that happen to begin like a record with a schema
-            return data
-
-    def row(self, data: bytes | None) -> JsonRow:
-        """Convert a key or value to JSON for a table row, including Protobuf fields that have their default value."""
-        schema_id = None if data is None else id_in(data)
-        written = None if schema_id is None else self._registry.schema(schema_id)
-        if data is None or written is None:
-            return JsonRow(data)
-        try:
-            return _row(data[PREFIX_SIZE:], written)
-        except Exception:  # as in decode
-            return JsonRow(data)
+        """Convert a key or value of the batch that ``learn`` has seen last."""
+        may_be_long = self._is_key and len(data) == LONG_BYTES
+        schema = partial(self._registry.key_schema, self._topic) if may_be_long else self._registry.schema
+        with suppress(ConfigError):
+            return readable(data, schema, with_branches=self._with_branches)
+        return data
 
 
-def _row(content: bytes, written: KnownSchema) -> JsonRow:
-    if written.kind == "PROTOBUF":
-        from .protobuf_json import shown_row
+def readable(data: bytes, schema: Callable[[int], KnownSchema | None], *, with_branches: bool = False) -> bytes:
+    """Convert a key or value that has a schema id to JSON. Other or undecodable data is returned unchanged.
 
-        return JsonRow(*shown_row(content, written))
-    if written.kind != "AVRO":
-        return JsonRow(shown(content, written))
-    from .avro import AvroFormat
+    Raises ConfigError if the library of its format is missing.
+    """
+    if (schema_id := id_in(data)) is None or (written := schema(schema_id)) is None:
+        return data
+    try:
+        return shown(data[PREFIX_SIZE:], written, with_branches=with_branches)
+    except ModuleNotFoundError as error:
+        raise missing_extra(f"the module {error.name}", written.kind.lower()) from error
+    except Exception:  # foreign bytes that happen to begin like a record with a schema
+        return data
 
-    found = AvroFormat(None, "").decode(content, written)
-    if not isinstance(found, dict):
-        return JsonRow(encode_json(found))
-    return JsonRow(encode_json(found), [name for name, value in found.items() if isinstance(value, bytes)])
+
+@lru_cache(maxsize=1_000)
+def _avro_reader(text: str, with_branches: bool, with_uuid_text: bool) -> Callable[[bytes], Any]:
+    from .avro import plain_reader
+    from .avro_branches import branch_reader, with_uuids_as_text
+
+    read = branch_reader(text) if with_branches else None
+    return read or plain_reader(with_uuids_as_text(text) if with_uuid_text else text)
 
 
 def shown(
@@ -115,13 +106,7 @@ def shown(
     with ``with_uuid_text``, an Avro UUID keeps its stored text. Otherwise it is normalized, as sinks have stored it.
     """
     if written.kind == "AVRO":
-        from .avro import AvroFormat
-        from .avro_branches import branch_reader, with_uuids_as_text
-
-        read = branch_reader(written.text) if with_branches else None
-        if with_uuid_text:
-            written = KnownSchema("AVRO", with_uuids_as_text(written.text))
-        return encode_json(AvroFormat(None, "").decode(content, written) if read is None else read(content))
+        return encode_json(_avro_reader(written.text, with_branches, with_uuid_text)(content))
     if written.kind == "PROTOBUF":
         from .protobuf_json import shown as shown_message
 

@@ -37,9 +37,9 @@ from ..cluster.metadata import Cluster
 from ..consume.offsets import list_offsets
 from ..errors import NotAuthorized, OttlaError
 from ..records import ConsumerRecord
-from .codec import KnownSchema, SchemaCache
+from .codec import KnownSchema, SchemaCache, is_foreign
 from .key_placement import KeyPlacement, SampledKey, placement_of
-from .readable import LEARN_S, shown
+from .readable import LEARN_S, LONG_BYTES, shown
 
 Part = Literal["key", "value"]
 PARTS: tuple[Part, Part] = ("key", "value")
@@ -54,8 +54,6 @@ PLAIN_SAMPLE_S = 60.0
 OPTIONAL_S, REGISTRY_S = 1.0, 12.0
 """The wait for the registry if it only decides about a warning, and if it decides about the encoding."""
 CACHED_MAX = 1_000
-LONG_BYTES = 8
-"""Kafka's LongSerializer writes 8 bytes, which often begin like a schema id."""
 
 
 class SchemaLabel(NamedTuple):
@@ -130,7 +128,6 @@ class SchemaLabels:
     """Looks up schemas by id, together with their subjects and versions."""
 
     def __init__(self, cluster: Cluster, topic: str) -> None:
-        self._cluster = cluster
         self._topic = topic
         self.schemas = SchemaCache(cluster)
         self._versions: dict[int, list[dict[str, Any]]] = {}
@@ -141,11 +138,7 @@ class SchemaLabels:
         await self.schemas.learn(new, self._topic)
         for schema_id in new:
             if self.schemas.schema(schema_id) is not None:
-                versions = []
-                with suppress(SchemaNotFound, NotAuthorized):  # as for a schema of another context
-                    path = ("schemas", "ids", str(schema_id), "versions")
-                    versions = await ask_registry(self._cluster, "GET", *path, query={"deleted": "true"})
-                self._versions[schema_id] = versions
+                self._versions[schema_id] = await self.schemas.versions(schema_id)
 
     def label(self, schema_id: int, part: Part) -> SchemaLabel:
         """Return the label of a schema that ``learn`` has seen. Of several subjects, it names the topic's own."""
@@ -159,9 +152,14 @@ class SchemaLabels:
         )
         return SchemaLabel(schema_id, schema.kind, found.get("subject"), found.get("version"))
 
+    def is_long(self, data: bytes, part: Part) -> bool:
+        """Return whether data is a key of Kafka's LongSerializer that begins like the id of another topic's schema."""
+        is_like = part == "key" and len(data) == LONG_BYTES
+        return is_like and is_foreign(self._versions.get(id_in(data) or 0, ()), self._topic)
+
     def decode(self, data: bytes, part: Part) -> tuple[bytes, SchemaLabel | None]:
         """Return data as JSON, with its label. If it has no schema id, or cannot be decoded, it stays unchanged."""
-        if not (schema_id := id_in(data)):
+        if not (schema_id := id_in(data)) or self.is_long(data, part):
             return data, None
         label = self.label(schema_id, part)
         if (schema := self.schemas.schema(schema_id)) is None:

@@ -1,18 +1,22 @@
 """Reading and writing records with the schemas of the registry."""
 
-from ..schemas.codec import BoundCodec, KnownSchema, RecordFormatCodec, SchemaCache, record_format
+from ..schemas.codec import BoundCodec, KnownSchema, RecordFormatCodec, SchemaCache, record_format, schema_ids
 from ..schemas.from_json import JsonWriter, newest_writer
-from ..schemas.readable import JsonRow, Readable, ReadableCodec
+from ..tables.connect_format import with_tombstones
+from ..tables.json_records import ADDED_HEADERS, Form, as_json, learn_schemas
 
 __all__ = [
+    "ADDED_HEADERS",
     "BoundCodec",
-    "JsonRow",
+    "Form",
     "JsonWriter",
     "KnownSchema",
-    "Readable",
-    "ReadableCodec",
     "RecordFormatCodec",
     "SchemaCache",
+    "as_json",
+    "learn_schemas",
     "newest_writer",
     "record_format",
+    "schema_ids",
+    "with_tombstones",
 ]

@@ -1,13 +1,17 @@
 """Topics as Arrow tables, for data frames, ``ottla sql`` and the Parquet sinks.
 
-The modules of this package import pyarrow, which nodes must not load. So import them late, after ``require_arrow``.
+The decoder, from ``values`` to ``json_records``, also serves all sinks. The other modules import pyarrow, which nodes
+must not load. So import those late, after ``require_arrow``.
 
 =================  =====================================================================================================
 ``values``         the Python values that records are decoded to, and their JSON text
-``field_types``    the types of fields: inference, merging, and their Arrow types
-``cells``          parses text by a type, and fits values into the cells of a column
-``formats``        decodes a record by its format: JSON, JSON Schema, Avro, Protobuf, or a row of a database
-``number_header``  writes and reads the header that declares decimals and floats in JSON
+``field_types``    the types of fields: inference and merging
+``parsing``        parses text by a type
+``formats``        decodes a record by its format: JSON, JSON Schema, Avro, Protobuf, Kafka Connect's, or a database row
+``json_records``   converts records to JSON for sinks and transforms, with their types in headers
+``arrow_types``    the Arrow types of field types
+``cells``          fits values into the cells of a column
+``number_header``  writes the header that declares decimals and floats in JSON
 ``layout``         the columns of a table, and their inference from records
 ``conversion``     turns the records of a partition into an Arrow record batch
 ``scan``           offset ranges of a topic, and reading them

@@ -3,8 +3,8 @@
 The general path decodes each value to Python, and fits each field into its column. What does not fit goes as JSON into
 ``_rest``, as the whole top-level field, so that the columns and ``_rest`` together have all that the record has.
 
-The fast path is for plain JSON objects. It gives the joined values to pyarrow's JSON reader, and must have the same
-result as the general path. That reader ignores the bounds of records, so msgspec first checks that each value is one
+The fast path is for JSON objects. It gives the joined values to pyarrow's JSON reader, and must have the same result
+as the general path. That reader ignores the bounds of records, so msgspec first checks that each value is one
 object. The reader also rounds large integers in a column of floats, so a batch with a float of at least 2**53 takes the
 general path. So does a batch that the reader refuses, for example because of an unknown field.
 """
@@ -21,11 +21,14 @@ import pyarrow.json
 
 from ..records import RecordColumns, filter_records
 from ..serializers import UndecodableRecord
-from .cells import column_of, given_parser, has_large_number, variants_of, with_parsed
-from .field_types import FieldType, arrow_type
+from .arrow_types import arrow_type
+from .cells import column_of, has_large_number, variants_of
+from .connect_format import may_be_wrapped, may_have_placeholders
+from .field_types import FieldType
 from .formats import DESCRIBING_HEADERS, VALUE, FormatDecoder, Row, SchemaById
 from .layout import RECORD_COLUMNS, TableColumn, TableLayout, text_fields
-from .value_format import NOTES
+from .parsing import given_parser, with_parsed
+from .value_format import NOTES, UNCHANGED
 from .values import json_text
 
 JSON_CHUNK_RECORDS = 4096
@@ -115,7 +118,8 @@ class RowConverter:
             name in DESCRIBING_HEADERS for each in set(records.headers) for name, _ in each
         ):
             return None
-        values = records.values
+        if (values := self._decoder.plain_json(records.values)) is None:
+            return None
         chunks = (values[start : start + JSON_CHUNK_RECORDS] for start in range(0, len(values), JSON_CHUNK_RECORDS))
         try:
             table = pa.concat_tables(_parse_objects(chunk, self._json_options) for chunk in chunks)
@@ -168,7 +172,7 @@ class RowConverter:
     def _add_unknown(self, row: Row, index: int, rest: Rest) -> None:
         """Add the row's fields that have no column to ``_rest``. A name that is taken gets underscores as a suffix."""
         for name, note in row.pop(NOTES, {}).items():
-            if self._has_rest or name != "_unchanged" or any(each.field in note for each in self._columns):
+            if self._has_rest or name != UNCHANGED or any(each.field in note for each in self._columns):
                 rest[index][name] = note
         for field, value in row.items() if self._has_rest else ():
             if value is not None and field not in self._fields:
@@ -261,6 +265,8 @@ def _parse_objects(values: list[Any], options: pyarrow.json.ParseOptions) -> pa.
     data = b"\n".join([*values, b""])
     if not data.isascii():
         data.decode()
+    if may_be_wrapped(data) or may_have_placeholders(data):
+        raise ValueError("only the general path decodes them")
     reading = pyarrow.json.ReadOptions(use_threads=False, block_size=len(data) + 1)
     return pyarrow.json.read_json(pa.BufferReader(data), reading, options)
 

@@ -9,9 +9,9 @@ from typing import Any
 
 from ..capture.table_headers import TableHeader
 from . import field_types as types
-from .cells import Convert, by_type, parser, with_parsed
 from .field_types import FieldType
-from .value_format import NOTES
+from .parsing import Convert, by_type, parser, with_parsed
+from .value_format import NOTES, UNCHANGED
 from .values import JsonText, parse_json
 
 _MONEY = types.decimal_of(19, 2)
@@ -35,6 +35,9 @@ _POSTGRES = {
     "time without time zone": types.TIME,
 }
 """All other types are text."""
+_POSTGRES_NAMES = {kind.kind: name for name, kind in _POSTGRES.items() if name not in ("oid", "money", "json", "jsonb")}
+_POSTGRES_NAMES |= {"string": "text", "float32": "double precision", "uint64": "numeric"}
+_POSTGRES_NAMES |= dict.fromkeys(("int32", "uint32"), "bigint")
 _SIZE = re.compile(r"\(([0-9]+)(?:,(-?[0-9]+))?\)")
 _ELEMENT = re.compile(r'(?:"((?:[^"\\]|\\.)*)"|([^"{},]+))(?:,|\Z)', re.DOTALL)
 _AMOUNT = re.compile(r"([^0-9]*)([0-9](?:[0-9.,'\u2019\s]*?[0-9])??)(?:[.,]([0-9]{2}))?([^0-9]*)")
@@ -52,14 +55,16 @@ def database_format(
     """
     columns = table.columns if table else {}
     is_typed = table is not None and table.dialect == "postgresql"
-    known = {name: _column(declared) if is_typed else _sqlite_column(declared) for name, declared in columns.items()}
+    known = {
+        name: postgres_column(declared) if is_typed else _sqlite_column(declared) for name, declared in columns.items()
+    }
     parsers = {name: parse for name, (_, parse) in known.items() if parse and name not in as_text}
     parsers |= dict.fromkeys(blobs, by_type({str: lambda text: b64decode(text, validate=True)}))
     parsers |= dict.fromkeys(nulls, by_type({type(None): lambda _: _JSON_NULL}))
 
     def parse_row(row: dict[Any, Any]) -> Any:
         if not row.keys() >= columns.keys():
-            row[NOTES] = {"_unchanged": [name for name in columns if name not in row]}
+            row[NOTES] = {UNCHANGED: [name for name in columns if name not in row]}
         return with_parsed(row, parsers)
 
     return types.struct_of({name: kind for name, (kind, _) in known.items()}), parse_row
@@ -82,7 +87,7 @@ def _sqlite_column(declared: str) -> tuple[FieldType, Convert | None]:
     return types.NULL, by_type({str: _INFINITIES.__getitem__}) if is_real else None
 
 
-def _column(declared: str) -> tuple[FieldType, Convert | None]:
+def postgres_column(declared: str) -> tuple[FieldType, Convert | None]:
     """Return the field type for a PostgreSQL column type, and the parser of its values if they need one."""
     size = _SIZE.search(declared)
     name = _SIZE.sub("", declared).replace("[]", "")
@@ -98,6 +103,11 @@ def _column(declared: str) -> tuple[FieldType, Convert | None]:
         return kind, None
     element = by_type({str: _json_element}) if name in ("json", "jsonb") else parse
     return types.list_of(kind), by_type({str: lambda text: _array(text, element)})
+
+
+def postgres_name(kind: FieldType) -> str | None:
+    """Return the PostgreSQL type that holds all values of a scalar field type, if there is one."""
+    return _POSTGRES_NAMES.get(kind.kind)
 
 
 def _json_element(text: str) -> Any:

@@ -15,6 +15,7 @@ from ..errors import ConfigError
 from ..schemas.avro_types import record_schema
 from ..typed.annotations import has_fields
 from . import field_types as types
+from .arrow_types import EXTENSION_TYPES
 from .field_types import FieldType
 from .layout import FIELD_KEY, RECORD_COLUMNS
 
@@ -94,7 +95,7 @@ def _given_type(name: str, given: Any) -> FieldType:
 def _from_arrow(name: str, given: pa.DataType) -> FieldType:
     if isinstance(given, pa.BaseExtensionType):
         kind = given.extension_name.removeprefix("arrow.")
-        return FieldType(kind) if kind in types.EXTENSION_TYPES else _from_arrow(name, given.storage_type)
+        return FieldType(kind) if kind in EXTENSION_TYPES else _from_arrow(name, given.storage_type)
     if pa.types.is_dictionary(given):
         return _from_arrow(name, given.value_type)
     if pa.types.is_struct(given):

@@ -8,10 +8,12 @@ from urllib.parse import unquote
 
 from msgspec.structs import replace
 
+from ..capture.connect_types import ConnectSchema
 from ..schemas.codec import KnownSchema
 from . import field_types as types
-from .cells import parser
+from .connect_format import connect_format
 from .field_types import FieldType
+from .parsing import parser
 from .value_format import ValueFormat
 from .values import parse_json
 
@@ -19,14 +21,33 @@ _TYPES = {"boolean": types.BOOL, "integer": types.INT64, "number": types.FLOAT64
 _FORMATS = {"date": types.DATE, "uuid": types.UUID_TYPE, "decimal": types.OPEN_DECIMAL}
 _FORMATS["date-time"] = replace(types.TIMESTAMP, is_open=True)
 """The format ``time`` stays text, since it has an offset from UTC, which no Arrow type for times of day has."""
+_CONNECT_TYPES = {"object": "struct", "float32": "float", "float64": "double", "number": "double", "integer": "int64"}
 
 
 def json_schema_format(schema: KnownSchema) -> ValueFormat:
     """Return the field type and the decoder for records with this JSON Schema."""
     documents = {name: json.loads(text) for name, text in (*schema.others, ("", schema.text))}
+    if '"connect.index"' in schema.text:
+        return connect_format(_connect_schema(documents[""]))
     declared = _type(documents[""], documents, "", (("", ""),))
     parse = parser(declared, coerces=False)
-    return ValueFormat(declared, parse_json if parse is None else lambda data: parse(parse_json(data)))
+    return ValueFormat(
+        declared, parse_json if parse is None else lambda data: parse(parse_json(data)), is_verbatim=True
+    )
+
+
+def _connect_schema(schema: dict[str, Any], field: str = "") -> ConnectSchema:
+    """Return the Connect schema from which Confluent's JsonSchemaConverter derives this JSON Schema."""
+    if len(branches := [each for each in schema.get("oneOf", ()) if each != {"type": "null"}]) == 1:
+        return _connect_schema(branches[0], field)
+    kind = str(schema.get("connect.type", schema.get("type")))
+    parts = sorted(schema.get("properties", {}).items(), key=lambda part: part[1].get("connect.index", 0))
+    fields = [_connect_schema(part, name) for name, part in parts]
+    items = _connect_schema(schema["items"]) if "items" in schema else None
+    parameters = schema.get("connect.parameters", {})
+    return ConnectSchema(
+        _CONNECT_TYPES.get(kind, kind), schema.get("title", ""), field, fields, items, parameters=parameters
+    )
 
 
 def _type(schema: Any, documents: dict[str, Any], document: str, outer: tuple[tuple[str, str], ...]) -> FieldType:

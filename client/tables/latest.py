@@ -7,18 +7,23 @@ removes the rows of earlier generations, and a column that is missing from a rec
 
 from collections import defaultdict
 from collections.abc import Iterator
+from contextlib import suppress
 from operator import attrgetter
 from typing import Any
 
 import msgspec
 
+from ottla.common.dead_letters import CONNECT_HEADER
 from ottla.log.batch.batch_format import Header
+from ottla.protocol.jobs import DEAD_LETTER_HEADER
 
+from ..capture.change_events import DEBEZIUM
 from ..capture.table_headers import (
     ALL_PLACEHOLDERS,
     BLOBS,
     KEY,
     NULLS,
+    TABLE,
     TRUNCATE,
     TableHeader,
     header,
@@ -33,6 +38,27 @@ from .value_format import NOTES
 from .values import json_text, parse_json
 
 _Record = ConsumerRecord[bytes, bytes]
+
+
+def is_captured(records: RecordColumns[bytes, bytes]) -> bool:
+    """Return whether a source has written these records as the changes of a table, under the keys of its rows."""
+    names = [{name for name, _ in headers} for headers in set(records.headers) if not _is_dead_letter(headers)]
+    return any(TABLE in each and not each.isdisjoint((KEY, TRUNCATE)) for each in names)
+
+
+def are_change_events(records: RecordColumns[bytes, bytes]) -> bool:
+    """Return whether the first value of these records, in the form ``events``, is Debezium's event with a key."""
+    for key, value, headers in zip(records.keys, records.values, records.headers, strict=True):
+        if value is not None:
+            with suppress(ValueError, AttributeError):
+                event = (found := parse_json(value)).get("payload", found)
+                return key is not None and is_change_event(event, table_of(headers)) and not _is_dead_letter(headers)
+            break
+    return False
+
+
+def _is_dead_letter(headers: tuple[Header, ...]) -> bool:
+    return any(name.startswith((CONNECT_HEADER, DEAD_LETTER_HEADER)) for name, _ in headers)
 
 
 class NewestRecords:
@@ -52,7 +78,7 @@ class NewestRecords:
     @property
     def origins(self) -> list[tuple[str, str, str]]:
         """The distinct (source, schema, table) of the database rows among the added records, sorted."""
-        return sorted(self._generations)
+        return sorted(self._generations.keys() - {(DEBEZIUM, "", "")})  # a tombstone names no table
 
     def add(self, records: RecordColumns[bytes, bytes]) -> None:
         newest = self._by_partition[records.partition]

@@ -11,7 +11,8 @@ from msgspec.structs import replace
 
 from ..records import RecordColumns
 from . import field_types as types
-from .field_types import FieldType, arrow_type
+from .arrow_types import arrow_type
+from .field_types import FieldType
 from .formats import VALUE, FormatDecoder, Row, SchemaById, row_type
 
 RECORD_COLUMNS = ("_partition", "_offset", "_timestamp", "_key", "_headers", "_deleted", "_rest")
@@ -111,7 +112,7 @@ class LayoutInference:
 
     ``given`` has the types that the user has given; with ``is_complete`` there are no other fields. ``values`` and
     ``keys`` are inferred if they are None: values are split into fields if at least half of them are JSON objects or
-    have a schema, and keys are decoded if all have a schema.
+    have a schema, and keys are decoded if ``key_schema`` has a schema for all.
     """
 
     def __init__(
@@ -122,11 +123,13 @@ class LayoutInference:
         is_complete: bool = False,
         values: ValueKind | None = None,
         keys: KeyKind | None = None,
+        key_schema: SchemaById | None = None,
     ) -> None:
         self._given, self._is_complete, self._values, self._keys = dict(given or {}), is_complete, values, keys
         if values is None and self._given.keys() - {VALUE}:
             self._values = "fields"
         self._decoder = FormatDecoder(schema, text_fields(self._given))
+        self._key_decoder = FormatDecoder(key_schema or schema)
         self._fields: dict[str, FieldType] = {}
         self._key_type: FieldType | None = types.NULL  # None after a key without a schema
         self._with_fields = self._without_fields = 0
@@ -177,7 +180,7 @@ class LayoutInference:
         for key in dict.fromkeys(keys).keys() - {None}:
             assert key is not None
             with suppress(ValueError):
-                value, declared = self._decoder.framed(key)
+                value, declared = self._key_decoder.framed(key)
                 found[declared].append(value)
                 continue
             if self._keys is None:

@@ -1,4 +1,4 @@
-"""Writes and parses the header ``ottla.types``, which declares decimal and float columns. See ``number_types``."""
+"""Writes the header ``ottla.types``, which declares decimal and float columns. See ``number_types``."""
 
 import math
 from collections.abc import Mapping, Sequence
@@ -9,13 +9,10 @@ from typing import Any
 import msgspec
 import pyarrow as pa
 import pyarrow.compute as pc
-from msgspec.structs import replace
 
 from ottla.log.batch.batch_format import Header
 
-from ..capture.number_types import TYPES, number_type
-from . import field_types as types
-from .field_types import FieldType
+from ..capture.number_types import TYPES
 from .frames import Column
 
 
@@ -78,21 +75,3 @@ def _of_numbers(cells: Sequence[Any]) -> str | None:
     if Decimal in classes:
         return "decimal"
     return "float64" if any(type(cell) is float and not math.isfinite(cell) for cell in cells) else None
-
-
-def declared_type(declared: Any, depth: int = 0, *, has_floats: bool = True) -> FieldType:
-    """Convert a decoded ``ottla.types`` header, or a part of it, to a type. ``types.NULL`` means: infer the type."""
-    match declared if depth < types.DEPTH_MAX else None:
-        case dict():
-            fields = {name: declared_type(inner, depth + 1, has_floats=has_floats) for name, inner in declared.items()}
-            kind = replace(types.struct_of(fields, is_open=True), takes_text=True)
-            return kind if set(fields.values()) - {types.NULL} else types.NULL
-        case [inner]:
-            item = declared_type(inner, depth + 1, has_floats=has_floats)
-            return item if item.kind == "null" else types.list_of(item)
-        case ["string", inner]:  # a map of floats must stay a struct, as it is in the records without the header
-            item = declared_type(inner, depth + 1, has_floats=False)
-            return item if item.kind == "null" else types.map_of(types.STRING, item)
-    if (number := number_type(declared)) is not None and number.kind == "decimal":
-        return replace(types.decimal_of(*number.size) if number.size else types.OPEN_DECIMAL, takes_text=True)
-    return types.FLOAT64 if number and has_floats else types.NULL

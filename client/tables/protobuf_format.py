@@ -13,8 +13,8 @@ from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.json_format import MessageToDict
 
 from . import field_types as types
-from .cells import Convert, parser
 from .field_types import FieldType
+from .parsing import Convert, parser
 from .value_format import NOTES, ValueFormat
 from .values import EPOCH, NANOS, DayNanos, EpochDays, JsonText, UtcNanos
 
@@ -76,7 +76,11 @@ def protobuf_format(kind: Any) -> ValueFormat:
             found[NOTES] = {"_protobuf": data}
         return found
 
-    return ValueFormat(_message_type(kind.DESCRIPTOR, ()), decode)
+    def unset(data: bytes) -> list[str]:
+        present = {field.name for field, _ in kind.FromString(data).ListFields()}
+        return [field.name for field in kind.DESCRIPTOR.fields if field.name not in present]
+
+    return ValueFormat(_message_type(kind.DESCRIPTOR, ()), decode, unset=unset)
 
 
 def _is_repeated(field: FieldDescriptor) -> bool:

@@ -22,8 +22,8 @@ import msgspec
 from ..schemas.codec import BoundCodec, KnownSchema, RecordFormatCodec
 from ..serializers import AnyCodec, JsonCodec, codec_for
 from ..typed.annotations import has_fields, is_pydantic
-from .cells import Convert
 from .frames import Float32, MapEntries, shortest
+from .parsing import Convert
 from .values import (
     EPOCH,
     NANOS,

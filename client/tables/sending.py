@@ -28,10 +28,10 @@ from ..produce.appender import encode_with
 from ..produce.encoding import EncodedColumns, OutgoingColumns, RecordEncoding
 from ..records import timestamp_error
 from ..serializers import JsonCodec, UnencodableRecord, codec_for
-from .cells import Convert
 from .frames import Column, Float32, check_schema, from_array, from_object, is_plain, open_frame, shortest
 from .layout import FIELD_KEY, RECORD_COLUMNS
 from .number_header import types_headers
+from .parsing import Convert
 from .row_codecs import RowCodec, as_json, row_codec, schema_text
 from .table import Table
 from .values import DayNanos, JsonText, LocalNanos, UtcNanos

@@ -3,7 +3,8 @@
 Opening a table fixes its offsets, and infers its columns from a sample: the first and the last records of each
 partition. Every read then fetches the same offsets again, and converts them one chunk at a time, so its memory does not
 grow with the topic. A table with ``latest`` instead reads all records when it opens, keeps the newest of each key, and
-infers its columns from all of these.
+infers its columns from all of these. That is the default for a captured database table, which the topic's first records
+show. Debezium's change events then become the rows that they describe, if their types are known.
 """
 
 import asyncio
@@ -11,28 +12,33 @@ import logging
 from collections import Counter
 from collections.abc import AsyncGenerator, Callable, Generator, Iterable, Mapping, Sequence
 from contextlib import aclosing, contextmanager, suppress
+from functools import partial
 from typing import TYPE_CHECKING, Any, Self
 
 import pyarrow as pa
 
-from ottla.protocol.message import pieces
 from ottla.protocol.offsets import EARLIEST
 
 from ..administration.connect_topics import connect_access, descriptions_through_node
 from ..administration.schemas import SchemaNotFound
 from ..capture.captured_tables import TABLES_TOPIC, CapturedTable, current_topic_id, inherited_ids, parse_captured
+from ..capture.change_events import unwrap
+from ..capture.connect_types import Undetermined
 from ..cluster.metadata import Cluster
 from ..consume.arguments import check_whole, chosen_partitions
 from ..consume.reader import Decoding, OnError
 from ..errors import ConfigError, NotAuthorized, OttlaError
 from ..records import RecordColumns
 from ..schemas.codec import SchemaCache
+from ..serializers import UndecodableRecord
+from .connect_format import with_tombstones
 from .conversion import RowConverter
 from .database_format import database_format
 from .field_types import NUMBERS_AS_TEXT_WARNING
-from .formats import schema_format, schema_ids
+from .formats import schema_format
 from .given_types import given_types
-from .latest import NewestRecords
+from .json_records import as_json, learn_schemas
+from .latest import NewestRecords, are_change_events, is_captured
 from .layout import KeyKind, LayoutInference, TableLayout, ValueKind, numbers_as_text
 from .scan import TableBound, TableEnds, TopicRanges, find_ranges, parse_bound, read_range
 from .time_order import TimeOrderCheck
@@ -45,8 +51,9 @@ log = logging.getLogger("ottla.client")
 
 SAMPLE = 1000
 """The sample size if ``sample`` is None but the table's range has no values, so that the whole topic is sampled."""
-LOOKUPS_MAX = 50
-"""The most schemas that are requested concurrently."""
+FIRST_RECORDS = 16
+"""This many records at each end of a partition show whether a topic has the changes of a database table."""
+HISTORY_HINT = "Give latest=False to read the change events themselves."
 _VALUES: dict[Any, ValueKind | None] = {None: None, dict: "fields", str: "text", bytes: "bytes"}
 _KEYS: dict[Any, KeyKind | None] = {None: None, str: "text", bytes: "bytes", int: "int"}
 Chunk = RecordColumns[bytes, bytes]
@@ -70,7 +77,7 @@ class Table:
         partitions: Iterable[int] | None,
         columns: Iterable[str] | Mapping[str, Any] | None,
         schema: Any,
-        latest: bool | str,
+        latest: bool | str | None,
         key: type | None,
         value: type | None,
         sample: int | None,
@@ -91,10 +98,11 @@ class Table:
             self._given.fields.update(given_types(columns).fields)
         self._kinds = _VALUES[value], _KEYS[key]
         self._registry = SchemaCache(cluster)
-        self._requested: set[int] = set()
+        self._key_schema = partial(self._registry.key_schema, topic)
         self._opening = asyncio.Lock()
         self._opened: tuple[TopicRanges, TableLayout] | None = None
         self._newest: list[Chunk] | None = None
+        self._unwraps = False
         self._report = _Report(topic, on_error)
 
     def __await__(self) -> Generator[Any, None, Self]:
@@ -201,32 +209,38 @@ class Table:
             async with aclosing(read_range(self._cluster, ranges, partition, offsets)) as chunks:
                 async for chunk in chunks:
                     self._on_progress(done + chunk.offsets[-1] + 1 - offsets.start, total)
-                    yield chunk
+                    yield self._with_tombstones(chunk)
             done += len(offsets)
         self._on_progress(total, total)
 
+    def _with_tombstones(self, chunk: Chunk) -> Chunk:
+        return with_tombstones(chunk) if self._kinds[0] in (None, "fields") else chunk
+
     async def _learn(self, chunk: Chunk, values: ValueKind | None, keys: KeyKind | None) -> None:
-        """Fetch the registry schemas that a chunk refers to. Each id is requested only once, even if it is unknown."""
-        ids = schema_ids(chunk.values) if values in (None, "fields") else set()
-        ids |= schema_ids(chunk.keys) if keys in (None, "schema") else set()
-        missing = sorted(ids - self._requested)
-        for some in pieces(missing, LOOKUPS_MAX):
-            await self._registry.learn(some, self.topic)
-        self._requested.update(missing)
+        """Fetch the registry schemas that a chunk refers to."""
+        await learn_schemas(self._registry, chunk, keys=keys in (None, "schema"), values=values in (None, "fields"))
 
     # --- inference ----------------------------------------------------------------------------------------------------
 
     async def _infer(self, ranges: TopicRanges) -> TableLayout:
+        if self._latest is not False:
+            await self._look_for_changes(ranges)
         values, keys = self._kinds
         inference = LayoutInference(
-            self._registry.schema, self._given.fields, is_complete=self._given.is_complete, values=values, keys=keys
+            self._registry.schema,
+            self._given.fields,
+            is_complete=self._given.is_complete,
+            values=values,
+            keys=keys,
+            key_schema=self._key_schema,
         )
         has_seen_all = bool(self._latest) or self._sample is None
         await self._observe(self._all(ranges) if has_seen_all else self._sampled(ranges), inference)
         if not inference.has_values:  # the columns of a quiet hour are those of the topic
-            await self._observe(
-                self._sampled(await find_ranges(self._cluster, self.topic, None, None, None)), inference
-            )
+            whole = await find_ranges(self._cluster, self.topic, None, None, None)
+            if self._latest is not False:
+                await self._look_for_changes(whole)
+            await self._observe((await self._unwrapped(chunk) async for chunk in self._sampled(whole)), inference)
         if not inference.has_values and values in (None, "fields"):
             await self._declare(ranges, inference)
         for name in inference.unseen_fields():
@@ -235,13 +249,45 @@ class Table:
         is_small = all(len(each) <= 2 * (self._sample or 0) for each in ranges.ranges.values())
         return inference.layout(has_seen_all=has_seen_all or is_small)
 
+    async def _look_for_changes(self, ranges: TopicRanges) -> None:
+        """Find out whether the topic has the changes of a database table, and whether they are events with types."""
+        async with aclosing(self._sampled(ranges, FIRST_RECORDS)) as chunks:
+            async for chunk in chunks:
+                self._latest = self._latest or is_captured(chunk) or None
+                if not any(chunk.values):
+                    continue
+                if self._kinds[0] in (None, "fields") and are_change_events(events := await self._events(chunk)):
+                    self._latest = self._latest or True
+                    with suppress(Undetermined):
+                        self._unwraps = bool(unwrap(events, declares_table=True, bad={}).offsets)
+                return
+
+    async def _events(self, chunk: Chunk) -> Chunk:
+        await self._learn(chunk, None, None)
+        return as_json(chunk, self._registry, "events")
+
+    async def _unwrapped(self, chunk: Chunk) -> Chunk:
+        """Convert change events to rows, handling invalid ones according to ``on_error``."""
+        if not self._unwraps:
+            return chunk
+        bad: dict[int, str] = {}
+        try:
+            rows = unwrap(await self._events(chunk), declares_table=True, bad=bad)
+        except Undetermined as cause:
+            raise ConfigError(f"the rows of {self.topic} cannot be read: {cause}", hint=HISTORY_HINT) from None
+        for index, reason in bad.items():
+            error = UndecodableRecord(self.topic, chunk.partition, chunk.offsets[index], "value", ValueError(reason))
+            error.hint = HISTORY_HINT
+            self._report.skip(error)
+        return rows
+
     async def _declare(self, ranges: TopicRanges, inference: LayoutInference) -> None:
         """For a topic with no values to sample, take the columns from its schema, or else a CDC table definition."""
         try:
             inference.declare(schema_format((await self._registry.newest(f"{self.topic}-value"))[1]).declared)
         except SchemaNotFound, NotAuthorized:
             for table in await self._captured(ranges):
-                if not table.has_envelope:
+                if not table.has_envelope or self._latest is not False:
                     inference.declare(database_format(table.header, (), (), ())[0])
 
     async def _observe(self, chunks: AsyncGenerator[Chunk], inference: LayoutInference) -> None:
@@ -252,7 +298,7 @@ class Table:
 
     async def _all(self, ranges: TopicRanges) -> AsyncGenerator[Chunk]:
         keys = self._kinds[1]
-        schemas = self._registry.schema if keys is None else lambda _: None
+        schemas = self._key_schema if keys is None else lambda _: None
         newest = NewestRecords(schemas, merges=self._latest == "merge") if self._latest else None
         async with aclosing(self._scan(ranges)) as chunks:
             async for chunk in chunks:
@@ -260,7 +306,7 @@ class Table:
                     yield chunk
                 else:
                     await self._learn(chunk, "bytes", keys)
-                    newest.add(chunk)
+                    newest.add(await self._unwrapped(chunk))
         if newest is not None:
             self._newest = list(newest.chunks())
             await self._warn_of_missing_rows(ranges, newest.origins)
@@ -300,15 +346,15 @@ class Table:
                 async for chunk in chunks:
                     yield chunk.values
 
-    async def _sampled(self, ranges: TopicRanges) -> AsyncGenerator[Chunk]:
+    async def _sampled(self, ranges: TopicRanges, sample: int = 0) -> AsyncGenerator[Chunk]:
         """Iterate over a sample of each partition: its first records and its last records."""
-        sample = self._sample or SAMPLE
+        sample = sample or self._sample or SAMPLE
         for partition, offsets in ranges.ranges.items():
             async with aclosing(
                 read_range(self._cluster, ranges, partition, offsets, sample, is_sample=True)
             ) as chunks:
                 async for chunk in chunks:
-                    yield chunk
+                    yield self._with_tombstones(chunk)
 
     def _checked(self, layout: TableLayout) -> TableLayout:
         names = layout.schema().names
@@ -339,17 +385,20 @@ class _Report:
         rows, errors, unfit = converter.convert(chunk)
         reported = self._reported.get(chunk.partition, -1)
         for error in (each for each in errors if each.offset > reported):
-            if self._on_error == "raise":
-                raise error
-            if self._on_error != "skip":
-                self._on_error(error)
-            self.skipped += 1
-            self._first_error = self._first_error or error
+            self.skip(error)
         for names in (names for offset, names in unfit.items() if offset > reported):
             self.unfit += 1
             self._names.update(name for name in names if name in self._names or len(self._names) < 100)
         self._reported[chunk.partition] = max(reported, chunk.offsets[-1])
         return rows
+
+    def skip(self, error: UndecodableRecord) -> None:
+        if self._on_error == "raise":
+            raise error
+        if self._on_error != "skip":
+            self._on_error(error)
+        self.skipped += 1
+        self._first_error = self._first_error or error
 
     def log_warnings(self, *, has_rest: bool) -> None:
         (skipped, unfit), self._logged = self._logged, (self.skipped, self.unfit)
@@ -377,8 +426,8 @@ def _check(latest: Any, key: Any, value: Any, sample: Any, on_error: OnError) ->
     Decoding(on_error=on_error).check()
     if sample is not None:
         check_whole("sample", sample)
-    if not isinstance(latest, bool) and latest != "merge":
-        raise ConfigError(f"latest is {latest!r:.100}.", hint='Give True, False or "merge".')
+    if not isinstance(latest, bool | None) and latest != "merge":
+        raise ConfigError(f"latest is {latest!r:.100}.", hint='Give True, False, "merge" or None.')
     if key not in tuple(_KEYS):
         raise ConfigError(f"key is {key!r:.100}.", hint="Give str, bytes or int. Keys with a schema need nothing.")
     if value not in tuple(_VALUES):

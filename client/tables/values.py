@@ -7,8 +7,10 @@ subclasses are never taken for plain integers or text.
 
 import json
 import math
+import struct
 from base64 import b64encode
 from collections.abc import Callable
+from contextlib import suppress
 from datetime import date, datetime, timedelta
 from decimal import Decimal
 from typing import Any
@@ -16,15 +18,12 @@ from uuid import UUID
 
 import msgspec
 
+from ..capture.number_types import JsonFraction as JsonFraction
+
 NANOS = 10**9
 DAY_NANOS = 86_400 * NANOS
 EPOCH = datetime(1970, 1, 1)
-
-
-class JsonFraction(str):
-    """The original text of a JSON number with a fraction or an exponent, kept so that no digits are lost."""
-
-    __slots__ = ()
+_FLOAT32 = struct.Struct("<f")  # unlike the native format, it refuses an overflow
 
 
 class JsonText(str):
@@ -100,6 +99,21 @@ def json_text(value: Any) -> str:
 
 
 _END_OBJECT, _END_LIST, _COMMA = map(JsonText, "}],")
+
+
+def shortest_float32(number: Any) -> Any:
+    """Return the float with the fewest digits that stands for a float of 32 bits, such as 1.1 for 1.100000023."""
+    if type(number) is float and math.isfinite(number):
+        for digits in range(6, 10):
+            with suppress(OverflowError):
+                if as_float32(short := float(f"{number:.{digits}g}")) == number:
+                    return short
+    return number
+
+
+def as_float32(number: float) -> float:
+    """Round a number to a float of 32 bits. Raises OverflowError."""
+    return float(_FLOAT32.unpack(_FLOAT32.pack(float(number)))[0])
 
 
 def is_unicode(text: str) -> bool:

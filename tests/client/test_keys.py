@@ -9,9 +9,9 @@ import pytest
 
 import ottla.client as ottla
 from ottla.client import keys, sync
+from ottla.client.capture import connect_types as debezium
 from ottla.client.capture.table_headers import TABLE, TRUNCATE, TRUNCATE_KEY, TableHeader
 from ottla.client.testing import cluster
-from ottla.connect.connectors import debezium
 
 pytestmark = pytest.mark.slow
 

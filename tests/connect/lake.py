@@ -22,6 +22,14 @@ class EmptyRegistry:
     def schema(self, schema_id):
         return None
 
+    def key_schema(self, topic, schema_id):
+        return None
+
+    async def learn(self, ids, topic):
+        assert not ids
+
+    learn_keys = learn
+
     async def newest(self, subject):
         raise SchemaNotFound(subject, "", 404, 40401)
 

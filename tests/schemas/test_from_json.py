@@ -9,6 +9,7 @@ from http.server import BaseHTTPRequestHandler, HTTPServer
 from io import BytesIO
 from itertools import count
 from threading import Thread
+from types import SimpleNamespace
 from typing import Any
 
 import fastavro
@@ -20,12 +21,14 @@ from google.type.latlng_pb2 import LatLng
 from hypothesis import given, settings, strategies as st
 
 import ottla.client as ottla
+from ottla.client import RecordColumns
 from ottla.client.schemas.codec import KnownSchema
 from ottla.client.schemas.from_json import JsonWriter, newest_writer
 from ottla.client.schemas.protobuf import ProtobufFormat
-from ottla.client.schemas.readable import _row, shown
+from ottla.client.schemas.readable import shown
+from ottla.client.spi.schemas import as_json
 from ottla.client.testing import LocalCluster
-from ottla.protocol.schemas import PREFIX_SIZE
+from ottla.protocol.schemas import PREFIX_SIZE, prefix_of
 from ottla.schemas.model import SchemaText
 from ottla.schemas.protobuf.protoc import compiled
 
@@ -235,7 +238,9 @@ def test_nan_and_infinities_are_strings_at_any_depth(kind: str, number: float, t
     schema = {"type": "record", "name": "R", "fields": [{"name": "x", "type": kind}, {"name": "y", "type": lists}]}
     value = {"x": number, "y": {"a": [None, number, 1]}}
     content, writer = avro(schema, value), writer_of(schema)
-    for found in (shown(content, writer.schema), _row(content, writer.schema).data):
+    registry = SimpleNamespace(schema=lambda _: writer.schema, key_schema=lambda *_: None)
+    records = RecordColumns("t", 0, [0], [0], [None], [prefix_of(1) + content], [()])
+    for found in (shown(content, writer.schema), *as_json(records, registry, "rows").values):
         assert json.loads(found) == {"x": text, "y": {"a": [None, text, 1]}}
         assert writer.encode(found)[PREFIX_SIZE:] == content
     assert writer.encode(value)[PREFIX_SIZE:] == content

@@ -58,7 +58,9 @@ def mirror(servers: LocalCluster, topic: str, settings: Row, *steps: Callable[[]
     """Run a source. The first step precedes it. Each step ends by writing a row, whose id it returns."""
 
     async def arrived(client: ottla.Client, until: Callable[..., Awaitable[None]], last: int) -> None:
-        while str(last) not in (await client.table(topic, columns=["_key"]).to_arrow())["_key"].to_pylist():
+        while (
+            str(last) not in (await client.table(topic, latest=False, columns=["_key"]).to_arrow())["_key"].to_pylist()
+        ):
             await until(iter([False, True]).__next__)  # raises the error of the source
 
     async def run() -> None:
@@ -142,7 +144,9 @@ def test_postgres(
         rows = database.execute(f"SELECT id, {selected}, large FROM things ORDER BY id").fetchall()
         totals = [f"sum({CASTS.get(name, name)})" for name in SUMMED] + ["count(*)", "sum(length(large))"]
         sums = database.execute(f"SELECT {', '.join(totals)} FROM things").fetchone()
-    assert any("_unchanged" in (rest or "") for rest in client.table(topic).to_arrow()["_rest"].to_pylist())
+    assert any(
+        "_unchanged" in (rest or "") for rest in client.table(topic, latest=False).to_arrow()["_rest"].to_pylist()
+    )
     schema = check_rows(client, topic, [dict(zip(["id", *COLUMNS, "large"], row, strict=True)) for row in rows])
     assert {name: schema.field(name).type for name in COLUMNS} == {name: kind for name, (_, kind, _) in COLUMNS.items()}
     query = f"select {', '.join(totals).replace('::numeric', '')} from {topic}"

@@ -69,6 +69,8 @@ class SearchDecoder:
             decoded = await self.decode(data, with_branches=True)
         except Undecodable as error:
             return data, self._labels.label(schema_id, part)._replace(error=f"the data {error}")
+        if self._labels.is_long(data, part):
+            return data, None
         schema = self._registry.schema(schema_id)
         assert decoded is not None
         assert schema is not None

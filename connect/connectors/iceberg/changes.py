@@ -5,6 +5,7 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from decimal import Context, Decimal, InvalidOperation
+from functools import partial
 from itertools import accumulate, groupby
 from typing import Any, NamedTuple
 
@@ -14,10 +15,12 @@ import pyarrow.compute as pc
 from msgspec.structs import replace
 
 from ottla.client import ConfigError
+from ottla.client.capture.change_events import DEBEZIUM, unwrap
 from ottla.client.capture.table_headers import KEY, header
 from ottla.client.spi.records import filter_records
-from ottla.client.spi.schemas import ReadableCodec, SchemaCache
+from ottla.client.spi.schemas import SchemaCache, as_json
 from ottla.client.spi.tables import (
+    UNCHANGED,
     ConvertedBatch,
     RowConverter,
     TableColumn,
@@ -25,13 +28,14 @@ from ottla.client.spi.tables import (
     arrow_type,
     json_text,
     parse_json,
+    wrapped_format,
 )
 
 from ...model import Columns
 from ...tasks.calls import call
-from ..envelopes import DEBEZIUM, unwrap
+from ..envelopes import needing_types
 from ..parquet.evolution import MayWiden
-from ..parquet.layouts import FORM, UNCHANGED_FIELDS, TopicConverter, misfits
+from ..parquet.layouts import FORM, TopicConverter, misfits
 from ..tables.destination import TableName
 from ..tables.records import (
     RecordError,
@@ -44,6 +48,7 @@ from ..tables.records import (
     named_key,
     runs_of,
     text_of,
+    with_binary_integer,
 )
 from ..tables.state import Fact, Facts, advance_generations, current, unordered_deletion
 from .legacy import has_undeclared_fields
@@ -192,7 +197,6 @@ class _UpsertConversion:
         self._settings, self._registry, self._result = settings, registry, result
         self._topic = result.position.topic
         self._has_events = settings.format == "debezium"
-        self._codec = ReadableCodec(registry)
 
     async def convert(self, partitions: Sequence[Columns]) -> None:
         result = self._result
@@ -232,9 +236,9 @@ class _UpsertConversion:
     # --- generations and keys -----------------------------------------------------------------------------------------
 
     def _unwrapped(self, events: Columns) -> Columns:
-        decode, bad = self._codec.decode, dict[int, str]()
-        keys, values = ([item and decode(item) for item in items] for items in (events.keys, events.values))
-        rows = unwrap(events._replace(keys=keys, values=values), declares_table=True, bad=bad)
+        bad: dict[int, str] = {}
+        with needing_types(events.topic):
+            rows = unwrap(as_json(events, self._registry, "events"), declares_table=True, bad=bad)
         self._result.bad |= {(events.partition, events.offsets[index]): reason for index, reason in bad.items()}
         return rows
 
@@ -336,7 +340,7 @@ class _UpsertConversion:
         is_plain = len(columns) == 1 and columns[0].type.kind in ("string", "int32", "int64")
         if is_plain and rows[0].cast(pa.string()).cast(pa.binary()).to_pylist() == keys:  # a fast path
             return True
-        values: list[bytes | None] = [self._key_row(RecordShape(), key) for key in keys]
+        values = self._key_rows(RecordShape(), keys)
         records = Columns(self._topic, 0, result.offsets, result.times_ms, keys, values, [()] * len(keys))
         return bool(conformed(pa.table(self._convert_columns(columns, records).rows), rows.schema).equals(rows))
 
@@ -383,7 +387,10 @@ class _UpsertConversion:
         records, rows = result.note(run.records, converted), pa.table(converted.rows)
         result.times_ms += records.timestamps_ms
         result.record_keys += records.keys
-        result.effects += self._effects(run.shape, records)
+        effects = list(self._effects(run.shape, records))
+        if converted.unfit and not run.shape.types:
+            effects = list(map(self._with_unchanged, effects, rows[REST].to_pylist()))
+        result.effects += effects
         for successor, column in state.outgoing.items():
             values = self._convert_columns([column], records).rows[0]
             if run.shape.types.get(column.field) == state.declared.get(column.field):
@@ -401,7 +408,7 @@ class _UpsertConversion:
         """
         state = self._result.state
         is_former = shape.types != state.declared and digest(shape.types) in state.former
-        ignored = {UNCHANGED_FIELDS, *(shape.types.keys() - state.declared.keys() if is_former else ())}
+        ignored = {UNCHANGED, *(shape.types.keys() - state.declared.keys() if is_former else ())}
         retyped = {name for name, kind in shape.types.items() if is_former and state.declared.get(name) != kind}
         for text in texts:
             entries = {name: value for name, value in parse_json(text or "{}").items() if name not in ignored}
@@ -420,9 +427,16 @@ class _UpsertConversion:
                 known[fields] = RowEffect(keeps=keeps, needs_row=needs_row, is_obsolete=shape.is_obsolete)
             yield known[fields]
 
+    def _with_unchanged(self, effect: RowEffect, rest: str | None) -> RowEffect:
+        """Keep the stored values of the fields for which a flattened event of Debezium has a placeholder."""
+        if not (fields := parse_json(rest or "{}").get(UNCHANGED)):
+            return effect
+        keeps = (column.name for column in self._result.state.layout.columns if column.field in fields)
+        return effect._replace(keeps=effect.keeps.union(keeps), needs_row=True)
+
     def _deletions(self, run: RecordRun) -> pa.Table:
         records = filter_records(run.records, [value is None for value in run.records.values])
-        records = records._replace(values=[self._key_row(run.shape, key) for key in records.keys])
+        records = records._replace(values=self._key_rows(run.shape, records.keys))
         converted = self._convert_columns(self._result.state.key_columns, records)
         records = self._result.note(records, converted)
         self._result.times_ms += records.timestamps_ms
@@ -430,13 +444,19 @@ class _UpsertConversion:
         self._result.effects += [RowEffect(deletes=True)] * len(records.offsets)
         return pa.table(converted.rows)
 
-    def _key_row(self, shape: RecordShape, key: bytes | None) -> bytes:
-        """Parse a record's key into a JSON object of the table's key fields. Returns ``{}`` if that fails."""
+    def _key_rows(self, shape: RecordShape, keys: list[bytes | None]) -> list[bytes | None]:
+        records = Columns(self._topic, 0, [], [], keys, [], [()] * len(keys))
+        return list(map(partial(self._key_row, shape), keys, as_json(records, self._registry, "rows").keys))
+
+    def _key_row(self, shape: RecordShape, key: bytes | None, readable: bytes | None) -> bytes:
+        """Parse a key, which is ``readable`` as JSON, into an object of the table's key fields, or else into ``{}``."""
         stored = self._result.state.key or ()
         names = shape.key if set(shape.key) == set(stored) else stored
-        if key is None:
+        if key is None or readable is None:
             return b"{}"
-        readable = self._codec.decode(key) if key else key
+        column = self._result.state.column_of(names[0]) if len(names) == 1 else None
+        if column and column.type.kind in ("int16", "int32", "int64"):
+            key, readable = (with_binary_integer(key),) * 2 if readable == key else (key, readable)
         may_be_named = self._has_events or not shape.key or len(names) > 1 or readable != key
         if may_be_named and named_key(readable).keys() >= set(names):
             return readable
@@ -519,8 +539,8 @@ def _with_values(run: RecordRun) -> RecordRun:
 
 
 def _field_names(value: bytes | None) -> tuple[str, ...] | None:
-    """Return the field names of a JSON value. Returns None for tombstones and the schema registry's wire format."""
-    if not value or not value[0]:  # the registry's wire format begins with a zero byte
+    """Return the field names of a JSON value. Returns None for tombstones, and for values that have a schema."""
+    if not value or not value[0] or (b'"payload"' in value and wrapped_format(value)):  # a schema id begins with zero
         return None
     try:
         return tuple(decode_row(value))

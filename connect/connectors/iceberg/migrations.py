@@ -17,10 +17,10 @@ import msgspec
 from msgspec.structs import replace
 
 from ottla.client.capture.captured_tables import CapturedTable
+from ottla.client.capture.change_events import DEBEZIUM
 from ottla.client.capture.table_headers import TableHeader
 from ottla.client.spi.tables import FieldType, TableColumn, arrow_type, database_format, field_types as types, free_name
 
-from ..envelopes import DEBEZIUM
 from ..parquet.layouts import FORM
 from ..tables.column_types import widened
 from ..tables.records import RecordRun

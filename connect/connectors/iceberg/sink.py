@@ -38,7 +38,8 @@ from ottla.client import Client, ConfigError
 from ottla.client.capture.captured_tables import CapturedTable
 from ottla.client.capture.table_headers import KEY, TABLE, TRUNCATE, header
 from ottla.client.spi.records import TopicPartitionKey
-from ottla.client.spi.tables import given_types, schema_ids
+from ottla.client.spi.schemas import Form
+from ottla.client.spi.tables import given_types
 
 from ... import clock
 from ...capture.registry import TableRegistry
@@ -106,7 +107,7 @@ class IcebergWriter(TypedSink):
         self._settings, self._now_s = settings, now_s
         self.batch_s, self.batch_records = settings.every_s, settings.records
         self.batch_bytes = settings.megabytes * 1_000_000
-        self.only_appends = settings.mode == "append"
+        self.only_appends, self.decodes_values = settings.mode == "append", settings.values == "fields"
         self._catalog: Catalog | None = None
         self._warn_at_s: dict[tuple[str, str], float] = {}
         self._swept_s: dict[str, float] = {}
@@ -205,11 +206,8 @@ class IcebergWriter(TypedSink):
         loaded: tuple[Table | None, TablePosition] = await call(load)
         return loaded
 
-    def schema_ids(self, batch: Batch) -> set[int]:
-        ids: set[int] = set()
-        for records in batch.columns:
-            ids |= schema_ids(records.keys) | schema_ids(records.values if self._settings.values == "fields" else ())
-        return ids
+    def record_form(self) -> Form:
+        return "shown" if not self.decodes_values else "events" if self._settings.format == "debezium" else "rows"
 
     def identity_fields(self, record: Record) -> Sequence[str] | None:
         return () if header(record.headers, KEY) else tuple(self._settings.keys)

@@ -16,8 +16,9 @@ from msgspec.structs import replace
 
 from ottla.client import ConfigError, NotAuthorized, SchemaNotFound
 from ottla.client.spi.records import filter_records
-from ottla.client.spi.schemas import SchemaCache
+from ottla.client.spi.schemas import SchemaCache, schema_ids
 from ottla.client.spi.tables import (
+    UNCHANGED,
     VALUE,
     ConvertedBatch,
     FieldType,
@@ -29,7 +30,6 @@ from ottla.client.spi.tables import (
     field_types as types,
     given_types,
     one_of_each_schema,
-    schema_ids,
     text_fields,
 )
 
@@ -39,8 +39,6 @@ from .evolution import MayWiden, can_become, with_keys, with_rows
 from .folder import Folder
 from .options import FileNames, ParquetOptions
 
-UNCHANGED_FIELDS = "_unchanged"
-"""The entry of ``_rest`` that names the columns which a database has left out of an update. ``misfits`` skips it."""
 FORM = "text"
 """JSON text and UUIDs are strings. With Parquet's own types, Polars has UUIDs as bytes, and can neither apply string
 functions to JSON nor write it as CSV.
@@ -146,15 +144,12 @@ class TopicConverter:
                 layout = with_keys(layout, keys, declared)
         return layout
 
-    def _has_schema(self, keys: Sequence[bytes | None]) -> bool:
-        return any(map(self._registry.schema, schema_ids(keys)))
-
     async def _key_kind(self, topic: str, keys: set[bytes]) -> KeyKind:
         """Infer from the first keys of a topic whether they are text, bytes, or have a schema.
 
         Without keys the result is ``schema``, which leaves the type of the column open.
         """
-        if not keys or self._has_schema(list(keys)):
+        if not keys or any(self._registry.key_schema(topic, each) for each in schema_ids(list(keys))):
             return "schema"
         try:
             await self._registry.newest(f"{topic}-key")
@@ -207,7 +202,7 @@ def _by_declared_type(
 
 def misfits(converted: ConvertedBatch) -> dict[int, list[str]]:
     """Map the offsets of rows to the names of their fields that did not fit a column and went to ``_rest``."""
-    return {offset: names for offset, names in converted.unfit.items() if names != [UNCHANGED_FIELDS]}
+    return {offset: names for offset, names in converted.unfit.items() if names != [UNCHANGED]}
 
 
 def _at(records: Columns, offsets: set[int]) -> Columns:

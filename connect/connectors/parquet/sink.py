@@ -11,7 +11,8 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from functools import partial
 
 from ottla.client.spi.records import TopicPartitionKey
-from ottla.client.spi.tables import ConvertedBatch, schema_ids
+from ottla.client.spi.schemas import Form
+from ottla.client.spi.tables import ConvertedBatch
 
 from ...checkpoints import Checkpoint, Strategy
 from ...model import Bad, Batch, Columns
@@ -43,6 +44,7 @@ class ParquetSink(TypedSink):
         self._options, self._open_folder = options, open_folder
         self.batch_s, self.batch_records = options.every_s, options.records
         self.batch_bytes = options.megabytes * 1_000_000
+        self.decodes_keys, self.decodes_values = options.keys in ("auto", "schema"), options.values == "fields"
         self._warned_s: dict[str, float] = {}
         self._column_warnings: set[tuple[str, str]] = set()  # those that were logged, with their topics
 
@@ -60,12 +62,8 @@ class ParquetSink(TypedSink):
     async def load_checkpoints(self, partitions: Sequence[TopicPartitionKey]) -> Iterable[Checkpoint]:
         return await self._chains.load(partitions, self.connector_name)
 
-    def schema_ids(self, batch: Batch) -> set[int]:
-        found: set[int] = set()
-        for records in batch.columns:
-            found |= schema_ids(records.values if self._options.values == "fields" else ())
-            found |= schema_ids(records.keys if self._options.keys in ("auto", "schema") else ())
-        return found
+    def record_form(self) -> Form:
+        return "rows" if self.decodes_values else "shown"
 
     async def write(self, batch: Batch) -> Mapping[TopicPartitionKey, int]:
         topics, reasons = await self._convert(batch)

@@ -14,11 +14,11 @@ from typing import Any
 
 import msgspec
 
+from ottla.client.capture import connect_types as debezium
+from ottla.client.capture.connect_types import Decimals
 from ottla.client.capture.table_headers import PLACEHOLDER, PLACEHOLDERS
 
 from ...model import Headers, Record
-from .. import debezium
-from ..debezium import Decimals
 from .row_changes import ColumnType, RowChange, TableSchema, TextRow
 
 Encoder = Callable[[str], Any]

@@ -11,12 +11,13 @@ from aiohttp import ClientSession, ClientTimeout
 from yarl import URL
 
 from ottla.client import Client
+from ottla.client.spi.schemas import Form
 
 from ...checkpoints import Strategy
 from ...connector import Sink
 from ...model import Bad, Batch, DestinationError, Record
 from ...secrets import Secret
-from ..envelopes import whole_rows
+from ..envelopes import unwrapped, whole_rows
 from ..http.session import check_url, failed, session
 
 log = logging.getLogger("ottla.connect")
@@ -69,6 +70,9 @@ class SearchSink(Sink):
     def destination_identity(self) -> object:
         return str(URL(self.url).with_user(None)).rstrip("/"), self.index
 
+    def record_form(self) -> Form:
+        return "events" if self.format == "debezium" else "documents"
+
     def attach(self, client: Client) -> None:
         self._client = client
 
@@ -99,7 +103,7 @@ class SearchSink(Sink):
                 raise ConnectionError("another program writes the same documents")
 
     def _documents(self, batch: Batch) -> list[Record]:
-        return whole_rows(batch) if self.format == "debezium" else list(batch)
+        return whole_rows(unwrapped(batch) if self.format == "debezium" else batch)
 
     async def _bulk(self, batch: Batch, records: Sequence[Versioned]) -> list[Versioned]:
         """Write (record, version) pairs in one request. Returns the conflicts, as (record, version in the index)."""

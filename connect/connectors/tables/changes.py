@@ -31,7 +31,18 @@ from .destination import (
     TableError,
     quoted,
 )
-from .records import RawRow, RecordError, RecordRun, RecordShape, key_value, listed_key, named_key, row_at, text_of
+from .records import (
+    RawRow,
+    RecordError,
+    RecordRun,
+    RecordShape,
+    key_value,
+    listed_key,
+    named_key,
+    row_at,
+    text_of,
+    with_binary_integer,
+)
 
 NEVER_OMITTED = frozenset((*INTEGER_DIGITS, *FLOATS, "boolean", "date", "uuid"))
 """Values of these types are never stored out of line. If a record lacks one, a transform has removed it."""
@@ -316,6 +327,8 @@ class Decoder:
         """Parse a record's key into the table's key fields. Raises ValueError and UnknownOrderError."""
         names, order = self._keying
         columns = order or names
+        if key and len(columns) == 1 and self._is_integer(columns[0]):
+            key = with_binary_integer(key)
         text = (key or b"").decode()
         if key and self._shape.has_quoted_key:
             text = text_of(key)
@@ -345,6 +358,13 @@ class Decoder:
             return self._shape.types[name]
         column = self._table.column(name)
         return self._database.key_type(column) if column else "text"
+
+    def _is_integer(self, name: str) -> bool:
+        column = self._table.column(name)
+        is_sqlite = self._database.dialect == "sqlite"
+        return column is not None and (
+            affinity(column.type) == "INTEGER" if is_sqlite else column.type in INTEGER_DIGITS
+        )
 
     def _can_be_object(self, name: str) -> bool:
         kind = parse_type(self._type(name))

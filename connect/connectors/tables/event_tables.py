@@ -7,7 +7,8 @@ compaction has removed that event, or another task has read it, the tombstone be
 from collections.abc import Awaitable, Callable
 from itertools import groupby
 
-from ..envelopes import INVALID, InvalidEvent, source_table
+from ottla.client.capture.change_events import INVALID, InvalidEvent, source_table
+
 from .destination import TableName
 from .records import RecordError, RecordRun
 

@@ -8,6 +8,8 @@ from typing import Any, NamedTuple
 
 import msgspec
 
+from ottla.client.capture.change_events import InvalidEvent, unwrap
+from ottla.client.capture.connect_types import FREE_NUMBERS, UNAVAILABLE, Decimals
 from ottla.client.capture.number_types import TYPES, number_type, parse_types
 from ottla.client.capture.table_headers import (
     BLOBS,
@@ -25,8 +27,7 @@ from ottla.client.capture.table_headers import (
 
 from ...model import Columns, Headers
 from ...tasks.record_lists import is_uniform, map_runs, shared_prefix, taken
-from ..debezium import FREE_NUMBERS, UNAVAILABLE, Decimals
-from ..envelopes import InvalidEvent, unwrap
+from ..envelopes import needing_types
 from .column_types import JSONS, NUMBERS, TIMESTAMP, TIMESTAMPTZ, parse_type
 
 RawRow = dict[str, msgspec.Raw]
@@ -213,7 +214,8 @@ def _schema_types(header: bytes) -> Iterator[tuple[str, str]]:
 def unwrapped(run: RecordRun, types: Mapping[str, str], dialect: str, decimals: Decimals | None) -> Iterator[RecordRun]:
     """Convert Debezium events to runs of rows. ``types`` are the destination's column types. Raises RecordError."""
     try:
-        rows = unwrap(run.records, types, dialect, decimals)
+        with needing_types(run.records.topic):
+            rows = unwrap(run.records, types, dialect, decimals)
     except InvalidEvent as error:
         raise RecordError(run.records, error.index, str(error)) from None
     for shape, records in runs_of(rows):
@@ -279,6 +281,12 @@ def named_key(key: bytes | None) -> RawRow:
         with suppress(msgspec.MsgspecError, UnicodeError):
             return decode_row(key)
     return {}
+
+
+def with_binary_integer(key: bytes) -> bytes:
+    """Return the digits of a key of Kafka's IntegerSerializer or LongSerializer, and any printable key as it is."""
+    is_binary = len(key) in (4, 8) and not (key.isascii() and key.decode().strip().isprintable())
+    return b"%d" % int.from_bytes(key, signed=True) if is_binary else key
 
 
 def listed_key(key: bytes | None, count: int) -> list[str] | None:

@@ -5,7 +5,8 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from itertools import pairwise, takewhile
 from typing import NamedTuple
 
-from ..debezium import is_column_for
+from ottla.client.capture.connect_types import is_column_for
+
 from .access import TableAccess
 from .destination import Column, Database, DestinationTable, TableError, TableName
 from .records import RecordError, RecordRun, named_key, row_at

@@ -6,6 +6,7 @@ from typing import Literal, NamedTuple, Protocol, cast
 
 from ottla.client import Client
 from ottla.client.capture.table_headers import KEY
+from ottla.client.spi.schemas import Form
 
 from ...checkpoints import Strategy
 from ...connector import Sink
@@ -49,7 +50,7 @@ class TableSink(Sink):
     """Debezium's ``decimal.handling.mode``, for change events that have neither a schema nor Ottla's headers."""
 
     checkpoint_strategy = Strategy.STORED_CHECKPOINT
-    follows_recreated_topics = applies_truncate = writes_rows = True
+    follows_recreated_topics = applies_truncate = True
     known_keys = cast("Mapping[str, tuple[str, ...]]", {})
     """The columns by which the rows of each topic were last identified."""
     check_every_s = 0.5
@@ -62,6 +63,9 @@ class TableSink(Sink):
 
     def destination_identity(self) -> object:
         return self.table
+
+    def record_form(self) -> Form:
+        return "events" if self.format == "debezium" else "rows"
 
     def waiting_for(self) -> str:
         return awaited_copies(sorted(map(str, list(self._writer.staged)))) if hasattr(self, "_writer") else ""

@@ -8,8 +8,6 @@ from contextlib import asynccontextmanager, suppress
 from functools import partial
 from itertools import accumulate, groupby
 
-import msgspec
-
 from ottla.client import (
     CallbackFailed,
     Client,
@@ -20,7 +18,6 @@ from ottla.client import (
     TombstonesMissed,
     TopicNotFound,
 )
-from ottla.client.capture.table_headers import BLOBS, QUOTED, UNSET
 from ottla.client.spi.cluster import (
     check_tombstones,
     finished_offsets,
@@ -31,12 +28,12 @@ from ottla.client.spi.cluster import (
     stable_offsets,
 )
 from ottla.client.spi.records import TopicPartitionKey
-from ottla.client.spi.schemas import JsonRow, Readable, ReadableCodec
+from ottla.client.spi.schemas import SchemaCache
 
 from ...connector import Sink
 from ...errors import CheckpointConflict
-from ...model import Bad, Batch, Columns, Headers, blaming
-from ...typed_sink import TypedSink
+from ...model import Bad, Batch, Columns, blaming
+from ...typed_sink import decoded
 from ..dead_letters import write_dead_letters
 from ..progress import TaskProgress
 from ..source.offset_store import OFFSETS
@@ -64,16 +61,11 @@ READ_BYTES = 16 << 20
 
 
 class BatchReader:
-    """Reads the batches of a sink from a group consumer.
+    """Reads the batches of a sink from a group consumer. With a ``registry``, it converts them to the sink's form."""
 
-    ``readable`` converts records with a schema to JSON, for all sinks except a TypedSink.
-    """
-
-    def __init__(
-        self, consumer: GroupConsumer[bytes, bytes], sink: Sink, readable: ReadableCodec | None = None
-    ) -> None:
+    def __init__(self, consumer: GroupConsumer[bytes, bytes], sink: Sink, registry: SchemaCache | None = None) -> None:
         self._consumer = consumer
-        self._readable, self._sink = readable, sink
+        self._registry, self._sink = registry, sink
         bytes_max = max(READ_BYTES, sink.batch_bytes)
         self._batches = consumer.column_batches(sink.batch_records, sink.batch_s, max_bytes=bytes_max)
         self._bytes_max = sink.batch_bytes
@@ -97,34 +89,13 @@ class BatchReader:
                 fetched = await self.merge.read(fetched) if self.merge else fetched
             finally:
                 self.is_fetching = False
-            self.buffered = [await as_json(columns, self._readable, self._sink) for columns in fetched]
+            self.buffered = await decoded(fetched, self._registry, self._sink) if self._registry else fetched
         some, self.buffered = _cut(found, self._bytes_max)
         return Batch.of(some)
 
     def _still_owned(self, found: Sequence[Columns]) -> list[Columns]:
         owned = self._consumer.assignment
         return [columns for columns in found if (columns.topic, columns.partition) in owned]
-
-
-async def as_json(columns: Columns, codec: ReadableCodec | None, sink: Sink) -> Columns:
-    """Convert keys and values that have a schema to JSON, for ``sink``. Without a codec they stay as they are."""
-    if codec is None or not await codec.learn((*columns.keys, *columns.values), columns.topic):
-        return columns
-    if sink.writes_rows:
-        key_rows, rows = list(map(codec.row, columns.keys)), list(map(codec.row, columns.values))
-        headers = list(map(_row_headers, columns.headers, columns.keys, key_rows, rows))
-        return columns._replace(keys=[key.data for key in key_rows], values=[row.data for row in rows], headers=headers)
-    keys, values = (
-        [None if data is None else codec.decode(data) for data in column] for column in (columns.keys, columns.values)
-    )
-    return columns._replace(keys=keys, values=values)
-
-
-def _row_headers(headers: Headers, raw_key: bytes | None, key: JsonRow, value: JsonRow) -> Headers:
-    if key.data and key.data != raw_key and key.data.startswith(b'"'):
-        headers = (*headers, (QUOTED, b""))
-    described = (BLOBS, list(dict.fromkeys((*key.blobs, *value.blobs)))), (UNSET, value.unset)
-    return (*headers, *((name, msgspec.json.encode(fields)) for name, fields in described if fields))
 
 
 class SinkGroupInputs(SinkInputs):
@@ -152,8 +123,7 @@ class SinkGroupInputs(SinkInputs):
             on_assigned=self._assigned,
         )
         hand_records_on(self.consumer)
-        readable = None if isinstance(sink, TypedSink) else Readable().bound(client.cluster, "value")
-        self._reader = BatchReader(self.consumer, sink, readable)
+        self._reader = BatchReader(self.consumer, sink, SchemaCache(client.cluster))
         write_passed = partial(_write_dead_letters, client, sink, progress)
         self._cluster = GroupCluster(client, self.consumer, name, offsets, write_passed)
         self.positions = SinkPositions(sink, self._cluster, transforms, progress.completed_hint)

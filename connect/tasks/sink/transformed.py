@@ -7,10 +7,10 @@ from functools import cached_property
 from itertools import groupby, islice
 from typing import Any
 
-from ottla.client.spi.schemas import ReadableCodec
+from ottla.client.spi.schemas import ADDED_HEADERS, as_json
 
 from ...connector import Sink
-from ...model import Bad, Batch, Columns, DestinationError, Origin, Record
+from ...model import Bad, Batch, Columns, DestinationError, Headers, Origin, Record
 from ...typed_sink import TypedSink
 from ..encoding import field_values, json_fields
 from ..record_lists import CHUNK_RECORDS, RecordLists, equal_rows, taken
@@ -138,6 +138,11 @@ def _restored(new: Sequence[Any], shown: Sequence[Any], raw: Sequence[Any], inpu
     return [raw[index] if item == shown[index] else item for item, index in zip(new, inputs, strict=True)]
 
 
+def _undeclared(headers: Headers, stored: Headers) -> Headers:
+    """Remove the headers that describe the JSON of a record which gets its stored bytes back."""
+    return tuple([pair for pair in headers if pair[0] not in ADDED_HEADERS or pair in stored])
+
+
 def _derived(chain: Chain, given: RecordLists) -> tuple[RecordLists, Errors]:
     """Return the encoded results of the inputs that can be transformed, and the errors of the others."""
     records, keys, values, errors, unencodable = chain.apply(given, FATAL)
@@ -193,18 +198,27 @@ class SinkTransforms:
 
     def _keeping_schemas(self, sink: TypedSink, chain: Chain, given: RecordLists) -> tuple[RecordLists, Errors]:
         """Transform schema-encoded keys and values as JSON. Unchanged ones get their bytes back, and so their types."""
-        decode = ReadableCodec(sink.registry).decode
-        keys, values = ([item and decode(item) for item in items] for items in (given.keys, given.values))
-        derived, errors = _derived(chain, given._replace(keys=keys, values=values))
+        keys, values, headers = list(given.keys), list(given.values), list(given.headers)
+        for (topic,), indexes in equal_rows([given.topics], range(given.size)).items():
+            parts: list[Any] = [list(taken(part, indexes)) for part in (keys, values, headers)]
+            shown = as_json(Columns(topic, 0, [], [], *parts), sink.registry, sink.record_form())
+            for at, key, value, own in zip(indexes, shown.keys, shown.values, shown.headers, strict=True):
+                keys[at], values[at], headers[at] = key, value, own
+        derived, errors = _derived(chain, given._replace(keys=keys, values=values, headers=headers))
         for value, index in () if self._has_warned else zip(derived.values, derived.inputs, strict=True):
             if values[index] != given.values[index] and value not in (None, values[index]):
                 self._has_warned = True
-                text = "%s: a transform changes values of %s that have a schema. They lose its types; set columns."
+                text = "%s: a transform changes values of %s that have a schema. Some lose its types; set columns."
                 log.warning(text, sink.connector_name, given.topics[index])
                 break
+        results = zip(derived.headers, derived.values, derived.inputs, strict=True)
         return derived._replace(
             keys=_restored(derived.keys, keys, given.keys, derived.inputs),
             values=_restored(derived.values, values, given.values, derived.inputs),
+            headers=[
+                _undeclared(own, given.headers[at]) if value == values[at] != given.values[at] else own
+                for own, value, at in results
+            ],
         ), errors
 
     def withheld(self, origin: Record) -> Sequence[str]:

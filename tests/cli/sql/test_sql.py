@@ -122,6 +122,7 @@ def test_flags(sql: Sql, query: str, flags: str, expected: list[list[Any]]) -> N
         ("from orders", "--since soon", 2, "--since 'soon'"),
         ("from orders", "--type id=money", 2, "--type 'id=money'"),
         ("from orders, twin", "--type id=int32", 2, "--type TOPIC:"),
+        ("from orders", "--latest --history", 2, "cannot have both"),
         ("from orders", "--latest-of order", 2, "does not read"),
         ("from orders", "--sample 0", 2, "--sample"),
         ("from orders", "-p 2", 3, "partitions 0 to 1"),
@@ -304,16 +305,19 @@ def test_other_formats_on_a_terminal(sql: Sql, monkeypatch: Any) -> None:
     assert rows(sql, "select #1 from texts") == [[text] for text in TEXTS]
 
 
-@pytest.mark.parametrize(("topic", "key", "value"), [("updated", b"1", b'{"id":1}'), ("deleted", b"2", None)])
-def test_the_history_of_a_captured_table_is_reported(
-    sql: Sql, servers: str, topic: str, key: bytes, value: bytes | None
+@pytest.mark.parametrize(
+    ("topic", "more", "current"), [("captured", [], 80), ("buried", [("__connect.errors.topic", b"captured")], 280)]
+)
+def test_a_captured_table_has_its_current_rows_unless_its_history_is_requested(
+    sql: Sql, servers: str, topic: str, more: list[tuple[str, bytes]], current: int
 ) -> None:
-    headers = [("ottla.table", b'{"source":"shop","schema":"public","table":"t"}')]
+    headers = [("ottla.key", b'["id"]'), ("ottla.table", b'{"source":"shop","schema":"public","table":"t"}'), *more]
     with sync.connect(servers) as client:
         with client.producer() as producer:
-            producer.send(topic, b'{"id":1}', key=b"1", headers=headers)
-        assert sql(f"from {topic} a, {topic} b").err == ""
-        with client.producer() as producer:
-            producer.send(topic, value, key=key, headers=headers)
-    assert f"--latest-of {topic}" in sql(f"select count(*) from {topic}").err
+            for key, value in ((b"1", b'{"n":100}'), (b"2", b'{"n":100}'), (b"1", b'{"n":80}'), (b"2", None)):
+                producer.send(topic, value, key=key, headers=headers)
+        assert client.table(topic).to_polars()["n"].sum() == current
+        assert client.table(topic, latest=False).to_polars()["n"].sum() == 280
+    for flags, total in (((), current), (("--history",), 280), (("--latest", "--history-of", topic), 280)):
+        assert sql(f"select sum(n) as n from {topic}", "-o", "csv", *flags).out.split() == ["n", str(total)]
     assert sql(f"from {topic}", "--latest").err == sql("from orders").err == ""

@@ -108,14 +108,15 @@ async def test_tables_are_complete_after_months(url, database, tmp_path, monkeyp
                 (4, 90, 9000),
             ]
             assert rows(copy, "SELECT id FROM jobs UNION SELECT id FROM unused") == []
-        assert [len(row.get("after", row)["body"]) for row in await latest(client, "public.docs")] == [9000] * 3
+        assert [len(row["body"]) for row in await latest(client, "public.docs")] == [9000] * 3
         assert await latest(client, "public.jobs") == await stored(client, "public.unused") == []
     assert "were deleted" not in caplog.text
 
 
 @limited
-@pytest.mark.parametrize(("form", "types"), [("rows", ["int32", "decimal128(8, 2)"]), ("debezium", [])])
-async def test_an_empty_table_has_its_columns(client, name, url, database, form, types):
+@pytest.mark.parametrize("form", ["rows", "debezium"])
+async def test_an_empty_table_has_its_columns(client, name, url, database, form):
+    types = ["int32", "decimal128(8, 2)"]
     await database.execute("CREATE TABLE refunds (id int PRIMARY KEY, amount numeric(8,2))")
     settings = {"use": "postgres-source", "url": url, "tables": "refunds", "topic": name, "format": form}
     await drain(client, check_connector(name, settings))

@@ -6,9 +6,10 @@ import msgspec
 import pytest
 
 from ottla.client.capture import table_headers
+from ottla.client.capture.change_events import InvalidEvent, unwrap
+from ottla.client.capture.connect_types import Undetermined
 from ottla.client.capture.table_headers import PLACEHOLDER, TableHeader, header
-from ottla.connect.connectors.envelopes import InvalidEvent, unwrap
-from ottla.connect.model import Batch, DestinationError, Record
+from ottla.connect.model import Batch, Record
 
 pytest.importorskip("psycopg", reason="psycopg is not installed")
 
@@ -178,7 +179,7 @@ def test_the_schema_in_a_record_comes_before_the_type_of_the_destination():
     ],
 )
 def test_no_unit_or_scale_is_guessed(record, declared, dialect, why):
-    with pytest.raises(DestinationError, match=f"the column v .*{why}"):
+    with pytest.raises(Undetermined, match=f"the column v .*{why}"):
         row_record(record, {"id": "integer"} | ({"v": declared} if declared else {}), dialect)
 
 

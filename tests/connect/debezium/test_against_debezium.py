@@ -11,9 +11,7 @@ import shutil
 import sqlite3
 from contextlib import asynccontextmanager, closing
 from dataclasses import replace
-from pathlib import Path
 from typing import NamedTuple
-from urllib.parse import urlsplit
 
 import pytest
 
@@ -26,6 +24,7 @@ from ottla.connect.tasks.encoding import encoded
 from ottla.connect.tasks.source.task import SourceTask
 from ottla.connect.testing import MemoryOffsetStore
 from tests.client.time_limit import SECONDS_MAX, limited
+from tests.connect.debezium.engine import Settings, debezium
 from tests.connect.debezium.history import COLUMNS, ROWS, SETUP, STEPS, TABLES, TYPES, insert_all_types
 from tests.connect.postgres_server import postgres
 
@@ -61,59 +60,11 @@ DIFFERENT_SOURCE = {"version", "sequence", "snapshot", "lsn", "txId", "ts_ms", "
 """The fields of ``source`` that may differ in a snapshot. For changes only the first two do."""
 
 
-class Settings(NamedTuple):
-    decimals: str
-    has_schemas: bool
-    intervals: str
-
-
 class Captured(NamedTuple):
     url: str
     settings: Settings
     theirs: list[Record]
     ours: list[Record]
-
-
-@asynccontextmanager
-async def debezium(url, settings, log):
-    """Yield a function that waits for Debezium's next record."""
-    properties = {
-        "name": "shop",
-        "connector.class": "io.debezium.connector.postgresql.PostgresConnector",
-        "offset.storage": "org.apache.kafka.connect.storage.MemoryOffsetBackingStore",
-        "database.hostname": "127.0.0.1",
-        "database.port": urlsplit(url).port,
-        "database.user": "tester",
-        "database.dbname": "postgres",
-        "topic.prefix": "shop",
-        "plugin.name": "pgoutput",
-        "table.include.list": ",".join(f"public.{table}" for table in TABLES),
-        "publication.autocreate.mode": "filtered",
-        "publish.via.partition.root": "true",
-        "skipped.operations": "none",
-        "poll.interval.ms": 20,
-        "converter.schemas.enable": str(settings.has_schemas).lower(),
-        "decimal.handling.mode": settings.decimals,
-        "interval.handling.mode": settings.intervals,
-    }
-    java = ["java", "-Xmx256m", "-XX:TieredStopAtLevel=1", "-cp", f"{os.environ['TESTS_DEBEZIUM_JARS']}/*"]
-    arguments = [str(Path(__file__).with_name("Capture.java")), *(f"{key}={it}" for key, it in properties.items())]
-    pipe = asyncio.subprocess.PIPE
-    with log.open("wb") as errors:
-        process = await asyncio.create_subprocess_exec(
-            *java, *arguments, stdin=pipe, stdout=pipe, stderr=errors, limit=1 << 24
-        )
-
-    async def next_record():
-        line = await process.stdout.readline()
-        assert line, log.read_text()[-4000:]
-        topic, key, value, headers = json.loads(line)
-        return Record(topic, encoded(value), encoded(key), tuple((name, it.encode()) for name, it in headers.items()))
-
-    try:
-        yield next_record
-    finally:
-        await process.communicate(b"")
 
 
 @asynccontextmanager
@@ -145,7 +96,7 @@ async def capture(url, database, settings, log):
     captured = Captured(url, settings, [], [])
     async with (
         asyncio.timeout(SECONDS_MAX),
-        debezium(url, settings, log) as theirs,
+        debezium(url, settings, log, TABLES) as theirs,
         postgres_source(url, settings) as ours,
     ):
         readers = ((theirs, captured.theirs), (ours, captured.ours))

@@ -317,7 +317,7 @@ async def test_transforms_see_json_and_unchanged_values_keep_their_types(client,
     assert query(tmp_path / "kept", "select price, typeof(n) from log") == [(Decimal("1.50"), "INTEGER")]
     assert query(tmp_path / "changed", "select n, more, _offset from log") == [(1, 1, 1)]
     assert await dead(client, name) == [encode(n=2, price=Decimal("1.50"))]
-    assert "They lose its types" in caplog.text
+    assert "Some lose its types" in caplog.text
 
 
 @limited

@@ -4,18 +4,15 @@ import json
 import math
 from base64 import b64encode
 from io import BytesIO
-from types import SimpleNamespace
 
 import fastavro
 import pytest
 from google.protobuf.descriptor_pb2 import FileDescriptorProto
 
 from ottla.client.capture.table_headers import PLACEHOLDER
-from ottla.client.schemas.readable import ReadableCodec
+from ottla.client.spi.schemas import KnownSchema, as_json
 from ottla.connect import Record
-from ottla.connect.connectors.sqlite import SqliteSink
 from ottla.connect.model import Bad, Batch, DestinationError
-from ottla.connect.tasks.sink.group_inputs import as_json
 from tests.client.time_limit import limited
 from tests.connect.connectors.tables.copies import copy, lite, person, pg, record  # noqa: F401
 
@@ -28,17 +25,16 @@ class Schema:
     def __init__(self, kind, text):
         self.kind, self.text, self.others = kind, text, ()
 
-    async def learn(self, ids, topic):
-        pass
-
     def schema(self, schema_id):
-        return self
+        return KnownSchema(self.kind, self.text)
 
-    async def read(self, key, content, writes_rows=SqliteSink.writes_rows):
+    def key_schema(self, topic, schema_id):
+        return self.schema(schema_id)
+
+    async def read(self, key, content, form="rows"):
         """Return a record as a sink gets it."""
-        sink = SimpleNamespace(writes_rows=writes_rows)
         batch = Batch([Record("t", content and b"\0\0\0\0\1" + content, key, (), 1, partition=0, offset=0)])
-        return next(iter(Batch.of([await as_json(batch.columns[0], ReadableCodec(self), sink)])))
+        return next(iter(Batch.of([as_json(batch.columns[0], self, form)])))
 
 
 def protobuf():
@@ -61,7 +57,7 @@ async def test_protobuf_writes_zero_values_and_clears_fields(copy):
     assert await copy.rows("id, stock, data, note") == [(0, 0, b"", None), (1, 0, b"", None)]
     with pytest.raises(DestinationError, match="has no column extra"):
         await copy.write(await schema.read(b"1", b"\0\x08\x01\x20\x01"))
-    other = await schema.read(b"1", b"\0\x08\x01", writes_rows=False)
+    other = await schema.read(b"1", b"\0\x08\x01", form="shown")
     assert (other.value, other.headers) == (b'{"id": "1"}', ())
 
 

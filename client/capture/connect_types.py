@@ -1,4 +1,4 @@
-"""Converts the values of Debezium's change events to those of rows. ``envelopes`` reads the events themselves.
+"""Converts the values of Kafka Connect's and Debezium's types to those of rows. ``change_events`` reads whole events.
 
 Debezium writes times and decimals as integers and bytes, so a value can be read only with the type of its column. That
 comes from the header ``ottla.table``, else from the schema in the record, else from the destination's column.
@@ -15,7 +15,8 @@ from typing import Any, Literal, NamedTuple
 
 import msgspec
 
-from ottla.client.capture.table_headers import ENVELOPE_TRUNCATE_KEY
+from .number_types import JsonFraction
+from .table_headers import ENVELOPE_TRUNCATE_KEY
 
 Decimals = Literal["precise", "string", "double"]
 """Debezium's ``decimal.handling.mode``."""
@@ -63,17 +64,11 @@ class ColumnEncoding(NamedTuple):
     precision: int | None = None  # of a decimal
 
 
-class Number(str):
-    """A JSON number with a fraction or an exponent, kept as text so that no digit is lost."""
-
-    __slots__ = ()
-
-
 class Undetermined(Exception):
     """A value cannot be decoded, because its column's encoding is unknown, ambiguous or unsupported."""
 
 
-class ConnectSchema(msgspec.Struct):
+class ConnectSchema(msgspec.Struct, omit_defaults=True):
     """A schema of Kafka Connect, as its JsonConverter writes it."""
 
     type: str
@@ -81,6 +76,8 @@ class ConnectSchema(msgspec.Struct):
     field: str = ""
     fields: "list[ConnectSchema]" = []
     items: "ConnectSchema | None" = None
+    keys: "ConnectSchema | None" = None
+    values: "ConnectSchema | None" = None
     parameters: dict[str, str] = {}
 
 
@@ -197,7 +194,7 @@ def embedded_encodings(schema: bytes, field: str | None, connector: str) -> dict
     return {
         column.field: ColumnEncoding("duration", 1000)
         if has_durations and column.name == "io.debezium.time.MicroTime"
-        else _described(column)
+        else encoding_of(column)
         for column in (struct.fields if struct else ())
     }
 
@@ -232,9 +229,10 @@ def column_types(encodings: Mapping[str, ColumnEncoding], *, with_sizes: bool) -
     }
 
 
-def _described(schema: ConnectSchema) -> ColumnEncoding:
+def encoding_of(schema: ConnectSchema) -> ColumnEncoding:
+    """Return the encoding that a Connect schema declares."""
     if schema.items is not None:
-        return _described(schema.items)._replace(is_array=True)
+        return encoding_of(schema.items)._replace(is_array=True)
     if schema.name == "org.apache.kafka.connect.data.Decimal" and "scale" in schema.parameters:
         scale = int(schema.parameters["scale"])
         precision = int(schema.parameters.get("connect.decimal.precision", 0))
@@ -339,11 +337,11 @@ def _text(value: Any, _: ColumnEncoding) -> str:
 
 
 def _number(value: Any, _: ColumnEncoding) -> str:
-    return str(int(value) if type(value) is bool else _checked(value, int, Number, str))
+    return str(int(value) if type(value) is bool else _checked(value, int, JsonFraction, str))
 
 
 def _float(value: Any, _: ColumnEncoding) -> str:
-    return str(_checked(value, int, Number, str)).removesuffix(".0")
+    return str(_checked(value, int, float, JsonFraction, str)).removesuffix(".0")
 
 
 def _json(value: Any, _: ColumnEncoding) -> str:
