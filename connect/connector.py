@@ -60,6 +60,8 @@ class Source(Connector):
     The asynchronous methods may also be plain functions, and ``read`` a plain generator. These run in a thread.
     """
 
+    errors_tolerance = "auto"
+    """By default, a bad record is a dead letter unless it is a change of a captured table with a primary key."""
     stored_positions = cast("Sequence[Any]", ())
     """The positions of all units. They are set before ``read``, ``remove`` and ``held_back`` are called."""
     connect_topics = frozenset({"connect-configs", "connect-offsets", "connect-status", "connect-work"})

@@ -13,7 +13,7 @@ import structlog
 from ottla.client.client import Client
 from ottla.client.errors import OttlaError, RecordTooLarge, TopicExists
 from ottla.client.producer import Producer
-from ottla.client.spi.dead_letters import raise_dead_letter_limit
+from ottla.client.spi.dead_letters import raise_size_limit
 from ottla.common.backoff import Backoff
 from ottla.common.dead_letters import queue_topic
 from ottla.common.owners import QUEUE, Owner
@@ -110,7 +110,7 @@ class DeadLetterWriter:
         headers.append((PATH_HEADER, b",".join([*path, topic.encode()])))
         with suppress(RecordTooLarge):
             return await self._send(topic, record, headers)
-        await raise_dead_letter_limit(client, topic)
+        await raise_size_limit(client, topic)
         await client.cluster.current_topic(topic)  # another node may have raised it just now
         try:
             await self._send(topic, record, headers)

@@ -11,9 +11,10 @@ from ..dead_letters import describe_dead_letter, error_headers, retried_offsets,
 from ..errors import NotAuthorized, OttlaError, TopicNotFound
 
 __all__ = [
+    "LARGE_RECORD_BYTES",
     "describe_dead_letter",
     "error_headers",
-    "raise_dead_letter_limit",
+    "raise_size_limit",
     "records_at",
     "retried_offsets",
     "waiting_records",
@@ -21,8 +22,8 @@ __all__ = [
 
 log = logging.getLogger("ottla.client")
 
-DEAD_LETTER_BYTES_MAX = 30 << 20
-"""The ``max.message.bytes`` of a dead letter topic that needs it. A request has at most 32 MiB by default."""
+LARGE_RECORD_BYTES = 30 << 20
+"""The ``max.message.bytes`` of dead letters and of captured tables. A request has at most 32 MiB by default."""
 STRETCH_OFFSETS = 1_000
 """Offsets within one stretch of this size are read in one pass, which costs less than a seek for each."""
 
@@ -44,8 +45,8 @@ async def records_at(
                             yield record
 
 
-async def raise_dead_letter_limit(client: Client, topic: str) -> int | None:
-    """Increase ``max.message.bytes`` of a dead-letter topic to DEAD_LETTER_BYTES_MAX, unless the topic sets it.
+async def raise_size_limit(client: Client, topic: str) -> int | None:
+    """Increase ``max.message.bytes`` of a topic to LARGE_RECORD_BYTES, unless the topic sets it.
 
     Returns the limit now in effect, or None if the user may not describe the topic's configs.
     """
@@ -58,13 +59,13 @@ async def raise_dead_letter_limit(client: Client, topic: str) -> int | None:
         await client.cluster.refresh((topic,))
         return None
     limit = int(config[setting] or 0)
-    if limit < DEAD_LETTER_BYTES_MAX and setting not in (await client.admin.describe_topic(topic)).configs:
+    if limit < LARGE_RECORD_BYTES and setting not in (await client.admin.describe_topic(topic)).configs:
         try:
-            await client.admin.alter_topic_config(topic, {setting: DEAD_LETTER_BYTES_MAX})
+            await client.admin.alter_topic_config(topic, {setting: LARGE_RECORD_BYTES})
         except OttlaError as error:
             if error.retriable:
                 raise
             return limit
-        limit = DEAD_LETTER_BYTES_MAX
+        limit = LARGE_RECORD_BYTES
     await client.cluster.refresh((topic,))
     return limit

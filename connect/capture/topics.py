@@ -19,6 +19,7 @@ from msgspec.structs import replace
 from ottla.client import Client, ConfigError, NotAuthorized, TopicExists, TopicNotFound
 from ottla.client.capture.captured_tables import TABLES_TOPIC, CapturedTable, CopyEnd, current_topic_id
 from ottla.client.spi.cluster import Need, require_all
+from ottla.client.spi.dead_letters import LARGE_RECORD_BYTES, raise_size_limit
 
 from ..model import Record
 from .legacy import sampled_tables
@@ -29,6 +30,7 @@ log = logging.getLogger("ottla.connect")
 
 COPIES_KEPT = 8
 """A description keeps the end offsets of a table's last snapshots, up to this many."""
+SIZE_LIMIT = "max.message.bytes"
 
 
 def topic_advice(name: str, template: str) -> str:
@@ -169,6 +171,11 @@ class CaptureTopics:
         own = (tables for (name, *_), tables in self._registry.described.items() if name == self._name)
         return any(table.copies for tables in own for table in tables.values())
 
+    def has_keyed_table(self, topic: str) -> bool:
+        """Whether records of this topic before transforms replace the rows of a table. "" stands for any topic."""
+        declared = [self._declared.get(topic, {})] if topic else list(self._declared.values())
+        return any(table.key for tables in declared for table in tables.values())
+
     def is_compacted(self, topic: str) -> bool:
         """Whether a topic is compacted. False for topics that were not prepared for a table."""
         if topic not in self._configs:
@@ -203,14 +210,20 @@ class CaptureTopics:
     # --- configs ------------------------------------------------------------------------------------------------------
 
     async def _create(self, table: CapturedTable) -> str:
-        config = keeping_config(table, await self._defaults()) if table.key and not table.compaction_risk else {}
+        defaults = await self._defaults()
+        config = keeping_config(table, defaults) if table.key and not table.compaction_risk else {}
+        if config and not defaults:
+            text = "%s lacks describe-configs on %s, and keeps old versions for 7 days."
+            log.warning(text, self._name, self.offsets())
+        if _has_low_limit(defaults):
+            config[SIZE_LIMIT] = str(LARGE_RECORD_BYTES)
         with suppress(TopicExists):
             await self._client.admin.create_topic(table.topic, config=config)
             log.info("%s has created the %stopic %s.", self._name, "compacted " * is_compacted(config), table.topic)
         return (await self._client.cluster.current_topic(table.topic)).topic_id or ""
 
     async def _defaults(self) -> TopicConfig:
-        """Return the cluster's default topic configs.
+        """Return the cluster's default topic configs, or none if the user may not read them.
 
         They are read from what one of Connect's own topics inherits, which needs no permission on the cluster.
         """
@@ -218,7 +231,6 @@ class CaptureTopics:
             with suppress(NotAuthorized, TopicNotFound):
                 entries = await self._client.admin.topic_config(topic)
                 return {entry.name: entry.value for entry in entries if entry.source != "topic"}
-        log.warning("%s lacks describe-configs on %s, and keeps old versions for 7 days.", self._name, self.offsets())
         return {}
 
     async def _check_config(self, table: CapturedTable) -> None:
@@ -226,6 +238,9 @@ class CaptureTopics:
             config = {entry.name: entry.value for entry in await self._client.admin.topic_config(table.topic)}
         except NotAuthorized:
             config = dict((await self._client.cluster.topic(table.topic)).configs)
+        else:
+            if _has_low_limit(config):  # an earlier release, a user or a producer has created the topic
+                await raise_size_limit(self._client, table.topic)
         self._configs[table.topic] = config
         if is_compacted(config) and not table.key and not self._has_transforms:
             raise ConfigError(
@@ -284,6 +299,10 @@ class CaptureTopics:
                 )
             if other.header.source != self._name:
                 log.warning("%s: unless it replaces that source, %s", self._name, _conflict(table, other))
+
+
+def _has_low_limit(config: TopicConfig) -> bool:
+    return int(config.get(SIZE_LIMIT) or 0) < LARGE_RECORD_BYTES
 
 
 def _is_same(table: CapturedTable, other: CapturedTable) -> bool:

@@ -6,7 +6,7 @@ from dataclasses import replace
 from typing import Any
 
 from ottla.client import Client, ConfigError, NotAuthorized, OttlaError, Producer, RecordTooLarge
-from ottla.client.spi.dead_letters import raise_dead_letter_limit
+from ottla.client.spi.dead_letters import raise_size_limit
 from ottla.client.spi.records import header_list, timestamp_error
 from ottla.common.dead_letters import CONNECT_HEADER, connector_topic
 
@@ -143,7 +143,7 @@ async def _write_dead_letters(client: Client, name: str, bad: list[Bad]) -> None
             try:
                 await _send(producer, dead_letter)
             except RecordTooLarge:
-                await raise_dead_letter_limit(client, dead_letter_topic(name))
+                await raise_size_limit(client, dead_letter_topic(name))
                 try:
                     await _send(producer, dead_letter)
                 except RecordTooLarge as error:

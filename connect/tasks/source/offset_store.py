@@ -18,7 +18,7 @@ Invariants:
   a new position is written to every partition that is known to have the key.
 
 A record that exceeds its topic's ``max.message.bytes`` fails the transaction. The store remembers that limit, so that
-the task's next attempt makes a dead letter of the record. ``testing.MemoryOffsetStore`` is the store for tests.
+the task's next attempt treats it as a bad record. ``testing.MemoryOffsetStore`` is the store for tests.
 """
 
 import asyncio
@@ -41,7 +41,7 @@ from ottla.client import (
     Transaction,
 )
 from ottla.client.capture.captured_tables import current_topic_id
-from ottla.client.spi.dead_letters import raise_dead_letter_limit
+from ottla.client.spi.dead_letters import raise_size_limit
 from ottla.client.spi.records import header_list, header_size, partition_for_key, smallest_batch_bytes, timestamp_error
 from ottla.client.spi.transactions import acknowledged_ends, suppress_refusal_warnings
 from ottla.common.connect_topics import OFFSETS_TOPIC
@@ -92,6 +92,10 @@ RECORDS_AT_ONCE, BYTES_AT_ONCE = 2_000, 4 << 20
 TRANSACTION_S = 30.0
 OVERHEAD_BYTES = 100
 """The approximate size of a stored record beyond its key and value."""
+
+
+class Oversized(Bad):
+    """A record exceeds the ``max.message.bytes`` of its topic."""
 
 
 class Written(NamedTuple):
@@ -182,7 +186,7 @@ class _Outputs:
             self._valid_headers = record.headers
         limit = self._offset_store.limits.get(record.topic)
         if limit is not None and smallest_batch_bytes(size := _size(value, key, record.headers)) > limit:
-            raise Bad(record, f"the record has {size} bytes, and {record.topic} has max.message.bytes={limit}")
+            raise Oversized(record, f"the record has {size} bytes, and {record.topic} has max.message.bytes={limit}")
         self._put(record.topic, value, key, record.headers, record.partition, record.timestamp_ms)
 
     def send_all(self, records: Records) -> bool:
@@ -317,7 +321,7 @@ class ClusterOffsetStore:
     """A connector's offset store in a topic of the cluster. Reuse the instance when the connector restarts.
 
     ``limits`` has the size limit of each topic that has refused a record as too large. Later records above that limit
-    become dead letters. ``topics`` has all topics that the store has written to.
+    are bad records. ``topics`` has all topics that the store has written to.
     """
 
     def __init__(self, client: Client, name: str, group: str = "connect", offsets: str = OFFSETS) -> None:
@@ -349,7 +353,7 @@ class ClusterOffsetStore:
                     loaded.add(await move_positions(client, name, transaction))
         if self.limits:  # a record that is too large for its topic is kept whole as a dead letter
             dead_letters = connector_topic(self._name)
-            if (limit := await raise_dead_letter_limit(self._client, dead_letters)) is not None:
+            if (limit := await raise_size_limit(self._client, dead_letters)) is not None:
                 self.limits[dead_letters] = limit
         if is_own:
             await note_move(client, name)

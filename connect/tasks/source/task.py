@@ -23,7 +23,7 @@ Invariants:
 * The error of a reader is raised only after the items that it has yielded before are committed.
 * With ``errors.tolerance = none``, a bad record rolls the transaction back to the last position before it. The task
   commits up to there and fails, so that its next start reads the bad record again. So does a bad record whose dead
-  letter could reveal masked fields (see ``masking``).
+  letter could reveal masked fields (see ``masking``), and by default a change of a captured table.
 
 The task does not restart itself: see ``supervisor``.
 """
@@ -37,7 +37,7 @@ from contextlib import aclosing, suppress
 from itertools import islice
 from typing import Any
 
-from ottla.client import ConnectFailed, TransactionAborted
+from ottla.client import ConfigError, ConnectFailed, TransactionAborted
 from ottla.common.tasks import cancel_and_wait
 
 from ...connector import RelaySource, Source, TransientSource
@@ -46,10 +46,10 @@ from ...secrets import hide
 from ..calls import call, iterate
 from ..encoding import Form, NoSchema, size_of, unit_key
 from ..masking import Unmaskable, masked_dead_letters
-from ..progress import SLOW_S, BaseTask, TaskProgress, not_tolerated
+from ..progress import SLOW_S, BaseTask, TaskProgress, not_tolerated, origin_of
 from ..transforms import UNCHANGED, Chain, Transform, as_bad
 from .annotations import STOP
-from .offset_store import OffsetStore, SourceOutputs
+from .offset_store import OffsetStore, Oversized, SourceOutputs
 from .output_topics import OutputTopics
 from .resolution import PositionStop
 from .transformed import Derived, DerivedRun, transformed
@@ -130,7 +130,9 @@ class SourceTask(BaseTask):
         self._sent = 0  # records of the open transaction
         self._refused: Bad | None = None  # the bad record at which the task stops
         self._tolerates = source.errors_tolerance != "none"
-        self._may_stop = not self._tolerates or (self._chain is not None and self._chain.may_hide)
+        self._stops_at_changes = source.captures_tables and source.errors_tolerance == "auto"
+        may_hide = self._chain is not None and self._chain.may_hide
+        self._may_stop = self._stops_at_changes or not self._tolerates or may_hide
         self.rereads = 0  # calls of ``read`` that have yielded records, but no new position
         name = self.progress.name
         self._outputs = OutputTopics(
@@ -439,9 +441,14 @@ class SourceTask(BaseTask):
                 await call(self._source.confirm, unit, position)
         if self._refused is not None:
             self._refused.place = await call(self._source.locate_bad_record, self._refused)
-            raise self._refused.stop() if isinstance(self._refused, Unmaskable) else not_tolerated(self._refused)
+            raise self._stop_at(self._refused)
         self.progress.complete(as_of_s)
         self._is_open = False
+
+    def _stop_at(self, bad: Bad) -> ConfigError:
+        if isinstance(bad, Unmaskable):
+            return bad.stop()
+        return _unwritten_change(bad) if self._tolerates else not_tolerated(bad)
 
     def _store_positions(self, outputs: SourceOutputs, reached: Mapping[bytes, tuple[Any, Any]]) -> None:
         for key, (unit, position) in reached.items():
@@ -536,7 +543,7 @@ class SourceTask(BaseTask):
             derived, record = record, record.record
         if isinstance(derived, Exception):
             for bad in self._dead_letters_of(record, derived, last_step):
-                self._refuse(outputs, unit, bad, reached)
+                self._refuse(outputs, unit, record.topic, bad, reached)
             return
         for part in (record,) if derived is None else derived:
             serialized = None
@@ -552,7 +559,7 @@ class SourceTask(BaseTask):
             except Exception as error:
                 bad = as_bad(serialized or part, error)
                 bad.pending = last_step if serialized is None else ""
-                self._refuse(outputs, unit, bad, reached)
+                self._refuse(outputs, unit, record.topic, bad, reached)
                 if self._refused is not None:
                     return
 
@@ -569,19 +576,41 @@ class SourceTask(BaseTask):
         if record.key is None and (topics := self._source.capture_topics) and topics.is_compacted(record.topic):
             raise Bad(record, f"the record has no key, and {record.topic} is compacted")
 
-    def _refuse(self, outputs: SourceOutputs, unit: Any, bad: Bad, reached: dict[bytes, tuple[Any, Any]]) -> None:
-        """Handle a bad record: write its dead letter if errors are tolerated, or else make the task stop at it."""
+    def _is_change(self, topic: str) -> bool:
+        """Whether a record of this topic before transforms replaces a row in the copies of its table."""
+        if self._source.gap_recovery == "snapshot":  # all its tables have keys, also those that await a repair
+            return True
+        return (topics := self._source.capture_topics) is not None and topics.has_keyed_table(topic)
+
+    def _refuse(
+        self, outputs: SourceOutputs, unit: Any, topic: str, bad: Bad, reached: dict[bytes, tuple[Any, Any]]
+    ) -> None:
+        """Write a bad record's dead letter, or make the task stop at it. ``topic`` is the one before transforms."""
         key = unit_key("", unit)
         bad.unit, bad.position = unit, reached[key][1] if key in reached else self._stored.get(key)
         if isinstance(bad, Unmaskable) and self._source.errors_tolerance == "discard":
             bad = bad.discarded()
-        if not self._tolerates or isinstance(bad, Unmaskable):
+        if not self._tolerates or isinstance(bad, Unmaskable) or (self._stops_at_changes and self._is_change(topic)):
             self._refused = bad
             return
         self._write_dead_letter(outputs, bad)
         logged = Bad(Record(bad.record.topic), str(bad))  # without the value, which may be large
         logged.unit, logged.position = bad.unit, bad.position
         self._uncommitted_dead_letters.append(logged)
+
+
+def _unwritten_change(bad: Bad) -> ConfigError:
+    remedy = "Remove the cause"
+    if isinstance(bad, Oversized):
+        remedy = (
+            f"Raise the limit with `ottla topic set {bad.record.topic} max.message.bytes=BYTES`, and beyond 30 MiB "
+            "also frame.bytes.max of the nodes, or leave the large column out"
+        )
+    return ConfigError(
+        hide(f"{origin_of(bad)} cannot be written, and copies of its table need it: {str(bad).removesuffix('.')}."),
+        hint=f"{remedy}. The source continues with this record when you start it again. To make a dead letter of it, "
+        'so that copies keep an outdated row, set errors.tolerance = "all".',
+    )
 
 
 def _by_key(units: list[Any]) -> dict[bytes, Any]:

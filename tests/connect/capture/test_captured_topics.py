@@ -10,20 +10,24 @@ import pytest
 from msgspec.structs import replace
 
 from ottla.cli.cluster.doctor.expiring_tables import expiring_tables
-from ottla.client import ConfigError, NotAuthorized, connect, sync
+from ottla.client import ConfigError, NotAuthorized, RecordTooLarge, connect, sync
 from ottla.client.capture.captured_tables import TABLES_TOPIC, CapturedTable
 from ottla.client.capture.table_headers import TableHeader
 from ottla.client.testing import cluster
+from ottla.common.tasks import cancel_and_wait
 from ottla.connect.capture.retention import UNLIMITED, keeping_config, retention_problem
 from ottla.connect.configuration import check_connector, read_tables
 from ottla.connect.preview import preview
+from ottla.connect.run import make_task
 from ottla.connect.tasks.sink.group_cluster import GroupCluster
 from ottla.connect.tasks.sink.positions import SinkPositions
+from ottla.connect.tasks.source.offset_store import ClusterOffsetStore
 from ottla.connect.topic_selection import TopicSelection
 from ottla.connect.workers.properties import checked, is_sink, properties_of
 from ottla.protocol.error_codes import ErrorCode
 from tests.client.time_limit import limited
 from tests.connect.tasks.harness import Appending, client, dead, drain, name, of, running, send, stored  # noqa: F401
+from tests.helpers import polling
 from tests.helpers.owners import described, of_streams
 
 # ruff: noqa: F811
@@ -35,6 +39,7 @@ CLEANING = {
     "log_cleaner_backoff_ms": 100,
     "clock_jump_grace_ms": 1,
 }
+LARGE = {"max.message.bytes": str(30 << 20)}
 USERS = "CREATE TABLE users (id integer PRIMARY KEY); INSERT INTO users VALUES (1), (2)"
 
 
@@ -143,7 +148,7 @@ async def test_a_topic_that_expires_is_reported_and_not_altered(client, name, tm
     await drain(client, sqlite_source(name, tmp_path / "db", name, USERS))
     command = f"ottla topic set {name} cleanup.policy=compact min.compaction.lag.ms={9 * DAY_MS}"
     assert command in caplog.text
-    assert await config_of(client, name) == {}
+    assert await config_of(client, name) == LARGE
     assert command in str(await expiring_tables(client, await client.admin.list_topics()))
     await client.admin.delete_topic(TABLES_TOPIC)  # as with a source of 0.2.0
     assert command in str(await expiring_tables(client, await client.admin.list_topics()))
@@ -158,11 +163,72 @@ async def test_a_topic_that_expires_is_reported_and_not_altered(client, name, tm
 @limited
 async def test_only_a_table_with_a_key_is_compacted(client, name, tmp_path):
     await drain(client, sqlite_source(name, tmp_path / "db", name, USERS))
-    assert await config_of(client, name) == {"cleanup.policy": "compact", "min.compaction.lag.ms": str(9 * DAY_MS)}
+    assert await config_of(client, name) == LARGE | {
+        "cleanup.policy": "compact",
+        "min.compaction.lag.ms": str(9 * DAY_MS),
+    }
     with pytest.raises(ConfigError, match="has no primary key"):
         await drain(client, sqlite_source(name, tmp_path / "db", name, "DROP TABLE users; CREATE TABLE users (id)"))
     await drain(client, sqlite_source(name, tmp_path / "db", f"{name}-log"))
-    assert await config_of(client, f"{name}-log") == {}
+    assert await config_of(client, f"{name}-log") == LARGE
+
+
+def documents(key, size):
+    return (
+        f"CREATE TABLE users (id integer {key}, body text);"
+        f"INSERT INTO users VALUES (1, ''), (2, hex(randomblob({size // 2}))), (3, '')"
+    )
+
+
+async def ids(client, topic):
+    return [json.loads(record.value)["id"] for record in await stored(client, topic)]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("exists", [False, True])
+@limited
+async def test_a_large_row_is_written(client, name, tmp_path, exists):
+    if exists:
+        await client.admin.create_topic(name)
+    await drain(client, sqlite_source(name, tmp_path / "db", name, documents("PRIMARY KEY", 29 << 20)))
+    assert await ids(client, name) == [1, 2, 3]
+
+
+async def supervised(client, source):
+    """Run a source until it is idle, with the restart that follows a record above its topic's limit."""
+    store = ClusterOffsetStore(client, source.name)
+    for _ in range(2):
+        task = make_task(client, source, store)
+        work = asyncio.create_task(task.run())
+        try:
+            with suppress(RecordTooLarge):
+                return await polling.until(polling.while_running(work, lambda task=task: task.is_idle))
+        finally:
+            await cancel_and_wait(work)
+    raise AssertionError("the record was refused twice")
+
+
+@pytest.mark.slow
+@limited
+async def test_a_change_that_cannot_be_written_stops_its_source(client, name, tmp_path):
+    await client.admin.create_topic(name, config={"max.message.bytes": 5_000})
+    source = sqlite_source(name, tmp_path / "db", name, documents("PRIMARY KEY", 20_000))
+    with pytest.raises(ConfigError, match="copies of its table need it: the record has 20") as stop:
+        await supervised(client, source)
+    assert f"ottla topic set {name} max.message.bytes=" in stop.value.hint
+    assert 3 not in await ids(client, name)
+    await client.admin.alter_topic_config(name, {"max.message.bytes": 50_000})
+    await supervised(client, source)
+    assert (await ids(client, name), await dead(client, name)) == ([1, 2, 3], [])
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("key", "settings"), [("", {}), ("PRIMARY KEY", {"errors.tolerance": "all"})])
+@limited
+async def test_a_row_is_a_dead_letter_without_a_key_or_on_request(client, name, tmp_path, key, settings):
+    await client.admin.create_topic(name, config={"max.message.bytes": 5_000})
+    await supervised(client, sqlite_source(name, tmp_path / "db", name, documents(key, 20_000), **settings))
+    assert (await ids(client, name), len(await dead(client, name))) == ([1, 3], 1)
 
 
 @pytest.mark.slow
@@ -181,7 +247,10 @@ async def test_a_stream_of_a_tap_is_compacted(client, name, tmp_path, caplog):
     messages = [{"type": "SCHEMA", "key_properties": ["id"]}]
     messages += [{"type": "RECORD", "record": {"id": key}} for key in (1, 2, None)]
     (tmp_path / "out").write_text("".join(json.dumps(message | {"stream": name}) + "\n" for message in messages))
-    await drain(client, check_connector(name, {"use": "singer-tap", "command": f"sh -c 'cat {tmp_path}/out'"}))
+    settings = {"use": "singer-tap", "command": f"sh -c 'cat {tmp_path}/out'"}
+    with pytest.raises(ConfigError, match="copies of its table need it: the record has no key"):
+        await drain(client, check_connector(name, settings))
+    await drain(client, check_connector(name, settings | {"errors.tolerance": "all"}))
     assert await dead(client, name) == [b'{"id":null}']
     await client.admin.alter_topic_config(name, {"cleanup.policy": "delete"})
     await client.admin.delete_records(name, {0: 1})
