@@ -4,8 +4,9 @@ A page takes a run of consecutive offsets from each partition, and its cursor ha
 ended. So pages neither skip nor repeat a record, whatever the timestamps are. These only decide how long the runs are.
 A record is sorted by the highest timestamp up to it in its partition, so that each partition keeps its order.
 
-A page is read twice. The first pass keeps only offsets, times and sizes. It reads a few offsets of each partition, and
-then more of those that may still have records for the page. The second pass reads the chosen runs.
+The first pass reads a few offsets of each partition, and then more of those that may still have records for the page.
+It keeps these records as long as they fit the memory of a page, and otherwise only their offsets, times and sizes. A
+second pass then reads the chosen runs.
 """
 
 import asyncio
@@ -47,6 +48,8 @@ WINDOW_MIN, WINDOW_GROWTH = 4, 4
 def size_of(record: ConsumerRecord) -> int:
     """Return the bytes with which a record counts against the size of a response."""
     size = len(record.value or b"") + len(record.key or b"")
+    if not record.headers:
+        return size
     return size + sum(HEADER_OBJECT_BYTES + len(name) + len(value or b"") for name, value in record.headers)
 
 
@@ -138,16 +141,38 @@ class _Merge:
         return rest
 
 
+class _Kept:
+    """The records of the first pass by their partitions and offsets, or None once they have become too many."""
+
+    def __init__(self, limit: int, cut: int | None) -> None:
+        self._limit, self._cut, self._size = limit, cut, 0
+        self.records: dict[tuple[int, int], ConsumerRecord] | None = {}
+
+    def seen(self, record: ConsumerRecord) -> _Seen:
+        size = size_of(record := shorten(record, self._cut))
+        if (records := self.records) is not None:
+            records[record.partition, record.offset] = record
+            self._size += size
+            if self._size + RECORD_OBJECT_BYTES * len(records) > SMALL_READ_BYTES:
+                if len(records) > self._limit or self._size > READ_BYTES_MAX // 2:
+                    self.records = None
+                else:
+                    reserve_for(self._size, len(records))
+        return _Seen(record.offset, record.timestamp_ms, size)
+
+
 async def read_merged(
     consumer: Consumer, ranges: Mapping[int, range], limit: int, cut: int | None, *, is_backward: bool = False
 ) -> tuple[list[ConsumerRecord], dict[int, range]]:
     """Return the oldest or newest ``limit`` records in these offsets, by ascending time, and the remaining offsets."""
-    merge = _Merge(ranges, limit, is_backward=is_backward)
+    merge, kept = _Merge(ranges, limit, is_backward=is_backward), _Kept(limit, cut)
     while windows := merge.next_windows():
         ends = await _seek(consumer, windows, ranges)
-        merge.add(*await _look_at(consumer, windows, ends, max(limit, WINDOW_MIN), cut, is_backward))
+        merge.add(*await _look_at(consumer, windows, ends, max(limit, WINDOW_MIN), kept, is_backward))
     records: list[ConsumerRecord] = []
-    if runs := merge.runs():
+    if kept.records is not None:
+        records = [kept.records[at] for at in sorted((abs(rank.partition), abs(rank.offset)) for rank in merge.chosen)]
+    elif runs := merge.runs():
         reserve_for(sum(rank.size for rank in merge.chosen), len(merge.chosen))
         ends = await _seek(consumer, runs, ranges)
         records = [shorten(record, cut) async for record in consumer.read_to_end(ends)]
@@ -155,7 +180,7 @@ async def read_merged(
 
 
 async def _look_at(
-    consumer: Consumer, windows: dict[int, range], ends: dict[int, int], enough: int, cut: int | None, is_backward: bool
+    consumer: Consumer, windows: dict[int, range], ends: dict[int, int], enough: int, kept: _Kept, is_backward: bool
 ) -> tuple[dict[int, range], dict[int, list[_Seen]]]:
     """Read the windows. Returns the offsets that the result covers, and their records.
 
@@ -167,7 +192,7 @@ async def _look_at(
             await asyncio.sleep(0)  # one fetch may bring a batch of each of thousands of partitions
             for record in stretch:
                 seen = found[record.partition]
-                seen.append(_Seen(record.offset, record.timestamp_ms, size_of(shorten(record, cut))))
+                seen.append(kept.seen(record))
                 if len(seen) <= 2 * enough:
                     continue
                 if not is_backward:

@@ -7,7 +7,7 @@ from ottla.client.errors import OttlaError
 from ottla.common.messages import eprint
 
 from .input_records import BadPart, FileReader, InputRecord, RecordParser, kept
-from .record_text import BadInputRecord
+from .record_text import BadInputRecord, TextRecord
 
 if TYPE_CHECKING:
     from ottla.client.schemas.topic_encoder import TopicEncoder
@@ -70,7 +70,7 @@ class InputEncoder:
                 value = None if value is None else encode("value", value, record.value_schema, record.headers)
             except OttlaError as error:
                 raise BadInputRecord(f"{reader.location(given.line)}: {error.args[0]}", hint=error.hint) from error
-            yield given._replace(record=record._replace(key=key, value=value))
+            yield InputRecord(TextRecord(value, key, *record[2:]), given.line, given.size)
 
     def report(self, *, names_schemas: bool) -> None:
         """Print the schemas that were not applied, and with ``names_schemas`` those that were."""

@@ -24,12 +24,15 @@ def _parsed(text: str) -> Any:
     return fastavro.parse_schema(json.loads(text))
 
 
-def plain_reader(text: str) -> Callable[[bytes], Any]:
-    """Return the function that decodes a value by its writer's schema, and refuses bytes that follow it."""
-    schema = _parsed(text)
+def exact_reader(schema: Any) -> Callable[[bytes], Any]:
+    """Return the function that decodes one value of a schema. It raises ValueError, also if bytes follow the value."""
+    parsed = fastavro.parse_schema(schema)
 
     def read(data: bytes) -> Any:
-        found = fastavro.schemaless_reader(source := BytesIO(data), schema, None)
+        try:
+            found = fastavro.schemaless_reader(source := BytesIO(data), parsed, None)
+        except (EOFError, LookupError, ArithmeticError, RecursionError) as error:
+            raise ValueError(str(error) or type(error).__name__) from error
         if left := len(data) - source.tell():
             raise ValueError(f"{left} bytes follow its last field")
         return found

@@ -9,7 +9,6 @@ import itertools
 import json
 from collections.abc import Callable, Iterator
 from functools import lru_cache
-from io import BytesIO
 from typing import Any
 from uuid import UUID
 
@@ -17,6 +16,7 @@ import fastavro
 
 from ottla.common.non_finite import encode_json
 
+from .avro import exact_reader
 from .avro_from_json import (
     EXPLICIT,
     JSON,
@@ -78,12 +78,12 @@ class _Reader:
     def __init__(self, text: str, indexed: Any) -> None:
         self._named: dict[str, Any] = {}
         self._schema = fastavro.parse_schema(json.loads(text), self._named)
-        self._indexed = fastavro.parse_schema(indexed)
+        self._indexed = exact_reader(indexed)
         self._converters = Converters(self._named)
         self._of_unions: dict[int, Convert] = {}  # by the id() of a part of the schema
 
     def read(self, data: bytes) -> Any:
-        return self._shown(self._schema, fastavro.schemaless_reader(BytesIO(data), self._indexed))
+        return self._shown(self._schema, self._indexed(data))
 
     def _shown(self, schema: Any, value: Any) -> Any:
         if isinstance(schema, list):

@@ -203,6 +203,10 @@ JSON = msgspec.json.Decoder(float_hook=Decimal)
 """Decimals keep their digits."""
 EXPLICIT = "union:"
 """Before the name of a branch, this chooses it even if a map or a record of the union accepts ``{name: value}``."""
+_FLAT: dict[str, Any] = {"string": str, "boolean": bool, "double": float}
+_FLAT |= {
+    name: Annotated[int, msgspec.Meta(ge=-1 << bits, le=(1 << bits) - 1)] for name, bits in (("int", 31), ("long", 63))
+}
 
 
 def avro_writer(text: str) -> Callable[[bytes], bytes]:
@@ -210,13 +214,39 @@ def avro_writer(text: str) -> Callable[[bytes], bytes]:
     named: dict[str, Any] = {}
     schema = fastavro.parse_schema(json.loads(text), named)
     convert = Converters(named).of(schema)
+    decode_flat = _flat_decoder(schema)
+
+    def converted(data: bytes) -> Any:
+        try:
+            if decode_flat is not None:
+                return decode_flat(data)
+        except msgspec.MsgspecError:  # the converters accept more, and explain the rest
+            pass
+        return convert(JSON.decode(data), LENIENT)
 
     def write(data: bytes) -> bytes:
         out = BytesIO()
-        fastavro.schemaless_writer(out, schema, convert(JSON.decode(data), LENIENT))
+        fastavro.schemaless_writer(out, schema, converted(data))
         return out.getvalue()
 
     return write
+
+
+def _flat_decoder(schema: Any) -> Callable[[bytes], Any] | None:
+    """Return the fast path for a record whose fields need no conversion, in which msgspec checks the types."""
+    if not isinstance(schema, dict) or schema["type"] != "record":
+        return None
+    fields = []
+    for field in schema["fields"]:
+        branches = field["type"] if isinstance(field["type"], list) else [field["type"]]
+        kinds = [_FLAT.get(each) if isinstance(each, str) else None for each in branches if each != "null"]
+        if len(kinds) != 1 or kinds[0] is None or not field["name"].isidentifier():
+            return None
+        fields.append((f"f{len(fields)}", kinds[0] | None if "null" in branches else kinds[0]))
+    names = [field["name"] for field in schema["fields"]]
+    rename = {own: name for (own, _), name in zip(fields, names, strict=True)}
+    decode = msgspec.json.Decoder(msgspec.defstruct("Flat", fields, rename=rename, forbid_unknown_fields=True)).decode
+    return lambda data: dict(zip(names, msgspec.structs.astuple(decode(data)), strict=True))
 
 
 class Converters:

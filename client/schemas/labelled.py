@@ -73,13 +73,11 @@ def is_binary(data: bytes | None) -> bool:
 
 def schema_fields(record: ConsumerRecord[Any, Any]) -> dict[str, Any]:
     """Return the fields ``key_schema`` and ``value_schema`` of a record's JSON, as far as it has them."""
-    if not isinstance(record.key, HasLabel) and not isinstance(record.value, HasLabel):
-        return {}
-    return {
-        f"{part}_schema": None if data.label is None else data.label.document()
-        for part, data in zip(PARTS, (record.key, record.value), strict=True)
-        if isinstance(data, HasLabel)
-    }
+    fields = {}
+    for name, data in (("key_schema", record.key), ("value_schema", record.value)):
+        if isinstance(data, HasLabel):
+            fields[name] = None if data.label is None else data.label.document()
+    return fields
 
 
 class Labelled(NeedsCluster[bytes]):
@@ -128,5 +126,7 @@ class LabellingCodec(ClusterCodec[bytes]):
         return self._has_schema or bool(ids)
 
     def decode(self, data: bytes, /) -> bytes:
+        if not self._has_schema and data[:1] != b"\0":
+            return data
         decoded, label = self._labels.decode(data, self._part)
         return labelled(data if self._is_raw else decoded, label, stored=data, has_schema=self._has_schema)

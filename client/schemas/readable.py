@@ -1,5 +1,6 @@
 """Makes records human-readable: those with a schema are converted to JSON, and all others stay unchanged."""
 
+import json
 from collections.abc import Callable, Iterable
 from contextlib import suppress
 from functools import lru_cache, partial
@@ -84,11 +85,11 @@ def readable(data: bytes, schema: Callable[[int], KnownSchema | None], *, with_b
 
 @lru_cache(maxsize=1_000)
 def _avro_reader(text: str, with_branches: bool, with_uuid_text: bool) -> Callable[[bytes], Any]:
-    from .avro import plain_reader
+    from .avro import exact_reader
     from .avro_branches import branch_reader, with_uuids_as_text
 
     read = branch_reader(text) if with_branches else None
-    return read or plain_reader(with_uuids_as_text(text) if with_uuid_text else text)
+    return read or exact_reader(json.loads(with_uuids_as_text(text) if with_uuid_text else text))
 
 
 def shown(

@@ -40,6 +40,7 @@ class TopicEncoder:
         self._raw_hint = raw_hint
         self._defaults = {"key": found.key.defaults, "value": found.value.defaults}
         self._chosen: dict[tuple[Part, SchemaChoice], SchemaLabel | None] = {}
+        self._usual: dict[Part, Callable[[bytes], bytes]] = {}  # the fast path, once the only default schema has fitted
         self.used: dict[tuple[Part, SchemaLabel], None] = {}
         self.warnings: dict[Part, str] = {}
 
@@ -65,6 +66,11 @@ class TopicEncoder:
         """
         if headers and guid_in(headers, part) is not None:
             return self._with_header(part, data, is_required=choice is not None and choice.is_required)
+        if choice is None and (write := self._usual.get(part)) is not None and data[:1] == b"{":
+            try:
+                return write(data)
+            except TypeError, ValueError, RecursionError:  # which the general path explains
+                pass
         found, chosen = self.format.of(part), None if choice is None else self._choose(part, choice)
         if id_in(data):
             return data
@@ -120,6 +126,9 @@ class TopicEncoder:
         if len(fitting) == 1:
             [(label, encoded)] = fitting.items()
             self.used[part, label] = None
+            if labels is self._defaults[part] and len(labels) == 1 and self.format.of(part).is_encoded:
+                prefix, write = prefix_of(label.id), self._writer(label)
+                self._usual[part] = lambda data: prefix + write(data)
             return encoded
         if fitting:
             reason = f"fits several schemas of {self._topic}: {', '.join(map(described, fitting))}"
@@ -140,15 +149,18 @@ class TopicEncoder:
         )
         raise UnencodableRecord(reason, hint=self._raw_hint)
 
-    def _by(self, label: SchemaLabel, data: bytes, is_text: bool) -> bytes:
+    def _writer(self, label: SchemaLabel) -> Callable[[bytes], bytes]:
         if (schema := self._labels.schemas.schema(label.id)) is None:
             raise ValueError("the registry has not returned it")
-        write = _writer(schema, label.message)
+        return _writer(schema, label.message)
+
+    def _by(self, label: SchemaLabel, data: bytes, is_text: bool) -> bytes:
+        write = self._writer(label)
         try:
             return prefix_of(label.id) + write(data)
         except ValueError:
             # Such as the key ann, for the schema "string". Mistyped JSON must not become a string.
-            if is_text and schema.kind != "PROTOBUF" and not data.lstrip().startswith((b"{", b"[", b'"')):
+            if is_text and label.type != "PROTOBUF" and not data.lstrip().startswith((b"{", b"[", b'"')):
                 with suppress(ValueError):
                     return prefix_of(label.id) + write(msgspec.json.encode(data.decode()))
             raise

@@ -22,6 +22,7 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import AbstractContextManager, ExitStack, suppress
 from dataclasses import dataclass, field
+from functools import lru_cache
 from typing import Any, Literal, NamedTuple, Protocol
 
 from ottla.common.tasks import wait_at_most
@@ -71,7 +72,12 @@ class SchemaLabel(NamedTuple):
 
     def document(self) -> dict[str, Any]:
         """Return the known fields as a JSON object."""
-        return {name: value for name, value in zip(self._fields, self, strict=True) if value is not None}
+        return _document(self).copy()
+
+
+@lru_cache(maxsize=1024)
+def _document(label: SchemaLabel) -> dict[str, Any]:
+    return {name: value for name, value in label._asdict().items() if value is not None}
 
 
 class PartFormat(NamedTuple):
@@ -131,6 +137,7 @@ class SchemaLabels:
         self._topic = topic
         self.schemas = SchemaCache(cluster)
         self._versions: dict[int, list[dict[str, Any]]] = {}
+        self._labels: dict[tuple[int, Part], SchemaLabel] = {}
 
     async def learn(self, ids: Iterable[int]) -> None:
         """Fetch what is not known yet about these schemas. Raises OttlaError."""
@@ -139,6 +146,7 @@ class SchemaLabels:
         for schema_id in new:
             if self.schemas.schema(schema_id) is not None:
                 self._versions[schema_id] = await self.schemas.versions(schema_id)
+                self._labels = {}
 
     def label(self, schema_id: int, part: Part) -> SchemaLabel:
         """Return the label of a schema that ``learn`` has seen. Of several subjects, it names the topic's own."""
@@ -159,11 +167,12 @@ class SchemaLabels:
 
     def decode(self, data: bytes, part: Part) -> tuple[bytes, SchemaLabel | None]:
         """Return data as JSON, with its label. If it has no schema id, or cannot be decoded, it stays unchanged."""
-        if not (schema_id := id_in(data)) or self.is_long(data, part):
+        if not (schema_id := id_in(data)) or (len(data) == LONG_BYTES and self.is_long(data, part)):
             return data, None
-        label = self.label(schema_id, part)
         if (schema := self.schemas.schema(schema_id)) is None:
-            return data, label
+            return data, self.label(schema_id, part)
+        if (label := self._labels.get((schema_id, part))) is None:
+            label = self._labels[schema_id, part] = self.label(schema_id, part)
         try:
             return shown(data[PREFIX_SIZE:], schema, with_branches=True), with_message(label, data, schema)
         except Exception:  # each format's library has its own errors

@@ -9,16 +9,15 @@ import math
 from collections.abc import Callable
 from decimal import Decimal
 from functools import partial, reduce
-from io import BytesIO
 from typing import Any
 from uuid import UUID
 
-import fastavro
 import msgspec
 from fastavro.read import LOGICAL_READERS
 from msgspec.structs import replace
 
 from ..capture.connect_types import ConnectSchema
+from ..schemas.avro import exact_reader
 from . import field_types as types
 from .connect_format import logical_type
 from .field_types import FieldType
@@ -78,29 +77,13 @@ def avro_format(text: str) -> ValueFormat:
     """Return the field type and the decoder for records with the Avro schema ``text``."""
     schema = json.loads(text)
     connect = _connect_schema(schema, {}, "")
-    described, read_plain = msgspec.json.encode(connect), _reader(schema, _json_float)
+    described, read_plain = msgspec.json.encode(connect), exact_reader(_with_conversions(schema, _json_float))
     return ValueFormat(
         avro_type(schema),
-        _reader(schema, lambda part: (logical := _logical(part)) and logical[1]),
+        exact_reader(_with_conversions(schema, lambda part: (logical := _logical(part)) and logical[1])),
         connect if '"connect.name"' in text else None,
         lambda data: (msgspec.json.encode(read_plain(data)), described),
     )
-
-
-def _reader(schema: Any, conversion: Callable[[dict[str, Any]], Convert | None]) -> Callable[[bytes], Any]:
-    parsed = fastavro.parse_schema(_with_conversions(schema, conversion))
-
-    def decode(data: bytes) -> Any:
-        stream = BytesIO(data)
-        try:
-            found = fastavro.schemaless_reader(stream, parsed, None)
-        except (EOFError, LookupError, ArithmeticError, RecursionError) as error:
-            raise ValueError(str(error) or type(error).__name__) from error
-        if left := len(data) - stream.tell():
-            raise ValueError(f"{left} bytes follow its last field")
-        return found
-
-    return decode
 
 
 def _with_conversions(schema: Any, conversion: Callable[[dict[str, Any]], Convert | None]) -> Any:

@@ -454,3 +454,20 @@ async def test_dictionaries_are_validated(servers: LocalCluster, registry: Schem
             await producer.send("measured", {"d": 1.0})
         async with client.consumer("measured", value=ottla.Json()) as consumer:
             assert [record.value async for record in consumer.read_to_end()] == [{"d": 1.0}]
+
+
+@pytest.mark.parametrize(
+    "value",
+    [b"1", b"1.0", b"-2147483649", b"9223372036854775808", b"1e999", b"0.1", b"true", b"null", b'"1"', b'"NaN"', b"[]"],
+)
+@pytest.mark.parametrize("kind", ["int", "long", "double", "boolean", "string", ["null", "long"], ["double", "null"]])
+def test_the_fast_path_of_flat_records_equals_the_converters(kind: Any, value: bytes) -> None:
+    def outcome(field_type: Any) -> bytes | str:
+        writer = writer_of({"type": "record", "name": "R", "fields": [{"name": "x", "type": field_type}]})
+        try:
+            return writer.encode(b'{"x":%b}' % value)
+        except ottla.UnencodableRecord as error:
+            return str(error)
+
+    spelled_out = [it if it == "null" else {"type": it} for it in kind] if isinstance(kind, list) else {"type": kind}
+    assert outcome(kind) == outcome(spelled_out)
