@@ -88,9 +88,18 @@ def as_json(records: Records, registry: SchemaCache, form: Form) -> Records:
     if form != "shown" and _may_have_types(values):
         write = _RowWriter.row if form == "rows" else _RowWriter.document
         values, headers = _rows(values, headers, registry.schema, write)
+        if form == "rows" and None in values:
+            headers = _with_types_around(values, headers)
     else:
         values = _shown(values, registry.schema)
     return records._replace(keys=keys, values=values, headers=headers)
+
+
+def _with_types_around(values: list[bytes | None], headers: list[Headers]) -> list[Headers]:
+    """Give tombstones the types of the first row, so that they do not interrupt the runs that a sink loads at once."""
+    first = next((own for value, own in zip(values, headers, strict=True) if value is not None), ())
+    declared = tuple(pair for pair in first if pair[0] == TYPES)
+    return [own + declared if value is None else own for value, own in zip(values, headers, strict=True)]
 
 
 def _may_have_types(contents: Sequence[bytes | None]) -> bool:

@@ -16,10 +16,10 @@ import msgspec
 from ottla.common.dead_letters import CONNECT_HEADER
 from ottla.log.batch.batch_format import Header
 from ottla.protocol.jobs import DEAD_LETTER_HEADER
+from ottla.protocol.schemas import MAGIC
 
 from ..capture.change_events import DEBEZIUM
 from ..capture.table_headers import (
-    ALL_PLACEHOLDERS,
     BLOBS,
     KEY,
     NULLS,
@@ -29,8 +29,10 @@ from ..capture.table_headers import (
     header,
     parse_names,
     table_of,
+    with_placeholders,
 )
 from ..records import ConsumerRecord, RecordColumns
+from .connect_format import may_have_placeholders
 from .database_format import is_change_event
 from .formats import FormatDecoder, SchemaById
 from .scan import CHUNK_BYTES, CHUNK_RECORDS
@@ -67,8 +69,8 @@ class NewestRecords:
     Keys with a registry schema are compared by their decoded values, since their bytes change with the schema's id.
     """
 
-    def __init__(self, schema: SchemaById, *, merges: bool) -> None:
-        self._decoder = FormatDecoder(schema)
+    def __init__(self, key_schema: SchemaById, value_schema: SchemaById = lambda _: None, *, merges: bool) -> None:
+        self._decoder, self._values = FormatDecoder(key_schema), FormatDecoder(value_schema)
         self._merges = merges
         self._by_partition: defaultdict[int, dict[bytes | str, _Record]] = defaultdict(dict)
         self._keyless: list[_Record] = []
@@ -115,8 +117,8 @@ class NewestRecords:
 
     def _updated(self, earlier: _Record, later: _Record) -> _Record:
         """Return ``later``. If it is a partial row, the fields that it lacks get their values from ``earlier``."""
-        if earlier.value and later.value and b'"after"' in later.value:
-            later = _with_available_values(earlier, later)
+        if earlier.value and later.value and (b'"after"' in later.value or may_have_placeholders(later.value)):
+            later = self._with_available_values(earlier, later)
         if not earlier.value or not later.value or not (self._merges or header(later.headers, KEY) is not None):
             return later
         table, before = table_of(later.headers), table_of(earlier.headers)
@@ -126,6 +128,25 @@ class NewestRecords:
             return _merged(earlier, later, table)
         except msgspec.MsgspecError, ValueError:  # it has a schema and so all fields, or the conversion reports it
             return later
+
+    def _with_available_values(self, earlier: _Record, later: _Record) -> _Record:
+        """Replace Debezium's placeholders for unchanged TOAST values in ``later`` with the values from ``earlier``."""
+        try:
+            records = [parse_json(self._wrapped(each.value or b"")) for each in (earlier, later)]
+            payloads = [each["payload"] if each.keys() == {"schema", "payload"} else each for each in records]
+            old, new = (each["after"] if each.keys() >= {"op", "after"} else each for each in payloads)
+            available = {name: old[name] for name in with_placeholders(new) if name in old}
+        except ValueError, AttributeError, TypeError:  # they are no rows
+            return later
+        new.update(available)
+        return later._replace(value=json_text(records[1]).encode()) if available else later
+
+    def _wrapped(self, value: bytes) -> bytes:
+        """Return a value as Kafka Connect's JsonConverter would have written it, if another converter has."""
+        if value[0] != MAGIC:
+            return value
+        form, content = self._values.framed_format(value)
+        return b'{"payload":%b,"schema":%b}' % form.as_connect(content) if form.as_connect and form.connect else b""
 
     def chunks(self) -> Iterator[RecordColumns[bytes, bytes]]:
         """Iterate over the table's current records in chunks, ordered by partition and offset."""
@@ -167,18 +188,6 @@ def _merged(earlier: _Record, later: _Record, table: TableHeader | None) -> _Rec
         return later
     value = json_text({name: cell for name, cell in old.items() if name in kept or name in row} | row).encode()
     return later._replace(value=value, headers=_with_names(later.headers, earlier.headers, kept))
-
-
-def _with_available_values(earlier: _Record, later: _Record) -> _Record:
-    """Replace Debezium's placeholders for unchanged TOAST values in ``later`` with the values from ``earlier``."""
-    try:
-        events = [parse_json(each.value or b"") for each in (earlier, later)]
-        old, new = (each.get("payload", each)["after"] for each in events)
-        available = {name: old[name] for name, value in new.items() if value in ALL_PLACEHOLDERS and name in old}
-    except ValueError, AttributeError, KeyError, TypeError:  # they are no events with rows
-        return later
-    new.update(available)
-    return later._replace(value=json_text(events[1]).encode()) if available else later
 
 
 def _with_names(headers: tuple[Header, ...], earlier: tuple[Header, ...], kept: set[str]) -> tuple[Header, ...]:

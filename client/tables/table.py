@@ -299,13 +299,13 @@ class Table:
     async def _all(self, ranges: TopicRanges) -> AsyncGenerator[Chunk]:
         keys = self._kinds[1]
         schemas = self._key_schema if keys is None else lambda _: None
-        newest = NewestRecords(schemas, merges=self._latest == "merge") if self._latest else None
+        newest = NewestRecords(schemas, self._registry.schema, merges=self._latest == "merge") if self._latest else None
         async with aclosing(self._scan(ranges)) as chunks:
             async for chunk in chunks:
                 if newest is None:
                     yield chunk
                 else:
-                    await self._learn(chunk, "bytes", keys)
+                    await self._learn(chunk, *self._kinds)
                     newest.add(await self._unwrapped(chunk))
         if newest is not None:
             self._newest = list(newest.chunks())

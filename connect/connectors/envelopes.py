@@ -36,10 +36,14 @@ def unwrapped(events: Iterable[Record]) -> list[Record]:
     return result
 
 
+def check_whole(row: Record) -> None:
+    """Raise Bad if a row lacks an unchanged value, which a destination that replaces whole rows would lose."""
+    if row.headers and row.value is not None and (lacking := header(row.headers, UNAVAILABLE)):
+        raise Bad(row, f"the event lacks the unchanged columns {lacking.decode(errors='replace'):.200}")
+
+
 def whole_rows(rows: Iterable[Record]) -> list[Record]:
-    """Return the rows for a destination that replaces whole rows. Raises Bad for one that lacks a value."""
-    found = list(rows)
-    for row in found:
-        if row.headers and row.value is not None and (lacking := header(row.headers, UNAVAILABLE)):
-            raise Bad(row, f"the event lacks the unchanged columns {lacking.decode(errors='replace'):.200}")
+    """Return the rows, after ``check_whole`` of each."""
+    for row in (found := list(rows)):
+        check_whole(row)
     return found

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Any, Literal
 
 from ottla.client import ConfigError
+from ottla.client.spi.schemas import Form
 from ottla.common.extras import missing_extra
 
 from ...checkpoints import Strategy
@@ -90,6 +91,9 @@ class DltSink(Sink):
     """A record without a value cannot delete its row. It is skipped, counted and logged, or it is a dead letter."""
 
     checkpoint_strategy = Strategy.GROUP_OFFSETS
+
+    def record_form(self) -> Form:
+        return "rows"
 
     def destination_identity(self) -> object:
         return self.destination, self.dataset

@@ -5,6 +5,8 @@ import shlex
 from collections.abc import AsyncIterator, Iterable, Sequence
 from typing import Any, Literal
 
+from ottla.client.spi.schemas import Form
+
 from ...checkpoints import Strategy
 from ...connector import Sink, Source
 from ...model import Batch, CaughtUp, Record
@@ -87,6 +89,9 @@ class SingerTarget(Sink):
     """A record without a value cannot delete its row. It is skipped, counted and logged, or it is a dead letter."""
 
     checkpoint_strategy = Strategy.GROUP_OFFSETS
+
+    def record_form(self) -> Form:
+        return "rows"
 
     def destination_identity(self) -> object:
         return hide(self.command), hide(self.config)

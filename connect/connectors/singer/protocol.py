@@ -28,6 +28,7 @@ from ...capture.retention import SHARED
 from ...connector import Sink, Source
 from ...model import Bad, Position, Record
 from ...tasks.encoding import exact_number
+from ..envelopes import check_whole
 from ..rows import key_of
 
 log = logging.getLogger("ottla.connect")
@@ -347,6 +348,7 @@ def _line(message: dict[str, Any]) -> str:
 
 
 def _row(record: Record, keys: Sequence[str]) -> dict[str, Any]:
+    check_whole(record)
     try:
         row = OBJECTS.decode(record.value)
     except (msgspec.MsgspecError, UnicodeDecodeError, RecursionError) as error:

@@ -215,10 +215,7 @@ class SinkTransforms:
         return derived._replace(
             keys=_restored(derived.keys, keys, given.keys, derived.inputs),
             values=_restored(derived.values, values, given.values, derived.inputs),
-            headers=[
-                _undeclared(own, given.headers[at]) if value == values[at] != given.values[at] else own
-                for own, value, at in results
-            ],
+            headers=[_undeclared(own, given.headers[at]) if value == values[at] else own for own, value, at in results],
         ), errors
 
     def withheld(self, origin: Record) -> Sequence[str]:

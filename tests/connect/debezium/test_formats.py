@@ -230,7 +230,7 @@ async def test_opensearch(source, search, form):
 def test_tables(source, form, capsysbinary):
     latest = {} if form.endswith("event") else {"latest": True}
     with sync.connect(source.servers) as client:
-        for table in tables_of(form) if form.endswith("event") else ["things"]:
+        for table in tables_of(form):
             check(source, table, form, client.table(f"{table}_{form}", **latest).to_arrow().to_pylist())
     query = "select sum(amount)::text as amount, max(day)::text as day from things"
     printed = sql(source.servers, capsysbinary, f"{query}_{form}", "-o", "jsonl", *["--latest"] * len(latest))

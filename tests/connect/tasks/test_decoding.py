@@ -19,10 +19,13 @@ from ottla.client.schemas.labelled import Labelled
 from ottla.client.schemas.readable import Readable
 from ottla.client.schemas.topic_formats import TopicFormats
 from ottla.client.spi.schemas import SchemaCache
-from ottla.connect import DestinationError
+from ottla.connect import Bad, DestinationError
 from ottla.connect.configuration import check_connector
+from ottla.connect.connectors.dlt import DltSink
+from ottla.connect.connectors.singer import SingerTarget
 from ottla.connect.connectors.sqlite import SqliteSink
-from ottla.connect.model import Columns
+from ottla.connect.connectors.tables.records import runs_of
+from ottla.connect.model import Batch, Columns
 from ottla.connect.typed_sink import decoded
 from ottla.protocol.schemas import prefix_of
 from tests.client.time_limit import limited
@@ -136,6 +139,27 @@ STRUCT = {"type": "struct", "fields": [{"field": "day", "type": "int32", "name":
 async def test_json_is_unwrapped_only_if_it_is_that_of_kafka_connect(client, name, value, row, headers):
     _, found, described = await for_rows(client, name, None, json.dumps(value).encode())
     assert (found and json.loads(found), described) == (value if row is ... else row, headers)
+
+
+@limited
+async def test_a_tombstone_does_not_interrupt_a_run_of_rows(client, name):
+    row = (await avro(client, f"{name}-value", day=DAY))(day=0)
+    given = Columns(name, 0, [0, 1, 2], [0] * 3, [b"1"] * 3, [row, None, row], [()] * 3)
+    (records,) = await decoded([given], SchemaCache(client.cluster), SqliteSink())
+    assert [len(run.records.offsets) for run in runs_of(records)] == [3]
+
+
+@pytest.mark.parametrize("sink", [DltSink, SingerTarget])
+@limited
+async def test_dlt_and_singer_get_dates_and_refuse_a_placeholder(client, name, sink):
+    encode = await avro(client, f"{name}-value", day=DAY, note="string")
+    given = Columns(
+        name, 0, [0, 1], [0, 0], [None] * 2, [encode(day=1, note=it) for it in ("a", PLACEHOLDER)], [()] * 2
+    )
+    whole, partial = Batch.of(await decoded([given], SchemaCache(client.cluster), sink()))
+    assert json.loads([*sink().describe(Batch([whole]))][-1])["record"] == {"day": "1970-01-02", "note": "a"}
+    with pytest.raises(Bad, match="lacks the unchanged columns"):
+        list(sink().describe(Batch([partial])))
 
 
 @pytest.mark.slow
