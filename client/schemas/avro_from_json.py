@@ -236,7 +236,7 @@ def _flat_decoder(schema: Any) -> Callable[[bytes], Any] | None:
     """Return the fast path for a record whose fields need no conversion, in which msgspec checks the types."""
     if not isinstance(schema, dict) or schema["type"] != "record":
         return None
-    fields = []
+    fields: list[tuple[str, Any]] = []
     for field in schema["fields"]:
         branches = field["type"] if isinstance(field["type"], list) else [field["type"]]
         kinds = [_FLAT.get(each) if isinstance(each, str) else None for each in branches if each != "null"]
