@@ -18,6 +18,7 @@ from ottla.common.system import memory_trimmer
 
 from ...connector import TransientSource
 from ...model import Bad, Position, Records, Waiting, up_to
+from ...tasks.source.resolution import PositionStop
 from . import text
 from .cell_types import CellTypes
 from .finder import (
@@ -52,6 +53,11 @@ REFUSED_S = 30.0
 """A file is reported in the task's status once it is unreadable for this long. Before, it may just be incomplete."""
 TYPES_UNIT = "types"
 """A dummy unit, whose position keeps the column types of expired positions. Its empty digest matches no file."""
+GAP_ADVICE = (
+    "If the log was rotated into another directory, put a symbolic link to that directory beside it. If its copy is "
+    "compressed with LZ4, decompress it. Then start the source again. If such gaps are expected, set "
+    "skip_deleted = true."
+)
 UNTYPED_HINT = (
     "Set infer_types = true, and name the columns that must stay text in text_columns. A file that was begun without "
     "inference stays without it: convert its fields with the transform Cast$Value."
@@ -99,6 +105,8 @@ class FileSource(TransientSource):
     """The name of a header that gets the path of the file."""
     last_line_s: float | None = None
     """How long a file must be unchanged until a line without an end is read. By default 5, or 300 if it has grown."""
+    skip_deleted: bool = False
+    """Whether to continue if a log was truncated or replaced, and there is no copy with its unread lines."""
 
     origin_settings = ()  # a position has digests of its file
     _clock: Clock = SystemClock()
@@ -116,6 +124,7 @@ class FileSource(TransientSource):
         self._displaced: deque[StoredPosition] = deque()  # not stored yet; see ``_keep_displaced``
         self._count: int | None = None  # of the units
         self._count_max = 0  # since memory was last freed
+        self._accepted_gaps: set[int] = set()  # the times of the positions after which lines may be lost
         self._warned: dict[str, str] = {}
         self._finished: dict[str, Version] = {}  # the files that are fully read until they change
         self._notes: list[str] | None = None  # only for a sample
@@ -150,6 +159,8 @@ class FileSource(TransientSource):
         By default, a connector that has begun without inference keeps it off, so that its records do not change type.
         """
         self._is_new = False
+        if isinstance(position, dict) and "gap_after" in position:
+            self._accepted_gaps.add(position["gap_after"])
         if not isinstance(position, dict) or "head" not in position:
             return False
         if self.infer_types is None and not position.get("infers_types"):
@@ -178,7 +189,7 @@ class FileSource(TransientSource):
         found = self._finder.scan()
         self._scan_due_s = began_s + (self._clock.monotonic() - began_s) / SCAN_SHARE
         if not found and self._count is None:
-            log.warning("No file matches %s yet.", ", ".join(self.files))
+            log.info("No file matches %s yet.", ", ".join(self.files))
         self._count = len(found)
         # An entry that a reader adds meanwhile may be lost, which costs one more read.
         # The new keys and values are those of this scan, so that the memory of earlier scans is freed as a whole.
@@ -339,13 +350,7 @@ class FileSource(TransientSource):
             if self._age_s(stat) < text.QUIET_S and self._finder.is_rewritten(path, file):
                 return None
             if lost := self._finder.lost(path):
-                log.warning(
-                    "%s was truncated or replaced, and neither its directory nor a subdirectory has a readable copy of "
-                    "the former content. If that had lines after byte %d, they are not read. If it is rotated into "
-                    "another directory, put a symbolic link to that directory beside it.",
-                    path,
-                    lost["byte"],
-                )
+                self._check_gap(path, lost)
             if new["path"] != path:
                 log.info("%s is read as a rotation of %s.", path, new["path"])
             start = FileOffset.at(file, 0)._asdict()
@@ -355,6 +360,21 @@ class FileSource(TransientSource):
         place = {"file": unit, "directory": new["directory"], "inode_generation": generation}
         place |= self._finder.olddir(new["path"])
         return {**new, **start, **place, "former": former[:FORMER_MAX]}
+
+    def _check_gap(self, path: str, lost: StoredPosition) -> None:
+        """Raise PositionStop for a log whose content after ``lost`` is gone, unless the user has accepted that."""
+        cause = (
+            f"{path} was truncated or replaced, and neither its directory nor a subdirectory has a readable copy of "
+            f"the former content, which may have had lines after byte {lost['byte']}."
+        )
+        if self.skip_deleted:
+            log.info("%s continues, although %s", self.connector_name, cause)
+        elif lost["time"] not in self._accepted_gaps:
+            # The acceptance has a unit of its own, since the log may be rotated again before the next start.
+            accepted = f"gap-{lost['file']}", {"gap_after": lost["time"]}
+            raise PositionStop(
+                cause, "The source can read the new content without those lines.", [accepted], GAP_ADVICE
+            )
 
     def _keep_displaced(self, before: StoredPosition | None, after: StoredPosition) -> None:
         """Give a unit of its own to a former position that an inode drops, if it is its last one with that name.

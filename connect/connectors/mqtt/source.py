@@ -21,6 +21,7 @@ from ...connector import Source
 from ...model import Bad, CaughtUp, Position, Record
 from ...secrets import Secret
 from ...tasks.sites import TaskSite
+from ...tasks.source.resolution import PositionStop
 
 log = logging.getLogger("ottla.connect")
 
@@ -60,6 +61,8 @@ class MqttSource(Source):
     """The topic of all records."""
     client: str = "ottla"
     """The client id, for which the broker keeps messages. If it is not set, a new source adds its own name."""
+    skip_deleted: bool = False
+    """Whether to continue if the broker has lost the session, and with it the messages that were waiting."""
 
     gap_recovery, origin_settings = "none", ()
     _is_drill = False
@@ -90,7 +93,7 @@ class MqttSource(Source):
         self._subscribed, self._requested_filters = subscribed, list[str]()
         self._is_persistent = bool(client) and not clean
         self._wanted = [] if clean else self.filters
-        self._client_id = client
+        self._client_id, self._has_lost_session = client, False
         await self._begin_session(MQTTProtocolVersion.MQTTv5)
 
     async def _begin_session(self, protocol: MQTTProtocolVersion) -> None:
@@ -182,10 +185,7 @@ class MqttSource(Source):
             kind = ConfigError if str(reason) in REFUSED else ConnectionError
             self._enqueue(kind(f"the MQTT broker refuses the connection: {reason}."))
             return
-        if self._subscribed is not None and not flags.session_present:
-            log.warning(
-                "%s has missed the messages since its stop: the broker has lost its session.", self.connector_name
-            )
+        self._has_lost_session = self._subscribed is not None and not flags.session_present
         present = (self._subscribed or []) if flags.session_present else []
         if removed := [name for name in present if name not in self.filters]:
             client.unsubscribe(removed)
@@ -217,7 +217,10 @@ class MqttSource(Source):
             self._loop.call_soon_threadsafe(self._waiting.put_nowait, event)
 
     async def read(self, unit: Any, position: Any) -> AsyncIterator[Record | Bad | Position | CaughtUp]:
-        """Connect, and yield messages. A position has the client id, the topic filters and the last message number."""
+        """Connect, and yield messages. A position has the client id, the topic filters and the last message number.
+
+        Connecting creates a session, so the broker reports a loss only once. The position keeps it as ``is_lost``.
+        """
         if not isinstance(position, dict | None):  # a position of an earlier release, whose filters are not known
             position = {"number": position, "client": self.client, "filters": []}
         client = self.client
@@ -226,7 +229,10 @@ class MqttSource(Source):
             client = position["client"] if position else _own_client(self.connector_name)
         if self._is_drill:  # the session, and the messages that wait in it, are the primary's
             client, position = "", None
-        await self._connect(client, position["filters"] if position and position["client"] == client else None)
+        resumes = position is not None and position["client"] == client
+        if resumes and position.get("is_lost") and not self.skip_deleted:
+            raise _session_stop(position)
+        await self._connect(client, position["filters"] if resumes else None)
         async for item in self._messages(client, position["number"] if position else 0):
             yield item
 
@@ -244,7 +250,16 @@ class MqttSource(Source):
         while True:
             if self._waiting.empty() and self._is_connected:
                 yield CaughtUp()
-            if (event := await self._next_event()) is None:
+            event = await self._next_event()
+            if self._has_lost_session and not self.skip_deleted:
+                # The new session has its subscriptions, and collects messages during the stop. They are renewed
+                # afterwards, since retained messages of QoS 0 arrive only then.
+                lost = {"number": number, "client": client, "filters": [], "is_lost": True}
+                yield Position(lost)
+                raise _session_stop(lost)
+            if event is None:
+                if self._has_lost_session:
+                    log.info("%s continues, although the broker has lost its session.", self.connector_name)
                 self._is_connected, session = True, {"client": client, "filters": self.filters}
                 yield Position({"number": number, **session})
                 continue
@@ -278,6 +293,15 @@ class MqttSource(Source):
         while self._unconfirmed and self._unconfirmed[0][0] <= position["number"]:
             _, message = self._unconfirmed.popleft()
             self._mqtt.ack(message.mid, message.qos)
+
+
+def _session_stop(position: dict[str, Any]) -> PositionStop:
+    return PositionStop(
+        f"the MQTT broker has lost the session {position['client']}, and the messages that were published for it.",
+        "The source can continue without them.",
+        [("", position | {"is_lost": False})],
+        "Let the broker store sessions, as with Mosquitto's `persistence true`, or set skip_deleted = true.",
+    )
 
 
 def _own_client(connector: str) -> str:

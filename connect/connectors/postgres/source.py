@@ -22,7 +22,7 @@ from ...tasks.sites import TaskSite
 from ...tasks.source.cluster_topics import ClusterTopics
 from ...tasks.source.decision import TopicState
 from ...tasks.source.offset_store import OFFSETS, records_in_group
-from ...tasks.source.other_groups import positions_elsewhere
+from ...tasks.source.other_groups import ANEW, positions_elsewhere
 from ...tasks.source.resolution import PositionStop
 from . import publication as server
 from .catalog import NamePattern, TypeCache, any_of, read_tables
@@ -200,7 +200,7 @@ class PostgresSource(Source):
 
     async def read(self, unit: str, position: Any) -> AsyncIterator[Items]:
         """Yield snapshots and changes. Tables, rights, slot and publication are checked before anything is set up."""
-        instance = await self._checked_instance(position)
+        instance, had_position = await self._checked_instance(position), position is not None
         position = await self._usable_position(unit, position)
         origin, stored_publication = await self._configured_origin(position)
         context = await self._context(origin)
@@ -214,6 +214,8 @@ class PostgresSource(Source):
         identity = await replication.identify()
         if start is None:
             slot = await self._check_new(origin, catalog_snapshot, identity.system)
+            if slot is not None and not had_position:
+                await self._check_may_recreate(unit, origin.slot)
         else:
             slot = await server.free_slot(context.session, origin.slot)
             await server.check_position(replication, identity, origin, slot, start.lsn)
@@ -223,6 +225,7 @@ class PostgresSource(Source):
         await self._report_copies({} if start is None else codec.encode(start))
         if start is None:
             is_reset = self._has_run_before(slot, catalog_snapshot)
+            await self._note_beginning()
             async for waiting in self._create(context, catalog_snapshot, origin):
                 yield waiting
             start, records = await _first_checkpoint(context, origin, is_reset=is_reset)
@@ -591,6 +594,27 @@ class PostgresSource(Source):
 
     # --- the first start ---------------------------------------------------------------------------------------------
 
+    async def _check_may_recreate(self, unit: str, slot: str) -> None:
+        """Raise PositionStop if the position of an existing slot is lost, rather than reset or not yet stored."""
+        if self._client is None or self.capture_topics is None:
+            return
+        name = self.connector_name
+        entries = await records_in_group(self._client, name, self.capture_topics.offsets())
+        if entries.keys().isdisjoint((unit_key(name, unit), unit_key(name, ANEW))):  # both would be tombstones
+            raise PositionStop(
+                f"{name} has no position, but its slot {slot} exists, and may have unread changes.",
+                f"The source can create the slot again. {NEW_COPY}",
+                [(ANEW, None)],
+                "If the offsets topic was deleted, undelete or restore it. If the source has its position in another "
+                "cluster, run it there, or give this one another slot and publication.",
+            )
+
+    async def _note_beginning(self) -> None:
+        """Record that the slot is new, in case the task dies before it has stored its first position."""
+        if self._client is not None and self.capture_topics is not None:
+            async with self._client.producer(linger_ms=0) as producer:
+                await producer.send(self.capture_topics.offsets(), None, unit_key(self.connector_name, ANEW))
+
     async def _create(
         self, context: SourceContext, catalog_snapshot: CatalogSnapshot, origin: SlotIdentity
     ) -> AsyncIterator[Waiting]:
@@ -611,12 +635,6 @@ class PostgresSource(Source):
                 has_waited = True
                 yield Waiting(str(reason))
                 await asyncio.sleep(RETRY_S)
-        if await server.read_slot(session, origin.slot) is not None:
-            log.warning(
-                "%s has no position, so it recreates the slot %s, whose unread changes are lost.",
-                self.connector_name,
-                origin.slot,
-            )
         await server.drop_slot(session, origin.slot)
         creating = asyncio.create_task(self._replication.create_slot(origin.slot))
         try:

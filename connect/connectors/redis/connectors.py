@@ -9,13 +9,12 @@ from typing import Any
 from ...connector import Source
 from ...model import Bad, CaughtUp, Items, Record, up_to
 from ...secrets import Secret
+from ...tasks.source.resolution import PositionStop
 from .servers import Servers
 
 log = logging.getLogger("ottla.connect")
 
-
-TRIMMED = "%s has missed %s entries of %s after %s: they were removed before it read them."
-RECREATED = "%s may have missed entries after %s: %s was created again, or restored from an older copy."
+SKIP_ADVICE = "If such gaps are expected, set skip_deleted = true."
 ENTRIES_AT_ONCE, WAIT_MS = 1_000, 1_000
 RESPONSE_S = 5.0
 
@@ -33,6 +32,8 @@ class RedisSource(Source):
     """The field that becomes the key of a record."""
     value: str = ""
     """The field that becomes the value. An entry without it is a dead letter. By default the value has all fields."""
+    skip_deleted: bool = False
+    """Whether to continue if unread entries were trimmed or deleted, or a stream was created again."""
 
     origin_settings = ("url",)
 
@@ -52,9 +53,11 @@ class RedisSource(Source):
 
         ``count`` is the number of entries ever added up to that entry, if known. It reveals entries that were trimmed
         unread. ``checksums`` holds the entry's checksum, which reveals a recreated stream, since entries never change.
+        `ottla connect resolve` adds ``skips``, which accepts a gap however much it has grown since the stop.
         """
         last, count = (position["id"], position["count"]) if isinstance(position, dict) else (position, None)
         checksums = position.get("checksums", {}) if isinstance(position, dict) else {}  # by id, which users may edit
+        skips = isinstance(position, dict) and "skips" in position
         redis = await self._servers.owner_of(unit)
         redis.set_response_callback("XREAD", _entries)
         redis.set_response_callback("XRANGE", lambda response, **_options: response)
@@ -67,7 +70,8 @@ class RedisSource(Source):
             if isinstance(entries, Exception):
                 raise entries
             if _is_recreated(info, last, at_last, checksums):
-                log.warning("%s reads %s from its start: it was created again.", self.connector_name, unit)
+                cause = f"the stream {unit} was created again or restored, and may have had entries after {last}."
+                self._gap(cause, "The source can read such a stream from the beginning.", unit, None)
                 last = count = None
                 continue
             if not entries:
@@ -75,7 +79,15 @@ class RedisSource(Source):
                     continue
                 yield CaughtUp(RESPONSE_S)
                 return
-            count = self._counted(unit, info if isinstance(info, dict) else {}, last, count, entries)
+            before, cause = _entries_before(unit, info if isinstance(info, dict) else {}, last, count, entries)
+            if cause and not skips:
+                accepted = {"id": last, "count": count, "checksums": checksums, "skips": True}
+                self._gap(
+                    cause, "The source can skip what is missing, and continue with the next entry.", unit, accepted
+                )
+            if before is not None and count is not None:
+                self.skipped_records += max(0, before - count)
+            count, skips = None if before is None else before + len(entries), False
             last = entries[-1][0].decode()
             records = [self._record(unit, fields) for _, fields in entries]
             checksums = {last: _checksum(entries[-1][1])}
@@ -83,28 +95,11 @@ class RedisSource(Source):
             if len(entries) < ENTRIES_AT_ONCE:
                 yield CaughtUp(RESPONSE_S)
 
-    def _counted(
-        self, stream: str, info: dict[str, Any], last: str | None, count: int | None, entries: list[Any]
-    ) -> int | None:
-        """Return how many entries were ever added to the stream up to the last of ``entries``, or None if unknown.
-
-        ``count`` is that number at the id ``last``. A gap between the two is logged: entries were trimmed unread.
-        """
-        added: int | None = info.get("entries-added")  # from Redis 7 on
-        before = count  # entries that were read or removed, without these
-        if info.get("first-entry") and info["first-entry"][0] == entries[0][0]:  # all that was read is gone
-            before = None if added is None else added - info["length"]
-            if last and (before is None or count is None):
-                log.warning(TRIMMED, self.connector_name, "perhaps some", stream, last)
-        elif info.get("last-generated-id") == entries[-1][0]:
-            before = None if added is None else added - len(entries)
-        if before is not None and count is not None:
-            if before > count:
-                self.skipped_records += before - count
-                log.warning(TRIMMED, self.connector_name, before - count, stream, last)
-            elif before < count:
-                log.warning(RECREATED, self.connector_name, last, stream)
-        return None if before is None else before + len(entries)
+    def _gap(self, cause: str, effect: str, stream: str, accepted: Any) -> None:
+        """Raise PositionStop, whose resolution stores the position ``accepted``, unless gaps are expected."""
+        if not self.skip_deleted:
+            raise PositionStop(cause, effect, [(stream, accepted)], SKIP_ADVICE)
+        log.info("%s continues, although %s", self.connector_name, cause)
 
     def _record(self, stream: str, flat: list[bytes]) -> Record | Bad:
         """Convert a stream entry to a record. ``flat`` alternates field names and values, and names may repeat."""
@@ -126,6 +121,28 @@ class RedisSource(Source):
             whole = Record(topic, repr(fields), key)
             return Bad(whole, "a field is no text. Set value to the name of the field that you need.")
         return Record(topic, value, key)
+
+
+def _entries_before(
+    stream: str, info: dict[str, Any], last: str | None, count: int | None, entries: list[Any]
+) -> tuple[int | None, str]:
+    """Return how many entries were ever added before ``entries``, or None if unknown, and the gap before them, or "".
+
+    ``count`` is the number that were added up to the id ``last``.
+    """
+    added: int | None = info.get("entries-added")  # from Redis 7 on
+    before = count
+    if info.get("first-entry") and info["first-entry"][0] == entries[0][0]:  # all that was read is gone
+        before = None if added is None else added - info["length"]
+        if last and (before is None or count is None):
+            return before, f"entries of {stream} after {last} may have been removed before they were read."
+    elif info.get("last-generated-id") == entries[-1][0]:
+        before = None if added is None else added - len(entries)
+    if before is None or count is None or before == count:
+        return before, ""
+    if before > count:
+        return before, f"{before - count} entries of {stream} after {last} were removed before they were read."
+    return before, f"the stream {stream} was created again or restored, and may have had entries after {last}."
 
 
 def _is_recreated(info: Any, last: str | None, at_last: Any, checksums: dict[str, Any]) -> bool:

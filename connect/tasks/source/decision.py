@@ -55,7 +55,7 @@ RULES = (
     Rule(Change.OTHER_TOPIC, None, None, Action.WARN),
     Rule(Change.DELETED, "snapshot", None, Action.RECOPY),
     Rule(Change.DELETED, "reread", would_repeat=False, action=Action.REREAD),
-    Rule(Change.DELETED, None, None, Action.WARN),
+    Rule(Change.DELETED, None, None, Action.CONFIRM),
     Rule(Change.LOST_RECORDS, "snapshot", None, Action.RECOPY),
     Rule(Change.LOST_RECORDS, "reread", would_repeat=False, action=Action.REREAD),
     Rule(Change.LOST_RECORDS, "reread", would_repeat=True, action=Action.STOP),

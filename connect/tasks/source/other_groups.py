@@ -19,7 +19,10 @@ from ..offsets_topic import Copies, has_positions, newest, positions_in, read_co
 
 SUFFIX = "-offsets"
 ANEW = {"begins": "anew"}
-"""A dummy unit. ``begin_anew`` writes a tombstone for it, so that the source no longer counts as new in its group."""
+"""A dummy unit. ``begin_anew`` writes a tombstone for it, so that the source no longer counts as new in its group.
+
+So does a source before it creates a replication slot, which shows that a missing position was not lost.
+"""
 LEFT = {"moved": "to another group"}
 """A dummy unit of a source that was moved away. Its position is null: it is not listed, but outlasts compaction."""
 

@@ -83,7 +83,8 @@ class OutputTopics:
         if unconfirmed := {topic: cause for topic, (action, cause) in lost.items() if action is Action.CONFIRM}:
             effect = "The source can continue at its position, so that lost records stay lost, and later ones repeat."
             forgotten = [(annotation_unit((Output, topic)), None) for topic in unconfirmed]
-            raise PositionStop("; ".join(unconfirmed.values()) + ".", effect, forgotten)
+            advice = f"{RESET.format(self._name)}." if self._recovery == "reread" else ""
+            raise PositionStop("; ".join(unconfirmed.values()) + ".", effect, forgotten, advice)
         causes = "; ".join(cause for _, cause in lost.values())
         units = self._entries_of(lost, positions)
         if any(action is Action.STOP for action, _ in lost.values()):

@@ -4,6 +4,7 @@ The command cannot reach the origin. So the task stores the cause, with the chan
 annotation. Each start deletes that annotation, and stores it again if the cause is still there.
 """
 
+from collections.abc import Sequence
 from typing import Any
 
 from ottla.client import Client, ConfigError
@@ -13,6 +14,8 @@ from ..encoding import unit_key
 from ..offsets_topic import newest, positions_in
 from .annotations import STOP, Stop, annotation_unit, annotations_in, of_kind
 from .offset_store import positions_checksum, records_in_group, write_positions
+
+CAUSES_MAX = 10
 
 
 class PositionStop(ConfigError):
@@ -24,6 +27,18 @@ class PositionStop(ConfigError):
     def __init__(self, cause: str, effect: str, changes: list[tuple[Any, Any]] | None = None, advice: str = "") -> None:
         super().__init__(cause, hint=f"{advice} {effect} To continue in this way: ottla connect resolve NAME".lstrip())
         self.text, self.changes = f"{cause} {effect}", changes
+        self.cause, self.effect, self.advice = cause, effect, advice
+
+
+def combined(stops: Sequence[PositionStop]) -> PositionStop:
+    """Return one stop for the first and all that have its effect, so that one command resolves them."""
+    first = stops[0]
+    alike = [each for each in stops if each.effect == first.effect and each.changes is not None]
+    if first.changes is None or len(alike) == 1:
+        return first
+    cause = " ".join(each.cause for each in alike[:CAUSES_MAX])
+    cause += f" The same holds for {len(alike) - CAUSES_MAX} more." * (len(alike) > CAUSES_MAX)
+    return PositionStop(cause, first.effect, [change for each in alike for change in each.changes or ()], first.advice)
 
 
 async def _pending(client: Client, name: str, offsets: str) -> Stop | None:

@@ -51,7 +51,7 @@ from ..transforms import UNCHANGED, Chain, Transform, as_bad
 from .annotations import STOP
 from .offset_store import OffsetStore, Oversized, SourceOutputs
 from .output_topics import OutputTopics
-from .resolution import PositionStop
+from .resolution import PositionStop, combined
 from .transformed import Derived, DerivedRun, transformed
 from .unit_origins import UnitOrigins
 
@@ -63,6 +63,8 @@ BUFFER_ITEMS, BUFFER_BYTES = 20_000, 16 << 20
 """Backpressure: readers pause while this many items, or bytes, are buffered."""
 CHECK_INTERVAL_S = 5.0
 """The pause between two comparisons of the output topics with the cluster."""
+FURTHER_STOPS_S = 1.0
+"""After one unit has raised PositionStop, the others get this long to raise theirs."""
 THREADS = 8
 STARTING_MAX = 1_000
 """At most this many units of a TransientSource are in their first ``read``. The others wait without a reader."""
@@ -184,8 +186,19 @@ class SourceTask(BaseTask):
                         await self._transact_or_return()
                 self._check(discovery)
                 await self._wait(check_s - loop.time())
+        except PositionStop as stop:
+            raise combined([stop, *await self._further_stops(stop)]) from stop.__cause__
         finally:
             await self._stop(discovery)
+
+    async def _further_stops(self, first: PositionStop) -> list[PositionStop]:
+        """Give the other units a moment to find their gaps, since one event often causes many."""
+        if others := [reader for reader in self._readers.values() if not reader.done()]:
+            await asyncio.wait(others, timeout=FURTHER_STOPS_S)
+        # The resolution of a unit with uncommitted items would skip these.
+        committed = (it for key, it in self._readers.items() if self._positions.get(key) == self._stored.get(key))
+        errors = (reader.exception() for reader in committed if reader.done() and not reader.cancelled())
+        return [error for error in errors if isinstance(error, PositionStop) and error is not first]
 
     async def _valid_positions(self) -> Mapping[bytes, Any]:
         """Load the positions, and delete those whose records must be written again. Raises PositionStop."""

@@ -60,6 +60,8 @@ STOPS = (
     ({"restore_topic"}, ALL - {"postgres"}),
     ({"restore_newer_topic"}, ALL),
     (NEW_ORIGIN, {"postgres", "kafka"}),
+    ({"replace_origin"}, {"redis", "files"}),  # the former origin may have had unread rows
+    ({"delete_topic"}, {kind for kind, row in SOURCES.items() if not row.system.keeps_rows}),
     (OLDER_CLUSTER, {"postgres", "outbox"}),
     ({"delete_topic_in_use"}, {"kafka"}),  # its next write may create the topic again, before it checks the topic's id
 )

@@ -79,7 +79,7 @@ ROWS = [
     (Story.other_topic, "reread", "warns"),
     (Story.deleted, "snapshot", "copies"),
     (Story.deleted, "reread", "rereads"),
-    (Story.deleted, "none", "warns"),
+    (Story.deleted, "none", "waits"),
     (Story.restored, "snapshot", "copies"),
     (Story.restored_compacted, "reread", "rereads"),
     (Story.restored, "reread", "stops"),

@@ -137,9 +137,11 @@ async def test_a_replaced_file_is_read_again_and_a_new_route_is_named(client, na
     await drain(client, lines(name, file, routed))
     assert f"it writes to {name}-routed now" in caplog.text
     await client.admin.delete_topic(name)
+    with pytest.raises(PositionStop, match=f"{name} was deleted"):
+        await drain(client, lines(name, file, routed))
+    await accept_stops(client, name, *GROUP)
     await drain(client, lines(name, file, routed))
     assert await values(client, f"{name}-routed") == b"z"
-    assert f"although {name} was deleted" in caplog.text
 
 
 async def test_routing_by_content_causes_no_warning(client, name, file, caplog):

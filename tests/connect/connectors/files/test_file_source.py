@@ -27,6 +27,7 @@ from ottla.connect import Bad, Waiting
 from ottla.connect.connectors.files import source as source_module, text as text_module
 from ottla.connect.tasks.encoding import position_value, unit_key
 from ottla.connect.tasks.source import task as source_task
+from ottla.connect.tasks.source.resolution import PositionStop
 from ottla.connect.testing import MemoryOffsetStore, check_source, read_source
 
 from .sources import source
@@ -237,6 +238,11 @@ class Restarts:
         count = len(self.offset_store.records)
         return [value.decode() for _, _, value in (await read_source(self.make(), self.offset_store))[count:]]
 
+    async def accept_gap(self):
+        with pytest.raises(PositionStop, match="was truncated or replaced"):
+            await self()
+        await self.offset_store.resolve()
+
 
 def append(path, data):
     with path.open("ab") as file:
@@ -446,6 +452,7 @@ async def test_a_subdirectory_with_its_own_log_is_no_olddir(tmp_path):
     (tmp_path / "other" / "app.log").touch()
     (tmp_path / "other" / "app.log.1").write_text("started\nof another program\n")
     path.write_text("2\n")
+    await new.accept_gap()
     assert await new() + await new() == ["2"]
 
 
@@ -486,6 +493,7 @@ async def test_replaced_files_are_compared_by_content(tmp_path):
     (tmp_path / "next").replace(path)
     assert await new() == ["more"]
     path.write_text(f"{edge}\ntue\n{edge}\nmore\n")
+    await new.accept_gap()
     assert await new() == [edge, "tue", edge, "more"]
 
 
@@ -621,8 +629,9 @@ async def test_the_hole_of_a_truncated_log_is_skipped(tmp_path):
             rotate(path, "copy")
 
 
+@pytest.mark.parametrize("remedy", ["link", "resolve", "setting"])
 @pytest.mark.parametrize("move", [shutil.copyfile, os.rename])
-async def test_a_rotation_into_an_unrelated_directory_is_reported(move, tmp_path, caplog):
+async def test_a_rotation_into_an_unrelated_directory_stops_the_source(move, remedy, tmp_path):
     path, new = tmp_path / "logs" / "app.log", Restarts(tmp_path, "logs/*.log")
     path.parent.mkdir()
     path.write_text("1\n")
@@ -631,8 +640,21 @@ async def test_a_rotation_into_an_unrelated_directory_is_reported(move, tmp_path
     (tmp_path / "old").mkdir()
     move(path, tmp_path / "old" / "app.log.1")
     path.write_text("3\n")
-    assert await new() == ["3"]
-    assert caplog.text.count("If that had lines after byte 2, they are not read") == 1
+    for _ in range(2):
+        with pytest.raises(PositionStop, match="may have had lines after byte 2"):
+            await new()
+    if remedy == "link":
+        (path.parent / "old").symlink_to(tmp_path / "old")
+        assert sorted(await new() + await new()) == ["2", "3"]
+    elif remedy == "setting":
+        new.make = lambda: source(tmp_path, "logs/*.log", skip_deleted=True)
+        assert await new() == ["3"]
+    else:
+        await new.offset_store.resolve()
+        assert await new() == ["3"]
+        path.write_text("4\n")
+        with pytest.raises(PositionStop):  # the command has accepted only the first gap
+            await new()
 
 
 @pytest.mark.parametrize(("suffix", "pack"), [("", bytes), (".gz", gzip.compress)])
@@ -663,6 +685,7 @@ async def test_a_second_download_is_no_rotation(suffix, pack, content, tmp_path)
     append(path, b"2\n")
     assert await new() == ['{"id":2}']
     path.write_text("id\n3\n")
+    await new.accept_gap()
     assert await new() + await new() == ['{"id":3}']
 
 

@@ -8,11 +8,13 @@ from typing import Any
 import pytest
 
 from ottla.client import ConfigError
-from ottla.connect import Bad, Record
+from ottla.connect import Bad, Position, Record
 from ottla.connect.configuration import check_connector
 from ottla.connect.settings import configured
+from ottla.connect.tasks.encoding import position_value, unit_key
+from ottla.connect.tasks.source.resolution import PositionStop
 from ottla.connect.tasks.source.task import SourceTask
-from ottla.connect.testing import MemoryOffsetStore, MemorySourceOutputs
+from ottla.connect.testing import MemoryOffsetStore, MemorySourceOutputs, read_source
 from tests.client.time_limit import limited
 from tests.connect.servers import mosquitto
 from tests.helpers import polling
@@ -159,18 +161,17 @@ async def test_each_source_has_its_session_and_gets_a_retained_message_once() ->
 
 @pytest.mark.real_system
 @limited
-async def test_removing_a_source_ends_its_session_unless_others_may_share_it(caplog: pytest.LogCaptureFixture) -> None:
+async def test_removing_a_source_ends_its_session_unless_others_may_share_it() -> None:
     with mosquitto() as url:
         settings = {"use": "mqtt-source", "url": url, "filters": "a", "topic": "t"}
 
         async def is_lost(position: dict[str, Any]) -> bool:
-            caplog.clear()
             source: Any = check_connector("doors", settings).make()
             await source.open()
             async with aclosing(source.read("", position)) as items:
-                await anext(items)
+                first = await anext(items)
             await source.close()
-            return "the broker has lost its session" in caplog.text
+            return isinstance(first, Position) and "is_lost" in first.value
 
         for client, is_removed in (("ottla-doors", True), ("ottla", False)):
             position = {"number": 0, "client": client, "filters": ["a"]}
@@ -237,3 +238,26 @@ async def test_a_message_whose_topic_is_no_text_is_a_dead_letter_and_is_acknowle
             await asyncio.wait([running])
     assert [(bad.record.key, bad.record.value) for bad in dead] == [(b"a/\xff", b"x")]
     assert "is not UTF-8" in str(dead[0])
+
+
+@pytest.mark.real_system
+@pytest.mark.parametrize("skips", [False, True])
+@limited
+async def test_a_lost_session_stops_the_source_and_later_messages_wait(skips: bool) -> None:
+    with mosquitto() as url:
+        from paho.mqtt import publish
+
+        settings = {"use": "mqtt-source", "url": url, "filters": "a", "topic": "t", "skip_deleted": skips}
+        make: Any = check_connector("doors", settings).make
+        offset_store = MemoryOffsetStore()
+        offset_store.stored[unit_key("", "")] = position_value({"number": 5, "client": "doors", "filters": ["a"]})
+        if skips:
+            await read_source(make(), offset_store)
+        for _ in range(0 if skips else 2):
+            with pytest.raises(PositionStop, match="has lost the session doors"):
+                await read_source(make(), offset_store)
+        await asyncio.to_thread(publish.single, "a", "x", 1, False, "127.0.0.1", int(url.rpartition(":")[2]))
+        await offset_store.resolve()
+        while not offset_store.seen:
+            await read_source(make(), offset_store)
+        assert offset_store.seen == [("t", b"a", b"x")]

@@ -332,7 +332,7 @@ async def test_the_options_of_the_url_are_kept(url, database):
 
 
 @limited
-async def test_a_slot_that_was_made_again_is_a_gap_and_a_reset_replaces_all_rows(url, database, caplog):
+async def test_a_slot_that_was_made_again_is_a_gap_and_a_reset_replaces_all_rows(url, database):
     await database.execute(f"{THINGS}; CREATE TABLE more (id int PRIMARY KEY); INSERT INTO more VALUES (1)")
     async with Reading(url, tables="things, more") as source:
         await asyncio.gather(source.has([[1, "early"]]), source.has([[1]], "more"))
@@ -343,7 +343,6 @@ async def test_a_slot_that_was_made_again_is_a_gap_and_a_reset_replaces_all_rows
     source.offset_store.stored.clear()
     async with source:
         await asyncio.gather(source.has([[2, "early"]]), source.has([], "more"))
-    assert caplog.text.count("so it recreates the slot ottla") == 1
 
 
 @limited

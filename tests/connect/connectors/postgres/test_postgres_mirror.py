@@ -9,8 +9,11 @@ import pytest
 import ottla.client as sdk
 from ottla.client.testing import cluster
 from ottla.connect.capture.topics import CaptureTopics
+from ottla.connect.configuration import check_connector
 from ottla.connect.tasks.source.offset_store import forget_positions
+from ottla.connect.tasks.source.resolution import PositionStop, accept_stops
 from tests.connect.postgres_server import server
+from tests.connect.tasks.harness import drain, stored
 from tests.helpers import polling
 
 pytest.importorskip("psycopg", reason="psycopg is not installed")
@@ -64,6 +67,38 @@ async def test_a_reset_after_the_loss_of_the_slot_truncates_a_table_that_was_emp
         await database.execute("DELETE FROM emptied")
         await forget_positions(client, "lost")
         assert await copy() == [False, True]
+
+
+@pytest.mark.real_system
+async def test_a_source_that_has_lost_its_position_keeps_its_slot_until_it_is_resolved(systems, monkeypatch):
+    postgres, _ = systems
+    settings = {"use": "postgres-source", "url": postgres.url, "tables": "kept", "slot": "kept", "topic": "kept"}
+    source = check_connector("kept", settings)
+
+    async def fail(*arguments, **options):
+        raise ConnectionError
+
+    async def unread():
+        options = "'proto_version', '1', 'publication_names', 'kept'"
+        changes = f"pg_logical_slot_peek_binary_changes('kept', NULL, NULL, {options})"
+        return (await database.execute(f"SELECT FROM {changes} WHERE get_byte(data, 0) = ascii('U')")).rowcount
+
+    async with session(postgres.url) as database:
+        await database.execute("CREATE TABLE kept (id int PRIMARY KEY); INSERT INTO kept VALUES (1)")
+        async with cluster() as first, sdk.connect(first) as client:
+            with monkeypatch.context() as patch, pytest.raises(ConnectionError):  # noqa: PT012
+                patch.setattr("ottla.connect.connectors.postgres.source._first_checkpoint", fail)
+                await drain(client, source)
+            await drain(client, source)  # a slot that has never had a position is no reason to stop
+        await database.execute("UPDATE kept SET id = 2")
+        async with cluster() as second, sdk.connect(second) as client:
+            for _ in range(2):
+                with pytest.raises(PositionStop, match="has no position, but its slot kept exists"):
+                    await drain(client, source)
+            assert await unread() == 1
+            await accept_stops(client, "kept", "connect", "connect-offsets")
+            await drain(client, source)
+            assert [record.key for record in await stored(client, "kept")] == [b"2"]
 
 
 @pytest.mark.real_system

@@ -1,5 +1,6 @@
 """Streams of Redis as a source and as a sink, with a real server."""
 
+import itertools
 from collections.abc import Iterator
 from functools import partial
 from typing import Any
@@ -11,6 +12,7 @@ from ottla.connect import Batch, DestinationError, Record, testing
 from ottla.connect.settings import configured
 from ottla.connect.tasks.sink import group_inputs
 from ottla.connect.tasks.sink.task import SinkTask
+from ottla.connect.tasks.source.resolution import PositionStop
 from ottla.connect.testing import check_sink, check_source, memory_cluster, read_source
 from tests.client.time_limit import limited
 from tests.connect.driven import Driven
@@ -120,9 +122,45 @@ async def test_each_part_of_a_routed_record_is_an_entry(url: str, monkeypatch: p
         await check_sink(lambda: configured(RedisSink, {"url": url}), records, read, every=10, expected=expected)
 
 
+async def resolved(read: Any, offset_store: testing.MemoryOffsetStore, cause: str) -> None:
+    """Require that every start stops without writing a record, and then resolve the stop."""
+    before = offset_store.seen
+    for _ in range(2):
+        with pytest.raises(PositionStop, match=cause):
+            await read()
+    assert offset_store.seen == before
+    await offset_store.resolve()
+
+
+@pytest.mark.parametrize("skips", [False, True])
 @limited
-async def test_entries_that_are_trimmed_or_lack_the_value_are_reported(
-    url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+async def test_one_command_or_the_setting_accepts_the_gaps_of_all_streams(url, monkeypatch, skips) -> None:
+    from redis.asyncio import Redis
+
+    from ottla.connect.connectors.redis import RedisSource, connectors
+
+    monkeypatch.setattr(connectors, "WAIT_MS", None)
+    monkeypatch.setattr("ottla.connect.tasks.source.task.FURTHER_STOPS_S", 60)
+    offset_store, streams = testing.MemoryOffsetStore(), [f"{name}-{skips}" for name in "abc"]
+    settings = {"url": url, "streams": streams, "value": "v", "skip_deleted": skips}
+
+    async def read() -> list[bytes | None]:
+        return [value for _, _, value in await read_source(configured(RedisSource, settings), offset_store)]
+
+    async with Redis.from_url(url) as client:
+        for stream in streams:
+            await client.xadd(stream, {"v": 1})
+        await read()
+        for stream, value in itertools.product(streams, (2, 3)):
+            await client.xadd(stream, {"v": value}, maxlen=1, approximate=False)
+        if not skips:
+            await resolved(read, offset_store, r"(1 entries of [^.]*\. ){3}")
+        assert await read() == [b"1"] * 3 + [b"3"] * 3
+
+
+@limited
+async def test_trimmed_entries_stop_the_source_and_a_missing_value_is_reported(
+    url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from redis.asyncio import Redis
 
@@ -136,14 +174,20 @@ async def test_entries_that_are_trimmed_or_lack_the_value_are_reported(
         return [value for _, _, value in await read_source(made, offset_store)][before:]
 
     async with Redis.from_url(url) as client:
-        for numbers, expected in (([1, 2], [b"1", b"2"]), ([3, 4], [b"3", b"4"]), ([5, 6, 7, 8, 9], [b"8", b"9"])):
-            assert "missed" not in caplog.text
+        for numbers, expected in (([1, 2], [b"1", b"2"]), ([3, 4], [b"3", b"4"])):
             for number in numbers:
                 await client.xadd("short", {"v": number}, id=f"{number}-0", maxlen=2, approximate=False)
             assert await read() == expected
-        assert "has missed 3 entries of short after 4-0" in caplog.text
+        for numbers, missed in (([5, 6, 7, 8, 9], "3 entries of short after 4-0"), ([11, 12, 13], "1 .* after 10-0")):
+            for number in numbers:
+                await client.xadd("short", {"v": number}, id=f"{number}-0", maxlen=2, approximate=False)
+            await resolved(read, offset_store, missed)
+            last = numbers[-1] + 1  # the gap grows meanwhile
+            await client.xadd("short", {"v": last}, id=f"{last}-0", maxlen=2, approximate=False)
+            assert await read() == [b"%d" % (last - 1), b"%d" % last]
         await client.delete("short")
         await client.xadd("short", {"other": "x"}, id="1-0")
+        await resolved(read, offset_store, "short was created again")
         assert await read() == [b"the entry has no field v"]
         offset_store.stored = dict.fromkeys(offset_store.stored, b'{"position":"1-0"}')  # a released one
         await client.xadd("short", {"v": "next"})
@@ -174,7 +218,7 @@ async def test_headers_replace_no_field_and_a_foreign_entry_stops_the_sink(url: 
 
 @limited
 async def test_deleted_entries_a_new_stream_and_repeated_fields_are_reported(
-    url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from redis.asyncio import Redis
 
@@ -188,7 +232,6 @@ async def test_deleted_entries_a_new_stream_and_repeated_fields_are_reported(
             for number in numbers:
                 await client.xadd("gaps", {"v": number}, id=f"{number}-0")
             await client.xdel("gaps", deleted)
-            caplog.clear()
             before, made = (
                 len(offset_store.seen),
                 configured(RedisSource, {"url": url, "streams": "gaps", "value": "v"}),
@@ -197,21 +240,22 @@ async def test_deleted_entries_a_new_stream_and_repeated_fields_are_reported(
 
         assert await read(1, 2) == [b"1", b"2"]
         assert await read(3, deleted="2-0") == [b"3"]
-        assert "missed" not in caplog.text
-        assert await read(4, 5, 6, deleted="5-0") == [b"4", b"6"]
-        assert "has missed 1 entries of gaps after 3-0" in caplog.text
+        with pytest.raises(PositionStop, match="1 entries of gaps after 3-0"):
+            await read(4, 5, 6, deleted="5-0")
+        await offset_store.resolve()
+        assert await read() == [b"4", b"6"]
         await client.delete("gaps")
-        assert await read(7) == [b"7"]
-        assert "gaps was created again" in caplog.text
+        await client.xadd("gaps", {"v": 7}, id="7-0")
+        await resolved(read, offset_store, "gaps was created again")
+        assert await read() == [b"7"]
         await client.execute_command("XADD", "gaps", "8-0", "v", "a", "v", "b")
         await client.execute_command("XADD", "gaps", "9-0", "v", "c", "other", "a", "other", "b")
         assert sorted(await read()) == [b"c", b"the entry has the field v several times"]
-        assert "missed" not in caplog.text
 
 
 @limited
 async def test_a_stream_that_is_created_again_with_the_same_ids_is_read_from_its_start(
-    url: str, monkeypatch: pytest.MonkeyPatch, caplog: pytest.LogCaptureFixture
+    url: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     from redis.asyncio import Redis
 
@@ -232,10 +276,11 @@ async def test_a_stream_that_is_created_again_with_the_same_ids_is_read_from_its
 
         assert await read("a1") == [b"a1"]
         assert await read("a2") == [b"a2"]
-        assert "created again" not in caplog.text
         await client.delete("again")
-        assert await read("b1", "b2", "b3") == [b"b1", b"b2", b"b3"]
-        assert "from its start: it was created again" in caplog.text
+        with pytest.raises(PositionStop, match="again was created again"):
+            await read("b1", "b2", "b3")
+        await offset_store.resolve()
+        assert await read() == [b"b1", b"b2", b"b3"]
         assert await read() == []
 
 
