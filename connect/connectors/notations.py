@@ -1,4 +1,4 @@
-"""The notations of numeric keys. 1.0 and 1.00 name one row, but are two record keys, whose partitions have no order."""
+"""The notations of Debezium's numeric keys. 1.0 and 1.00 name one row, but may be in partitions without an order."""
 
 from collections.abc import Iterable
 from typing import NamedTuple
@@ -11,7 +11,7 @@ class Notation(NamedTuple):
     padding: str  # for each number, the characters that do not change its value
 
 
-def shortest(number: str) -> str:
+def _shortest(number: str) -> str:
     """Return the shortest notation of a number, such as 1.5 for 1.50, and 0 for -0."""
     if "." in number and "e" not in number and "E" not in number:
         number = number.rstrip("0").removesuffix(".")
@@ -22,7 +22,7 @@ def notation_of(numbers: Iterable[str]) -> Notation:
     """Return the notation of a key's numbers."""
     digits, padding = [], []
     for number in numbers:
-        short = shortest(number)
+        short = _shortest(number)
         digits.append("z" if short == "0" else str(len(short.partition(".")[2])))
         padding.append(str(len(number) - len(short)))
     return Notation(",".join(digits), ",".join(padding))

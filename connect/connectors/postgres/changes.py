@@ -23,7 +23,6 @@ from ottla.client.capture.table_headers import KEY, OBSOLETE, TABLE, TRUNCATE, T
 
 from ...model import Item, Record, Records
 from .catalog import TypeInfo, TypesByOid
-from .deleted_keys import DeletedKeys, free_numbers
 from .legacy import record_count
 from .messages import (
     BeginMessage,
@@ -89,7 +88,6 @@ class TableWriter:
         kinds = {column: info.type for column, info in columns.items()}
         self.schema = TableSchema(state.schema, table, output.topic_of(state.schema, table), kinds, key)
         self.rows = RowFormat(self.schema, state.key)
-        self.free_numbers = free_numbers(self.schema)
         self._format = self.rows if output.envelope is None else output.envelope(self.schema)
         types = {column: info.portable for column, info in columns.items()} if output.has_types else {}
         about = self._about = TableHeader(
@@ -180,7 +178,6 @@ class ChangeDecoder:
         self._relations: dict[int, Relation] = {}
         self._bindings: dict[int, list[Binding]] = {}
         self._fast: dict[bytes, Binding] = {}
-        self._deleted: dict[str, DeletedKeys] = {}
         self._run: list[PlainRow] = []  # successive rows of one relation
         self._run_of: Binding | None = None
         self.migrating: set[str] = set()  # the tables that a pending migration will copy, so sinks may lack rows
@@ -401,8 +398,6 @@ class ChangeDecoder:
         change = RowChange(operation, old, new, self._lsn, begun.transaction, begun.time_us)
         keys = [writer.rows.key(row) for row in (old, new) if row is not None]
         self._note(writer.name, [key.encode() for key in keys])
-        if writer.free_numbers:
-            self._follow_notations(writer, old if new is None or keys[0] != keys[-1] else None, new)
         missing = () if new is None else tuple(name for name in writer.schema.columns if name not in new)
         if missing:
             missing = self._columns_to_read(binding, message.relation, keys, missing)
@@ -410,31 +405,6 @@ class ChangeDecoder:
             self.produced.append(Incomplete(writer, change, missing, before))
         else:
             self.produced += writer.records(change)
-
-    def _deleted_keys(self, name: str) -> DeletedKeys:
-        state, deleted = self.states[name], self._deleted.get(name)
-        if deleted is None or deleted.generation != state.generation:
-            deleted = self._deleted[name] = DeletedKeys(state.generation, state.deleted_notations)
-        return deleted
-
-    def _follow_notations(self, writer: TableWriter, gone: TextRow | None, new: TextRow | None) -> None:
-        deleted, state = self._deleted_keys(writer.name), self.states[writer.name]
-        if gone is not None:
-            deleted.add([gone[name] or "" for name in writer.schema.key], writer.free_numbers)
-        if len(deleted.notations) != len(state.deleted_notations):  # no binding and no chunk depends on them
-            state = replace(state, deleted_notations=tuple(sorted(deleted.notations)))
-            self.states = {**self.states, writer.name: state}
-        if new is not None:
-            self._check_notations(writer, [[new[name] or "" for name in writer.schema.key]])
-
-    def _check_notations(self, writer: TableWriter, keys: Iterable[Sequence[str]]) -> None:
-        """Leave the new generation to ``reconcile``, so that a change of many keys causes only one."""
-        deleted, state = self._deleted_keys(writer.name), self.states[writer.name]
-        if not deleted.notations or state.has_respelled_key:
-            return
-        if any(deleted.may_have_other_notation(key, writer.free_numbers) for key in keys):
-            self.set_state(writer.name, replace(state, has_respelled_key=True))
-            self.has_diverged = True
 
     def _columns_to_read(
         self, binding: Binding, relation: int, keys: Sequence[str], missing: tuple[str, ...]
@@ -478,9 +448,6 @@ class ChangeDecoder:
     def _end_run(self) -> None:
         if self._run and self._run_of is not None:
             writer, indexes = self._run_of.writer, self._run_of.indexes
-            if writer.free_numbers:
-                keys = ([(row[indexes[name]] or b"").decode() for name in writer.schema.key] for row in self._run)
-                self._check_notations(writer, keys)
             rows, self._run = writer.rows.written(self._run, list(indexes.values())), []
             self._note(writer.name, rows.keys)
             self.produced += writer.many(rows)

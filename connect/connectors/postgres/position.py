@@ -17,7 +17,6 @@ from msgspec.structs import replace
 
 from ...model import SplitPosition
 from ...tasks.source.resolution import PositionStop
-from ..notations import Notation
 from .messages import as_lsn, position_of
 from .selection import Publication, SourceTable
 
@@ -67,8 +66,6 @@ class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
     recopies: int = 0  # as in ``CaptureTopics``, when the generation began
     options: int = 0  # the version of the publication, or 0 if it is unknown
     snapshot: str = ""  # its item of the setting ``snapshots``
-    has_respelled_key: bool = False  # whether a key has returned in another notation since the last ``reconcile``
-    deleted_notations: tuple[Notation, ...] = ()  # of the numeric keys that were deleted in this generation
     copies: tuple[int, ...] = ()  # what the snapshot has yet to read: WHOLE, or OIDs of partitions
     after: tuple[str, ...] | None = None  # the primary key up to which ``copies[0]`` is read
 
@@ -80,7 +77,7 @@ class TableState(msgspec.Struct, frozen=True, omit_defaults=True):
         """Return this state with a generation that replaces all earlier records."""
         # The time keeps generations rising after a reset of the position, and the increment if the clock goes back.
         generation = max(self.generation + 1, now_us)
-        return replace(self, generation=generation, truncated=True, is_copy=False, deleted_notations=())
+        return replace(self, generation=generation, truncated=True, is_copy=False)
 
     def replaced_by_copy(self, now_us: int) -> "TableState":
         """Return this state with a new generation that begins with a snapshot of all rows."""
@@ -271,7 +268,7 @@ def reconcile(
     """
     snapshot = policy.label_of(table)
     new = replace(state_of(table, old), snapshot=snapshot, options=publication.version, output=_crc(topic[:2]))
-    new = replace(new, recopies=topic.recopies, has_respelled_key=False)
+    new = replace(new, recopies=topic.recopies)
     if topic.id is not None or (old is not None and old.output != new.output):
         new = replace(new, topic_id=topic.id or "")
     if old is None:
@@ -295,8 +292,6 @@ def _discontinuity_reason(old: TableState, new: TableState, topic: TableTopic) -
         return "it has another topic or format"
     if old.topic_id not in ("", new.topic_id):
         return f"its topic {topic.name} was deleted"
-    if old.has_respelled_key:  # its tombstone and its row may be in two partitions, and a sink may store both as one
-        return "a key may have changed only its notation, as from 1.0 to 1.00"
     if old.recopies < new.recopies:
         return "its topic has lost records, or has more partitions"
     return "it has another primary key" if old.key != new.key else ""

@@ -9,9 +9,10 @@ from typing import NamedTuple
 from ottla.client import ConfigError
 from ottla.common.exclusions import exclusion_problem
 
-from .catalog import Attribute, CatalogTable, NamePattern
+from .catalog import Attribute, CatalogTable, NamePattern, TypesByOid
 
 ENVELOPE_FIELDS = frozenset(("before", "after", "source", "transaction", "op", "ts_ms", "ts_us", "ts_ns"))
+FLOATS, NUMERIC = (700, 701), 1700
 
 
 class Publication(NamedTuple):
@@ -196,9 +197,10 @@ def _partitions(
 # --- what keeps a table from being copied ----------------------------------------------------------------------------
 
 
-def problem_of(table: SourceTable, publication: Publication) -> TableProblem | None:
+def problem_of(table: SourceTable, publication: Publication, types: TypesByOid) -> TableProblem | None:
     """Return why a table cannot be read, or None. A problem that would break the application's writes comes first."""
-    problems = (*_of_definition(table, publication), *_of_rights(table), *_of_publication(table, publication))
+    problems = [*_of_definition(table, publication), *_of_key_types(table, types)]
+    problems += (*_of_rights(table), *_of_publication(table, publication))
     return next((each for each in problems if each.breaks_writes), next(iter(problems), None))
 
 
@@ -225,6 +227,24 @@ def _of_definition(table: SourceTable, publication: Publication) -> Iterator[Tab
                 reason, "This needs PostgreSQL 18, and publish_generated_columns = stored.", breaks_writes=True
             )
     yield from _of_partitions(table, publication)
+
+
+def _of_key_types(table: SourceTable, types: TypesByOid) -> Iterator[TableProblem]:
+    """Refuse numbers with several notations, which give one row several record keys in unordered partitions."""
+    for column in table.key:
+        if column not in table.columns:  # which is a problem of its own
+            continue
+        kind = types[column.type, column.modifier].type
+        if kind.oid in FLOATS or (kind.oid == NUMERIC and kind.modifier < 0):
+            what, example = (
+                ("a float", "0 and -0") if kind.oid in FLOATS else ("numeric without a scale", "1.0 and 1.00")
+            )
+            name = column.name.replace('"', '""')
+            yield TableProblem(
+                f"the key column {column.name} of {table} is {what}, so one row may have two keys, such as {example}.",
+                f'Give it a scale that holds all its values: ALTER TABLE {table.entry.quoted} ALTER "{name}" TYPE '
+                "numeric(PRECISION, SCALE)",
+            )
 
 
 def _of_partitions(table: SourceTable, publication: Publication) -> Iterator[TableProblem]:

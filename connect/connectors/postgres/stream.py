@@ -113,7 +113,7 @@ class SourceContext(NamedTuple):
             other, as_named = topics.setdefault(
                 self.output.topic_of(table.entry.schema, table.entry.name), (name, exact)
             )
-            if (problem := problem_of(table, publication)) is not None:
+            if (problem := problem_of(table, publication, self.types.known)) is not None:
                 problems[name] = problem
             elif as_named != exact:
                 problems[name] = TableProblem(
@@ -304,7 +304,7 @@ class ChangeStream:
             return [Waiting(reason)]
         changes = self._changes
         is_busy = has_backlog or reason or self._blocked or self._migration or not changes.is_between
-        is_copying = any(state.copies or state.has_respelled_key for state in changes.states.values())
+        is_copying = any(state.copies for state in changes.states.values())
         valid_s = max(0.0, self._check_s - time.monotonic()) + RESPONSE_S
         return [] if is_busy or is_copying or not self._has_reached(self._end) else [CaughtUp(valid_s)]
 

@@ -4,7 +4,6 @@ import asyncio
 import os
 import signal
 import subprocess
-from contextlib import AsyncExitStack
 
 import pytest
 
@@ -615,42 +614,35 @@ async def test_a_table_is_copied_again_only_if_a_migration_changes_its_rows(migr
     assert (len(source.offset_store.records) == 1) == (copied is None)
 
 
-@pytest.mark.parametrize(
-    ("kind", "old", "new", "is_equal"),
-    [("numeric", "1.0", "1.00", True), ("float8", "0", "-0", True), ("text", "1.0", "1.00", False)],
-)
+@pytest.mark.parametrize("kind", ["numeric", "float4", "float8", "amount"])
 @limited
-async def test_a_key_that_changes_only_its_notation_begins_a_generation(kind, old, new, is_equal, url, database):
-    await database.execute(f"CREATE TABLE things (n int, id {kind}, note text, PRIMARY KEY (n, id))")
-    await database.execute(f"INSERT INTO things VALUES (1, '{old}', 'early'), (2, '{old}', 'early')")
+async def test_a_key_with_several_notations_is_refused_until_it_has_a_scale(kind, url, database):
+    await database.execute("DROP DOMAIN IF EXISTS amount; CREATE DOMAIN amount AS numeric")
+    await database.execute(f'CREATE TABLE things (n int, "Id" {kind}, PRIMARY KEY (n, "Id"))')
+    await database.execute("INSERT INTO things VALUES (1, 1.5)")
+    source = Reading(url)
+    refusal = await source.refusal()
+    assert "one row may have two keys" in refusal
+    await database.execute(refusal[refusal.index("ALTER TABLE") :].replace("PRECISION, SCALE", "9, 2"))
+    async with source:
+        await source.has([[1, 1.5]])
+
+
+@limited
+async def test_a_stored_position_with_notations_continues_and_the_repair_begins_a_generation(url, database):
+    await database.execute("CREATE TABLE things (id numeric(3,1) PRIMARY KEY); INSERT INTO things VALUES (1)")
     async with Reading(url) as source:
-        await source.until(lambda: len(source.table()) == 2 and source.task.is_idle)
-        await database.execute(f"UPDATE things SET id = '{new}', note = 'late'")
-        await source.until(lambda: [row[2] for row in source.table()] == ["late", "late"] and source.task.is_idle)
-    assert sum(header(record.headers, TRUNCATE) is not None for record in source.offset_store.records) == is_equal
-
-
-@pytest.mark.parametrize(("new", "restarts"), [("1.00", False), ("1.00", True), ("2.00", False), ("1.0", True)])
-@limited
-async def test_a_deleted_key_that_returns_in_another_notation_begins_a_generation(new, restarts, url, database):
-    await database.execute("CREATE TABLE things (id numeric PRIMARY KEY, note text)")
-    await database.execute("INSERT INTO things VALUES (1.0, 'early')")
-    source, expected = Reading(url), new == "1.00"
-
-    def truncates():
-        return sum(header(record.headers, TRUNCATE) is not None for record in source.offset_store.records)
-
-    async with AsyncExitStack() as running:
-        await running.enter_async_context(source)
-        await source.until(lambda: len(source.table()) == 1 and source.task.is_idle)
-        await database.execute("DELETE FROM things")
-        await source.until(lambda: not source.table() and source.task.is_idle)
-        if restarts:
-            await running.aclose()
-            await running.enter_async_context(source)
-        await database.execute(f"INSERT INTO things VALUES ({new}, 'late')")
-        await source.until(lambda: len(source.table()) == 1 and source.task.is_idle and truncates() >= expected)
-    assert truncates() == expected
+        await source.has([[1]])
+    position = await source.position()
+    position["tables"]["public.things"] |= {"has_respelled_key": True, "deleted_notations": [["0", "2"]]}  # of 0.5.0
+    source.offset_store.stored[unit_key("", "")] = position_value(position)
+    await database.execute("ALTER TABLE things ALTER id TYPE numeric; UPDATE things SET id = 1.00")
+    async with source:
+        await source.waits_for("the repair of public.things: the key column id")
+        await database.execute("ALTER TABLE things ALTER id TYPE numeric(9,3)")
+        await source.until(lambda: source.offset_store.seen[-1][1] == b"1.000" and source.task.is_idle)
+    assert source.table() == [[1]]
+    assert sum(header(record.headers, TRUNCATE) is not None for record in source.offset_store.records) == 1
 
 
 @limited
