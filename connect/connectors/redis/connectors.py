@@ -55,9 +55,9 @@ class RedisSource(Source):
         unread. ``checksums`` holds the entry's checksum, which reveals a recreated stream, since entries never change.
         `ottla connect resolve` adds ``skips``, which accepts a gap however much it has grown since the stop.
         """
-        last, count = (position["id"], position["count"]) if isinstance(position, dict) else (position, None)
-        checksums = position.get("checksums", {}) if isinstance(position, dict) else {}  # by id, which users may edit
-        skips = isinstance(position, dict) and "skips" in position
+        at = position if isinstance(position, dict) else {"id": position, "count": None}
+        last, count, skips = at["id"], at["count"], "skips" in at
+        checksums = at.get("checksums", {})  # by id, which users may edit
         redis = await self._servers.owner_of(unit)
         redis.set_response_callback("XREAD", _entries)
         redis.set_response_callback("XRANGE", lambda response, **_options: response)
