@@ -46,7 +46,7 @@ from .table_headers import (
 Columns = RecordColumns[bytes, bytes]
 Headers = tuple[Header, ...]
 KEY_SCHEMA, VALUE_SCHEMA = "ottla.key-schema", "ottla.value-schema"
-"""The headers with the Connect schemas of an event that was converted from Avro to JSON."""
+"""The headers with the Connect schemas of an event that was converted to JSON by its registry schema."""
 NULL = msgspec.Raw(b"null")
 DEBEZIUM = "<debezium>"
 """The source in an ``ottla.table`` header that is derived from an event of Debezium itself."""

@@ -9,7 +9,7 @@ from base64 import b64decode
 from binascii import a2b_base64
 from collections.abc import Callable, Mapping
 from datetime import date, datetime, timedelta
-from decimal import MAX_EMAX, MAX_PREC, Context, Decimal
+from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from functools import lru_cache
 from typing import Any, Literal, NamedTuple
 
@@ -44,7 +44,7 @@ EPOCH_ORDINAL, DAYS_IN_400_YEARS, MICROSECONDS_IN_DAY = date(1970, 1, 1).toordin
 MAX_SCALE = 131_072
 EPOCH, MICROSECOND = datetime(1970, 1, 1), timedelta(microseconds=1)
 FIRST_US, LAST_US = (datetime.min - EPOCH) // MICROSECOND, (datetime.max - EPOCH) // MICROSECOND
-_UNROUNDED = Context(prec=MAX_PREC, Emax=MAX_EMAX)
+_UNROUNDED = Context(prec=MAX_PREC, Emin=MIN_EMIN, Emax=MAX_EMAX)
 LAST_ORDINAL = date.max.toordinal()
 EWKB_HAS_SRID = 0x2000_0000
 
@@ -371,7 +371,12 @@ def _scaled(value: str, scale: int) -> str:
     data = a2b_base64(value, strict_mode=True)
     if not data or abs(scale) > MAX_SCALE:
         raise ValueError("it is no decimal")
-    return f"{_UNROUNDED.scaleb(int.from_bytes(data, 'big', signed=True), -scale):f}"
+    return f"{scaled_decimal(scale, data):f}"
+
+
+def scaled_decimal(scale: int, data: bytes) -> Decimal:
+    """Return the decimal whose unscaled integer is ``data``, in big-endian two's complement."""
+    return _UNROUNDED.scaleb(int.from_bytes(data, signed=True), -scale)
 
 
 def _money(value: Any, encoding: ColumnEncoding) -> str:

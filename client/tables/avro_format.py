@@ -7,7 +7,6 @@ the logical types of a schema are replaced by one whose reader calls the convers
 import json
 import math
 from collections.abc import Callable
-from decimal import Decimal
 from functools import partial, reduce
 from typing import Any
 from uuid import UUID
@@ -16,7 +15,7 @@ import msgspec
 from fastavro.read import LOGICAL_READERS
 from msgspec.structs import replace
 
-from ..capture.connect_types import ConnectSchema
+from ..capture.connect_types import ConnectSchema, scaled_decimal
 from ..schemas.avro import exact_reader
 from . import field_types as types
 from .connect_format import logical_type
@@ -34,10 +33,6 @@ _uuid = by_type({str: UUID, bytes: lambda data: UUID(bytes=data)})
 
 def _in_nanos(kind: type[int], unit: int) -> Convert:
     return kind if unit == 1 else lambda number: kind(number * unit)
-
-
-def _decimal(scale: int, data: bytes) -> Decimal:
-    return Decimal(f"{int.from_bytes(data, signed=True)}E{-scale}")
 
 
 _LOGICAL: dict[tuple[str, str], tuple[FieldType, Convert]] = {
@@ -117,7 +112,7 @@ def _logical(schema: dict[str, Any]) -> tuple[FieldType, Convert] | None:
     """Return the field type and the conversion of Avro's logical type, or else of Kafka Connect's."""
     if (name := _logical_type(schema)) == "decimal":
         scale = schema.get("scale", 0)
-        return types.decimal_of(schema["precision"], scale), partial(_decimal, scale)
+        return types.decimal_of(schema["precision"], scale), partial(scaled_decimal, scale)
     return _LOGICAL[schema["type"], name] if name else logical_type(_connect_part(schema))
 
 

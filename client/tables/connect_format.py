@@ -17,6 +17,9 @@ from .values import DAY_NANOS, EpochDays, JsonText, LocalNanos, parse_json
 
 _PRIMITIVE = {"int64": types.INT64, "float": types.FLOAT32, "double": types.FLOAT64, "boolean": types.BOOL}
 _PRIMITIVE |= {"string": types.STRING, "bytes": types.BINARY} | dict.fromkeys(("int8", "int16", "int32"), types.INT32)
+_NAMES = {"date": "time.Date", "time": "time.NanoTime", "timestamp": "time.ZonedTimestamp"}
+_NAMES |= dict.fromkeys(("decimal", "uint64"), "data.VariableScaleDecimal")
+_NAMES = {kind: f"io.debezium.{name}" for kind, name in _NAMES.items()}
 _MARKS = PLACEHOLDER.encode(), PLACEHOLDERS["bytea"].encode()  # as text, and as Base64
 _DIRECT = {"date": (EpochDays, 700_000), "timestamp": (LocalNanos, 700_000 * DAY_NANOS)}
 """Integers up to these magnitudes, which begin after the year 1 and end before 9999, need no text in between."""
@@ -110,13 +113,23 @@ def logical_type(schema: ConnectSchema) -> tuple[FieldType, Convert] | None:
             return value
         try:
             found = row_value(msgspec.to_builtins(value) if type(value) in (bytes, dict) else value, encoding)
-        except (TypeError, KeyError, ArithmeticError, msgspec.MsgspecError) as error:
-            raise ValueError(f"{value!r:.60} is no value of {schema.name} ({error})") from None
+        except ValueError, TypeError, KeyError, ArithmeticError, msgspec.MsgspecError:
+            return value  # which then does not fit its column
         if type(found) is msgspec.Raw:
             found = JsonText(value) if kind is types.JSON else parse_json(bytes(found))
         return found if parse is None else parse(found)
 
     return kind, convert
+
+
+def connect_schema(kind: FieldType, field: str = "") -> ConnectSchema:
+    """Return a Connect schema for the JSON of typed values, in which times are text and decimals are numbers."""
+    if kind.kind == "struct":
+        return ConnectSchema("struct", field=field, fields=[connect_schema(each, name) for name, each in kind.fields])
+    if kind.kind == "list":
+        return ConnectSchema("array", field=field, items=connect_schema(kind.item))
+    primitive = next((name for name, each in _PRIMITIVE.items() if each == kind), kind.kind)
+    return ConnectSchema("int64" if primitive == "uint32" else primitive, _NAMES.get(kind.kind, ""), field)
 
 
 def without_placeholders(row: dict[Any, Any]) -> None:

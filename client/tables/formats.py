@@ -118,7 +118,7 @@ class FormatDecoder:
         if data[0] == MAGIC:
             form, content = self.framed_format(data)
             value = _decoded(form, content, data)
-            if form.connect is None:
+            if form.connect is None or not (form.has_lists or may_have_placeholders(content)):
                 return value, form, content
         elif not (may_be_wrapped(data) or may_have_placeholders(data)) or header(headers, TABLE) is not None:
             return None

@@ -8,7 +8,7 @@
                no transform rounds. The headers of ``table_headers`` and ``number_types`` declare the columns' types.
 ``documents``  Values are those of ``rows``, but a decimal is a number. Keys are ``shown``, since they name documents.
 ``events``     Records are the JSON that Kafka Connect's JsonConverter writes, for ``change_events.unwrap``. Those that
-               were Avro have their Connect schemas in headers.
+               had a registry schema have their Connect schemas in headers.
 =============  =========================================================================================================
 """
 
@@ -31,11 +31,11 @@ from ..records import RecordColumns
 from ..schemas.codec import SchemaCache, may_have_schemas, schema_ids
 from ..schemas.readable import readable
 from . import field_types as types
-from .connect_format import may_be_wrapped, may_have_placeholders, with_tombstones
+from .connect_format import connect_schema, may_be_wrapped, may_have_placeholders, with_tombstones
 from .database_format import postgres_name
 from .field_types import FieldType
 from .formats import FormatDecoder, SchemaById
-from .parsing import Convert, with_parsed
+from .parsing import Convert, by_type, with_parsed
 from .value_format import NOTES, UNCHANGED, ValueFormat
 from .values import EPOCH, EpochDays, JsonText, LocalNanos, UtcNanos, duration_text, json_text, shortest_float32
 
@@ -123,11 +123,12 @@ def _events(
         if data and data[0] == MAGIC:
             try:
                 form, content = decoder.framed_format(data)
-                if form.as_connect is None:
-                    contents[index] = readable(data, schema)
-                else:
-                    contents[index], described = form.as_connect(content)
-                    headers[index] += ((name, described),)
+                if form.is_verbatim:  # a JSON Schema that says nothing of Kafka Connect's types
+                    contents[index] = content
+                    continue
+                as_connect = form.as_connect or partial(_row_writer(form).as_connect, decoder.framed(data)[0])
+                contents[index], described = as_connect(content)
+                headers[index] += ((name, described),)
             except ValueError:
                 continue
     return contents, headers
@@ -164,6 +165,8 @@ class _RowWriter:
         self._texts = {name: text for name, kind in fields.items() if (text := self._text(name, kind))}
         self._binary, self._json = ([it for it in fields if fields[it].kind == kind] for kind in ("binary", "json"))
         self._zones = [name for name, kind in fields.items() if kind.kind == "timestamp" and kind.is_open]
+        self._may_have_floats = _may_have_floats(form.declared)  # msgspec would write NaN as null
+        self._described = _encode(connect_schema(form.declared))
         self._declared: Headers = ((TYPES, _encode(self._types)),) if self._types else ()
 
     def _text(self, name: str, kind: FieldType) -> Convert | None:
@@ -172,9 +175,9 @@ class _RowWriter:
             return shortest_float32
         if kind == _DURATION and self._form.unset is not None:
             return lambda it: it and duration_text(it["seconds"] * 10**9 + it["nanos"])
-        if self._types.get(name) in ("double precision[]", "bytea[]") and kind.item.kind != "float64":
-            item = shortest_float32 if kind.item.kind == "float32" else lambda it: it and f"\\x{it.hex()}"
-            return lambda items: items and list(map(item, items))
+        if self._types.get(name, "").endswith("[]") and kind.item.kind in ("float32", "binary"):
+            item = by_type({float: shortest_float32, bytes: lambda data: f"\\x{data.hex()}"})
+            return by_type({list: lambda items: list(map(item, items))})
         return None
 
     def _written(self, value: Any, content: bytes, encoder: msgspec.json.Encoder) -> bytes:
@@ -183,8 +186,8 @@ class _RowWriter:
         if self._texts and type(value) is dict:
             with_parsed(value, self._texts)
         try:
-            return encode_json(value, encoder)
-        except TypeError, UnicodeError:  # such as a map whose keys are booleans
+            return encode_json(value, encoder) if self._may_have_floats else encoder.encode(value)
+        except TypeError, UnicodeError, RecursionError:  # such as a map whose keys are booleans
             return json_text(value).encode()
 
     def key(self, value: Any, content: bytes, headers: Headers) -> tuple[bytes | None, Headers]:
@@ -213,6 +216,11 @@ class _RowWriter:
             headers += self._declared
         return self._written(value, content, _ROWS), headers
 
+    def as_connect(self, value: Any, content: bytes) -> tuple[bytes, bytes]:
+        """Return JSON and its Connect schema, for a format that has none of its own."""
+        _with_unavailable(value, ())
+        return self._written(value, content, _DOCUMENTS), self._described
+
     def _with_blobs(self, value: dict[Any, Any], headers: Headers) -> Headers:
         if not (self._binary or self._json):
             return headers
@@ -222,6 +230,10 @@ class _RowWriter:
 
 
 _row_writer = lru_cache(maxsize=1024)(_RowWriter)
+
+
+def _may_have_floats(kind: FieldType) -> bool:
+    return kind.kind in (*types.FLOATS, "json", "null") or any(_may_have_floats(inner) for _, inner in kind.fields)
 
 
 def _is_json_null(value: Any) -> bool:

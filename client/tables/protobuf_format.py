@@ -5,13 +5,13 @@ A field that is not set is null if it has presence, and otherwise its zero value
 
 from collections.abc import Callable
 from datetime import date
-from decimal import Decimal
 from functools import lru_cache
 from typing import Any
 
 from google.protobuf.descriptor import Descriptor, FieldDescriptor
 from google.protobuf.json_format import MessageToDict
 
+from ..capture.connect_types import scaled_decimal
 from . import field_types as types
 from .field_types import FieldType
 from .parsing import Convert, parser
@@ -54,10 +54,7 @@ _WELL_KNOWN: dict[str, tuple[FieldType, Convert]] = {
     "google.type.Date": (types.DATE, _date),
     "google.type.TimeOfDay": (types.TIME, _time),
     "google.type.Decimal": (types.OPEN_DECIMAL, lambda message: _decimal and _decimal(message.value or "0")),
-    "confluent.type.Decimal": (
-        types.OPEN_DECIMAL,
-        lambda message: Decimal(f"{int.from_bytes(message.value, signed=True)}E{-message.scale}"),
-    ),
+    "confluent.type.Decimal": (types.OPEN_DECIMAL, lambda message: scaled_decimal(message.scale, message.value)),
 }
 
 

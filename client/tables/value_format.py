@@ -1,7 +1,7 @@
 """The decoder interface that all formats with a schema share."""
 
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from typing import Any
 
 from ..capture.connect_types import ConnectSchema
@@ -27,3 +27,8 @@ class ValueFormat:
     """Returns the fields that a Protobuf message has not set."""
     is_verbatim: bool = False
     """Whether the bytes are the JSON of the values already."""
+    has_lists: bool = field(init=False)
+    """Whether a field is a list. Only there, a placeholder of Debezium may lack its usual text."""
+
+    def __post_init__(self) -> None:
+        object.__setattr__(self, "has_lists", any(kind.kind == "list" for _, kind in self.declared.fields))

@@ -129,6 +129,14 @@ STRUCT = {"type": "struct", "fields": [{"field": "day", "type": "int32", "name":
             {"in": {"day": "1970-01-02"}},
             {},
         ),
+        (
+            {
+                "schema": STRUCT | {"fields": [STRUCT["fields"][0] | {"field": it} for it in "ab"]},
+                "payload": {"a": [], "b": 1},
+            },
+            {"a": [], "b": "1970-01-02"},
+            {"ottla.types": {"a": "date", "b": "date"}},
+        ),
         ({"schema": "v1", "payload": {"n": 1}}, ..., {}),
         ({"schema": STRUCT, "payload": {"day": 1}, "id": 1}, ..., {}),
         ({"id": 1, "text": PLACEHOLDER}, {"id": 1}, {"ottla.unavailable": ["text"]}),

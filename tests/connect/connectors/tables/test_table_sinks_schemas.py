@@ -2,7 +2,7 @@
 
 import json
 import math
-from base64 import b64encode
+from base64 import b64decode, b64encode
 from io import BytesIO
 
 import fastavro
@@ -59,6 +59,20 @@ async def test_protobuf_writes_zero_values_and_clears_fields(copy):
         await copy.write(await schema.read(b"1", b"\0\x08\x01\x20\x01"))
     other = await schema.read(b"1", b"\0\x08\x01", form="shown")
     assert (other.value, other.headers) == (b'{"id": "1"}', ())
+
+
+@limited
+async def test_an_event_in_protobuf_sets_a_column_to_zero(copy):
+    file = FileDescriptorProto.FromString(b64decode(protobuf().text))
+    event = file.message_type.add(name="Event")
+    event.field.add(name="op", number=1, type=9, label=1)
+    event.field.add(name="after", number=2, type=11, type_name=".Thing", label=1)
+    schema = Schema("PROTOBUF", b64encode(file.SerializeToString()).decode())
+    key = json.dumps({"schema": {"type": "struct", "fields": [{"field": "id", "type": "int64"}]}, "payload": {"id": 1}})
+    for thing, row in ((b"\x08\x01\x10\x05\x1a\x01\xff", (1, 5, b"\xff")), (b"\x08\x01", (1, 0, b""))):
+        content = b"\x02\x02\x0a\x01u\x12%c%b" % (len(thing), thing)
+        await copy.write(await schema.read(key.encode(), content, "events"), format="debezium", create=True)
+        assert await copy.rows("id, stock, data") == [row]
 
 
 @limited
