@@ -26,26 +26,27 @@ GRACE_MS_MAX = 86_400_000
 class LateRecords(NamedTuple):
     """How many late ``records`` of a step wait as dead letters, and why.
 
-    ``in_order`` of them were in order in their input partitions, and ``outdated`` ones need more than GRACE_MS_MAX. The
-    grace period ``grace_ms`` would have included the others. Unless ``exact``, not all dead letters were read.
+    ``unexplained`` of them name no earlier record that made them late, and ``outdated`` ones need more than
+    GRACE_MS_MAX. The grace period ``grace_ms`` would have included the others. Unless ``exact``, not all dead letters
+    were read.
     """
 
     step: str
     records: int
     grace_ms: int
     exact: bool
-    in_order: int
+    unexplained: int
     outdated: int
 
     def describe(self) -> str:
         count = f"{'' if self.exact else 'at least '}{counted(self.records, 'late record')}"
-        delayed, grace = self.records - self.in_order - self.outdated, f"grace={grace_text(self.grace_ms)}"
+        delayed, grace = self.records - self.unexplained - self.outdated, f"grace={grace_text(self.grace_ms)}"
         if delayed == self.records:
             return f"{self.step} has {count}, which {grace} would have included."
         causes = {
             f"{grace} would have included {delayed:,}.": delayed,
-            f"{self.in_order:,} came in order, but after a partition had been idle; ottla streams reset includes "
-            "such records.": self.in_order,
+            f"{self.unexplained:,} either followed an idle partition or were delayed across a restart; ottla streams "
+            "reset includes such records, or finds the grace period that they need.": self.unexplained,
             f"{self.outdated:,} would need over a day, so a time may be wrong; ottla streams dead names each record, "
             "and the one that made it late.": self.outdated,
         }
@@ -53,11 +54,11 @@ class LateRecords(NamedTuple):
 
 
 def _summary(step: str, periods: list[int | None], exact: bool) -> LateRecords:
-    """``periods`` has the grace period that each record needs, or None if it was in order."""
+    """``periods`` has the grace period that each record needs, or None if its cause is unknown."""
     needed = [period for period in periods if period is not None]
     short = [period for period in needed if period <= GRACE_MS_MAX]
-    in_order, outdated = len(periods) - len(needed), len(needed) - len(short)
-    return LateRecords(step, len(periods), max(short, default=0), exact, in_order, outdated)
+    unexplained, outdated = len(periods) - len(needed), len(needed) - len(short)
+    return LateRecords(step, len(periods), max(short, default=0), exact, unexplained, outdated)
 
 
 async def late_records(cluster: Cluster, application: str) -> list[LateRecords]:

@@ -155,13 +155,21 @@ def _reset(
             "--input", metavar="TOPIC", description="Only this input, and the stores that it feeds; repeatable."
         ),
     ] = None,
+    accepted: Annotated[
+        list[str] | None,
+        typer.Option(
+            "--accept-loss",
+            metavar="TOPIC",
+            description="Give up the state from records that this input has lost; repeatable.",
+        ),
+    ] = None,
     dry_run: DryRun = False,
     yes: Yes = False,
     servers: Servers = DEFAULT_SERVERS,
 ) -> None:
     from .releases import reset
 
-    reset(program, servers, to, inputs or [], dry_run=dry_run, yes=yes)
+    reset(program, servers, to, inputs or [], accepted or [], dry_run=dry_run, yes=yes)
 
 
 def _rebuild(

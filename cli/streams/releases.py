@@ -91,13 +91,22 @@ def _show(preview: RebuildPreview) -> None:
         eprint(note)
 
 
-def reset(program: str, servers: str, to: str, inputs: list[str], *, dry_run: bool, yes: bool) -> None:
+def reset(
+    program: str, servers: str, to: str, inputs: list[str], accepted: list[str], *, dry_run: bool, yes: bool
+) -> None:
     """Reset an application, so that it reprocesses its inputs. Raises UsageProblem."""
     app, position = load_app(program), parse_position(to, "--to")
     if isinstance(position, int):
         raise UsageProblem("an offset is not the same in all partitions", hint="Use --to start, end or @TIME.")
     target = position if isinstance(position, str) else to
     found = with_client(servers, lambda client: reset_application(client, app, target, inputs, validate_only=True))
+    if found.lost:
+        eprint(f"These inputs have lost records, which the new stores will lack: {', '.join(found.lost)}.")
+    if refused := [topic for topic in found.lost if topic not in accepted]:
+        raise UsageProblem(
+            f"the reset would lose the state from the deleted records of {', '.join(refused)}",
+            hint=f"To give that state up, add {' '.join(f'--accept-loss {topic}' for topic in refused)}",
+        )
     if found.whole:
         eprint(f"These tables are read from their start, since other stores need all rows: {', '.join(found.whole)}.")
     if found.kept:

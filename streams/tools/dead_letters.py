@@ -5,10 +5,10 @@ import logging
 import re
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Sequence
-from contextlib import AsyncExitStack, aclosing
+from contextlib import AsyncExitStack, aclosing, suppress
 from typing import Any, NamedTuple
 
-from ottla.client import Client, ConfigError, ConsumerRecord, Transaction
+from ottla.client import Client, ConfigError, ConsumerRecord, NotAuthorized, TopicNotFound, Transaction
 from ottla.client.spi.cluster import Need, require_all
 from ottla.client.spi.dead_letters import describe_dead_letter, error_headers, records_at, waiting_records
 from ottla.common.dead_letters import STREAMS_HEADERS, STREAMS_MOVER_HEADER, retry_group
@@ -132,7 +132,7 @@ async def retry(client: Client, app: App, step: str | None = None, locations: Co
     await require_all(client.cluster, f"a retry for {app.name}", _retry_needs(app))
     waiting = await waiting_dead_letters(client, app)
     matching = [each for each in waiting if each.matches(step, locations)]
-    for advice in recoveries(app, matching):
+    for advice in await recoveries(client, app, matching):
         log.warning("%s", advice)
     matching = await _completed(client, [each for each in matching if each.kind not in LEFT_OUT])
     chosen = [dead_letter for dead_letter in matching if dead_letter.is_whole]
@@ -158,7 +158,17 @@ async def retry(client: Client, app: App, step: str | None = None, locations: Co
     return StepRetryResult(len(chosen) - failed, failed + gone)
 
 
-def recoveries(app: App, dead_letters: Sequence[StepDeadLetter]) -> list[str]:
+async def trimmed_inputs(client: Client, lineage: Lineage, inputs: Collection[str]) -> list[str]:
+    """Return those of ``inputs`` that feed a store and have lost their first records, as by retention."""
+    found = []
+    for topic in sorted(it for it in inputs if any(name in lineage.stores for name in lineage.fed[it])):
+        with suppress(NotAuthorized, TopicNotFound):  # a reset then fails before it changes anything
+            if any(each.start_offset for each in (await client.admin.describe_topic(topic)).partitions):
+                found.append(topic)
+    return found
+
+
+async def recoveries(client: Client, app: App, dead_letters: Sequence[StepDeadLetter]) -> list[str]:
     """Say how the records that a retry leaves can still get into the results."""
     kinds, lineage = Counter(each.kind for each in dead_letters), Lineage(app.graph)
     inputs = [topic for topic in app.graph.topics if topic not in app.graph.repartition_topics]
@@ -171,21 +181,30 @@ def recoveries(app: App, dead_letters: Sequence[StepDeadLetter]) -> list[str]:
         streams |= others
     command = " ".join(["ottla streams reset FILE", *(f"--input {topic}" for topic in sorted(streams))])
     reset = f"stop the workers, and run: {command}"
+    dismissal = "dismiss each with --dismiss --record TOPIC:PARTITION:OFFSET"
     advice = {
-        NoMatch.__name__: f"To join them with the rows that the table has now, unless it has a history, {reset}",
+        # A row that is still unread would be merged by its timestamp, and so after the records.
+        NoMatch.__name__: "To join them, unless the table has a history, first let the workers read the missing rows. "
+        f"Then {reset}",
         LateRecord.__name__: "To count them, first raise grace if ottla status suggests it, or let time= correct a "
         f"wrong time. Then {reset}",
-        FutureRecord.__name__: "Write them again with their right time, and then use --dismiss.",
-        MissingKey.__name__: "Write them again with a key, and then use --dismiss.",
+        FutureRecord.__name__: f"To count them, first let time= correct their time. Then {reset}",
+        MissingKey.__name__: f"Write them again with a key, unless you did so before a reset, and {dismissal}.",
     }
     found = [
         f"A retry leaves {counted(kinds[kind], 'dead letter')} with {kind}. {text}"
         for kind, text in advice.items()
         if kinds[kind]
     ]
-    if kinds[NoMatch.__name__] or kinds[LateRecord.__name__]:
-        found.append("The reset repeats all results of the records that the inputs still have.")
-    return found
+    if kinds.keys().isdisjoint(LEFT_OUT - {MissingKey.__name__}):
+        return found
+    if lost := await trimmed_inputs(client, lineage, streams or inputs):
+        found.append(
+            f"But these inputs have lost records: {', '.join(lost)}. The reset would remove those from the stores, so "
+            "it is refused without --accept-loss. To keep the stores, write the records with NoMatch or FutureRecord "
+            f"again instead, with their right time and only once, and {dismissal}."
+        )
+    return [*found, "The reset repeats all results of the records that the inputs still have."]
 
 
 async def dismiss(client: Client, app: App, chosen: Sequence[StepDeadLetter]) -> int:

@@ -22,7 +22,7 @@ from ..registry.reader import WorkerRegistry, read_snapshot
 from ..releases.deployment import Deployment, pending_changelog, times_of
 from ..releases.lineage import Lineage
 from ..releases.positions import InputPositions
-from .dead_letters import StepDeadLetter, dismiss, settling_needs, waiting_dead_letters
+from .dead_letters import StepDeadLetter, dismiss, settling_needs, trimmed_inputs, waiting_dead_letters
 
 EARLIEST = "earliest"
 
@@ -30,12 +30,14 @@ EARLIEST = "earliest"
 class ResetResult(NamedTuple):
     """The topics that a reset deletes, the inputs that it reads from their start, and the tables that it keeps.
 
+    ``lost`` are the inputs that it reads from their start, but which have lost records that the deleted stores include.
     Of the waiting dead letters, it dismisses ``dismissed``, and leaves ``waiting``.
     """
 
     deleted: list[str]
     whole: list[str]
     kept: list[str]
+    lost: list[str]
     dismissed: int
     waiting: int
 
@@ -55,7 +57,7 @@ async def reset(
     has_letters = any(topic.name == app.dead_letters for topic in await client.admin.list_topics(current=True))
     needs = _needs(app.name, moved, [*names, app.name + SUFFIX] if is_whole else names)
     await require_all(client.cluster, f"a reset of {app.name}", [*needs, *(settling_needs(app) if has_letters else ())])
-    whole = [] if to == EARLIEST else [topic for topic in moved if lineage.needs_whole_input(topic)]
+    whole = [] if to == EARLIEST else list(filter(lineage.needs_whole_input, moved))
     changes = await client.admin.set_offsets(app.name, to, topics=moved, validate_only=True)
     changes += await client.admin.set_offsets(app.name, EARLIEST, topics=whole, validate_only=True) if whole else ()
     deployment = await _deployment(client, app)
@@ -64,6 +66,7 @@ async def reset(
     names += [pending_changelog(topic) for topic in graph.repartition_topics if topic in names]  # see ``keep_order``
     names += [app.name + SUFFIX] * (is_whole and not kept)
     deleted = await _deletable(deployment, [it for it in names if it not in of_kept], with_unused=is_whole)
+    lost = await trimmed_inputs(client, lineage, _recomputed_from(lineage, moved if to == EARLIEST else whole, deleted))
     offsets = {(it.topic, it.partition): it.after for it in changes}
     waiting = await waiting_dead_letters(client, app) if has_letters else []
     obsolete = _processed_again(lineage, waiting, offsets)
@@ -71,7 +74,13 @@ async def reset(
         await _apply(deployment, deleted, offsets)
         if obsolete:
             await dismiss(client, app, obsolete)
-    return ResetResult(deleted, whole, kept, len(obsolete), len(waiting) - len(obsolete))
+    return ResetResult(deleted, whole, kept, lost, len(obsolete), len(waiting) - len(obsolete))
+
+
+def _recomputed_from(lineage: Lineage, inputs: Collection[str], deleted: Collection[str]) -> list[str]:
+    """Return those of ``inputs`` that feed a store whose changelog is deleted."""
+    emptied = {name for name, topic in lineage.topics.items() if name in lineage.stores and topic in deleted}
+    return [topic for topic in inputs if emptied.intersection(lineage.fed[topic])]
 
 
 def _needs(app: str, inputs: Collection[str], internal: Collection[str]) -> list[Need]:

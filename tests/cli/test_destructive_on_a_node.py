@@ -243,6 +243,13 @@ async def test_streams_reset_deletes_the_stores_and_moves_to_its_position(ottla,
     await ottla(f"streams reset {program} --input wordz -y", code=3)
     assert await ottla.destroy(f"streams reset {program} --input words --to end", state) == (False, 5)
 
+    await client.admin.create_topic("tally-counts-changelog", config={"owner": "streams:tally:changelog"})
+    await client.admin.delete_records("words", {0: 2})
+    for options in ("-y", "--dry-run", "-y --accept-loss other"):
+        await ottla(f"streams reset {program} {options}", code=2)
+    assert await state() == (True, 5)
+    assert await ottla.destroy(f"streams reset {program} --accept-loss words", state) == (False, 2)
+
 
 @pytest.mark.slow
 async def test_streams_rebuild_fills_only_the_chosen_stores(ottla, client, tmp_path):

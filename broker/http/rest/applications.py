@@ -67,7 +67,7 @@ class StreamsPart(msgspec.Struct, kw_only=True):
 class LateStep(msgspec.Struct):
     """How many late ``records`` of a step wait as dead letters, and why.
 
-    ``in_order`` of them were in order in their input partitions, and ``outdated`` ones need a grace period of over a
+    ``unexplained`` ones name no earlier record that made them late, and ``outdated`` ones need a grace period of over a
     day. ``grace_ms`` would have included the others. Unless ``exact``, there may be more. ``text`` says the same.
     """
 
@@ -75,7 +75,7 @@ class LateStep(msgspec.Struct):
     records: int
     grace_ms: int
     exact: bool
-    in_order: int
+    unexplained: int
     outdated: int
     text: str
 
