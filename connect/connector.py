@@ -239,6 +239,8 @@ class Sink(Connector):
     # What records mean to the destination. These decide what ``write`` gets, and how dead letters are retried.
     applies_truncate = False
     """Whether ``write`` understands records with the header ``ottla.truncate``. Otherwise they are dead letters."""
+    errors_tolerance = "auto"
+    """By default, a bad record is a dead letter unless it ``replaces_row``."""
     only_appends = False
     """Whether no record ever replaces an earlier one in the destination."""
 
@@ -263,6 +265,10 @@ class Sink(Connector):
         Before a dead letter is retried, they are used to find newer records of the same row. This must not block.
         """
         return ()
+
+    def replaces_row(self, record: Record) -> bool:
+        """Whether a row would stay outdated without this record. Its failure then holds its topic."""
+        return False
 
     async def write(self, batch: Batch) -> Mapping[tuple[str, int], int] | None:
         """Store all records of a batch. After an error they may be retried in parts, to find the bad ones.

@@ -10,11 +10,14 @@ from .model import Bad, Batch, Columns, DestinationError
 
 
 class BadRecords(Exception):
-    """Lists all records of a batch that a TypedSink cannot write. Nothing after a bad record has been written yet."""
+    """Lists all records of a batch that a sink cannot write.
 
-    def __init__(self, bad: Sequence[Bad]) -> None:
-        super().__init__(f"{len(bad)} records cannot be written")
-        self.bad = bad
+    The task then writes the others, unless the sink ``has_written_others``, which needs a sink without checkpoints.
+    """
+
+    def __init__(self, bad: Sequence[Bad], *, has_written_others: bool = False) -> None:
+        super().__init__(f"{len(bad)} records cannot be written. The first: {bad[0]}")
+        self.bad, self.has_written_others = bad, has_written_others
 
 
 class TypedSink(Sink):

@@ -4,7 +4,7 @@ from collections.abc import Iterator
 
 import msgspec
 
-from ottla.client.capture.table_headers import TRUNCATE, header
+from ottla.client.capture.table_headers import KEY, TRUNCATE, header
 
 from ..model import Bad, Batch, Record
 
@@ -20,6 +20,11 @@ def described(batch: Batch, table: str) -> Iterator[str]:
             yield f"delete {key} from {table}"
         else:
             yield f"upsert {key}: {record.value.decode('utf-8', 'backslashreplace')}"
+
+
+def is_captured_change(record: Record) -> bool:
+    """Return whether a source has captured the record from a table with a primary key."""
+    return header(record.headers, KEY) not in (None, b"[]")
 
 
 def key_of(values: list[str | None]) -> str:

@@ -15,8 +15,9 @@ from ottla.common.extras import missing_extra
 
 from ...checkpoints import Strategy
 from ...connector import Sink, Source
-from ...model import Bad, Batch, CaughtUp, Origin, Record
+from ...model import Bad, Batch, CaughtUp, Record
 from ...tasks.progress import SLOW_S
+from ...typed_sink import BadRecords
 from ..singer.protocol import by_topic, messages, note_tombstones, read_tap, run_target, stream_declarer
 
 
@@ -72,7 +73,7 @@ class DltSink(Sink):
     """Writes JSON objects to a destination of dlt, in a table for each topic. New fields become new columns.
 
     With ``keys``, later rows replace older ones. Without them, a crash may write the last batch again. A record
-    with a value that its column would change is a dead letter. Rows are never deleted.
+    with a value that its column would change is refused. Rows are never deleted.
     """
 
     destination: str
@@ -87,8 +88,10 @@ class DltSink(Sink):
     """A batch has at most this many records."""
     timeout_s: float = 3600.0
     """A batch that is not written after this many seconds has failed."""
-    tombstones: Literal["skip", "refuse"] = "skip"
-    """A record without a value cannot delete its row. It is skipped, counted and logged, or it is a dead letter."""
+    tombstones: Literal["auto", "skip", "refuse"] = "auto"
+    """A record without a value cannot delete its row. It is skipped, counted and logged, or it is refused. By default,
+    it is refused if ``keys`` is set, which holds its topic.
+    """
 
     checkpoint_strategy = Strategy.GROUP_OFFSETS
 
@@ -100,12 +103,9 @@ class DltSink(Sink):
 
     async def open(self) -> None:
         self._command = _program("target")
-        # A run of dlt takes seconds, so one run reports all refused records, and the bisection needs no further one.
-        self._refused: dict[tuple[Origin, bytes], str] = {}
         self.batch_s, self.batch_records, self.batch_bytes = self.every_s, self.records, 64_000_000
 
     async def write(self, batch: Batch) -> None:
-        self._raise_refused(batch)
         lines = list(self.describe(batch))
         with tempfile.TemporaryDirectory(prefix="ottla-dlt-") as directory:
             path = Path(directory) / "report.json"
@@ -124,21 +124,14 @@ class DltSink(Sink):
             records = [
                 record for some in by_topic(batch).values() for record in (None, *some)
             ]  # None for each SCHEMA line
-            self._refused = {
-                (it.coordinates, it.value): reason for line, reason in report["refused"] if (it := records[line])
-            }
-            self._raise_refused(batch)
+            raise BadRecords([Bad(it, reason) for line, reason in report["refused"] if (it := records[line])])
         note_tombstones(self, batch)
 
-    def _raise_refused(self, batch: Batch) -> None:
-        for record in batch if self._refused else ():
-            if reason := self._refused.get((record.coordinates, record.value)):
-                if len(batch) == 1:  # its last attempt
-                    del self._refused[record.coordinates, record.value]
-                raise Bad(record, reason)
+    def replaces_row(self, record: Record) -> bool:
+        return bool(self.keys)
 
     def identity_fields(self, record: Record) -> Sequence[str]:
         return self.keys
 
     def describe(self, batch: Batch) -> Iterable[str]:
-        return messages(batch, self.keys, skips_tombstones=self.tombstones == "skip")
+        return messages(batch, self.keys, self.tombstones)

@@ -19,6 +19,7 @@ from ...connector import Sink
 from ...model import Bad, Batch, DestinationError, Record
 from ...secrets import Secret
 from ...tasks.pauses import PAUSES, Pause
+from ..rows import is_captured_change
 from .session import (
     BUSY,
     check_url,
@@ -71,6 +72,9 @@ class HttpSink(Sink):
     def destination_identity(self) -> object:
         parts = urlsplit(self.url)  # without its login
         return self.method, parts.netloc.rpartition("@")[2], parts.path, parts.query
+
+    def replaces_row(self, record: Record) -> bool:
+        return "{key}" in self.url and is_captured_change(record)
 
     async def open(self) -> None:
         check_url(self.url)

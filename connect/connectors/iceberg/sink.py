@@ -50,6 +50,7 @@ from ...tasks.calls import call
 from ...tasks.sink.copy_ends import CopyEnds, awaited_copies
 from ...typed_sink import BadRecords, TypedSink
 from ..parquet.evolution import warnings_about
+from ..rows import is_captured_change
 from . import expiry, locations, maintenance
 from .catalog import CatalogAccess, CatalogMissing, address_of, destination_errors, open_catalog
 from .changes import WRITER, TopicRows, convert_topic
@@ -208,6 +209,10 @@ class IcebergWriter(TypedSink):
 
     def record_form(self) -> Form:
         return "shown" if not self.decodes_values else "events" if self._settings.format == "debezium" else "rows"
+
+    def replaces_row(self, record: Record) -> bool:
+        has_key = bool(self._settings.keys) or self._settings.format == "debezium" or is_captured_change(record)
+        return has_key and not self.only_appends
 
     def identity_fields(self, record: Record) -> Sequence[str] | None:
         return () if header(record.headers, KEY) else tuple(self._settings.keys)

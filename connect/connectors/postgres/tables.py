@@ -218,7 +218,7 @@ class PostgresTables:
 
         def checked(value: msgspec.Raw) -> bytes:
             if bytes(value) != b"null" and is_rounded(text_of(value), kind):
-                raise RoundedError(bytes(value))
+                raise RoundedError
             return bytes(value)
 
         return checked

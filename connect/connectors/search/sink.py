@@ -17,8 +17,10 @@ from ...checkpoints import Strategy
 from ...connector import Sink
 from ...model import Bad, Batch, DestinationError, Record
 from ...secrets import Secret
+from ...typed_sink import BadRecords
 from ..envelopes import unwrapped, whole_rows
 from ..http.session import check_url, failed, session
+from ..rows import is_captured_change
 
 log = logging.getLogger("ottla.connect")
 
@@ -86,28 +88,47 @@ class SearchSink(Sink):
         if hasattr(self, "_session"):
             await self._session.close()
 
+    def replaces_row(self, record: Record) -> bool:
+        return self.format == "debezium" or is_captured_change(record)
+
     async def write(self, batch: Batch) -> None:
-        records = self._documents(batch)
+        refused: list[Bad] = []
+        named: list[tuple[tuple[str, str], Record]] = []
+        for record in self._documents(batch):
+            try:
+                named.append(((record.topic, _identity(batch, record)), record))
+            except Bad as bad:
+                refused.append(bad)
         if batch.read is not None:  # the parts of a record have one version, so only the last of a document is sent
-            records = list(
-                {(each.topic, _identity(batch, each), each.coordinates[:3]): each for each in records}.values()
-            )
-        conflicts = await self._bulk(batch, [(record, (record.offset or 0) + 1) for record in records])
+            named = list({(name, each.coordinates[:3]): (name, each) for name, each in named}.values())
+        conflicts = await self._bulk(batch, [(record, (record.offset or 0) + 1) for _, record in named], refused)
         if conflicts:  # only the last record of a document matters
-            last = {(each.topic, _identity(batch, each)): each for each in records}
-            conflicts = [each for each in conflicts if last[each[0].topic, _identity(batch, each[0])] is each[0]]
+            left_out = {id(bad.record) for bad in refused}
+            last = {id(each) for each in {name: each for name, each in named if id(each) not in left_out}.values()}
+            conflicts = [each for each in conflicts if id(each[0]) in last]
         newer = await self._newer(conflicts, batch.read or batch)
         if newer:
             log.warning(MOVED, self.connector_name, len(newer))
-            if await self._bulk(batch, newer):
+            if await self._bulk(batch, newer, refused):
                 raise ConnectionError("another program writes the same documents")
+        if refused:
+            raise BadRecords(refused, has_written_others=True)
 
     def _documents(self, batch: Batch) -> list[Record]:
         return whole_rows(unwrapped(batch) if self.format == "debezium" else batch)
 
-    async def _bulk(self, batch: Batch, records: Sequence[Versioned]) -> list[Versioned]:
+    async def _bulk(self, batch: Batch, given: Sequence[Versioned], refused: list[Bad]) -> list[Versioned]:
         """Write (record, version) pairs in one request. Returns the conflicts, as (record, version in the index)."""
-        lines = [line for record, version in records for line in self._lines(batch, record, version)]
+        lines, records = list[bytes](), list[Record]()
+        for record, version in given:
+            try:
+                lines += list(self._lines(batch, record, version))
+            except Bad as bad:
+                refused.append(bad)
+            else:
+                records.append(record)
+        if not records:
+            return []
         url, kind = f"{self._base}/_bulk", {"Content-Type": "application/x-ndjson"}
         body, timeout = b"\n".join([*lines, b""]), ClientTimeout(60)
         async with self._session.post(url, data=body, headers=kind, timeout=timeout, allow_redirects=False) as response:
@@ -116,19 +137,20 @@ class SearchSink(Sink):
                 raise DestinationError(str(error)) if response.status in OF_SERVER or response.status < 400 else error
             done = msgspec.json.decode(await response.read())
         conflicts = []
-        targets = {topic: self._target(topic) for topic in {record.topic for record, _ in records}}
+        targets = {topic: self._target(topic) for topic in {record.topic for record in records}}
         written: dict[str, str] = {}
-        for (record, _), item in zip(records, done["items"], strict=True):
+        for record, item in zip(records, done["items"], strict=True):
             (result,) = item.values()
             if result["status"] != CONFLICT:
                 target = targets[record.topic]
-                _check(record, result, target)
-                if record.key is not None:
+                if (refusal := _refusal(record, result, target)) is not None:
+                    refused.append(refusal)
+                elif record.key is not None:
                     written[target] = result.get("_index", target)
             elif current := VERSION.search(str(result.get("error"))):
                 conflicts.append((record, int(current[1])))
             else:
-                raise Bad(record, f"the index reports a conflict: {result.get('error')}")
+                refused.append(Bad(record, f"the index reports a conflict: {result.get('error')}"))
         for target, index in written.items():
             if index not in (target, self._write_indexes.get(target)):
                 await self._check_alias(target, index)
@@ -225,11 +247,11 @@ def _unescaped(found: re.Match[bytes]) -> bytes:
     return bytes([int(found[1], 16)]) if found[1] else found[0]
 
 
-def _check(record: Record, result: dict[str, Any], target: str) -> None:
-    """Raise Bad if this document was refused, DestinationError if all are, ConnectionError if the server is busy."""
+def _refusal(record: Record, result: dict[str, Any], target: str) -> Bad | None:
+    """Return why a document was refused. Raises DestinationError if all are, ConnectionError if the server is busy."""
     status = result["status"]
     if status < 300 or (record.value is None and status == 404):
-        return
+        return None
     error = result.get("error") or {}
     reason = error.get("caused_by", {}).get("reason") or error.get("reason")
     kind = error.get("type")
@@ -240,4 +262,4 @@ def _check(record: Record, result: dict[str, Any], target: str) -> None:
         raise DestinationError(f"the index refuses all documents: {kind}: {reason}")
     if status == BUSY or status >= 500:
         raise ConnectionError(f"the index returned {status}: {reason}")
-    raise Bad(record, f"the index refuses it: {reason}")
+    return Bad(record, f"the index refuses it: {reason}")

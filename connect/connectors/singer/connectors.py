@@ -85,8 +85,10 @@ class SingerTarget(Sink):
     """A batch has at most this many records."""
     timeout_s: float = 3600.0
     """A batch that is not written after this many seconds has failed."""
-    tombstones: Literal["skip", "refuse"] = "skip"
-    """A record without a value cannot delete its row. It is skipped, counted and logged, or it is a dead letter."""
+    tombstones: Literal["auto", "skip", "refuse"] = "auto"
+    """A record without a value cannot delete its row. It is skipped, counted and logged, or it is refused. By default,
+    it is refused if ``keys`` is set, which holds its topic.
+    """
 
     checkpoint_strategy = Strategy.GROUP_OFFSETS
 
@@ -104,8 +106,11 @@ class SingerTarget(Sink):
         await run_target(shlex.split(self.command), self._config, list(self.describe(batch)), self.timeout_s)
         note_tombstones(self, batch)
 
+    def replaces_row(self, record: Record) -> bool:
+        return bool(self.keys)
+
     def identity_fields(self, record: Record) -> Sequence[str]:
         return self.keys
 
     def describe(self, batch: Batch) -> Iterable[str]:
-        return messages(batch, self.keys, skips_tombstones=self.tombstones == "skip")
+        return messages(batch, self.keys, self.tombstones)

@@ -28,6 +28,7 @@ from ...capture.retention import SHARED
 from ...connector import Sink, Source
 from ...model import Bad, Position, Record
 from ...tasks.encoding import exact_number
+from ...typed_sink import BadRecords
 from ..envelopes import check_whole
 from ..rows import key_of
 
@@ -307,6 +308,9 @@ async def run_target(
                 raise TimeoutError(f"the target has not written a batch within {timeout_s} s") from None
 
 
+CANNOT_DELETE = 'the record has no value, and this sink cannot delete rows. To keep such rows, set tombstones = "skip"'
+
+
 def note_tombstones(sink: Sink, records: Sequence[Record]) -> None:
     """Count and log the records without a value, which ``messages`` has left out."""
     if count := sum(record.value is None for record in records):
@@ -323,20 +327,27 @@ def by_topic(records: Sequence[Record]) -> dict[str, list[Record]]:
     return found
 
 
-def messages(records: Sequence[Record], keys: Sequence[str], *, skips_tombstones: bool = True) -> Iterator[str]:
-    """Yield a target's input lines: for each topic a SCHEMA message, and then its RECORD messages. Raises Bad."""
+def messages(records: Sequence[Record], keys: Sequence[str], tombstones: str = "skip") -> Iterator[str]:
+    """Yield a target's input lines: for each topic a SCHEMA message, and then its RECORD messages.
+
+    Raises BadRecords. ``tombstones`` is the sink's setting.
+    """
     rows: defaultdict[str, list[dict[str, Any]]] = defaultdict(list)
     lines: defaultdict[str, list[str]] = defaultdict(list)
+    refused = []
     for record in records:
-        if record.value is not None:
-            row = _row(record, keys)
-            rows[record.topic].append(row)
-            try:
+        try:
+            if record.value is not None:
+                rows[record.topic].append(row := _row(record, keys))
                 lines[record.topic].append(_line({"type": "RECORD", "stream": record.topic, "record": row}))
-            except RecursionError:
-                raise Bad(record, "the value is nested too deeply") from None
-        elif not skips_tombstones:
-            raise Bad(record, "the record has no value, and this sink cannot delete rows")
+            elif tombstones == "refuse" or (tombstones == "auto" and keys):
+                refused.append(Bad(record, CANNOT_DELETE))
+        except Bad as bad:
+            refused.append(bad)
+        except RecursionError:
+            refused.append(Bad(record, "the value is nested too deeply"))
+    if refused:
+        raise BadRecords(refused)
     for topic, some in rows.items():
         schema = {"type": "object", "properties": _properties(some, SCHEMA_DEPTH_MAX)}
         yield _line({"type": "SCHEMA", "stream": topic, "schema": schema, "key_properties": keys})

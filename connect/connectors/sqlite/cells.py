@@ -113,7 +113,7 @@ class CellConverter:
             self._warn(f'{problem}. They are rounded, because decimal_storage is "number"')
             return float(text)
         if self._kind in NUMERIC:
-            raise RoundedError(float(text))
+            raise RoundedError
         self._warn(
             f"{problem}. These are stored as text, which is exact, but sorts above all numbers. "
             'Set decimal_storage = "number" to round them'
@@ -130,7 +130,7 @@ def is_integer(text: str, kind: str) -> bool:
 def _text(text: str, kind: str) -> str:
     """Return ``text``. Raises RoundedError if a column of affinity ``kind`` would change it, as "007" to 7."""
     if kind in NUMERIC and LOOKS_NUMERIC.fullmatch(text) and not is_integer(text, kind):
-        raise RoundedError(text)
+        raise RoundedError
     return text
 
 
@@ -138,7 +138,7 @@ def _numeric_text(text: str, kind: str) -> str:
     """Return ``text``. Raises RoundedError if a column of affinity ``kind`` would round the number in it."""
     is_converted = kind in NUMERIC and LOOKS_NUMERIC.fullmatch(text)
     if is_converted and _exact_number(re.sub(r"^\+?0*(?=[0-9])", "", text.strip()), kind) is None:
-        raise RoundedError(text)
+        raise RoundedError
     return text
 
 

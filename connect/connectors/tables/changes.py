@@ -171,15 +171,11 @@ class Decoder:
                 )
             try:
                 cells[column.name] = convert(value)
-            except RoundedError as error:
+            except RoundedError:
                 reason = f"{self._table.name}.{column.name} is of the type {column.type}, which rounds or cuts values"
-                if name in self._shape.types:
-                    hint = "Change the column's type, or set add_columns = true."
-                    raise TableError(f"{reason} such as {text_of(value):.60}.", hint=hint) from None
-                if column.name in self._key:  # it could become the key of another row
-                    raise ValueError(f"{reason} such as the key {text_of(value):.60}") from None
-                self._warn(reason)
-                cells[column.name] = error.cell
+                other = "set add_columns = true" if name in self._shape.types else "round the field with a transform"
+                hint = f"Change the column's type, or {other}."
+                raise TableError(f"{reason} such as {text_of(value):.60}.", hint=hint) from None
         if missing:
             raise NeedsColumnsError(missing)
         return cells

@@ -35,10 +35,7 @@ class RefusedError(Exception):
 
 
 class RoundedError(Exception):
-    """A column would round or cut a value. ``cell`` is what to write if the caller accepts that."""
-
-    def __init__(self, cell: Cell) -> None:
-        self.cell = cell
+    """A column would round or cut a value."""
 
 
 class TableName(NamedTuple):

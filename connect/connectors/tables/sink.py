@@ -50,7 +50,7 @@ class TableSink(Sink):
     """Debezium's ``decimal.handling.mode``, for change events that have neither a schema nor Ottla's headers."""
 
     checkpoint_strategy = Strategy.STORED_CHECKPOINT
-    follows_recreated_topics = applies_truncate = True
+    applies_truncate = True
     known_keys = cast("Mapping[str, tuple[str, ...]]", {})
     """The columns by which the rows of each topic were last identified."""
     check_every_s = 0.5
@@ -108,6 +108,9 @@ class TableSink(Sink):
 
     def describe(self, batch: Batch) -> Iterable[str]:
         return described(batch, self.table)
+
+    def replaces_row(self, record: Record) -> bool:
+        return True
 
     def identity_fields(self, record: Record) -> Sequence[str] | None:
         if self.key_columns:

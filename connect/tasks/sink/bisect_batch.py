@@ -1,8 +1,9 @@
 """Finds the records that make a batch fail.
 
-A batch that fails is bisected. A record for which the sink raises Bad is bad. A record that fails alone with another
-error is a *suspect*, since the destination may be at fault. It is bad only once a *witness* was written: a later record
-of the same topic with all the suspect's fields. A tombstone, or a record that lacks one of them, proves nothing.
+A sink names the records that it refuses, if it can. A batch that fails otherwise is bisected. A record for which the
+sink raises Bad is bad. A record that fails alone with another error is a *suspect*, since the destination may be at
+fault. It is bad only once a *witness* was written: a later record of the same topic with all the suspect's fields. A
+tombstone, or a record that lacks one of them, proves nothing.
 
 Where records may be written twice, suspects are tried once more after their witnesses, because the destination may have
 recovered in between. A sink that stores its offsets cannot go back, so a write past a suspect must include a witness.
@@ -19,10 +20,12 @@ import msgspec
 from ottla.client import ConfigError
 
 from ...model import Bad, Batch, DestinationError, Record
-from ..progress import name_of, not_tolerated
+from ..progress import name_of
 
 SINGLES_MAX = 100
 """If this many single records in a row cannot be written, the destination is at fault, not the records."""
+UNSPLIT_MAX = 500
+"""This many records after a bad one are tried together."""
 FAILING_S = 30.0
 """The destination is also at fault if nothing could be written for this long. Each attempt may take its time to fail.
 """
@@ -76,8 +79,8 @@ WriteBatch = Callable[[Batch], Awaitable[object]]
 class FailurePolicy(NamedTuple):
     """How a batch that fails is handled."""
 
-    tolerates: bool = True
-    """If False, the first bad record ends the batch with a ConfigError, and no record after a suspect is written."""
+    error_for: Callable[[Bad], Exception | None] = lambda _: None
+    """Returns the error that ends the batch at a bad record or a suspect, or None if later records may be written."""
     replays: bool = False
     """Whether records may be written again after later ones."""
     before_write: Callable[[Sequence[Bad], Sequence[Bad]], Awaitable[None]] | None = None
@@ -162,7 +165,10 @@ class _Bisection:
         """Handle a failed write by splitting ``part`` or blaming its only record. Returns whether to continue."""
         if isinstance(error, Bad) and (index := index_of(error.record, part)) is not None:
             if len(part) > 1:
-                self._parts += filter(len, (part[index + 1 :], part[index : index + 1], part[:index]))
+                # The rest is halved, so that a sink that finds one bad record at a time does not get all of it again.
+                middle = (index + 1 + len(part)) // 2 if len(part) - index > UNSPLIT_MAX else len(part)
+                rest = part[middle:], part[index + 1 : middle]
+                self._parts += filter(len, (*rest, part[index : index + 1], part[:index]))
                 return True
             error.record = part[0]
             return self._refused(error)
@@ -176,17 +182,22 @@ class _Bisection:
         if is_unreachable(error) and (not is_dropped(error) or len(self._suspects) == DROPPED_MAX):
             return False
         suspect = Bad(part[0], f"{type(error).__name__}: {error}")
+        if isinstance(held := self._policy.error_for(suspect), DestinationError):
+            if _is_of_record(error):
+                self._error = held
+                return False
+            vars(error).setdefault("blamed_topic", part[0].topic)  # in an outage, nobody must be told to skip it
         for collection in (self._pending, self._suspects, self._unproven):
             collection.append(suspect)
         if not _is_of_record(error):
             self._doubtful.append(suspect)
         self._tried += 1
-        return self._policy.tolerates
+        return held is None
 
     def _refused(self, bad: Bad) -> bool:
         """Handle a record for which the sink has raised Bad. Returns whether to continue."""
-        if not self._policy.tolerates:
-            self._error = not_tolerated(bad)
+        if (error := self._policy.error_for(bad)) is not None:
+            self._error = error
             return False
         self._tried += 1
         if self._suspects:  # the connector may have refused it without contacting the destination

@@ -28,6 +28,7 @@ class Rule(StrEnum):
     DRILL = auto()
     FORKED = auto()
     NEW = auto()
+    SHORTENED = auto()
     LOST = auto()
     GROUP = auto()
     SKIPPED = auto()
@@ -42,7 +43,16 @@ class Rule(StrEnum):
         return {"unknown_history": cls.OTHER_TOPIC, "beyond_end": cls.TRUNCATED}.get(str(value))
 
 
-STOPS = {Rule.UNKNOWN_OWNER, Rule.OTHER_TOPIC, Rule.DRILL, Rule.FORKED, Rule.TRUNCATED, Rule.PARTIAL, Rule.DELETED}
+STOPS = {
+    Rule.UNKNOWN_OWNER,
+    Rule.OTHER_TOPIC,
+    Rule.DRILL,
+    Rule.FORKED,
+    Rule.SHORTENED,
+    Rule.TRUNCATED,
+    Rule.PARTIAL,
+    Rule.DELETED,
+}
 
 
 class Decision(msgspec.Struct, frozen=True):
@@ -198,7 +208,7 @@ def _without_checkpoint(facts: Facts) -> Decision:
     if commit.offset is None:
         return Decision(Rule.NEW, 0 if log.is_added else log.start)
     if commit.written is not None and traits.strategy is Strategy.STORED_CHECKPOINT:
-        return Decision(Rule.LOST, log.start, commit.written)
+        return Decision(Rule.SHORTENED if log.start else Rule.LOST, log.start, commit.written)
     return Decision(Rule.GROUP, commit.offset)
 
 

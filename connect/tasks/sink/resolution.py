@@ -46,6 +46,11 @@ _TEXTS = {
         "in the destination. Any at the offsets {range} that it has kept are repeated, and so are lost ones that "
         "a source or another producer writes again.",
     ),
+    Rule.SHORTENED: (
+        "the destination is new, or has lost its position in {where}, and the topic no longer has the offsets before "
+        "{offset}, so it cannot refill the destination. If you can, restore the destination from a backup.",
+        f"The sink writes {{where}} from offset {{offset}}, and skips {{skipped}}. {_STAYS}",
+    ),
     Rule.TRUNCATED: (
         "the sink has read {where} up to offset {reached}, and the partition has since been truncated, as by an "
         "unclean election or by the restore of a node from a snapshot.",
@@ -121,7 +126,7 @@ def warnings(facts: Facts, decision: Decision) -> Iterator[str]:
         yield f"it sends {own.topic} again, with the record ids that the sink {stored.owner} has used."
     if rule is Rule.NEW and own.slot:
         yield f"another sink has written {own.topic} to the destination. This one writes it from its beginning."
-    if rule in (Rule.NEW, Rule.LOST, Rule.RECREATED) and offset == log.start > 0:
+    if rule in (Rule.NEW, Rule.RECREATED) and offset == log.start > 0:
         yield (
             f"it begins to read {own.topic}, whose first records were deleted. If it has a captured table, the first "
             "copy is gone, and rows that were not written since are missing. For the remedy, run: ottla doctor"

@@ -27,8 +27,8 @@ Invariants:
 
 import asyncio
 import logging
-from collections.abc import Awaitable, Callable, Mapping, Sequence
-from contextlib import AbstractAsyncContextManager, suppress
+from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
+from contextlib import AbstractAsyncContextManager, contextmanager, suppress
 
 from ottla.client.capture.table_headers import TRUNCATE, header
 from ottla.client.spi.records import TopicPartitionKey
@@ -38,11 +38,12 @@ from ...connector import Sink
 from ...model import Bad, Batch, Origin, Record
 from ...typed_sink import BadRecords, TypedSink
 from ..calls import call
-from ..progress import BaseTask, TaskProgress, not_tolerated
+from ..progress import BaseTask, TaskProgress
 from ..transforms import UNCHANGED, Transform
 from .bisect_batch import FailurePolicy, WriteResult, index_of, is_dropped, write_bisecting
 from .held_topics import HeldTopics
 from .positions import SinkPositions
+from .tolerance import Tolerance
 from .transformed import SinkTransforms
 
 log = logging.getLogger("ottla.connect")
@@ -108,6 +109,7 @@ class SinkTask(BaseTask):
         self._join = join
         self._write_dead_letters = write_dead_letters
         self._transforms = SinkTransforms(sink, transform)
+        self._tolerance = Tolerance(sink, self._transforms)
         self.has_begun = False  # whether the sink has opened
         self._is_reading = self._is_stopping = False
         self._is_dropped = self._is_gone = False  # its connection was reset; reconnecting has failed
@@ -118,6 +120,7 @@ class SinkTask(BaseTask):
         # Of the current batch:
         self._ahead: dict[TopicPartitionKey, int] = {}  # the destination's offsets, where they are ahead
         self._suspects: list[Bad] = []  # those that are noted in the group's commit
+        self._refused: dict[Origin, Bad] = {}  # those that the sink has named together, and that were left out
         self._dead: set[Origin] = set()  # the stored dead letters, so that repeated attempts write none twice
 
     @property
@@ -205,29 +208,45 @@ class SinkTask(BaseTask):
                     await call(check_destination, *([dead] if dead else ()))
                 return
             except BadRecords as error:
-                if self._sink.errors_tolerance == "none":
-                    raise not_tolerated(error.bad[0]) from error
+                if (first := next(filter(None, map(self._tolerance.error_for, error.bad)), None)) is not None:
+                    raise first from error
                 await self._store_dead_letters(list(error.bad))
                 dead += error.bad
 
     async def _write_part(self, part: Batch) -> bool:
-        """Transform and write records. Returns False if the transforms have dropped them all.
+        """Write a part of a batch, without the records that the sink refuses together and that become dead letters.
 
-        If it raises Bad, the error has the record as it was before the transforms.
+        Returns False if none has reached the destination. If it raises Bad, that has the untransformed record.
         """
+        while part := self._without_refused(part):
+            try:
+                return await self._write_untransformed(part)
+            except BadRecords as error:
+                read = {record.coordinates: record for record in part}
+                for bad in error.bad:  # the sink may have rebuilt them, as from change events
+                    bad.record = read[bad.record.coordinates]
+                if (first := self._tolerance.first_error(error.bad, part)) is not None:
+                    raise first[1] from None
+                if self._inputs.positions.is_stored:  # the next write moves the position past them
+                    await self._write_new_dead_letters(error.bad)
+                self._refused |= {bad.record.coordinates: bad for bad in error.bad}
+                if error.has_written_others:
+                    return len(self._without_refused(part)) > 0
+        return False
+
+    def _without_refused(self, part: Batch) -> Batch:
+        return Batch(it for it in part if it.coordinates not in self._refused) if self._refused else part
+
+    async def _write_untransformed(self, part: Batch) -> bool:
         if self._is_stopping:  # the rest of a failed batch is redelivered at the next start
             raise ConnectionError("the sink ends")
         transformed = self._transforms.apply(part)
         if not transformed:
             return False
-        try:
+        with _with_origins(transformed):
             if not self._sink.applies_truncate and (truncate := _truncate_in(transformed)) is not None:
                 raise Bad(truncate, NO_TRUNCATE)
             await self._write_transformed(transformed)
-        except Bad as bad:
-            if transformed.origins and (index := index_of(bad.record, transformed)) is not None:
-                bad.record = transformed.origins[index]
-            raise
         return True
 
     async def _write_transformed(self, transformed: Batch) -> None:
@@ -268,17 +287,21 @@ class SinkTask(BaseTask):
 
     async def _write_prefix(self, inputs: SinkInputs, batch: Batch) -> tuple[int, Exception | None]:
         """Write and commit a prefix of the batch. Returns its length, and the error that stopped the rest, if any."""
-        self._ahead, self._suspects = {}, []
+        self._ahead, self._suspects, self._refused = {}, [], {}
         if isinstance(self._sink, TypedSink):
             try:
                 outcome = await self._write_typed(self._sink, batch)
             except Exception as error:
                 return 0, error
         else:
-            policy = FailurePolicy(self._sink.errors_tolerance != "none", self._replays)
+            policy = FailurePolicy(self._tolerance.error_for, self._replays)
             if inputs.positions.is_stored:
                 policy = policy._replace(before_write=self._before_write, probe=self._write_transformed)
             outcome = await write_bisecting(self._write_part, batch, policy)
+            if self._refused:
+                found = self._refused | {bad.record.coordinates: bad for bad in outcome.bad}
+                done = (record.coordinates for record in batch[: outcome.done])
+                outcome = outcome._replace(bad=[found[origin] for origin in done if origin in found])
         # Dead letters come before the commit: a crash between them repeats a bad record, and does not lose it.
         await self._write_new_dead_letters(outcome.bad)
         self.records += outcome.done - len(outcome.bad)
@@ -297,11 +320,10 @@ class SinkTask(BaseTask):
         await self._transforms.prepare(batch)
         rest, bad, error = batch, list[Bad](), None
         while refused := await self._write_or_refuse(rest):
-            reasons = {refusal.record.coordinates: refusal for refusal in refused}
-            if sink.errors_tolerance == "none":
-                index = next(index for index, record in enumerate(rest) if record.coordinates in reasons)
-                rest, error = rest[:index], not_tolerated(reasons[rest[index].coordinates])
+            if (first := self._tolerance.first_error(refused, rest)) is not None:
+                rest, error = rest[: first[0]], first[2]
                 continue
+            reasons = {refusal.record.coordinates: refusal for refusal in refused}
             bad += (reasons[record.coordinates] for record in rest if record.coordinates in reasons)
             await self._write_new_dead_letters(bad)
             rest = Batch(record for record in rest if record.coordinates not in reasons)
@@ -314,12 +336,9 @@ class SinkTask(BaseTask):
         if refused or not transformed:
             return refused
         try:
-            await self._write_transformed(transformed)
+            with _with_origins(transformed):
+                await self._write_transformed(transformed)
         except BadRecords as error:
-            if transformed.origins:
-                read = dict(zip(map(id, transformed), transformed.origins, strict=True))
-                for refusal in error.bad:
-                    refusal.record = read[id(refusal.record)]
             return error.bad
         return ()
 
@@ -342,6 +361,22 @@ class SinkTask(BaseTask):
         await self._write_dead_letters(bad)
         for letter in bad:
             self.progress.dead_letter(letter)
+
+
+@contextmanager
+def _with_origins(transformed: Batch) -> Iterator[None]:
+    """Make the refusals of the block name the records as they were before the transforms."""
+    try:
+        yield
+    except (Bad, BadRecords) as error:
+        if transformed.origins:
+            indexes = {id(record): index for index, record in enumerate(transformed)}
+            for bad in [error] if isinstance(error, Bad) else error.bad:
+                if (index := indexes.get(id(bad.record))) is None:
+                    index = index_of(bad.record, transformed)
+                if index is not None:
+                    bad.record = transformed.origins[index]
+        raise
 
 
 def _truncate_in(batch: Batch) -> Record | None:

@@ -231,6 +231,13 @@ class SinkTransforms:
         is_same = derived.size == 1 and (derived.values[0], derived.headers[0]) == (origin.value, origin.headers)
         return () if is_same else ("value", "headers")
 
+    def replaces_row(self, origin: Record) -> bool:
+        """Return ``Sink.replaces_row`` for the records into which an untransformed record is transformed."""
+        try:
+            return any(map(self._sink.replaces_row, self.apply(Batch([origin]))))
+        except Bad:
+            return self._sink.replaces_row(origin)
+
     def identity(self, origin: Record) -> Sequence[str] | None:
         """Return an untransformed record's ``Sink.identity_fields``, or None if the transforms make them unknown."""
         if self._sink.only_appends:

@@ -440,7 +440,7 @@ async def test_a_retry_finds_a_newer_row_by_the_identity_of_the_sink(client, nam
             "transforms.k.type": "org.apache.kafka.connect.transforms.ValueToKey",
             "transforms.k.fields": "id",
         },
-    }.get(how, {})
+    }.get(how, {}) | {"errors.tolerance": "all"}
     sink = check_connector(
         name, {"use": "sqlite-sink", "file": str(tmp_path / "db"), "table": "t", "topics": [name]} | more
     )

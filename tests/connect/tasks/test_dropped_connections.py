@@ -35,7 +35,9 @@ async def test_a_record_that_ends_each_connection_is_a_dead_letter(
     is_done = False
     while not is_done:
         with suppress(ConnectionResetError):  # as at the end of a batch, where no later record shows anything
-            is_done = await MemoryInputs(configured(PostgresSink, {"url": url, "table": "things"}), cluster, 50).run()
+            sink = configured(PostgresSink, {"url": url, "table": "things"})
+            sink.errors_tolerance = "all"
+            is_done = await MemoryInputs(sink, cluster, 50).run()
     found = await (await database.execute("SELECT id FROM things ORDER BY id")).fetchall()
     assert [each.offset for each in cluster.dead_letters] == killers
     assert [number for (number,) in found] == [number for number in range(120) if number not in killers]

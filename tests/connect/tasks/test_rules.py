@@ -24,7 +24,7 @@ from ottla.connect import (
     testing,
 )
 from ottla.connect.configuration import check_connector, read_file
-from ottla.connect.connectors.search.sink import _check
+from ottla.connect.connectors.search.sink import _refusal
 from ottla.connect.connectors.singer.protocol import run_target
 from ottla.connect.model import Records
 from ottla.connect.tasks import calls, progress
@@ -103,7 +103,7 @@ async def test_a_destination_that_recovers_during_the_search_makes_no_dead_lette
 )
 def test_a_blocked_or_closed_index_is_a_fault_of_the_destination(status, kind, raised):
     with pytest.raises(raised):
-        _check(Record("t", b"{}"), {"status": status, "error": {"type": kind, "reason": "no"}}, "t")
+        raise _refusal(Record("t", b"{}"), {"status": status, "error": {"type": kind, "reason": "no"}}, "t")
 
 
 def test_each_new_failure_is_logged_at_once(caplog):

@@ -11,11 +11,12 @@ from typing import Any
 import pytest
 
 from ottla.client import ConfigError
-from ottla.connect import Bad, Record
+from ottla.connect import Record
 from ottla.connect.connectors.dlt import DltSink, DltSource
 from ottla.connect.model import Batch
 from ottla.connect.settings import configured
 from ottla.connect.testing import MemoryOffsetStore, read_source
+from ottla.connect.typed_sink import BadRecords
 
 pytestmark = pytest.mark.skipif(find_spec("dlt") is None, reason="dlt is not installed")  # it takes long to load
 
@@ -63,7 +64,7 @@ async def test_an_incremental_resource_continues_where_it_was(directory: Path) -
 @pytest.mark.slow
 async def test_rows_are_merged_by_their_keys(directory: Path) -> None:
     duckdb = pytest.importorskip("duckdb", reason="duckdb is not installed")
-    sink = configured(DltSink, {"destination": "duckdb", "dataset": "shop", "keys": "id"})
+    sink = configured(DltSink, {"destination": "duckdb", "dataset": "shop", "keys": "id", "tombstones": "skip"})
     assert isinstance(sink, DltSink)
     await sink.open()
     await sink.write(Batch(Record("people", b'{"id": %d, "name": "n"}' % number) for number in range(3)))
@@ -71,7 +72,7 @@ async def test_rows_are_merged_by_their_keys(directory: Path) -> None:
     changes.append(Record("people", b'{"id": 2, "name": "n", "sum": 1234567890123456.78}'))
     await sink.write(Batch([*changes, Record("people")]))
     assert sink.skipped_records == 1
-    with pytest.raises(Bad, match="does not have id"):
+    with pytest.raises(BadRecords, match="does not have id"):
         await sink.write(Batch([Record("people", b'{"name": "nobody"}')]))
     with duckdb.connect(str(directory / "ottla_shop.duckdb")) as database:
         found = database.execute("SELECT id, name, age FROM shop.people ORDER BY id").fetchall()
@@ -105,9 +106,10 @@ async def written(sink: DltSink, records: list[Record]) -> list[bytes]:
     while True:
         try:
             await sink.write(Batch(records))
-        except Bad as bad:
-            refused.append(bad.record.value)
-            records.remove(bad.record)
+        except BadRecords as error:
+            for bad in error.bad:
+                refused.append(bad.record.value)
+                records.remove(bad.record)
         else:
             return refused
 
@@ -160,10 +162,11 @@ async def test_topics_do_not_replace_the_rows_of_each_other(directory: Path) -> 
     await sink.write(Batch([Record("a.b", b'{"id":2}')]))
 
 
-def test_tombstones_can_be_dead_letters() -> None:
-    sink = configured(DltSink, {"destination": "duckdb", "dataset": "shop", "tombstones": "refuse"})
+@pytest.mark.parametrize("settings", [{"tombstones": "refuse"}, {"keys": "id"}])
+def test_tombstones_can_be_refused(settings) -> None:
+    sink = configured(DltSink, {"destination": "duckdb", "dataset": "shop"} | settings)
     assert isinstance(sink, DltSink)
-    with pytest.raises(Bad, match="cannot delete"):
+    with pytest.raises(BadRecords, match="cannot delete"):
         list(sink.describe(Batch([Record("t", None, b"1")])))
 
 

@@ -39,7 +39,7 @@ async def test_one_sink_keeps_many_tables_current_and_commits_only_changes(lake,
             for value in (b'{"id":1}', b"no row", b'{"id":2}') if topic == topics[0] else (b'{"id":1}',):
                 await producer.send(topic, value, b"1", headers)
         assert sum("new table" in line for line in await preview(connector(lake, name), servers, 1)) == count
-        async with running(client, connector(lake, name)) as (task, until):
+        async with running(client, connector(lake, name, errors_tolerance="all")) as (task, until):
             await until(lambda: task.records == count + 1)
             await producer.send(topics[1], None, b"1", headers)
             await until(lambda: task.records == count + 2)

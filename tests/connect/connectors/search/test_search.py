@@ -11,11 +11,12 @@ from ottla.client import connect
 from ottla.client.testing import cluster
 from ottla.connect import Bad, Record
 from ottla.connect.connectors.search import SearchSink
-from ottla.connect.connectors.search.sink import _check
+from ottla.connect.connectors.search.sink import _refusal
 from ottla.connect.model import Batch, DestinationError
 from ottla.connect.settings import configured
 from ottla.connect.tasks.sink.bisect_batch import write_bisecting
 from ottla.connect.testing import check_sink
+from ottla.connect.typed_sink import BadRecords
 from tests.client.time_limit import limited
 from tests.connect.servers import opensearch
 
@@ -64,7 +65,9 @@ def test_only_a_fault_of_the_document_makes_a_dead_letter(
     kind: str, reason: str, index: str, raised: type[Exception]
 ) -> None:
     with pytest.raises(raised):
-        _check(Record("t", b"{}"), {"_index": index, "status": 400, "error": {"type": kind, "reason": reason}}, "t")
+        raise _refusal(
+            Record("t", b"{}"), {"_index": index, "status": 400, "error": {"type": kind, "reason": reason}}, "t"
+        )
 
 
 @limited
@@ -86,7 +89,7 @@ async def check_moved_keys(url: str) -> None:
             await sink.write(Batch(records[number] for number in numbers))
             async with http.get("/stock/_source/a") as response:
                 assert await response.json() == {"n": expected}
-        with pytest.raises(Bad, match="cannot name a document"):
+        with pytest.raises(BadRecords, match="cannot name a document"):
             await sink.write(Batch([Record("stock", b"{}", b"k" * 513, offset=9)]))
         await sink.close()
 
@@ -121,13 +124,13 @@ async def check_refusals(url: str) -> None:
     await sink.open()
     values = (b'{"n": 1}', b'{"n": "x"}', b'{"n": 3}', b"no json", b'{"n": 5}')
     try:
-        outcome = await write_bisecting(
-            sink.write, Batch(Record("t", value, b"k", offset=n) for n, value in enumerate(values))
-        )  # type: ignore[arg-type]
+        with pytest.raises(BadRecords) as caught:
+            await sink.write(Batch(Record("t", value, b"k", offset=n) for n, value in enumerate(values)))
     finally:
         await sink.close()
-    assert (outcome.done, outcome.error) == (5, None)
-    assert [bad.record.offset for bad in outcome.bad] == [1, 3]
+    outcome = caught.value
+    outcome.bad.sort(key=lambda bad: bad.record.offset)
+    assert ([bad.record.offset for bad in outcome.bad], outcome.has_written_others) == ([1, 3], True)
     assert 'the index refuses it: For input string: "x"' in str(outcome.bad[0])
     assert "the value is no JSON" in str(outcome.bad[1])
 

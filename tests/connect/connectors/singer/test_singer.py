@@ -10,11 +10,12 @@ from typing import Any
 import pytest
 
 from ottla.client import ConfigError
-from ottla.connect import Bad, Batch, Record
+from ottla.connect import Batch, Record
 from ottla.connect.connectors.singer import SingerTap, SingerTarget, protocol
 from ottla.connect.connectors.singer.protocol import messages
 from ottla.connect.settings import configured
 from ottla.connect.testing import MemoryOffsetStore, check_sink, read_source
+from ottla.connect.typed_sink import BadRecords
 from tests.client.time_limit import limited
 from tests.helpers.polling import until
 
@@ -118,7 +119,7 @@ async def test_a_killed_sink_writes_everything(commands: tuple[str, str], tmp_pa
         file.unlink()
         return found
 
-    settings = {"command": commands[1], "config": json.dumps({"file": str(file)}), "keys": "id"}
+    settings = {"command": commands[1], "config": json.dumps({"file": str(file)}), "keys": "id", "tombstones": "skip"}
     records = [Record("people", {"id": number, "name": None if number else "Ann"}) for number in range(3)]
     found = await check_sink(lambda: configured(SingerTarget, settings), [*records, Record("people")], read, every=200)
     assert found == {
@@ -225,5 +226,5 @@ def test_a_deeply_nested_value_is_written_or_a_bad_record() -> None:
         return [Record("t", b'{"a":' * depth + b"1" + b"}" * depth)]
 
     assert len(list(messages(nested(600), []))) == 2
-    with pytest.raises(Bad, match=r"recursion|Stack overflow"):
+    with pytest.raises(BadRecords, match=r"recursion|Stack overflow"):
         list(messages(nested(100_000), []))

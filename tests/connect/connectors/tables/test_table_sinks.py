@@ -248,11 +248,11 @@ async def test_the_loss_of_leading_zeros_is_logged(pg, caplog):
 
 
 @limited
-async def test_rounding_is_logged_for_records_without_types_and_refused_for_others(copy, caplog):
+async def test_a_value_that_its_column_would_round_holds_the_sink(copy):
     await copy.sql("CREATE TABLE things (id int PRIMARY KEY, v numeric(30,2))")
     value = b'{"id":1,"v":0.12345678901234567890123}'
-    await copy.write(record(1, value))
-    assert "rounds or cuts" in caplog.text
+    with pytest.raises(DestinationError, match="rounds or cuts"):
+        await copy.write(record(1, value))
     with pytest.raises(DestinationError, match="rounds or cuts"):
         await copy.write(record(1, value, {"id": "integer", "v": "numeric"}))
 

@@ -95,12 +95,11 @@ async def test_avro_keeps_bytes_and_numbers_that_are_not_finite(copy):
 
 
 @limited
-async def test_sqlite_warns_if_it_rounds_a_text(lite, caplog):
+async def test_sqlite_rounds_no_text(lite):
     await lite.sql("CREATE TABLE things (id int PRIMARY KEY, price numeric)")
     await lite.write(record(1, {"id": "1", "price": "1.50"}), record(2, {"id": 2, "price": "0123456789012345678"}))
-    assert "rounds" not in caplog.text
-    await lite.write(record(1, {"id": 1, "price": "123456789012345678.90"}))
-    assert "things.price is of the type numeric, which rounds" in caplog.text.replace("NUMERIC", "numeric")
+    with pytest.raises(DestinationError, match=r"(?i)things\.price is of the type numeric, which rounds"):
+        await lite.write(record(1, {"id": 1, "price": "123456789012345678.90"}))
 
 
 @limited

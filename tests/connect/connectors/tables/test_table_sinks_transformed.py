@@ -123,12 +123,11 @@ async def test_row_security_that_skips_a_delete_holds_the_sink(pg):
     [("real", 16777216, 16777217), ("timestamp", "2020-01-01T10:00:00+00:00", "2020-01-01T10:00:00+05:00")],
 )
 @limited
-async def test_a_changed_value_of_a_program_is_logged(pg, caplog, kind, exact, rounded):
+async def test_a_value_of_a_program_is_not_changed(pg, kind, exact, rounded):
     await pg.sql(f"CREATE TABLE things (id int PRIMARY KEY, v {kind})")
     await pg.write(record(1, {"id": 1, "v": exact}))
-    assert "rounds or cuts" not in caplog.text
-    await pg.write(record(2, {"id": 2, "v": rounded}))
-    assert "rounds or cuts" in caplog.text
+    with pytest.raises(DestinationError, match="rounds or cuts"):
+        await pg.write(record(2, {"id": 2, "v": rounded}))
 
 
 @pytest.mark.parametrize("value", [{"id": None, "v": 1}, {"v": 1}])
@@ -145,8 +144,8 @@ async def test_sqlite_generates_ids_with_a_warning_if_the_record_has_a_key(lite,
 
 
 @limited
-async def test_a_rounded_key_is_a_dead_letter(lite):
-    with pytest.raises(Bad, match="such as the key 18446744073709551615"):
+async def test_a_key_is_not_rounded(lite):
+    with pytest.raises(DestinationError, match="such as 18446744073709551615"):
         await lite.write(record({"id": 2**64 - 1}, {"id": 2**64 - 1}), **FOLLOWS)
 
 
