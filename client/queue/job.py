@@ -4,7 +4,7 @@ import inspect
 import logging
 from collections.abc import Coroutine, Iterator
 from types import TracebackType
-from typing import Any, NamedTuple, Protocol, Self, cast
+from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, cast
 
 from ottla.common.durations import Duration, seconds_from_zero
 from ottla.log.batch.batch_format import Header
@@ -13,10 +13,12 @@ from ottla.log.model import TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import ACK, REJECT, RENEW, RETRY, TakeResult, retry_type
 
-from ..cluster.metadata import Cluster
 from ..errors import ConfigError, TopicNotFound
 from ..records import ConsumerRecord, K, V
 from ..runtime.retries import Reject, Retry, reason_of
+
+if TYPE_CHECKING:  # ``testing`` creates jobs, and a test's node must not load the client
+    from ..cluster.metadata import Cluster
 
 log = logging.getLogger("ottla.client")
 
