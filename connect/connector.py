@@ -266,6 +266,10 @@ class Sink(Connector):
         """
         return ()
 
+    def checks_cascades(self) -> bool:
+        """Whether the task must hold Debezium's topic of a MySQL table whose foreign keys cascade."""
+        return False
+
     def replaces_row(self, record: Record) -> bool:
         """Whether a row would stay outdated without this record. Its failure then holds its topic."""
         return False

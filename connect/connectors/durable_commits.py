@@ -8,6 +8,9 @@ SQLITE_SYNC = (
     "PRAGMA synchronous = EXTRA",
     "PRAGMA fullfsync = ON",  # on macOS, a commit is durable only with it
 )
-POSTGRES_SYNC = (
-    "SELECT set_config('synchronous_commit', 'on', false) WHERE current_setting('synchronous_commit') = 'off'"
-)
+
+
+def postgres_sync(*, is_local: bool) -> str:
+    """Return the statement for a session, or with ``is_local`` for the current transaction."""
+    condition = "current_setting('synchronous_commit') = 'off'"
+    return f"SELECT set_config('synchronous_commit', 'on', {is_local}) WHERE {condition}"

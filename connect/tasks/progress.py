@@ -57,6 +57,7 @@ class TaskProgress:
         self.topics: list[str] = []  # that a sink reads
         self.held = ""  # which of them are held, and why
         self.held_code: str | None = None  # the destination's code for that
+        self.refused: dict[str, tuple[int, int]] = {}  # the partition and offset that holds a topic, across restarts
 
     def complete(self, as_of_s: float) -> None:
         """Note that the task was caught up at the time ``as_of_s``: it has stored all the input that existed then."""

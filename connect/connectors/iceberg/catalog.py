@@ -29,7 +29,7 @@ from ottla.log.remote.access import BadAccess, is_bucket_url
 
 from ...model import DestinationError
 from ..credentials import parse_credentials
-from ..durable_commits import POSTGRES_SYNC, SQLITE_SYNC
+from ..durable_commits import SQLITE_SYNC, postgres_sync
 from .projection import correct_projection
 
 CATALOG_FILE, CATALOG_NAME = "catalog.db", "ottla"
@@ -96,7 +96,7 @@ def open_catalog(access: CatalogAccess, *, create: bool = False) -> Catalog:
 def _sync_commits(dialect: str, connection: Any, _record: object) -> None:
     """Make the commits of a catalog's connection durable. Files that an earlier version names are deleted after one."""
     with closing(connection.cursor()) as cursor:
-        for statement in {"sqlite": SQLITE_SYNC, "postgresql": (POSTGRES_SYNC,)}.get(dialect, ()):
+        for statement in {"sqlite": SQLITE_SYNC, "postgresql": (postgres_sync(is_local=False),)}.get(dialect, ()):
             cursor.execute(statement)
     connection.commit()
 

@@ -44,6 +44,8 @@ class IcebergSettings(Sink):
     """With ``append``, each change of a captured table is a new row."""
     format: Literal["rows", "debezium"] = "rows"
     """With ``debezium``, values are change events in Debezium's envelope, whose rows are upserted."""
+    mysql_cascades: Literal["refuse", "ignore"] = "refuse"
+    """With ``debezium``: whether a MySQL table is held if its foreign keys cascade, or if that is unknown."""
     partition_by: list[str] = []  # noqa: RUF012
     """The partitioning of new tables, such as ``["region", "day(_timestamp)", "bucket(16, id)"]``."""
     columns: dict[str, str] = {}  # noqa: RUF012

@@ -210,6 +210,11 @@ class IcebergWriter(TypedSink):
     def record_form(self) -> Form:
         return "shown" if not self.decodes_values else "events" if self._settings.format == "debezium" else "rows"
 
+    def checks_cascades(self) -> bool:
+        return (
+            self._settings.format == "debezium" and self._settings.mysql_cascades == "refuse" and not self.only_appends
+        )
+
     def replaces_row(self, record: Record) -> bool:
         has_key = bool(self._settings.keys) or self._settings.format == "debezium" or is_captured_change(record)
         return has_key and not self.only_appends

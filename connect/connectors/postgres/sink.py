@@ -10,18 +10,12 @@ from ottla.client.capture.captured_tables import CapturedTable
 from ...checkpoints import Checkpoint
 from ...model import Bad, Batch
 from ...secrets import Secret
-from ..durable_commits import POSTGRES_SYNC
 from ..tables.destination import TableName
 from ..tables.sink import StagedCopy, TableSink
 from ..tables.writer import DatabaseWriter
 from .connection import abort, connected
 from .tables import PostgresTables
 
-SETTINGS = b"SET client_encoding = UTF8; SET extra_float_digits = 1; SET jit = off"
-"""The session's settings. With them, a value that is read as text and written again stays the same.
-
-JIT compilation is off, because it would take longer than the statements.
-"""
 RETRY_S = 1.0
 """Pending changes are tried again after this time, since another sink may write the rows that they refer to."""
 _PART = r'"(?:[^"]|"")+"'
@@ -52,12 +46,11 @@ class PostgresSink(TableSink):
         self._retrying = asyncio.create_task(self._retry())
 
     async def _connect(self) -> None:
-        self._database = await connected(self.url)
+        self._database = await connected(self.url, client_encoding="UTF8")
+        self._database.prepare_threshold = None  # behind a pooler, the next transaction has another session
         tables = PostgresTables(self._database)
         self._copied = tables.copied
         with self._timeout():
-            await self._database.execute(SETTINGS)
-            await self._database.execute(POSTGRES_SYNC)
             await self._writer.open(tables)
 
     @contextmanager

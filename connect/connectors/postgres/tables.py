@@ -13,6 +13,7 @@ import msgspec
 import psycopg
 
 from ...model import DestinationError
+from ..durable_commits import postgres_sync
 from ..tables.column_types import (
     INTEGER_DIGITS,
     JSONS,
@@ -78,6 +79,13 @@ CASCADES = """
         AND NOT EXISTS (SELECT FROM pg_constraint p WHERE p.oid = f.conparentid AND p.confrelid = f.confrelid)
 """
 """The foreign keys through which a DELETE in a table changes other rows."""
+SETTINGS = (
+    "SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET CONSTRAINTS ALL IMMEDIATE; "
+    "SET LOCAL extra_float_digits = 1; "  # a value that is read as text and written again stays the same
+    "SET LOCAL jit = off; "  # the compilation would take longer than the statements
+    f"{postgres_sync(is_local=True)}"
+)
+"""Each transaction makes its settings, because a pooler may give it any session, and then pass that to others."""
 HINTS = {
     "42501": "Grant the right to the user of url.",
     "25006": "Let url name the primary, and a user whose transactions may write.",
@@ -126,7 +134,7 @@ class PostgresTables:
             with self._errors(of_rows=True):
                 async with self._connection.transaction():
                     if self._depth == 1:
-                        await self._run("SET TRANSACTION ISOLATION LEVEL READ COMMITTED; SET CONSTRAINTS ALL IMMEDIATE")
+                        await self._run(SETTINGS)
                     yield
         finally:
             self._depth -= 1

@@ -65,6 +65,8 @@ class SearchSink(Sink):
     """The header ``Authorization``, such as ``Basic ${env:SEARCH_LOGIN}`` or ``ApiKey ${env:SEARCH_KEY}``."""
     format: Literal["rows", "debezium"] = "rows"
     """Whether values are documents, or change events in Debezium's envelope, whose rows become the documents."""
+    mysql_cascades: Literal["refuse", "ignore"] = "refuse"
+    """With ``debezium``: whether a MySQL table is held if its foreign keys cascade, or if that is unknown."""
 
     checkpoint_strategy = Strategy.RECORD_IDS
     _client: Client | None = None
@@ -87,6 +89,9 @@ class SearchSink(Sink):
     async def close(self) -> None:
         if hasattr(self, "_session"):
             await self._session.close()
+
+    def checks_cascades(self) -> bool:
+        return self.format == "debezium" and self.mysql_cascades == "refuse"
 
     def replaces_row(self, record: Record) -> bool:
         return self.format == "debezium" or is_captured_change(record)

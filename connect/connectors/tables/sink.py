@@ -48,6 +48,8 @@ class TableSink(Sink):
     """Whether values are rows, or change events in Debezium's envelope."""
     decimals: Literal["auto", "precise", "string", "double"] = "auto"
     """Debezium's ``decimal.handling.mode``, for change events that have neither a schema nor Ottla's headers."""
+    mysql_cascades: Literal["refuse", "ignore"] = "refuse"
+    """With ``debezium``: whether a MySQL table is held if its foreign keys cascade, or if that is unknown."""
 
     checkpoint_strategy = Strategy.STORED_CHECKPOINT
     applies_truncate = True
@@ -108,6 +110,9 @@ class TableSink(Sink):
 
     def describe(self, batch: Batch) -> Iterable[str]:
         return described(batch, self.table)
+
+    def checks_cascades(self) -> bool:
+        return self.format == "debezium" and self.mysql_cascades == "refuse"
 
     def replaces_row(self, record: Record) -> bool:
         return True

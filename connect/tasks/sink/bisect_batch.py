@@ -21,6 +21,7 @@ from ottla.client import ConfigError
 
 from ...model import Bad, Batch, DestinationError, Record
 from ..progress import name_of
+from .held_topics import blamed
 
 SINGLES_MAX = 100
 """If this many single records in a row cannot be written, the destination is at fault, not the records."""
@@ -186,7 +187,7 @@ class _Bisection:
             if _is_of_record(error):
                 self._error = held
                 return False
-            vars(error).setdefault("blamed_topic", part[0].topic)  # in an outage, nobody must be told to skip it
+            blamed(error, part[0])  # in an outage, nobody must be told to skip it
         for collection in (self._pending, self._suspects, self._unproven):
             collection.append(suspect)
         if not _is_of_record(error):

@@ -41,6 +41,7 @@ from .assignor import SinkAssignor
 from .group_cluster import GroupCluster
 from .grown_topics import GrownTopics
 from .held_topics import HeldTopics
+from .mysql_cascades import MySqlCascades
 from .positions import SinkPositions
 from .subscription import SinkSubscription
 from .task import SinkInputs, TopicsChanged
@@ -137,6 +138,8 @@ class SinkGroupInputs(SinkInputs):
         # Since when each last stable offset has not moved.
         self._blocked_s: dict[tuple[TopicPartitionKey, int | None], float] = {}
         self.held = HeldTopics(topics, progress)
+        self._gated: set[str] = set()  # the topics of which only the partition with a refused record is read
+        self._cascades = MySqlCascades(client) if sink.checks_cascades() else None
         self._calling_sink = asyncio.Lock()  # an assignment may come during ``maintain``
 
     def _claimed(self) -> set[str]:
@@ -173,6 +176,17 @@ class SinkGroupInputs(SinkInputs):
                 for number, offset in offsets.items():
                     await self.consumer.seek(name, number, offset)
                     self._begun.add((name, number))
+                if (key := self._refusing_partition(name)) is not None:
+                    self._gated.add(name)
+                    self._pause([each for each in self._partitions_of(name) if each != key])
+
+    def _refusing_partition(self, topic: str) -> TopicPartitionKey | None:
+        """Return the partition whose refused record must be written before any other record of a topic."""
+        if topic not in self._progress.refused or self._reader.merge:  # a merge keeps the order itself
+            return None
+        number, offset = self._progress.refused[topic]
+        key = topic, number
+        return key if key in self._running() and not self.positions.has_passed(key, offset) else None
 
     def _without_tombstones(self, error: TombstonesMissed) -> ConfigError:
         """Return an error that is final, since a restart could continue after a newer commit."""
@@ -192,6 +206,8 @@ class SinkGroupInputs(SinkInputs):
         return [each for each in self.consumer.assignment if each.topic == topic]
 
     def hold(self, error: Exception, unwritten: Mapping[int, int] | None = None, *, is_costly: bool = False) -> bool:
+        if (record := getattr(error, "blamed_record", None)) is not None:
+            self._progress.refused[getattr(error, "blamed_topic", "")] = record
         if topic := self.held.hold(error, unwritten, is_costly=is_costly):
             self._pause(self._partitions_of(topic))
         return bool(topic)
@@ -199,7 +215,7 @@ class SinkGroupInputs(SinkInputs):
     async def maintain(self, check: Callable[[bool], Awaitable[None]]) -> None:
         async with self._calling_sink:
             # A batch that ``read`` is about to return may have records from before the hold.
-            due = self.held.take_due() if self._reader.is_fetching or not self._is_reading else []
+            due = self._take_due() if self._reader.is_fetching or not self._is_reading else []
             for topic in due:
                 await self._retry(topic)
             await check(any(not self.held.is_paused(topic) for topic in due))
@@ -208,6 +224,12 @@ class SinkGroupInputs(SinkInputs):
             for topic in self.held.retried():
                 if not self._has_unwritten(topic):
                     self.held.release(topic)
+
+    def _take_due(self) -> list[str]:
+        """Return the topics that begin again: after their backoff, or because their refused record is written."""
+        passed = [it for it in self._gated if not self.held.is_paused(it) and self._refusing_partition(it) is None]
+        self._gated.difference_update(passed)
+        return [*passed, *self.held.take_due()]
 
     def _running(self) -> set[TopicPartitionKey]:
         return self._begun & self.consumer.assignment
@@ -237,7 +259,7 @@ class SinkGroupInputs(SinkInputs):
             vars(error)["blamed_topic"] = topic  # a rebalance has taken partitions; retry with those that are left
             if not self.hold(error):
                 raise
-        if not self.held.is_paused(topic) and (owned := self.consumer.assignment.intersection(topic_partitions)):
+        if not self.held.is_paused(topic) and (owned := self._running().intersection(topic_partitions)):
             self.consumer.resume(*owned)
 
     def _has_unwritten(self, topic: str) -> bool:
@@ -278,6 +300,10 @@ class SinkGroupInputs(SinkInputs):
         self._cluster.at.check()  # a successor's records need its checkpoints
         await self._grown.check(batch.columns)
         return self.held.without_paused(batch)
+
+    async def check(self, batch: Batch) -> None:
+        if self._cascades is not None:
+            await self._cascades.check(batch)
 
     async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
         await self.positions.commit(past_markers(self.consumer, ends))

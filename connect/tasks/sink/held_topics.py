@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 
 from ottla.common.backoff import exponential_s
 
-from ...model import Batch, DestinationError
+from ...model import Batch, DestinationError, Record
 from ...secrets import hide
 from ..progress import REASON_MAX, TaskProgress
 from ..supervisor import HELD_PAUSE_MAX_S, PAUSE_MAX_S, PAUSE_MIN_S, code_of
@@ -26,6 +26,12 @@ class _Hold:
     failures: int
     retry_s: float | None  # None once it is being tried again
     unwritten: Mapping[int, int] = field(default_factory=dict)  # the first offsets of the write that failed
+
+
+def blamed(error: Exception, record: Record) -> Exception:
+    """Mark an error as caused by a record. Its topic is then held, and no other partition of it goes on meanwhile."""
+    vars(error).update(blamed_topic=record.topic, blamed_record=(record.partition or 0, record.offset or 0))
+    return error
 
 
 class HeldTopics:

@@ -268,6 +268,10 @@ class SinkPositions:
         """Return the offset at which a partition has last begun."""
         return self._positions[key].decision.offset if key in self._positions else 0
 
+    def has_passed(self, key: TopicPartitionKey, offset: int) -> bool:
+        """Whether a partition has begun or was committed after an offset."""
+        return max(self.first_offset(key), self._positions[key].committed) > offset
+
     async def write(self, batch: Batch, ends: Mapping[TopicPartitionKey, int]) -> Mapping[TopicPartitionKey, int]:
         """Write records with the checkpoints of ``ends``. Returns the offsets that ``Sink.write`` has returned."""
         positions = {key: self._positions[key] for key in ends}

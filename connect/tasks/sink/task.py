@@ -35,7 +35,7 @@ from ottla.client.spi.records import TopicPartitionKey
 from ottla.common.tasks import cancel_and_wait
 
 from ...connector import Sink
-from ...model import Bad, Batch, Origin, Record
+from ...model import Bad, Batch, DestinationError, Origin, Record
 from ...typed_sink import BadRecords, TypedSink
 from ..calls import call
 from ..progress import BaseTask, TaskProgress
@@ -69,6 +69,9 @@ class SinkInputs:
     def is_behind(self) -> bool:
         """Whether the topics have records that ``read`` has not returned yet. Also True while that is unknown."""
         raise NotImplementedError
+
+    async def check(self, batch: Batch) -> None:
+        """Raise an error that blames a topic if no right copy can be made of it."""
 
     async def commit(self, ends: Mapping[TopicPartitionKey, int]) -> None:
         """Commit the offsets up to which the sink has written."""
@@ -288,6 +291,10 @@ class SinkTask(BaseTask):
     async def _write_prefix(self, inputs: SinkInputs, batch: Batch) -> tuple[int, Exception | None]:
         """Write and commit a prefix of the batch. Returns its length, and the error that stopped the rest, if any."""
         self._ahead, self._suspects, self._refused = {}, [], {}
+        try:
+            await inputs.check(batch)
+        except DestinationError as error:
+            return 0, error
         if isinstance(self._sink, TypedSink):
             try:
                 outcome = await self._write_typed(self._sink, batch)

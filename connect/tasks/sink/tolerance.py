@@ -6,6 +6,7 @@ from ...connector import Sink
 from ...model import Bad, Batch, DestinationError
 from ...secrets import hide
 from ..progress import name_of, not_tolerated
+from .held_topics import blamed
 from .transformed import SinkTransforms
 
 
@@ -30,8 +31,7 @@ class Tolerance:
                 f"To skip it, run: ottla connect resolve {self._sink.connector_name} --to {after}"
             )
         )
-        vars(error)["blamed_topic"] = record.topic
-        return error
+        return blamed(error, record)
 
     def first_error(self, refused: Sequence[Bad], batch: Batch) -> tuple[int, Bad, Exception] | None:
         """Return the batch's first refused record that may be no dead letter, with its index and its error."""

@@ -12,7 +12,6 @@ from psycopg.types.string import TextLoader
 
 from ottla.client.testing import cluster
 from ottla.connect.connectors.iceberg.catalog import CatalogAccess, open_catalog
-from ottla.connect.tasks.dead_letters import dead_letter_topic
 from tests.connect.postgres_server import binaries, postgres
 from tests.connect.servers import running
 from tests.helpers.polling import wait_until
@@ -151,8 +150,34 @@ def test_both_copies_equal_mysql(reader):
     assert not differences, "\n".join(map(str, differences.items()))
     wait_until(lambda: len(in_postgres(reader, "zeros")) == 2)
     assert {row[1:] for row in in_postgres(reader, "zeros")} == {(None, date(1970, 1, 1))}
-    for sink in ("reports", "lake"):
-        reader.enter(f"ottla consume {dead_letter_topic(sink)}", '..."op":"t"...', ["poll"])
+    log = reader.running[-1][2]
+    for sink in ("reports", "lake"):  # at the TRUNCATE
+        wait_until(lambda sink=sink: f"resolve {sink} --to mysql.shop.orders:0:" in log.read_text())
+
+
+def test_a_table_with_cascades_is_held_until_they_are_ignored(reader):
+    """MySQL 8.4 logs no cascades, so the copy would keep the addresses of a deleted customer."""
+    child = (
+        "CREATE TABLE {} (id INT PRIMARY KEY, owner INT COMMENT 'on delete cascade'{}); INSERT INTO {} VALUES (1, 1)"
+    )
+    foreign_key = "FOREIGN KEY (owner) REFERENCES customers (id) ON DELETE {}"
+    mysql(reader, "CREATE TABLE customers (id INT PRIMARY KEY); INSERT INTO customers VALUES (1)")
+    mysql(reader, child.format("addresses", f", {foreign_key.format('CASCADE')}", "addresses"))
+    mysql(reader, child.format("notes", "", "notes"))
+    follow(reader, *SETUP)
+    command, sinks, log = reader.running[-1]
+    wait_for_rows(reader, "notes", [(1, 1)])
+    mysql(reader, f"ALTER TABLE notes ADD {foreign_key.format('SET NULL')}; RENAME TABLE notes TO remarks")
+    mysql(reader, "INSERT INTO remarks VALUES (2, 1)")
+    for cause in ("addresses has a foreign key with ON DELETE CASCADE", "remarks has a foreign key with ON DELETE SET"):
+        wait_until(lambda cause=cause: log.read_text().count(cause) >= 2)
+    reader.running.pop()
+    sinks.terminate()
+    sinks.wait()
+    file = reader.directory / "copies.toml"
+    file.write_text(file.read_text().replace('format = "debezium"', 'format = "debezium"\nmysql_cascades = "ignore"'))
+    reader.enter(command)
+    wait_for_rows(reader, "addresses", [(1, 1)])
 
 
 def wait_for_rows(reader, table, expected):

@@ -38,12 +38,18 @@ def sqlite_sink(name, tmp_path, topics, **more):
 async def test_only_the_table_of_a_refused_change_waits_until_its_cause_is_removed(client, name, tmp_path, sql):
     stock, other = topics = [f"{name}_stock", f"{name}_other"]
     for table in topics:
-        await client.admin.create_topic(table)
+        await client.admin.create_topic(table, partitions=2)
         sql(f"CREATE TABLE {table} (id INTEGER PRIMARY KEY, amount INT CHECK (amount >= 0))")
-    await send(client, stock, b'{"id":1,"amount":5}', b'{"id":1,"amount":-1}', b'{"id":2,"amount":7}')
+    producer = client.producer()
+    for value in (b'{"id":1,"amount":5}', b'{"id":1,"amount":-1}'):
+        await producer.send(stock, value, partition=1)
     async with running(client, sqlite_sink(name, tmp_path, topics)) as (task, until):
         await until(lambda: task.progress.held)
-        assert f"--to {stock}:0:2" in task.progress.held
+        assert f"--to {stock}:1:2" in task.progress.held
+        await producer.send(stock, b'{"id":2,"amount":7}', partition=0)
+        holds = task._inputs.held._holds
+        failures = holds[stock].failures
+        await until(lambda: holds[stock].failures > failures + 3)
         await send(client, other, b'{"id":3,"amount":3}')
         await until(lambda: sql(f"SELECT * FROM {other}"))
         assert sql(f"SELECT * FROM {stock}") == [(1, 5)]

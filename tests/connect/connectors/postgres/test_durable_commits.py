@@ -27,7 +27,8 @@ async def test_the_sink(url, expected):
     sink = configured(PostgresSink, {"url": url, "table": "t", "create": "true"})
     await sink.open()
     try:
-        assert await (await sink._database.execute("SHOW synchronous_commit")).fetchone() == (expected,)
+        async with sink._writer.database.transaction():
+            assert await sink._writer.database.query("SHOW synchronous_commit") == [(expected,)]
     finally:
         await sink.close()
 
