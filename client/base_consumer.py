@@ -2,7 +2,7 @@
 
 import logging
 from abc import ABC, abstractmethod
-from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Iterable, Iterator
+from collections.abc import AsyncGenerator, AsyncIterator, Awaitable, Callable, Collection, Iterable, Iterator
 from contextlib import contextmanager
 from functools import partial
 from typing import Any, Self, TypeVar, cast
@@ -12,7 +12,7 @@ from ottla.log.model import TopicPartition
 from ottla.protocol.log_ends import with_plain_end
 from ottla.protocol.offsets import AT_TIME, EARLIEST, LATEST
 
-from .cluster.grants import to_produce
+from .cluster.grants import Need, to_produce
 from .cluster.late_imports import late_import
 from .cluster.metadata import Cluster
 from .consume.arguments import check_batches
@@ -24,7 +24,7 @@ from .consume.reader import Decode, Decoding, RecordReader
 from .consume.runner import ConsumerRunner, run_options
 from .consume.single_reader import Loop, ReaderGuard
 from .consume.unfinished_records import Delivery, Key, UnfinishedRecords
-from .errors import ConfigError
+from .errors import ConfigError, TopicNotFound
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, RecordColumns, V
 from .runtime.handlers import Around, with_hook
@@ -167,12 +167,17 @@ class BaseConsumer[K = bytes, V = bytes](ABC):
         """Return whether this consumer reads the topic, or would once it exists."""
         return topic in self._read_topics()
 
-    async def _require_writing(self, topics: Iterable[str]) -> None:
+    async def _require_writing(self, topics: Collection[str]) -> None:
         with late_import:
             from .administration.permissions import require_all
 
         needs = [need for topic in sorted(topics) for need in to_produce(topic)]
-        await require_all(self._cluster, "the dead letters of this consumer", needs)
+        await require_all(self._cluster, purpose := "the dead letters of this consumer", needs)
+        for topic in topics:
+            try:
+                await self._cluster.current_topic(topic)
+            except TopicNotFound:
+                await require_all(self._cluster, purpose, [Need("create", "topic", topic)])
 
     async def _after_run(self) -> None:
         """Called when ``run`` ends normally."""

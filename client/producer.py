@@ -752,8 +752,9 @@ class Producer(SendsColumns[K, V]):
         """Wait until all records sent so far are acknowledged or failed.
 
         Raises DeliveryFailed if records that the calling task or thread has sent with ``send_nowait`` have failed since
-        its last flush. This includes the records of the tasks that it has waited for, as with ``gather``. In the task
-        or thread that has opened the producer, it includes the records of all others.
+        its last flush. This includes the records of the tasks that it runs with ``gather`` or a task group, and in a
+        handler of ``run`` those of all tasks that the handler has started. In the task or thread that has opened the
+        producer, it includes the records of all others.
         The delivery timeout bounds a record's wait for space in the buffer, and then its delivery.
         """
         return self._flush(calling_task())  # now, since ``gather`` and ``shield`` run the coroutine in another task

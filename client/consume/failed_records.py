@@ -7,7 +7,7 @@ counted in memory, for the first unfinished record of each partition.
 
 import asyncio
 import logging
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Collection, Iterable
 from contextlib import suppress
 from typing import Any, Protocol
 
@@ -68,7 +68,7 @@ class FailingConsumer(Protocol):
 
     def _would_read(self, topic: str) -> bool: ...
 
-    async def _require_writing(self, topics: Iterable[str]) -> None: ...
+    async def _require_writing(self, topics: Collection[str]) -> None: ...
 
 
 class FailedRecords:

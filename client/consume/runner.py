@@ -11,6 +11,7 @@ failed_records.py decides what follows. Whatever is unfinished at the end of a d
 
 import asyncio
 import logging
+import weakref
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import ExitStack
 from functools import partial
@@ -24,7 +25,7 @@ from ..errors import ConfigError
 from ..runtime.attempts import Attempts
 from ..runtime.handlers import TURN_S, completed, needs_await
 from ..runtime.retries import RetryPolicy, delay_range_s
-from ..runtime.stopping import Stop, grace_of
+from ..runtime.stopping import Stop, grace_of, worker_task
 from ..runtime.traces import attempt_spans
 from .arguments import check_whole
 from .failed_records import FailedRecords, FailingConsumer, Item, check_dead_letters, name_of
@@ -237,6 +238,7 @@ class ConsumerRunner:
     async def _work(self) -> None:
         stop, call, task = self._stop, self._attempts.call, asyncio.current_task()
         assert task is not None
+        worker_task.set(weakref.ref(task))
         delivery = item = None
         turn_ends_s = 0.0
         try:

@@ -2,11 +2,14 @@
 
 A parent has started the task with ``gather`` or a task group, for example, and its ``flush`` answers for that task's
 records too. asyncio forgets who has waited for a task once that has ended, so the parents are noted when it sends.
+A runner's worker is a parent of all tasks that its handler starts, since its success finishes a record.
 """
 
 import asyncio
 import weakref
 from typing import Any
+
+from ..runtime.stopping import worker_task
 
 type Sender = weakref.ref[object]
 """Identifies a task or thread without keeping it alive."""
@@ -26,7 +29,10 @@ def note_parents(task: object) -> None:
         found = list(graph.awaited_by) if graph is not None else []
         for parent in found:  # the list grows, so the nearest parents come first
             found.extend(parent.awaited_by)
-        _parents[task] = tuple(weakref.ref(parent.future) for parent in found)
+        parents: list[Sender] = [weakref.ref(parent.future) for parent in found]
+        if (worker := task.get_context().get(worker_task)) is not None and worker() is not task:
+            parents.append(worker)
+        _parents[task] = tuple(parents)
 
 
 def with_parents(caller: object) -> tuple[Sender, ...]:

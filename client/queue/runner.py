@@ -11,6 +11,7 @@ those that have not begun. So a slow job delays the others only briefly.
 import asyncio
 import contextvars
 import logging
+import weakref
 from collections import deque
 from collections.abc import Awaitable, Callable, Coroutine, Sized
 from contextlib import suppress
@@ -28,7 +29,7 @@ from ..errors import ConfigError, LockLost, OttlaError
 from ..runtime.attempts import Attempts, uncancel
 from ..runtime.handlers import TURN_S, Outcome, needs_await
 from ..runtime.retries import Retry, reason_of
-from ..runtime.stopping import Stop, grace_of
+from ..runtime.stopping import Stop, grace_of, worker_task
 from ..runtime.traces import attempt_spans
 from .job import Job, JobInThread
 
@@ -169,11 +170,12 @@ class Runner:
 
         Returns True early if a handler has changed a context variable: the next job then needs a fresh task.
         """
-        clean = contextvars.copy_context()
         takes_turns = self._options.rate is not None or self._options.batch is not None
         take = self._take_in_turn if takes_turns else self._take
         task = asyncio.current_task()
         assert task is not None
+        worker_task.set(weakref.ref(task))
+        clean = contextvars.copy_context()
         try:
             while not self.stop.is_requested and self._left > 0:
                 try:

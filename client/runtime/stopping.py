@@ -20,6 +20,7 @@ import time
 import weakref
 from collections.abc import Callable, Coroutine, Iterable, Iterator
 from contextlib import contextmanager, nullcontext, suppress
+from contextvars import ContextVar
 from math import inf
 from typing import Any
 
@@ -39,6 +40,9 @@ EXIT_S = 5.0
 """How long a program has to close its clients. With the default grace period, that is within Kubernetes' 30 s."""
 CHECK_S = 0.05
 EXIT_CODE = 128 + signal.SIGTERM
+
+worker_task: ContextVar[weakref.ref[object] | None] = ContextVar("ottla_worker_task", default=None)
+"""The task that calls a runner's handler. The tasks that the handler starts inherit this."""
 
 
 def grace_of(grace_s: Duration) -> float:

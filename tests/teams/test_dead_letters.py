@@ -61,6 +61,9 @@ def test_a_consumer_does_not_start_without_the_permission_for_its_dead_letters(s
         with client.consumer("a.bills", group="a.billing") as consumer:
             with pytest.raises(NotAuthorized, match=r"acl grant a produce dlq\.b\.bills"):
                 consumer.run(lambda _: consumer.stop(), dead_letters="dlq.b.bills")
+            assert shared.command("admin", "acl grant a write topic:dlq.b.bills")[0] == 0
+            with pytest.raises(NotAuthorized, match="may not create"):
+                consumer.run(lambda _: consumer.stop(), dead_letters="dlq.b.bills")
             consumer.run(lambda _: consumer.stop(), dead_letters="dlq.*")
 
 

@@ -196,10 +196,30 @@ async def test_a_dead_letter_has_the_stored_record_also_if_that_cannot_be_decode
 
 async def test_a_record_whose_dead_letter_cannot_be_written_is_not_finished(client, topic):
     await fill(client, topic, 3)
+    await client.admin.create_topic(f"{topic}-keyed", config={"cleanup.policy": "compact"})
     async with client.consumer(topic, group=topic) as consumer:
         with pytest.raises(ottla.OttlaError):
-            await consumer.run(lambda record: 1 / (1 - record.offset), attempts=1, dead_letters="no such name")
+            await consumer.run(lambda record: 1 / (1 - record.offset), attempts=1, dead_letters=f"{topic}-keyed")
     assert await committed(client, topic) == [1]
+
+
+@pytest.mark.parametrize("kind", ["consumer", "queue"])
+async def test_a_flush_in_a_handler_raises_for_all_tasks_that_it_has_started(client, topic, kind):
+    await fill(client, topic, 1)
+    outcomes = []
+
+    async def send(to):
+        producer.send_nowait(to, b"v")
+
+    async def handle(_):
+        for task in [asyncio.create_task(send(to)) for to in (f"{topic}-out", "no such name")]:
+            await task
+        outcomes.extend(await asyncio.gather(producer.flush(), return_exceptions=True))
+        reader.stop()
+
+    async with client.producer() as producer, getattr(client, kind)(topic, group=topic) as reader:
+        await reader.run(handle)
+    assert [outcome.count for outcome in outcomes] == [1]
 
 
 async def test_a_consumer_that_would_read_its_dead_letters_does_not_start(client, topic):
