@@ -23,7 +23,7 @@ export UV_DEFAULT_INDEX ?= $(PIP_INDEX)
 endif
 
 # The parts of test-all. .github/workflows/nightly.yml has a job for each.
-PARTS := test-nightly test-covered test-delayed test-clients test-bugs test-faults
+PARTS := test-nightly test-covered test-delayed test-clients test-bugs test-faults test-postgres
 
 .PHONY: build-cache check ci ci-background clients compile demo docs soak test test-systems test-all $(PARTS) upgrade-tools clean
 
@@ -93,6 +93,16 @@ test-delayed: $(BIN)/tox
 test-clients: $(BIN)/tox
 	$(BIN)/tox run -e tests --notest
 	$(CLIENTS) --no-page
+
+# The oldest and the newest supported PostgreSQL. The other parts use that of the system.
+# The server does not run as root, so it is installed where every user can read it.
+test-postgres: $(BIN)/tox
+	set -e; for version in 14 18; do \
+		prefix=$${TMPDIR:-/tmp}/ottla-postgresql-$$version; \
+		[ -x $$prefix/bin/postgres ] || micromamba create --yes --quiet --prefix $$prefix --channel conda-forge postgresql=$$version; \
+		OTTLA_POSTGRES=$$prefix $(BIN)/tox run -e tests -- -n 3 -m "real_system and not nightly" tests/connect/connectors/postgres \
+			tests/connect/connectors/tables tests/connect/connectors/outbox; \
+	done
 
 # A real S3 server. Without micromamba, its tests use a `weed` in the PATH, or are skipped with its name.
 $(SEAWEEDFS)/bin/weed:

@@ -47,8 +47,8 @@ _TEXTS = {
         "a source or another producer writes again.",
     ),
     Rule.SHORTENED: (
-        "the destination is new, or has lost its position in {where}, and the topic no longer has the offsets before "
-        "{offset}, so it cannot refill the destination. If you can, restore the destination from a backup.",
+        "the destination is new, or has lost its position in {where}, and the offsets before {offset} were deleted, "
+        "so the topic cannot refill the destination. If you can, restore the destination from a backup.",
         f"The sink writes {{where}} from offset {{offset}}, and skips {{skipped}}. {_STAYS}",
     ),
     Rule.TRUNCATED: (

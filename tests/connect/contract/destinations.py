@@ -358,15 +358,17 @@ class SinkRow(NamedTuple):
 
 
 PARQUET = {"format": "parquet", **BATCHES}
+SKIPS = {"errors.tolerance": "all"}
+"""The poison record would hold a sink that replaces rows for ever. tests/connect/tasks/test_tolerance.py tests that."""
 SINKS = {
     "files": SinkRow("files-sink", Directory, STORED),
     "objects": SinkRow("objects-sink", Bucket, STORED, BATCHES),
     "parquet": SinkRow("files-sink", Directory, STORED, PARQUET),
     "parquet_objects": SinkRow("objects-sink", Bucket, STORED, PARQUET),
     "iceberg": SinkRow("iceberg-sink", Warehouse, STORED, BATCHES),
-    "upsert": SinkRow("iceberg-sink", Warehouse, STORED, {"keys": ["id"], **BATCHES}, upserts=True),
-    "postgres": SinkRow("postgres-sink", Postgres, STORED, TABLES, upserts=True),
-    "sqlite": SinkRow("sqlite-sink", Sqlite, STORED, TABLES, upserts=True),
+    "upsert": SinkRow("iceberg-sink", Warehouse, STORED, {"keys": ["id"], **BATCHES, **SKIPS}, upserts=True),
+    "postgres": SinkRow("postgres-sink", Postgres, STORED, TABLES | SKIPS, upserts=True),
+    "sqlite": SinkRow("sqlite-sink", Sqlite, STORED, TABLES | SKIPS, upserts=True),
     "redis": SinkRow("redis-sink", Redis, STORED),
     "http": SinkRow("http-sink", Receiver, IDENTITY),
     "opensearch": SinkRow("opensearch-sink", Index, IDENTITY, upserts=True),

@@ -54,7 +54,7 @@ UNDETECTABLE = (
     ),
 )
 STOPS = (
-    (NEW_HISTORY, ALL - UNREADABLE - {"files", "postgres", "sqlite"}, "created again|earlier topic"),
+    (NEW_HISTORY, ALL - UNREADABLE - {"files"}, "created again|earlier topic"),
     (FORKS, ALL - UNREADABLE, "restore"),
 )
 """The steps after which these sinks may stop, and what they must say. Any sink may stop if it lacks deleted records."""

@@ -157,9 +157,7 @@ def test_both_copies_equal_mysql(reader):
 
 def test_a_table_with_cascades_is_held_until_they_are_ignored(reader):
     """MySQL 8.4 logs no cascades, so the copy would keep the addresses of a deleted customer."""
-    child = (
-        "CREATE TABLE {} (id INT PRIMARY KEY, owner INT COMMENT 'on delete cascade'{}); INSERT INTO {} VALUES (1, 1)"
-    )
+    child = "CREATE TABLE {} (id INT PRIMARY KEY, owner INT COMMENT 'on delete cascade'{}); INSERT {} VALUES (1, 1)"
     foreign_key = "FOREIGN KEY (owner) REFERENCES customers (id) ON DELETE {}"
     mysql(reader, "CREATE TABLE customers (id INT PRIMARY KEY); INSERT INTO customers VALUES (1)")
     mysql(reader, child.format("addresses", f", {foreign_key.format('CASCADE')}", "addresses"))

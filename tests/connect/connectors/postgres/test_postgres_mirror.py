@@ -18,6 +18,7 @@ from tests.helpers import polling
 
 pytest.importorskip("psycopg", reason="psycopg is not installed")
 
+from ottla.cli.main import run as command
 from tests.connect.connectors.postgres.sessions import THINGS, session
 from tests.connect.mirror.runs import Connector, Run, small_steps
 
@@ -117,12 +118,18 @@ async def test_a_topic_that_was_deleted_gets_all_rows_again(systems, tmp_path, c
         source = Connector(
             client, "a", {"use": "postgres-source", "url": postgres.url, "tables": "gone", "topic": "gone"}
         )
-        sink = Connector(client, "b", settings)
+        sink, stops = Connector(client, "b", settings), []
         source.start()
         for expected in ([(1,), (2,)], [(2,)]):
             sink.start()
             while sorted(rows() or []) != expected:
                 await asyncio.sleep(0.02)
+                if sink.refusal is not None:
+                    stops.append(str(sink.refusal))
+                    words = f"connect resolve b -y --servers {','.join(servers)}"
+                    assert await asyncio.to_thread(command, words.split()) == 0
+                    sink = Connector(client, "b", settings)
+                    sink.start()
             await sink.stop()
             await database.execute("DELETE FROM gone WHERE id = 1")
             while expected[0] == (1,) and source.task.records < 3:
@@ -130,7 +137,7 @@ async def test_a_topic_that_was_deleted_gets_all_rows_again(systems, tmp_path, c
             await client.admin.delete_topic("gone")
         await source.stop()
     assert "its topic gone was deleted" in caplog.text
-    assert "gone was created again" in caplog.text
+    assert ["deleted and created again" in stop for stop in stops] == [True]
 
 
 @pytest.mark.real_system
