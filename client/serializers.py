@@ -17,7 +17,6 @@ Any object with ``encode`` and ``decode`` is also a codec. None, for a missing k
 
 import dataclasses
 import json
-import logging
 import struct
 import uuid
 from abc import ABC, abstractmethod
@@ -41,10 +40,8 @@ from .typed.annotations import (
     union_classes,
 )
 from .typed.models import Read, Write, dataclass_functions, model_functions
-from .typed.round_trip import RoundTrip
+from .typed.round_trip import NOT_IN_JSON, RoundTrip
 from .typed.unions import ClassChooser
-
-log = logging.getLogger("ottla.client")
 
 T = TypeVar("T")
 
@@ -250,53 +247,36 @@ def _checked(what: Any, write: Write, read: Read) -> "JsonCodec[Any]":
     if not isinstance(kind, type) or kind is UnionType:  # the origin of a union is a class
         kind = object  # for example a union
     is_any = what in (dict, list)
-    report = NonFiniteReporter().check
     check = RoundTrip(what).check
 
     def encode(value: Any) -> bytes:
         if not isinstance(value, kind):
             raise TypeError(f"{value!r:.100} is not of type {name_of(what)}")
         data = write(value)
-        if data.find(b"null") >= 0:  # faster than ``in``
-            report(value)
         if not is_any:
             check(value, read, data)
+        elif data.find(b"null") >= 0:  # faster than ``in``
+            check_finite(value)
         return data
 
     return JsonCodec(encode, read, what, write)
 
 
-class NonFiniteReporter:
-    """Logs the first value in which NaN or an infinity becomes null in JSON.
+def check_finite(value: Any) -> None:
+    """Raise ValueError if a value has NaN or an infinity. Call this only if its JSON contains a null.
 
     They are not written as strings such as "NaN", because a consumer with a float field would refuse the record.
     """
-
-    def __init__(self) -> None:
-        self._is_reported = False
-
-    def check(self, value: Any) -> None:
-        """Warn once if a value has NaN or an infinity. Call this only if its JSON contains a null."""
-        if not self._is_reported and has_non_finite(value, _model_fields):
-            self._is_reported = True
-            log.warning(
-                "NaN or an infinity in a value of type %s is written as null, because JSON has no such numbers. "
-                "Avro and Protobuf keep them. Further cases are not logged.",
-                type(value).__name__,
-            )
+    if has_non_finite(value, _model_fields):
+        raise ValueError(f"it has a number that is not finite. {NOT_IN_JSON}")
 
 
-def reporting_non_finite(write: Callable[[Any], bytes]) -> Callable[[Any], bytes]:
-    """Wrap a JSON encoder so that it warns the first time it writes NaN or an infinity as null."""
-    report = NonFiniteReporter().check
-
-    def encode(value: Any) -> bytes:
-        data = write(value)
-        if data.find(b"null") >= 0:
-            report(value)
-        return data
-
-    return encode
+def finite_json(value: Any) -> bytes:
+    """Return a value as JSON. Raises ValueError instead of writing NaN or an infinity as null."""
+    data = msgspec.json.encode(value)
+    if data.find(b"null") >= 0:
+        check_finite(value)
+    return data
 
 
 def _model_fields(value: Any) -> Any:
@@ -343,8 +323,8 @@ _SIMPLE: dict[type, Codec[Any]] = {
 
 _EXACT: dict[type, Callable[[Any], bytes]] = {
     str: str.encode,
-    dict: reporting_non_finite(msgspec.json.encode),
-    list: reporting_non_finite(msgspec.json.encode),
+    dict: finite_json,
+    list: finite_json,
 }
 
 

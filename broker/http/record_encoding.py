@@ -85,7 +85,7 @@ async def _encode(encoder: TopicEncoder, posted: Sequence[Posted]) -> Encoded:
     await encoder.learn({_choice(body.key, body.key_schema) for body in bodies})
     await encoder.learn({_choice(body.value, body.value_schema) for body in bodies})
     records = [record async for some in in_slices(_encoded(encoder, each) for each in posted) for record in some]
-    return Encoded(records, " ".join(encoder.warnings.values()))
+    return Encoded(records)
 
 
 def _encoded(encoder: TopicEncoder, posted: Posted) -> Outgoing:

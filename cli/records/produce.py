@@ -311,8 +311,8 @@ def produce(servers: str, options: ProduceOptions) -> None:
             headers = (*fixed, *_delay_header(client, options.delay_s))
             with _bar(descriptors) as bar:
                 await _send(client, options, headers, bar, inputs, encoder, placement)
-            if encoder is not None:
-                encoder.report(names_schemas=not options.by_schema)
+            if encoder is not None and not options.by_schema:
+                encoder.report()
 
         with_client(servers, work, needs=_needs(options), follows=True)
 

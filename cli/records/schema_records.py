@@ -72,11 +72,9 @@ class InputEncoder:
                 raise BadInputRecord(f"{reader.location(given.line)}: {error.args[0]}", hint=error.hint) from error
             yield InputRecord(TextRecord(value, key, *record[2:]), given.line, given.size)
 
-    def report(self, *, names_schemas: bool) -> None:
-        """Print the schemas that were not applied, and with ``names_schemas`` those that were."""
+    def report(self) -> None:
+        """Print the schemas that were applied."""
         from ottla.client.schemas.topic_encoder import described
 
-        for part, label in self._encoder.used if names_schemas else ():
+        for part, label in self._encoder.used:
             eprint(f"The {part}s were encoded by {described(label)}.")
-        for part, warning in self._encoder.warnings.items():
-            eprint(f"Warning: {warning} {'--schema encodes it, and ' * (part == 'value')}--raw omits this warning.")

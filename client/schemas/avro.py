@@ -65,7 +65,7 @@ class AvroFormat(RecordFormatCodec[Any]):
             self._check = check_of(self.schema, of_class=True)
         self._documents = {kind: Documents(kind) for kind in self._classes}
         self._by_name = {kind.__name__: each for kind, each in self._documents.items()}
-        self._check_round_trip = RoundTrip(record, takes_local_time=True).check
+        self._check_round_trip = RoundTrip(record).check
 
     def encode(self, value: Any, schema: str) -> bytes:
         if self.record is None:

@@ -4,7 +4,6 @@ A check is built once for each schema, because fastavro's own validation takes t
 Conversions that lose nothing, such as 2.0 to 2, are allowed.
 """
 
-import logging
 import math
 import struct
 from collections.abc import Callable, Mapping
@@ -21,11 +20,8 @@ from fastavro.write import LOGICAL_WRITERS
 
 from .avro_defaults import writer_schema
 
-log = logging.getLogger("ottla.client")
-
 Check = Callable[[Any], None]
 """Raises ValueError."""
-REPORTED_FIELDS_MAX = 100
 _FLOAT = struct.Struct("<f")
 _DAY_MS = 86_400_000
 _FIRST_DAY = date.min.toordinal() - date(1970, 1, 1).toordinal()
@@ -57,7 +53,7 @@ class _Checks:
     def __init__(self, named: dict[str, Any], of_class: bool) -> None:
         self.named = named
         self.records: dict[str, Check] = {}  # the checks of the records so far
-        self._of_class = of_class
+        self.of_class = of_class
 
     def build(self, schema: Any, where: str) -> Check | None:
         """Return the check for an Avro type, or None if fastavro's writer checks it well enough."""
@@ -85,7 +81,7 @@ class _Checks:
         if logical == "string-uuid":
             return partial(_check_uuid, where)
         if logical in ("bytes-decimal", "fixed-decimal") and "precision" in schema:
-            return partial(_check_decimal, None if self._of_class else schema["precision"], where)
+            return partial(_check_decimal, None if self.of_class else schema["precision"], where)
         return partial(_PRIMITIVES[kind], where) if kind in _PRIMITIVES else None
 
 
@@ -133,12 +129,12 @@ def _by_name(schema: Any) -> Any:
 
 
 class _RecordCheck:
-    """Checks the fields of a record, and warns once of each dictionary key that the schema has no field for."""
+    """Checks the fields of a record, and refuses a dictionary's key that the schema has no field for."""
 
     def __init__(self, schema: dict[str, Any], checks: _Checks) -> None:
         self._name = schema["name"]
         self._known = {field["name"] for field in schema["fields"]} | {"-type"}  # fastavro's choice of a branch
-        self._reports_left = REPORTED_FIELDS_MAX
+        self._checks_keys = not checks.of_class  # a class may add computed fields, and its round trip shows a loss
         checks.records[self._name] = self.check  # its fields may refer to it
         built = [(field["name"], checks.build(field["type"], field["name"])) for field in schema["fields"]]
         self._fields = [(name, check) for name, check in built if check is not None]
@@ -149,13 +145,9 @@ class _RecordCheck:
         for name, check in self._fields:
             if name in value:
                 check(value[name])
-        if self._reports_left > 0 and not self._known.issuperset(value):
-            unknown = value.keys() - self._known
-            self._known |= unknown
-            self._reports_left -= len(unknown)
-            log.warning(
-                "The Avro record %s has no field for these keys, so they are not written: %s", self._name, unknown
-            )
+        if self._checks_keys and not self._known.issuperset(value):
+            unknown = ", ".join(repr(key) for key in value if key not in self._known)
+            raise ValueError(f"the record {self._name} has no field {unknown:.200}. Remove the key, or add the field")
 
 
 def _accept(value: Any) -> None:
@@ -236,7 +228,7 @@ def _check_time(logical: str, where: str, value: Any) -> None:
         if logical == "int-date" and value.time() != time.min:
             raise _refusal(where, value, "a date: that has no time")
         if value.tzinfo is None and logical.startswith("long-timestamp"):
-            _report_naive(where)
+            raise _refusal(where, value, "an instant: give it a time zone, as with tzinfo=UTC or astimezone()")
         if date.min.year < value.year < date.max.year:
             return
         number = LOGICAL_WRITERS[logical](value, {})  # in UTC, it may be in another year
@@ -244,15 +236,6 @@ def _check_time(logical: str, where: str, value: Any) -> None:
     is_number = type(number) is int or isinstance(number, Real | Decimal)
     if is_number and (number != number or not numbers.start <= number < numbers.stop or number % 1):
         raise _refusal(where, value, f"in the range of a {logical.partition('-')[2]}")
-
-
-@lru_cache(maxsize=REPORTED_FIELDS_MAX)
-def _report_naive(where: str) -> None:
-    log.warning(
-        "%s has a datetime without a time zone. Avro takes it as local time, and readers get it in UTC. "
-        "Give it a zone. Further cases are not logged.",
-        where,
-    )
 
 
 def _check_uuid(where: str, value: Any) -> None:

@@ -8,10 +8,9 @@ from typing import Any
 import msgspec
 
 from ottla.common.extras import needs_extra
-from ottla.common.non_finite import has_non_finite
 
 from ..errors import ConfigError
-from ..serializers import codec_for, reporting_non_finite
+from ..serializers import codec_for, finite_json
 from ..typed.annotations import alternatives, is_pydantic, is_pydantic_dataclass, unaliased, union_classes
 from ..typed.models import is_for_msgspec
 from .codec import KnownSchema, RecordFormatCodec
@@ -30,7 +29,7 @@ class JsonFormat(RecordFormatCodec[Any]):
         codec = codec_for(dict if record is None else record)
         assert codec is not None
         self.record, self.plain = record, codec
-        self._encode = reporting_non_finite(msgspec.json.encode) if record is None else codec.encode
+        self._encode = finite_json if record is None else codec.encode
         self._decode = msgspec.json.decode if record is None else codec.decode
         classes = union_classes(record)
         by_class = bool(classes) and not _is_known_to_msgspec(record, classes)
@@ -56,16 +55,6 @@ class JsonFormat(RecordFormatCodec[Any]):
 
         validate, is_certain = validator(schema), certainly_valid(json.loads(schema.text))
 
-        def checked(value: Any) -> bytes:
-            try:
-                return validate(msgspec.json.encode(value))
-            except ValueError as error:
-                if has_non_finite(value):
-                    raise ValueError(f"{error} (NaN and the infinities become null in JSON)") from None
-                raise
-
-        encode_slowly = reporting_non_finite(checked)
-
         def encode(value: Any) -> bytes:
             data = msgspec.json.encode(value)
             # Without a null, which may stand for NaN, the value equals its JSON, so that need not be decoded.
@@ -74,7 +63,7 @@ class JsonFormat(RecordFormatCodec[Any]):
                     return data
             except RecursionError:
                 pass
-            return encode_slowly(value)
+            return validate(finite_json(value))
 
         return encode
 

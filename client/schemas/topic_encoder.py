@@ -15,6 +15,11 @@ from .codec import KnownSchema
 from .from_json import mismatch, writer_for
 from .topic_formats import Part, SchemaLabel, SchemaLabels, TopicFormat
 
+NAMING = {
+    "key": '"key_schema": {"id": ID} in the record\'s JSON',
+    "value": "--schema in a command, schema_id over HTTP",
+}
+
 
 class SchemaChoice(NamedTuple):
     """The schema that the input names for a key or value. ``message`` selects a Protobuf message type.
@@ -30,7 +35,7 @@ class SchemaChoice(NamedTuple):
 class TopicEncoder:
     """Encodes the keys and values of one topic. ``raw_hint`` tells the user how to store bytes unchanged.
 
-    ``used`` has the schemas that were applied. ``warnings`` has a sentence for each subject that was not.
+    ``used`` has the schemas that were applied.
     """
 
     def __init__(self, topic: str, found: TopicFormat, labels: SchemaLabels, raw_hint: str) -> None:
@@ -42,7 +47,6 @@ class TopicEncoder:
         self._chosen: dict[tuple[Part, SchemaChoice], SchemaLabel | None] = {}
         self._usual: dict[Part, Callable[[bytes], bytes]] = {}  # the fast path, once the only default schema has fitted
         self.used: dict[tuple[Part, SchemaLabel], None] = {}
-        self.warnings: dict[Part, str] = {}
 
     async def learn(self, choices: Iterable[SchemaChoice | None]) -> None:
         """Fetch the schemas that the input names, before ``encode`` gets them. Raises OttlaError."""
@@ -75,9 +79,13 @@ class TopicEncoder:
         if id_in(data):
             return data
         if chosen is None and not found.is_encoded:
-            if found.newest is not None and part not in self.warnings:
+            # An encoded key would be another key than those of the topic, so plain keys are not in doubt.
+            if found.newest is not None and not (part == "key" and found.has_plain):
                 why = "other records of the topic have none" if found.has_plain else "it may describe plain JSON"
-                self.warnings[part] = f"The {part} was not encoded by the schema {found.newest.subject}, since {why}."
+                raise UnencodableRecord(
+                    f"the {part} may or may not need the schema of {found.newest.subject}, since {why}.",
+                    hint=f"To encode it, name the schema: {NAMING[part]}. {self._raw_hint}",
+                )
             return data
         if chosen is not None:
             try:

@@ -1,6 +1,7 @@
 """Resolves a table's ``since`` and ``until`` to offset ranges, and reads them one partition after the other."""
 
 from collections.abc import AsyncGenerator, Mapping, Sequence
+from contextlib import aclosing
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple, cast
 
@@ -17,7 +18,7 @@ from ..consume.options import ConsumerOptions, FetchedBatch, PartitionState
 from ..consume.reader import Decoding, RecordReader
 from ..consume.starts import START_HINT, Time, parse_start
 from ..errors import ConfigError, OttlaError, TopicNotFound, no_partition
-from ..records import RecordColumns
+from ..records import RecordColumns, filter_records
 from ..runtime.cleanup import despite_cancellation
 
 CHUNK_RECORDS = 8192
@@ -25,6 +26,7 @@ CHUNK_BYTES = 4 << 20
 """A chunk ends when it has CHUNK_RECORDS records, or when their values have CHUNK_BYTES bytes."""
 WINDOW_MIN, WINDOW_PER_OFFSET = 64 << 10, 256
 """The bytes of the first fetch of a short range. A broker does not know its end, and fills the response."""
+TIME_MAX = 1 << 63
 _OPTIONS = ConsumerOptions(partition_bytes=2 << 20)
 
 TableBound = str | datetime | timedelta | Mapping[int, int] | None
@@ -38,11 +40,17 @@ class TableEnds(dict[int, int]):
 
 
 class TopicRanges(NamedTuple):
-    """The range of offsets that a table reads in each partition of its topic."""
+    """The range of offsets that a table reads in each partition of its topic.
+
+    A time stands for the offset of the first record at or after it. Timestamps may be out of order, so only the records
+    in ``times`` belong to the table, and ``with_late_records`` finds those after the offset of ``until``.
+    """
 
     topic: str
     topic_id: TopicId
     ranges: dict[int, range]
+    times: range | None = None
+    has_late_records: bool = False
 
     @property
     def size(self) -> int:
@@ -50,6 +58,11 @@ class TopicRanges(NamedTuple):
         return sum(map(len, self.ranges.values()))
 
     def ends(self) -> TableEnds:
+        if self.has_late_records:
+            raise ConfigError(
+                f"the timestamps of {self.topic} are out of order, so no offsets divide its records at `until`.",
+                hint="Give that time as `since` of the next table.",
+            )
         ends = TableEnds({number: each.stop for number, each in self.ranges.items()})
         ends.topic_id = self.topic_id
         return ends
@@ -137,9 +150,26 @@ async def find_ranges(
                     code=ErrorCode.OFFSET_OUT_OF_RANGE.stable_code,
                     hint="Records may have been deleted. Give other offsets, or a time.",
                 )
-    return TopicRanges(
-        topic, topic_id, {number: range(starts[number], max(starts[number], ends[number])) for number in numbers}
-    )
+    ranges = {number: range(starts[number], max(starts[number], ends[number])) for number in numbers}
+    return TopicRanges(topic, topic_id, ranges, _times(since, until))
+
+
+def _times(since: object, until: object) -> range | None:
+    times = range(since if isinstance(since, int) else -TIME_MAX, until if isinstance(until, int) else TIME_MAX)
+    return None if times == range(-TIME_MAX, TIME_MAX) else times
+
+
+async def with_late_records(cluster: Cluster, ranges: TopicRanges) -> TopicRanges:
+    """Extend the ranges to the last record from before ``until``. The time index has only maxima, so this is a scan."""
+    if ranges.times is None or ranges.times.stop == TIME_MAX:
+        return ranges
+    later = await find_ranges(cluster, ranges.topic, list(ranges.ranges), ranges.ends(), None)
+    later, extended = later._replace(times=ranges.times), dict(ranges.ranges)
+    for number, offsets in later.ranges.items():
+        async with aclosing(read_range(cluster, later, number, offsets)) as chunks:
+            async for chunk in chunks:
+                extended[number] = range(extended[number].start, chunk.offsets[-1] + 1)
+    return ranges._replace(ranges=extended, has_late_records=extended != ranges.ranges)
 
 
 async def read_range(
@@ -151,7 +181,7 @@ async def read_range(
     *,
     is_sample: bool = False,
 ) -> AsyncGenerator[RecordColumns[bytes, bytes]]:
-    """Iterate over the committed records of a partition at these offsets. Raises OttlaError.
+    """Iterate over the committed records of a partition at these offsets, and in ``ranges.times``. Raises OttlaError.
 
     A sample has only the first ``chunk_records`` records, and those of as many last offsets.
     """
@@ -182,13 +212,21 @@ async def read_range(
                 count += len(chunk.offsets)
                 if is_sample and count >= chunk_records and chunk.offsets[-1] + 1 < end - chunk_records:
                     fetcher.go_to({state: Offset(end - chunk_records)})
-                yield chunk
+                if (chunk := _within(chunk, ranges.times)).offsets:
+                    yield chunk
                 chunk, size = _empty(state), 0
-        if chunk.offsets:
+        if (chunk := _within(chunk, ranges.times)).offsets:
             yield chunk
     finally:
         reader.close()
         await despite_cancellation(fetcher.close())
+
+
+def _within(chunk: RecordColumns[bytes, bytes], times: range | None) -> RecordColumns[bytes, bytes]:
+    stamps = chunk.timestamps_ms
+    if times is None or not stamps or (min(stamps) in times and max(stamps) in times):
+        return chunk
+    return filter_records(chunk, [times.start <= each < times.stop for each in stamps])
 
 
 def _empty(state: PartitionState) -> RecordColumns[bytes, bytes]:

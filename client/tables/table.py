@@ -40,8 +40,7 @@ from .given_types import given_types
 from .json_records import as_json, learn_schemas
 from .latest import NewestRecords, are_change_events, is_captured
 from .layout import KeyKind, LayoutInference, TableLayout, ValueKind, numbers_as_text
-from .scan import TableBound, TableEnds, TopicRanges, find_ranges, parse_bound, read_range
-from .time_order import TimeOrderCheck
+from .scan import TableBound, TableEnds, TopicRanges, find_ranges, parse_bound, read_range, with_late_records
 
 if TYPE_CHECKING:
     import pandas
@@ -90,7 +89,6 @@ class Table:
         self._on_progress = on_progress or (lambda done, total: None)
         now_ms = cluster.clock.now_ms()
         self._bounds = parse_bound("since", since, now_ms), parse_bound("until", until, now_ms)
-        self._time_order = TimeOrderCheck(topic, *self._bounds)
         self._partitions = chosen_partitions(partitions)
         self._selected = _selected(columns)
         self._given = given_types(schema)
@@ -113,7 +111,7 @@ class Table:
         async with self._opening:
             if self._opened is None:
                 ranges = await find_ranges(self._cluster, self.topic, self._partitions, *self._bounds)
-                await self._time_order.check_later_records(self._cluster, ranges)
+                ranges = await with_late_records(self._cluster, ranges)
                 self._opened = ranges, self._checked(await self._infer(ranges))
         return self
 
@@ -131,7 +129,10 @@ class Table:
 
     @property
     def ends(self) -> TableEnds:
-        """The end offset of each partition. Pass it as ``since`` of a later table to continue from here."""
+        """The end offset of each partition. Pass it as ``since`` of a later table to continue from here.
+
+        Raises ConfigError if records from before ``until`` follow later ones, since no offset then divides them.
+        """
         return self._fixed()[0].ends()
 
     @property
@@ -196,7 +197,6 @@ class Table:
 
     def rows_of(self, chunk: Chunk, converter: RowConverter) -> pa.RecordBatch:
         """Convert a chunk of records to Arrow rows, handling undecodable records according to ``on_error``."""
-        self._time_order.check_rows(chunk.timestamps_ms)
         return self._report.rows_of(chunk, converter)
 
     def log_warnings(self) -> None:

@@ -27,6 +27,7 @@ from .unions import TAG_HINT
 log = logging.getLogger("ottla.client")
 
 REPORTS_MAX = 100
+NOT_IN_JSON = "JSON would have null for NaN and the infinities. Send None instead, or use Avro or Protobuf"
 _INCOMPARABLE = (TypeError, ValueError, ArithmeticError)
 """What == raises for some values, such as an array or a signaling NaN."""
 _BINARY = (bytes, bytearray, memoryview)
@@ -45,13 +46,9 @@ class _Location(NamedTuple):
 
 
 class RoundTrip:
-    """Checks that the values of one codec are read back unchanged. ``kind`` is the codec's declared type.
+    """Checks that the values of one codec are read back unchanged. ``kind`` is the codec's declared type."""
 
-    With ``takes_local_time``, the format has only instants, and a naive datetime stands for the local time.
-    """
-
-    def __init__(self, kind: Any, *, takes_local_time: bool = False) -> None:
-        self._takes_local_time = takes_local_time
+    def __init__(self, kind: Any) -> None:
         self._top = _Location("the value", _declared(kind))
         self._name = name_of(kind)
         self._reported: set[str] = set()
@@ -81,7 +78,7 @@ class RoundTrip:
             self._mapping(sent, back, location)
         elif isinstance(sent, _COLLECTIONS) and isinstance(back, _COLLECTIONS):
             self._collection(sent, back, location)
-        elif not _is_excused(sent, back, self._takes_local_time):
+        elif not _is_excused(sent, back):
             self._scalar(sent, back, location)
 
     def _record(self, sent: Any, back: Any, location: _Location) -> None:
@@ -132,6 +129,8 @@ class RoundTrip:
     def _scalar(self, sent: Any, back: Any, location: _Location) -> None:
         if hasattr(sent, "get_secret_value"):
             raise ValueError(f"{location.name} would be lost. {_SECRET}")
+        if isinstance(sent, float) and not math.isfinite(sent) and back is None:
+            raise ValueError(f"{location.name} has {sent}. {NOT_IN_JSON}")
         if isinstance(sent, Enum) and is_equal(sent.value, back):
             self._report(sent, back, location)
         elif type(sent) is type(back) or sent is None or back is None:
@@ -182,15 +181,15 @@ def _changed(sent: Any, back: Any, location: _Location, remedy: str) -> ValueErr
     return ValueError(f"{location.name} has {sent!r:.100}, which would be read as {back!r:.100}. {remedy}")
 
 
-def _is_excused(sent: Any, back: Any, takes_local_time: bool) -> bool:
-    """Whether it is harmless that ``sent`` was read back as the unequal value ``back``, such as NaN as None."""
+def _is_excused(sent: Any, back: Any) -> bool:
+    """Whether it is harmless that ``sent`` was read back as the unequal value ``back``, such as NaN as NaN."""
     if isinstance(sent, float) and not math.isfinite(sent):
-        return back is None or (isinstance(back, float) and math.isnan(back) and math.isnan(sent))
+        return isinstance(back, float) and math.isnan(back) and math.isnan(sent)
     if isinstance(sent, Decimal) and isinstance(back, Decimal):
         return sent.is_nan() and back.is_nan()
     if isinstance(sent, datetime) and isinstance(back, datetime) and back.tzinfo is not None:
         # Python never finds a time of a repeated hour equal to one in another zone.
-        return (takes_local_time or sent.tzinfo is not None) and sent.astimezone(UTC) == back.astimezone(UTC)
+        return sent.tzinfo is not None and sent.astimezone(UTC) == back.astimezone(UTC)
     has_equality = isinstance(sent, Enum) or any("__eq__" in vars(each) for each in type(sent).__mro__[:-1])
     return type(sent) is type(back) and not has_equality
 

@@ -44,11 +44,17 @@ def test_queries_show_those_in_models_and_deques():
 
 
 @pytest.mark.parametrize("kind", [dict, Reading, Model, None])
-def test_json_serializers_log_the_first_one(kind, caplog):
+def test_json_serializers_refuse_them(kind):
     encode = codec_for(kind).encode if kind else lambda value, codec=JsonFormat(None, ""): codec.encode(value, "")  # noqa: B008
     make = kind or dict
     assert encode(make(x=None)) == b'{"x":null}'
-    assert not caplog.messages
-    assert encode(make(x=math.nan)) == encode(make(x=math.inf)) == b'{"x":null}'
-    [message] = caplog.messages
-    assert f"of type {make.__name__} is written as null" in message
+    for number in (math.nan, math.inf, -math.inf):
+        with pytest.raises(ValueError, match="JSON would have null"):
+            encode(make(x=number))
+
+
+def test_a_model_that_writes_them_as_strings_is_accepted():
+    class Spelled(Model, ser_json_inf_nan="strings"):
+        y: None = None
+
+    assert codec_for(Spelled).encode(Spelled(x=math.inf)) == b'{"x":"Infinity","y":null}'

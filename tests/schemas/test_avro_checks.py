@@ -121,9 +121,11 @@ def test_the_fields_of_a_dataclass_are_checked():
         codec.encode(Order(1.5), codec.schema)
 
 
-def test_a_key_without_a_field_is_logged_once(caplog):
-    assert [written("string", "x", typo=1) for _ in range(2)] == ["x", "x"]
-    assert ["typo" in line.getMessage() for line in caplog.records] == [True]
+def test_a_key_without_a_field_is_refused():
+    with pytest.raises(ValueError, match=r"shop\.r has no field 'typo'"):
+        written("string", "x", typo=1)
+    with pytest.raises(ValueError, match="inner has no field 'amuont'"):
+        written(["null", record("inner", amount=["null", "int"])], {"amuont": 5})
 
 
 @pytest.mark.parametrize(
@@ -133,7 +135,7 @@ def test_a_key_without_a_field_is_logged_once(caplog):
         (DATE, datetime(2026, 1, 1), date(2026, 1, 1)),
         (DATE, "2026-01-01", date(2026, 1, 1)),
         (DATE, 2_932_896, date.max),
-        (STAMP, NOON.replace(microsecond=999), NOON.astimezone()),
+        (STAMP, NOON.replace(microsecond=999, tzinfo=UTC), NOON.replace(tzinfo=UTC)),
         (PRICE, b"\xff", Decimal("-0.01")),
         ("double", Decimal("0.1"), 0.1),
         ("double", "0.1", 0.1),

@@ -23,7 +23,7 @@ from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.error_codes import ErrorCode
 from tests.broker.http.record_requests import ask
 from tests.cli.records.commands import ottla
-from tests.helpers.confluent_records import AVRO, EVENTS, FIELDS, KINDS, LONG, TIMEOUT_S, Confluent
+from tests.helpers.confluent_records import AVRO, EVENTS, FIELDS, JSON, KINDS, LONG, TIMEOUT_S, Confluent
 
 pytestmark = pytest.mark.slow
 
@@ -145,17 +145,30 @@ def test_a_subject_applies_to_an_empty_topic_at_once_and_so_does_its_next_versio
     assert [each["value_schema"]["id"] for each in call(servers, path)[1]] == [first, second, first]
 
 
-def test_plain_records_stay_plain_with_a_warning_if_there_is_a_subject(servers: LocalCluster, topic: str) -> None:
-    judge = Confluent(servers, topic)
-    judge.write_bytes([(None, b"{}")])
-    schema_id = judge.register()
-    for _, result in post_everywhere(servers, topic, MILK):
-        assert f"{topic}-value" in (result[0] if isinstance(result, list) else result)["warning"]
-    assert b"Warning" in ottla(servers, "produce", topic, given=b"{}").stderr
+@pytest.mark.parametrize("kind", ["AVRO", "JSON"])
+def test_json_needs_a_choice_if_a_subject_may_not_apply(servers: LocalCluster, topic: str, kind: str) -> None:
+    judge = Confluent(servers, topic, kind)
+    if kind != "JSON":  # for that, an empty topic is ambiguous too
+        judge.write_bytes([(None, b"{}")])
+    schema_id = judge.register(JSON if kind == "JSON" else AVRO)
+    for status, problem in post_everywhere(servers, topic, MILK):
+        assert (status, f"schema of {topic}-value" in problem["detail"]) == (400, True)
+    refused = ottla(servers, "produce", topic, given=b"{}")
+    assert (refused.returncode != 0, b"--schema" in refused.stderr, b"--raw" in refused.stderr) == (True,) * 3
+    assert len(judge.stored()) == (kind != "JSON")
+    ottla(servers, "produce", topic, "--raw", given=b"{}")
     assert {value[:1] for _, _, value in judge.stored()} == {b"{"}
     call(servers, f"/v1/topics/{topic}/records", {"value": {"data": MILK, "schema_id": schema_id}})
     ottla(servers, "produce", topic, "--schema", given=json.dumps(MILK).encode())
     assert [value[:1] for _, _, value in judge.stored()[-2:]] == [b"\0", b"\0"]
+
+
+def test_plain_keys_stay_plain_although_they_have_a_subject(servers: LocalCluster, topic: str) -> None:
+    judge = Confluent(servers, topic)
+    judge.write([("ann", TEA)])
+    assert call(servers, f"/subjects/{topic}-key/versions", {"schema": '"string"'})[0] == 200
+    ottla(servers, "produce", topic, "--key", "ann", given=json.dumps(MILK).encode())
+    assert [key for _, key, _ in judge.stored()] == [b"ann", b"ann"]
 
 
 def test_subjects_that_are_named_after_records(servers: LocalCluster, topic: str) -> None:

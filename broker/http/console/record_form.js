@@ -56,7 +56,7 @@ function usePart(name, format, from, stored) {
       const head = JSON.stringify({ type: asJson ? 'JSON' : 'STRING', ...(choice === AUTOMATIC ? {} : JSON.parse(choice)) });
       return `${head.slice(0, -1)},"data":${asJson ? data : JSON.stringify(data)}}`;
     }
-    if (format.encoded) return JSON.stringify({ type: 'BINARY', data: base64(data) });
+    if (hasChoice) return JSON.stringify({ type: 'BINARY', data: base64(data) });
     return name === 'value' && isJson(data) ? `{"type":"JSON","data":${data}}` : JSON.stringify({ type: 'STRING', data });
   };
   return { name, format, original, text, setText, schemas, choice, setChoice, hasChoice, isReadOnly, inHeader, isUnchanged, body };

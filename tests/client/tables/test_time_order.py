@@ -1,11 +1,12 @@
-"""The warnings of a table whose timestamps are out of order."""
+"""A table has the rows of its time range, even if timestamps are out of order."""
 
 from datetime import UTC, datetime, timedelta
 
 import pytest
 
 import ottla.client.sync as ottla
-from ottla.client.tables import time_order
+from ottla.client import ConfigError
+from ottla.client.tables import scan
 from ottla.client.testing import cluster
 
 START = datetime.now(UTC).replace(microsecond=0) - timedelta(days=1)
@@ -27,29 +28,17 @@ def client():
         yield client
 
 
-@pytest.mark.parametrize(
-    ("topic", "since", "until", "warning"),
-    [
-        ("sorted", 1, 3, None),
-        ("stations", 0, 5, None),
-        ("stations", 1, 3, "lacks: 8."),
-        ("stations", None, 3, "lacks: 12."),
-        ("stations", 1, None, "from before `since`"),
-        ("late", 1, 2, None),
-        ("late", 2, 3, "lacks: 2."),
-    ],
-)
-def test_a_table_has_the_rows_of_its_range_or_warns(client, caplog, topic, since, until, warning):
+@pytest.mark.parametrize("chunk_bytes", [1, scan.CHUNK_BYTES])
+@pytest.mark.parametrize("topic", HOURS)
+@pytest.mark.parametrize(("since", "until"), [(1, 3), (0, 5), (None, 3), (1, None), (1, 2), (2, 3), (3, 1), (None, 0)])
+def test_a_table_has_exactly_the_rows_of_its_range(client, monkeypatch, chunk_bytes, topic, since, until):
+    monkeypatch.setattr(scan, "CHUNK_BYTES", chunk_bytes)
     times = client.table(topic, since=at(since), until=at(until)).to_arrow()["_timestamp"].to_pylist()
-    is_exact = times == 2 * [at(hour) for hour in HOURS[topic] if (since or 0) <= hour < (until or 9)]
-    assert is_exact == (warning is None)
-    messages = [each.message for each in caplog.records if each.name == "ottla.client"]  # the node logs here, too
-    assert [warning in message for message in messages] == ([] if is_exact else [True])
+    assert times == 2 * [at(hour) for hour in HOURS[topic] if (since or 0) <= hour < (9 if until is None else until)]
 
 
-@pytest.mark.parametrize("limit", ["CHECKED_RECORDS_MAX", "CHECKED_BYTES_MAX"])
-@pytest.mark.parametrize(("topic", "warning"), [("sorted", "too many records"), ("late", "at least 1.")])
-def test_an_incomplete_check_is_reported(client, caplog, monkeypatch, limit, topic, warning):
-    monkeypatch.setattr(time_order, limit, 1)
-    client.table(topic, until=at(3))
-    assert warning in caplog.text
+def test_a_table_has_ends_only_if_they_divide_its_rows_from_the_others(client):
+    assert client.table("sorted", until=at(3)).ends == {0: 3, 1: 3}
+    assert client.table("late", until=at(2)).ends == {0: 2, 1: 2}
+    with pytest.raises(ConfigError, match="no offsets divide"):
+        _ = client.table("late", until=at(3)).ends

@@ -239,8 +239,7 @@ def test_a_warning_is_logged_once_for_each_field(caplog):
     assert len(caplog.records) == 1
 
 
-@pytest.mark.parametrize("through", TOPICS)
-@pytest.mark.parametrize("x", [1.5, math.nan])
+@pytest.mark.parametrize(("through", "x"), [*((each, 1.5) for each in TOPICS), (with_avro, math.nan)])
 def test_what_the_class_leaves_out_and_nan_are_no_loss(through, x):
     hidden = Hidden(x=x, token="a")
     hidden._cache = 1
@@ -254,10 +253,10 @@ def test_a_time_in_a_repeated_hour_keeps_its_instant(through):
     assert through(type(value), value).x == datetime(2026, 10, 25, 1, 30, tzinfo=UTC)
 
 
-def test_avro_takes_a_naive_datetime_as_local_time_with_a_warning(caplog):
+def test_avro_refuses_a_naive_datetime():
     kind = msgspec.defstruct("Naive", [("naive_time", datetime)])
-    assert with_avro(kind, kind(datetime(2026, 1, 2))).naive_time == datetime(2026, 1, 2).astimezone()
-    assert "naive_time has a datetime without a time zone" in caplog.text
+    with pytest.raises(ValueError, match=r"naive_time has .* give it a time zone"):
+        with_avro(kind, kind(datetime(2026, 1, 2)))
 
 
 @pytest.mark.parametrize(
