@@ -454,6 +454,7 @@ class Client:
         value: type | None = None,
         sample: int | None = 1000,
         on_error: OnError = "raise",
+        keep_unfit: bool = False,
         on_progress: Callable[[int, int], object] | None = None,
     ) -> "Table":
         """Return the committed records of a topic as a table. This needs the extra ``tables``, and joins no group.
@@ -468,6 +469,8 @@ class Client:
           column. By default both are inferred.
         * ``sample``: how many records inference reads at each end of a partition: all if None, or with ``latest``.
         * ``on_error``: "raise", "skip" or a function, for undecodable records.
+        * ``keep_unfit``: a value that does not fit its column is null there, and goes into ``_rest``. Otherwise it
+          raises UndecodableRecord.
         * ``on_progress``: is called while the topic is read, with the number of offsets read so far, and the total.
 
         Raises ConfigError.
@@ -488,6 +491,7 @@ class Client:
             value=value,
             sample=sample,
             on_error=on_error,
+            keep_unfit=keep_unfit,
             on_progress=on_progress,
         )
 

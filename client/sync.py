@@ -412,6 +412,7 @@ class Client(BlockingWrapper):
         value: type | None = None,
         sample: int | None = 1000,
         on_error: OnError = "raise",
+        keep_unfit: bool = False,
         on_progress: Callable[[int, int], object] | None = None,
     ) -> "Table":
         """Open a topic as a table, like awaiting ``ottla.client.Client.table``. Raises OttlaError."""
@@ -427,6 +428,7 @@ class Client(BlockingWrapper):
             value=value,
             sample=sample,
             on_error=on_error,
+            keep_unfit=keep_unfit,
             on_progress=on_progress,
         )
         from .blocking.table import Table

@@ -20,6 +20,8 @@ _TYPES_HINT = (
 )
 _HINTS = {
     "on_error=": "Skip such records with --skip-undecodable, or read all values as text with --values text.",
+    "keep_unfit=": "Give the field another type with --type FIELD=TYPE, or use --sample all. A time without a zone "
+    "needs local_timestamp. With --keep-unfit, such values are null, and the column _rest has them.",
     "Give latest=False": "Read the change events themselves with --history.",
     "`since`": "Records were deleted during the query. Run it again, perhaps with a later --since.",
     "other offsets": "Records were deleted during the query. Run it again, perhaps with a later --since.",
@@ -73,12 +75,14 @@ class TableFlags:
         history_of: Sequence[str],
         merge: bool,
         sample: str,
+        keep_unfit: bool,
     ) -> None:
         if merge and not latest and not latest_of:
             raise UsageProblem("--merge needs --latest or --latest-of")
         if sample != "all" and not (_is_number(sample) and int(sample) > 0):
             raise UsageProblem(f"--sample {sample!r} is not a number from 1 on, or all")
         self._arguments: dict[str, dict[str, Any]] = {"": {"sample": None if sample == "all" else int(sample)}}
+        self._of("")["keep_unfit"] = keep_unfit
         for topic in [*latest_of, *([""] if latest else [])]:
             self._of(topic)["latest"] = "merge" if merge else True
         for topic in [*history_of, *([""] if history else [])]:

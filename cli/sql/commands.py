@@ -82,6 +82,9 @@ def sql_command(
     skip_undecodable: Annotated[
         bool, typer.Option("--skip-undecodable", description="Skip records that cannot be decoded, and count them.")
     ] = False,
+    keep_unfit: Annotated[
+        bool, typer.Option("--keep-unfit", description="Move values that do not fit their columns into _rest.")
+    ] = False,
     max_rows: Annotated[
         int, typer.Option(metavar="N", ge=0, description="With -o table: show at most N rows. 0 means all.")
     ] = 1000,
@@ -133,5 +136,6 @@ def sql_command(
         history_of=history_of or [],
         merge=merge,
         sample=sample,
+        keep_unfit=keep_unfit,
     )
     run_query(servers, read_query(query, file), flags, shown, skips=skip_undecodable, lake=lake, as_of=as_of)

@@ -73,6 +73,7 @@ class RowConverter:
         self._wanted = frozenset(self.schema.names)
         self._has_rest = "_rest" in self._wanted
         self._columns = [each for each in layout.columns if self._has_rest or each.name in self._wanted]
+        self.field_columns = {it.name: whole.field(it.name).type for it in layout.columns if it.name in self._wanted}
         self._fields = frozenset(each.field for each in layout.columns if each.type.kind != "null")
         self._types = [column.type for column in self._columns]
         self._by_field: dict[str, list[TableColumn]] = {}  # in a folder, a field has several after a change of type

@@ -53,6 +53,10 @@ SAMPLE = 1000
 FIRST_RECORDS = 16
 """This many records at each end of a partition show whether a topic has the changes of a database table."""
 HISTORY_HINT = "Give latest=False to read the change events themselves."
+UNFIT_HINT = (
+    "Give the field another type in `schema`, or infer from all records with sample=None. A time without a zone needs "
+    "local_timestamp. With keep_unfit=True, such values are null, and the column _rest has them."
+)
 _VALUES: dict[Any, ValueKind | None] = {None: None, dict: "fields", str: "text", bytes: "bytes"}
 _KEYS: dict[Any, KeyKind | None] = {None: None, str: "text", bytes: "bytes", int: "int"}
 Chunk = RecordColumns[bytes, bytes]
@@ -81,6 +85,7 @@ class Table:
         value: type | None,
         sample: int | None,
         on_error: OnError,
+        keep_unfit: bool,
         on_progress: Callable[[int, int], object] | None,
     ) -> None:
         _check(latest, key, value, sample, on_error)
@@ -101,7 +106,7 @@ class Table:
         self._opened: tuple[TopicRanges, TableLayout] | None = None
         self._newest: list[Chunk] | None = None
         self._unwraps = False
-        self._report = _Report(topic, on_error)
+        self._report = _Report(topic, on_error, keep_unfit=keep_unfit)
 
     def __await__(self) -> Generator[Any, None, Self]:
         return self._open().__await__()
@@ -373,8 +378,8 @@ class Table:
 class _Report:
     """Counts and reports the records that were skipped or did not fit, each once however often the table is read."""
 
-    def __init__(self, topic: str, on_error: OnError) -> None:
-        self._topic, self._on_error = topic, on_error
+    def __init__(self, topic: str, on_error: OnError, *, keep_unfit: bool) -> None:
+        self._topic, self._on_error, self._keep_unfit = topic, on_error, keep_unfit
         self.skipped = self.unfit = 0
         self._logged = 0, 0
         self._first_error: OttlaError | None = None
@@ -386,11 +391,21 @@ class _Report:
         reported = self._reported.get(chunk.partition, -1)
         for error in (each for each in errors if each.offset > reported):
             self.skip(error)
+        if not self._keep_unfit:
+            self._check_fit(chunk.partition, unfit, converter.field_columns)
         for names in (names for offset, names in unfit.items() if offset > reported):
             self.unfit += 1
             self._names.update(name for name in names if name in self._names or len(self._names) < 100)
         self._reported[chunk.partition] = max(reported, chunk.offsets[-1])
         return rows
+
+    def _check_fit(self, partition: int, unfit: Mapping[int, list[str]], columns: Mapping[str, pa.DataType]) -> None:
+        """Raise UndecodableRecord at a value that its column lacks, since sums and filters would miss it."""
+        for offset, name in ((offset, name) for offset, names in unfit.items() for name in names if name in columns):
+            reason = ValueError(f"its field {name!r:.100} does not fit the column's type, {columns[name]!s:.200}")
+            error = UndecodableRecord(self._topic, partition, offset, "value", reason)
+            error.hint = UNFIT_HINT
+            raise error
 
     def skip(self, error: UndecodableRecord) -> None:
         if self._on_error == "raise":

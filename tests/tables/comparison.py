@@ -190,13 +190,15 @@ class Comparison(logging.Handler):
                 self.differences.append(f"{topic} -> {way}: {field.name}: {problem!r:.200}")
 
     def compare_tables(self, topic):
-        table = self.client.table(topic)
+        table = self.client.table(topic, keep_unfit=True)
         frames = {
             "arrow": table.to_arrow(),
             "polars": table.to_polars(),
             "pandas": table.to_pandas(),
-            "latest": self.client.table(topic, latest=True).to_arrow(),
-            "sql": pq.read_table(pa.BufferReader(self.command("sql", f"from {topic}", "-o", "parquet"))),
+            "latest": self.client.table(topic, latest=True, keep_unfit=True).to_arrow(),
+            "sql": pq.read_table(
+                pa.BufferReader(self.command("sql", f"from {topic}", "--keep-unfit", "-o", "parquet"))
+            ),
         }
         for way, frame in frames.items():
             self.duck.register("frame", frame)

@@ -53,7 +53,7 @@ def undecodable(history: History) -> list[tuple[int, int]]:
 
 def check_frames(client: sync.Client, topic: str, history: History, **options: object) -> sync.Table:
     errors: list[ottla.UndecodableRecord] = []
-    table = client.table(topic, value=dict, on_error=errors.append, **options)
+    table = client.table(topic, value=dict, on_error=errors.append, keep_unfit=True, **options)
     arrow = table.to_arrow()
     check(rows_of(arrow), history)
     check(rows_of(arrow, table.to_polars().to_dicts()), history)
@@ -124,7 +124,7 @@ def test_every_reader_agrees_with_a_loop_over_the_records(
     check(parquet_rows(tmp_path), history)
     assert dead == undecodable(history)
     query = f"from {topic} order by _partition, _offset"
-    flags = "--skip-undecodable", "--values", "fields", "--sample", str(SAMPLE)
+    flags = "--skip-undecodable", "--keep-unfit", "--values", "fields", "--sample", str(SAMPLE)
     check(rows_of(pq.read_table(io.BytesIO(sql(servers, capsysbinary, query, *flags, "-o", "parquet")))), history)
     lines = sql(servers, capsysbinary, query, *flags, "--latest", "-o", "jsonl").splitlines()
     check(list(map(parse, lines)), newest(history))

@@ -225,9 +225,12 @@ async def test_asyncio_sends_frames_and_copies_tables(servers: LocalCluster, cli
         schema = pa.schema({"n": pa.int64(), "_offset_": pa.int64()}).set(
             1, pa.field("_offset_", pa.int64(), metadata={"ottla.field": "_offset"})
         )
-        assert await producer.send_table(f"{topic}b", other.table(topic, schema=schema)) == 3
+        assert await producer.send_table(f"{topic}b", other.table(topic, schema=schema, keep_unfit=True)) == 3
     assert await asyncio.to_thread(stored, client, f"{topic}b") == records
-    assert await asyncio.to_thread(lambda: sent(client, f"{topic}c", client.table(topic, schema=schema))) == records
+    assert (
+        await asyncio.to_thread(lambda: sent(client, f"{topic}c", client.table(topic, schema=schema, keep_unfit=True)))
+        == records
+    )
 
 
 @dataclass

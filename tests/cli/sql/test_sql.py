@@ -88,6 +88,7 @@ def test_a_join_with_a_local_file(sql: Sql, tmp_path: Path) -> None:
         ("select name from public.customers", "--latest", [["Bo"], ["Cy"]]),
         ("select name, vip from public.customers", "--latest --merge", [["Bo", None], ["Cy", True]]),
         ("select count(*) from orders join public.customers using (id)", "--latest-of public.customers", [[3]]),
+        ("select p, _rest ->> 'p' is null from exact", "--type p=int32 --keep-unfit", [[None, False]]),
         ("select p from exact", "--type p=decimal(4,2)", [[Decimal("1.10")]]),
         ("select typeof(t.id) from twin t, exact", "--type twin:id=int32", [["INTEGER"]]),
         ("select _key, value from twin", "--keys bytes --values text", [["Nw==", '{"id": 7}']]),
@@ -109,6 +110,7 @@ def test_flags(sql: Sql, query: str, flags: str, expected: list[list[Any]]) -> N
         ("pivot nothing_here on a", "", 3, "ottla topic ls"),
         ("from web-clicks", "", 1, 'quote it: "web-clicks"'),
         ("select nope from orders", "", 1, "--sample all"),
+        ("select sum(p) from exact", "--type p=int32", 1, "--keep-unfit"),
         ("from odd", "-o csv", 1, "--skip-undecodable"),
         ("select count(*) from odd a, odd b", "", 1, "OTTLA-UNDECODABLE"),
         ("from long", "-o parquet", 1, "OTTLA-UNDECODABLE"),
@@ -134,7 +136,7 @@ def test_a_failure_has_its_code_and_no_output(sql: Sql, query: str, flags: str, 
 
 
 def test_skipped_and_unfit_records_are_counted_once(sql: Sql) -> None:
-    done = sql("select count(*) from odd a, odd b", "--sample", "1", "--skip-undecodable")
+    done = sql("select count(*) from odd a, odd b", "--sample", "1", "--skip-undecodable", "--keep-unfit")
     skipped, unfit = done.err.splitlines()
     assert (done.code, done.out.split()[1]) == (0, "16")
     assert "skipped: 1." in skipped

@@ -84,6 +84,17 @@ def test_only_committed_records_are_rows(client, topic):
     assert (numbers(table), table.schema.names[:2]) == ([1], ["n", "_partition"])
 
 
+@pytest.mark.parametrize("on_error", ["raise", "skip"])
+def test_a_value_that_does_not_fit_its_column_fails_the_read(client, topic, on_error):
+    send(client, topic, [{"n": 1, "m": 1}, {"n": 2.5, "m": 2}, {"n": 3, "m": 3}])
+    with pytest.raises(ottla.UndecodableRecord, match=r"offset 1 .* 'n' does not fit the column's type, int64"):
+        numbers(client.table(topic, sample=1, on_error=on_error))
+    assert numbers(client.table(topic, sample=None)) == [1, 2.5, 3]
+    assert client.table(topic, sample=1, columns=["m", "_rest"]).to_arrow()["m"].to_pylist() == [1, 2, 3]
+    kept = client.table(topic, sample=1, keep_unfit=True).to_arrow()
+    assert (kept["n"].to_pylist(), kept["_rest"].to_pylist()) == ([1, None, 3], [None, '{"n":2.5}', None])
+
+
 def test_inference_reads_both_ends_and_a_warning_counts_the_rest(client, topic, caplog):
     send(client, topic, [{"first": 1}, {}, {"middle": 1}, {}, {"last": 1}])
     table = client.table(topic, sample=2)
@@ -159,7 +170,12 @@ def test_a_range_without_records_has_the_columns_of_the_topic(client, topic):
 
 def test_an_edited_frame_is_sent_back_with_its_edits_and_tombstones(client, topic):
     send(client, topic, [{"n": 1}, {"n": "none"}, None, {"n": 2}], keys=[b"a", b"b", b"c", b"d"])
-    frame = client.table(topic, sample=1).to_polars().drop("_headers").with_columns(polars.col("n").fill_null(0))
+    frame = (
+        client.table(topic, sample=1, keep_unfit=True)
+        .to_polars()
+        .drop("_headers")
+        .with_columns(polars.col("n").fill_null(0))
+    )
     with client.producer() as producer:
         producer.send_table(f"{topic}-copy", frame)
         producer.send_table(f"{topic}-copy", duckdb.sql("""select 'e' as id, '{"x":1}'::json as j"""), key="id")
