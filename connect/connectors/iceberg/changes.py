@@ -58,8 +58,6 @@ from .settings import IcebergSettings
 from .state import REFILL, ColumnState, RefillError, TablePosition
 
 REST = "_rest"
-WRITER = "_ottla_record"
-"""The column with ``PARTITION:TIMESTAMP`` of a row's last record, in tables whose rows may be in several partitions."""
 APPEND = 'Set mode = "append".'
 MISTAKEN_KEY_RECORDS = 10
 """If a table's first batch has at least this many records, and all lack a key field, the settings are at fault."""
@@ -92,7 +90,7 @@ class TopicRows:
     effects: list[RowEffect] = field(default_factory=list)
     record_keys: list[bytes | None] = field(default_factory=list)
     is_captured: bool = False  # whether a source has partitioned the records by the table's key
-    has_partitions: bool = False  # whether the topic may have several
+    has_partitions: bool = False  # whether the topic has several
     rounded: dict[str, str] = field(default_factory=dict)  # for a rounded column, the variant with its exact values
     replaces_all: bool = False
     may_rewrite: bool = True  # whether a column may get a type that needs a rewrite of the table
@@ -168,6 +166,16 @@ async def convert_topic(
         result.unfit += misfits(part).values()
     await call(result.round_decimals)
     return result
+
+
+def unordered(topic: str, key: Sequence[str]) -> ConfigError:
+    """Return the error for a topic in which the records for one row may be in several partitions."""
+    return ConfigError(
+        f"the records of {topic} are not partitioned by {', '.join(key)}, so it is unknown which of two records for a "
+        "row is the newer one.",
+        hint="Give the records those fields as their key, in a source with its setting key, and send them to a new "
+        'topic. Or use a topic with one partition, or a new table with mode = "append".',
+    )
 
 
 def _rounded(value: Decimal | None, kind: pa.Decimal128Type) -> Decimal | None:
@@ -327,9 +335,8 @@ class _UpsertConversion:
         result.is_captured = any(run.shape.key for run in runs)
         for name in state.key or ():
             self._complete_key(name)
-        if WRITER in state.names or (result.has_partitions and not self._is_partitioned_by_key(upserts)):
-            writers = pa.array(map("{}:{}".format, result.partitions, result.times_ms), pa.string())
-            result.rows = result.rows.append_column(WRITER, writers)
+        if result.has_partitions and not self._is_partitioned_by_key(upserts):
+            raise unordered(self._topic, state.key or ())
 
     def _is_partitioned_by_key(self, upserts: Sequence[_ConvertedRun]) -> bool:
         """Whether each record has the key of its row, so that all records for one row are in one partition."""

@@ -53,7 +53,7 @@ from ..parquet.evolution import warnings_about
 from ..rows import is_captured_change
 from . import expiry, locations, maintenance
 from .catalog import CatalogAccess, CatalogMissing, address_of, destination_errors, open_catalog
-from .changes import WRITER, TopicRows, convert_topic
+from .changes import TopicRows, convert_topic
 from .commits import commit, commit_position, publish
 from .copies import BRANCH, TableCopy, being_written, published
 from .data_files import FILE_PROPERTIES, DataFiles
@@ -84,10 +84,6 @@ IDLE_MARGIN_S = 5.0
 """A table is idle if it has had no batch for this much longer than a batch may wait."""
 REWRITTEN_BYTES_MAX, REWRITTEN_FILES_MAX = 32 << 20, 32
 """The largest table that is rewritten to give a column a wider type."""
-UNCOMPARED = (
-    f"records do not have the keys of their rows. For deleted rows, and those without a value in {WRITER}, an older "
-    "record of another partition would not be noticed. Give the records the fields in keys as their key."
-)
 PAUSED = "ottla.paused"
 """While this table property is true, the sink commits nothing to the table, so that other programs can change it."""
 _CONFLICTS = (
@@ -317,7 +313,10 @@ class IcebergWriter(TypedSink):
 
     async def _convert(self, table: Table | None, position: TablePosition, partitions: list[Columns]) -> TopicRows:
         known = None if self._client is None else self._client.cluster.known_topic(position.topic)
-        begun = partial(TopicRows, position=position, has_partitions=known is None or len(known.partitions) > 1)
+        # A topic that a transform has named is unknown, so only its records show that it has several partitions.
+        seen = {*position.checkpoints(), *(records.partition for records in partitions)}
+        has_partitions = any(seen) or (known is not None and len(known.partitions) > 1)
+        begun = partial(TopicRows, position=position, has_partitions=has_partitions)
         converted = begun(stored_columns(table), may_rewrite=_may_rewrite(table))
         await convert_topic(self._settings, self.registry, converted, partitions)
         terms = self._settings.partition_by
@@ -414,9 +413,6 @@ class IcebergWriter(TypedSink):
             except _CONFLICTS as error:
                 return f"{type(error).__name__}: {error}"
         self._report(converted, plan)
-        is_added = bool(converted.state.names) and WRITER not in converted.state.names
-        if WRITER in plan.state.names and (is_added or any(effect.deletes for effect in converted.effects)):
-            self._warn(converted.position.topic, UNCOMPARED)
         for term in unapplied_terms(table, plan.state, self._settings.partition_by):
             text = f"there is no partition field for {term}, because partition_by applies only to new tables."
             self._warn(converted.position.topic, text)

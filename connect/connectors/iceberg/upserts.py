@@ -15,10 +15,9 @@ import pyarrow as pa
 import pyarrow.compute as pc
 from pyiceberg.manifest import ManifestEntry
 
-from ottla.client import ConfigError
 from ottla.client.spi.tables import json_text, parse_json
 
-from .changes import REST, WRITER, RowEffect, TopicRows
+from .changes import REST, RowEffect, TopicRows, unordered
 from .data_files import DataFiles
 from .schemas import SchemaPlan, conformed
 
@@ -68,17 +67,8 @@ def _have_order(batch: TopicRows, one: int, other: int) -> bool:
     return batch.partitions[one] == batch.partitions[other] or (key is not None and key == batch.record_keys[other])
 
 
-def _unordered(batch: TopicRows, key: Sequence[str]) -> ConfigError:
-    return ConfigError(
-        f"the records of {batch.position.topic} are not partitioned by {', '.join(key)}, so it is unknown which of two "
-        "records for a row is the newer one.",
-        hint="Give the records those fields as their key, in a source with its setting key, and send them to a new "
-        "topic. Or use a topic with one partition.",
-    )
-
-
-def _reduced(batch: TopicRows, rows: pa.Table, key: Sequence[str]) -> tuple[pa.Table, list[RowEffect], list[int]]:
-    """Merge the rows of each key into one. Returns these rows, their effects, and their indexes in the batch.
+def _reduced(batch: TopicRows, rows: pa.Table, key: Sequence[str]) -> tuple[pa.Table, list[RowEffect]]:
+    """Merge the rows of each key into one. Returns these rows and their effects.
 
     Raises ConfigError if a key has records in different partitions whose order is unknown.
     """
@@ -91,7 +81,7 @@ def _reduced(batch: TopicRows, rows: pa.Table, key: Sequence[str]) -> tuple[pa.T
         effect, earlier = effects[index], last.get(identities[index])
         if earlier is not None and not _have_order(batch, earlier, index):
             if not batch.is_captured:
-                raise _unordered(batch, key)
+                raise unordered(batch.position.topic, key)
             # A key that changes from 2.50 to 2.5 is a tombstone and a row in two partitions. The row came last.
             if effect.deletes and has_spellings:
                 continue
@@ -111,7 +101,7 @@ def _reduced(batch: TopicRows, rows: pa.Table, key: Sequence[str]) -> tuple[pa.T
     kept = _indexes(list(last.values()))
     columns = {name: rows[name].take(_indexes(sources).take(kept)) for name, sources in donors.items()}
     columns[REST] = pa.array(rest, rows[REST].type).take(kept)
-    return _with_columns(rows.take(kept), columns), [effects[index] for index in last.values()], [*last.values()]
+    return _with_columns(rows.take(kept), columns), [effects[index] for index in last.values()]
 
 
 class Upsert:
@@ -119,9 +109,7 @@ class Upsert:
 
     def __init__(self, batch: TopicRows, plan: SchemaPlan) -> None:
         self._batch, self._key = batch, [column.name for column in plan.state.key_columns]
-        self._rows, self._effects, indexes = _reduced(batch, conformed(batch.rows, plan.arrow), self._key)
-        may_be_anywhere = not batch.is_captured and len(batch.position.offsets) > 1
-        self._keyless = {row for row, at in enumerate(indexes) if may_be_anywhere and batch.record_keys[at] is None}
+        self._rows, self._effects = _reduced(batch, conformed(batch.rows, plan.arrow), self._key)
         self._identities = _identities(self._rows, self._key)
         self._keeps_any = any(effect.keeps for effect in self._effects)
         self._applied: set[int] = set()
@@ -145,7 +133,7 @@ class Upsert:
         return not any(pc.is_in(_identities(unfilled(rows), self._key), written).false_count for rows in parts)
 
     def apply(self, files: DataFiles) -> None:
-        """Delete the stored rows that the batch changes, and write the new ones. Raises ConfigError."""
+        """Delete the stored rows that the batch changes, and write the new ones."""
         self._rows = conformed(self._rows, files.plan.arrow)
         deleted: list[pa.Table] = []
         for entry in files.stored if files.plan.replaced else self._within_bounds(files) if len(self._rows) else ():
@@ -195,7 +183,6 @@ class Upsert:
         matches = pc.index_in(_identities(keys, self._key), self._identities).to_pylist() if self._keeps_any else ()
         kept = set[str]().union(*{self._effects[index].keeps for index in matches})
         kept |= {column.name for column in files.plan.state.outgoing.values()}
-        kept |= {WRITER} & files.plan.sources.keys()
         if not kept:
             return keys
         return files.rows_at(
@@ -225,24 +212,11 @@ class Upsert:
         matches = pc.index_in(_identities(stored, self._key), self._identities)
         pairs = zip(matches.drop_null().to_pylist(), pc.indices_nonzero(matches.is_valid()).to_pylist(), strict=True)
         matched = dict(pairs)
-        if not self._keyless.isdisjoint(matched):  # the stored row may be from a later record of another partition
-            raise _unordered(self._batch, self._key)
-        if WRITER in plan.sources:
-            self._check_order(stored, matched)
         updates = {new: old for new, old in matched.items() if not (self._effects[new].deletes or new in self._applied)}
         self._applied.update(updates)
         rows, before = self._rows.take(_indexes([*updates])), stored.take(_indexes([*updates.values()]))
         rows = _with_kept_values(rows, before, [self._effects[index].keeps for index in updates], plan)
         return pa.concat_tables([stored.filter(matches.is_null()), rows])
-
-    def _check_order(self, stored: pa.Table, matched: Mapping[int, int]) -> None:
-        """Raise ConfigError if a stored row is from a record of another partition that is not older than its change."""
-        olds = stored[WRITER].take(_indexes([*matched.values()])).to_pylist()
-        for old, new in zip(olds, self._rows[WRITER].take(_indexes([*matched])).to_pylist(), strict=True):
-            if old is not None:
-                (old_partition, old_ms), (partition, time_ms) = old.split(":"), new.split(":")
-                if old_partition != partition and int(old_ms) >= int(time_ms):
-                    raise _unordered(self._batch, self._key)
 
 
 def _with_kept_values(rows: pa.Table, before: pa.Table, keeps: Sequence[frozenset[str]], plan: SchemaPlan) -> pa.Table:

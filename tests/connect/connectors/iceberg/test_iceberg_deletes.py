@@ -9,6 +9,7 @@ from pyiceberg.manifest import ManifestContent
 from ottla.client import ConfigError
 from ottla.connect import Batch
 from ottla.connect.connectors.iceberg import data_files, maintenance
+from ottla.connect.connectors.iceberg.changes import convert_topic
 from ottla.connect.connectors.iceberg.manifests import live_entries
 from ottla.connect.connectors.iceberg.position_deletes import PositionDeletes
 from ottla.connect.typed_sink import BadRecords
@@ -109,46 +110,42 @@ async def test_random_changes_equal_a_dictionary_and_leave_few_delete_files(lake
     assert sorted(pl.scan_iceberg(lake.table()).select("id", "region", "v").collect().rows()) == expected
 
 
-@pytest.mark.parametrize("keys", [(None, None), ("event 1", "event 2")])
+@pytest.mark.parametrize("keys", [(None, None), ("event 1", "event 2"), (1, {"id": 1})])
 async def test_records_for_one_row_in_two_partitions_are_refused(lake, keys):
     sink = lake.sink(keys=["id"])
     with pytest.raises(ConfigError, match="not partitioned by id"):
         await sink.write(Batch(lake.record({"id": 1}, key, partition=number) for number, key in enumerate(keys)))
 
 
-@pytest.mark.parametrize("mode", ["merge-on-read", "copy-on-write"])
-async def test_an_older_record_of_another_partition_replaces_no_row_in_a_later_batch(lake, mode):
-    older = lake.record({"id": 1, "v": 0}, "event 1")
-    await lake.sink(keys=["id"]).write(lake.batch(*({"id": n, "v": 1} for n in range(100)), key="event 2", partition=1))
-    lake.set_properties({"write.merge.mode": mode})
-    await lake.sink(keys=["id"]).write(lake.batch({"id": 2, "v": 2}, key="event 3", partition=2))
-    with pytest.raises(ConfigError, match="not partitioned by id"):
+@pytest.mark.parametrize("key", [None, "event 1", 2])
+async def test_an_older_record_of_another_partition_brings_no_deleted_row_back(lake, key):
+    older = lake.record({"id": 1}, key)
+    await lake.sink(keys=["id"]).write(lake.batch({"id": 1}, None, key=1, partition=1))
+    with pytest.raises(ConfigError, match="not partitioned by id") as raised:
         await lake.sink(keys=["id"]).write(Batch([older]))
-    assert lake.rows("id", "v")[:3] == [(0, 1), (1, 1), (2, 2)]
+    assert (raised.value.blamed_topic, lake.ids()) == ("t", [])
 
 
-@pytest.mark.parametrize(
-    ("names", "key"), [(["id"], 1), (["id"], {"id": 1}), (["v"], b"a"), (["id", "v"], [1, "a"]), (["v"], "other")]
-)
-async def test_only_records_without_the_keys_of_their_rows_add_a_column(lake, names, key):
-    await lake.sink(keys=names).write(lake.batch({"id": 1, "v": "a"}, key=key))
-    assert ("_ottla_record" in lake.table().schema().column_names) == (key == "other")
+@pytest.mark.parametrize(("names", "key"), [(["id"], 1), (["id"], {"id": 1}), (["v"], b"a"), (["id", "v"], [1, "a"])])
+async def test_records_with_the_keys_of_their_rows_may_be_in_any_partition(lake, names, key):
+    await lake.sink(keys=names).write(lake.batch({"id": 1, "v": "a"}, key=key, partition=1))
+    assert lake.rows("id", "v") == [(1, "a")]
 
 
-async def test_rows_whose_partition_is_unknown_are_reported(lake, caplog):
-    steps = ({"id": 1}, 1, False), ({"id": 2}, "event 1", True), ({"id": 3}, "event 2", False), (None, 1, True)
-    for value, key, warns in steps:
-        caplog.clear()
-        await lake.sink(keys=["id"]).write(lake.batch(value, key=key))
-        assert ("would not be noticed" in caplog.text) == warns
+@pytest.mark.parametrize("mode", ["merge-on-read", "copy-on-write"])
+async def test_a_table_with_the_column_of_an_earlier_release_is_still_written(lake, monkeypatch, mode):
+    async def with_column(*arguments):
+        result = await convert_topic(*arguments)
+        result.rows = result.rows.append_column("_ottla_record", [["0:1"] * len(result.rows)])
+        return result
 
-
-async def test_records_without_keys_may_add_rows_from_any_partition_but_change_none(lake):
-    sink = await filled(lake)
-    await sink.write(lake.batch({"id": 100, "v": 1}, partition=1))
-    with pytest.raises(ConfigError, match="not partitioned by id"):
-        await sink.write(lake.batch({"id": 100, "v": 0}))
-    assert lake.rows("id", "v")[-1] == (100, 1)
+    with monkeypatch.context() as patched:
+        patched.setattr("ottla.connect.connectors.iceberg.sink.convert_topic", with_column)
+        await lake.sink(keys=["id"]).write(lake.batch(*({"id": n, "v": 0} for n in range(100))))
+    lake.set_properties({"write.merge.mode": mode})
+    changes = [({"id": 1, "v": 1}, 1), (None, 2), ({"id": 3}, 3)]
+    await lake.sink(keys=["id"]).write(Batch(lake.record(*each, partition=1) for each in changes))
+    assert lake.rows("id", "v", "_ottla_record")[:4] == [(0, 0, "0:1"), (1, 1, None), (3, 0, None), (4, 0, "0:1")]
 
 
 async def test_a_key_may_come_as_the_text_of_its_number(lake):

@@ -247,7 +247,7 @@ async def test_similar_names_merge_neither_columns_nor_tables(lake):
     row = {"k.1": 0, "id": 1, "ID": 2, "a.b": 3, "a b": 4, "a_b": 5, "a_x20b": 6, "_rest": 7}
     await sink.write(lake.batch(row))
     await sink.write(lake.batch({"k.1": 0, "a": {"b": 8}}))
-    assert list(lake.table().scan().to_arrow().to_pylist()[0].values()) == [*range(8), {"b": 8}, None, "0:1001"]
+    assert list(lake.table().scan().to_arrow().to_pylist()[0].values()) == [*range(8), {"b": 8}, None]
     topics = "s.users", "s.Users", "s.a.b", "s.a_b"
     await sink.write(Batch(lake.record({"k.1": 0, "id": topic}, topic=topic) for topic in topics))
     assert [lake.ids(topic) for topic in topics] == [[topic] for topic in topics]
