@@ -49,6 +49,8 @@ class TableDefinition:
             and bool(before)
         )
         may_rekey = is_rekeyed and self._may_alter and (is_new or not self._renamed(run, facts))
+        if _is_from_debezium(run):  # it declares no types by which a missing key column could be added
+            may_rekey = may_rekey and all(map(self.table.column, shape.key))
         if is_rekeyed and not (may_rekey and await self._database.is_empty(self.table)):
             await self._rename_key(run, facts)
             is_rekeyed = False
@@ -67,41 +69,42 @@ class TableDefinition:
         topic, columns = run.records.topic, _event_columns(run)
         for name, following in pairwise([*columns, ""]):
             if name in run.shape.key:
-                if _has_moved(facts, topic, name, columns[: columns.index(name)]):
-                    self._warn_of_replacement(topic, name, "has moved in the source")
+                if facts.get(Fact.NEXT_COLUMN, topic, name) in set(map(_crc, columns[: columns.index(name)])):
+                    self._warn(
+                        f"{self.table.name}.{name} has moved in the source. If the source has instead dropped it and "
+                        "added a column with other values, the stored rows have wrong keys. In that case, "
+                        + NEW_SNAPSHOT.format(topic)
+                    )
                 facts.put(Fact.NEXT_COLUMN, (topic, name), _crc(following))
-
-    def _warn_of_replacement(self, topic: str, name: str, change: str) -> None:
-        self._warn(
-            f"{self.table.name}.{name} {change}. If the source has instead dropped it and added a column with other "
-            f"values, the stored rows have wrong keys. In that case, {NEW_SNAPSHOT.format(topic)}"
-        )
 
     def _renamed(self, run: RecordRun, facts: Facts) -> list[tuple[str, str]]:
         """Return the old and new names of key columns if renames alone explain the new key, and otherwise []."""
+        if _is_from_debezium(run):  # its events do not tell a renamed column from a replaced one
+            return []
         before = facts.key(run.records.topic)
         renamed = [(old, new) for old, new in zip(before, run.shape.key, strict=False) if old != new]
         first_row = named_key(next(filter(None, run.records.values), None))
         present = {*run.shape.types, *dict(run.shape.schema_types), *first_row}
         is_renamed = all(old not in present and self.table.column(new) is None for old, new in renamed)
-        is_renamed &= not any(_is_replaced(run, facts, old, new) for old, new in renamed)
         return renamed if is_renamed and len(before) == len(run.shape.key) else []
 
     async def _rename_key(self, run: RecordRun, facts: Facts) -> None:
         """Rename the key columns as the source did. Raises TableError if the key change cannot be applied that way."""
-        topic, is_debezium = run.records.topic, run.shape.has_named_key and run.shape.table is None
+        topic = run.records.topic
         before, names, renamed = facts.key(topic), run.shape.key, self._renamed(run, facts)
         if not self._may_alter or not renamed:
             hint = f"Change the primary key of {self.table.name}" + ("." if self._may_alter else f", {ADD_COLUMNS}")
-            if is_debezium:
-                hint += f" If its rows lack the new key's values: {NEW_SNAPSHOT.format(topic)}"
+            if _is_from_debezium(run):
+                hint = (
+                    f"If the rows of {self.table.name} have the new key's values, change its primary key. If the "
+                    "source has only renamed a column, and the sink had written all earlier events, rename it there "
+                    f"too. Otherwise, {NEW_SNAPSHOT.format(topic)}"
+                )
             problem = f"the key of {topic} has changed from {', '.join(before)} to {', '.join(names)}."
             raise TableError(problem, hint=hint)
         for old, new in renamed:
             self._altering(f"renames {self.table.name}.{old} to {new}")
             await self._database.rename_column(self.table, old, new)
-            if is_debezium:
-                self._warn_of_replacement(topic, old, f"is taken as renamed to {new}")
         await self._reload()
 
     async def follow_types(self, run: RecordRun) -> None:
@@ -182,25 +185,15 @@ def _crc(text: str) -> int:
     return zlib.crc32(text.encode())
 
 
+def _is_from_debezium(run: RecordRun) -> bool:
+    return run.shape.has_named_key and run.shape.table is None
+
+
 def _event_columns(run: RecordRun) -> list[str]:
     """Return the columns of an event of Debezium itself in the source's order, or [] for other records."""
-    if not run.shape.has_named_key or run.shape.table is not None:
+    if not _is_from_debezium(run):
         return []
     return [*dict(run.shape.schema_types)] or [*named_key(next(filter(None, run.records.values), None))]
-
-
-def _is_replaced(run: RecordRun, facts: Facts, old: str, new: str) -> bool:
-    """Whether Debezium's key column ``new`` is not ``old`` renamed: it has another type, or a later place."""
-    topic, columns = run.records.topic, _event_columns(run)
-    if new not in columns:
-        return False
-    kind = dict(run.shape.schema_types).get(new)
-    has_other_type = kind is not None and facts.get(Fact.EVENT_TYPE, topic, old) not in (None, _crc(kind))
-    return has_other_type or _has_moved(facts, topic, old, columns[: columns.index(new)])
-
-
-def _has_moved(facts: Facts, topic: str, name: str, preceding: Iterable[str]) -> bool:
-    return facts.get(Fact.NEXT_COLUMN, topic, name) in set(map(_crc, preceding))
 
 
 def declared_type(database: Database, run: RecordRun, name: str) -> str:

@@ -236,12 +236,10 @@ def test_a_search_index_gets_whole_rows():
 
 
 @pytest.mark.parametrize("op", ["u", "d"])
-async def test_a_new_key_column_is_a_rename_only_if_the_old_one_is_gone(lite, op):
+async def test_a_new_key_column_beside_the_old_one_holds_the_topic(lite, op):
     await lite.write(*records(keyed("c", id=1)), **EVENTS)
     with pytest.raises(DestinationError, match="has changed from id to new"):
         await lite.write(record(keyed(op, new=7)[0], keyed(op, id=1, new=7)[1]), **EVENTS)
-    await lite.write(*records(keyed("c", id=2), keyed(op, new=2)), **EVENTS)
-    assert await lite.rows("new") == [(1,), (2,)][: 1 + (op == "u")]
 
 
 def scaled(op, digits, scale):
@@ -266,21 +264,19 @@ async def test_a_deletion_stops_if_an_equal_key_may_be_in_another_partition(sink
 
 
 @pytest.mark.parametrize("op", ["u", "d"])
-@pytest.mark.parametrize(
-    ("columns", "is_renamed"),
-    [({"new": INTEGER, "v": INTEGER}, True), ({"v": INTEGER, "new": INTEGER}, False), ({"new": TEXT}, False)],
-)
-async def test_a_replaced_key_column_is_not_taken_for_a_renamed_one(lite, caplog, op, columns, is_renamed):
-    await lite.write(*records(event("c", 1, 5)), **EVENTS)
-    row = {name: 7 if kind == INTEGER else "x" for name, kind in columns.items()}
-    key = {"schema": struct(new=columns["new"]), "payload": {"new": row["new"]}}
-    changed = record(key, keyed(op, **row)[1] | {"schema": struct(after=struct(**columns))})
-    if is_renamed:
-        await lite.write(changed, **EVENTS)
-        assert "things.id is taken as renamed to new" in caplog.text
-    else:
-        with pytest.raises(DestinationError, match=r"(?s)has changed from id to new.*take a snapshot"):
-            await lite.write(changed, **EVENTS)
+@pytest.mark.parametrize("is_empty", [False, True])
+async def test_a_key_column_with_a_new_name_holds_the_topic_until_the_copy_has_that_name(copy, op, is_empty):
+    await copy.write(*records(keyed("c", id=1), *[keyed("d", id=1)] * is_empty), **EVENTS)
+    ends = dict(copy.ends)
+    with pytest.raises(DestinationError, match=r"(?s)has changed from id to new.*rename it.*take a snapshot"):
+        await copy.write(*records(keyed(op, new=1)), **EVENTS)
+    await copy.sql("ALTER TABLE things RENAME COLUMN id TO new")
+    copy.ends = dict(ends)
+    with pytest.raises((DestinationError, BadRecords)):  # an earlier event, which the sink had not written
+        await copy.write(*records(keyed(op, id=1)), **EVENTS)
+    copy.ends = ends
+    await copy.write(*records(keyed(op, new=1)), **EVENTS)
+    assert await copy.rows("new") == [(1,)] * (op == "u")
 
 
 async def test_a_key_column_that_may_be_replaced_under_its_name_is_reported_once(lite, caplog):

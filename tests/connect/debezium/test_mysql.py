@@ -209,6 +209,8 @@ def test_the_copies_follow_migrations_or_the_guides_remedy_works(reader):
     wait_until(lambda: "reports holds the topic mysql.shop.typed" in log.read_text())
     mysql(reader, "ALTER TABLE orders RENAME COLUMN id TO number; UPDATE orders SET total = 5 WHERE number = 1")
     wait_until(lambda: "ottla connect resolve lake -t mysql.shop.orders --to end" in log.read_text())
+    wait_until(lambda: "reports holds the topic mysql.shop.orders" in log.read_text())
+    reader.enter('psql "$REPORTS_URL" -c "ALTER TABLE orders RENAME COLUMN id TO number"')
     reader.running.pop()
     sinks.terminate()
     sinks.wait()
