@@ -14,7 +14,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [soak, test-nightly, test-covered, test-delayed, test-clients, test-bugs, test-faults]
+        target: [soak, test-nightly, test-covered, test-delayed, test-clients, test-bugs, test-faults, test-postgres]
     runs-on: ubuntu-latest
     timeout-minutes: 180
     steps:

@@ -19,14 +19,14 @@ from ottla.client.schemas.labelled import Labelled
 from ottla.client.schemas.readable import Readable
 from ottla.client.schemas.topic_formats import TopicFormats
 from ottla.client.spi.schemas import SchemaCache
-from ottla.connect import Bad, DestinationError
+from ottla.connect import DestinationError
 from ottla.connect.configuration import check_connector
 from ottla.connect.connectors.dlt import DltSink
 from ottla.connect.connectors.singer import SingerTarget
 from ottla.connect.connectors.sqlite import SqliteSink
 from ottla.connect.connectors.tables.records import runs_of
 from ottla.connect.model import Batch, Columns
-from ottla.connect.typed_sink import decoded
+from ottla.connect.typed_sink import BadRecords, decoded
 from ottla.protocol.schemas import prefix_of
 from tests.client.time_limit import limited
 from tests.connect.tasks.harness import client, drain, name, send, servers
@@ -166,7 +166,7 @@ async def test_dlt_and_singer_get_dates_and_refuse_a_placeholder(client, name, s
     )
     whole, partial = Batch.of(await decoded([given], SchemaCache(client.cluster), sink()))
     assert json.loads([*sink().describe(Batch([whole]))][-1])["record"] == {"day": "1970-01-02", "note": "a"}
-    with pytest.raises(Bad, match="lacks the unchanged columns"):
+    with pytest.raises(BadRecords, match="lacks the unchanged columns"):
         list(sink().describe(Batch([partial])))
 
 
