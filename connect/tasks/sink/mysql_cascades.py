@@ -86,7 +86,7 @@ class MySqlCascades:
         """Raise a DestinationError that blames a topic."""
         for records in batch.columns:
             source = self._sources.get(records.topic) or await self._source_of(records)
-            if source is not None and source.connector in ("mysql", "mariadb"):
+            if source is not None and source.name and source.connector in ("mysql", "mariadb"):  # Debezium sets both
                 with blaming(records.topic, DestinationError):
                     await self._check(source)
 
