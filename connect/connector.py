@@ -266,6 +266,10 @@ class Sink(Connector):
         """
         return ()
 
+    def applies_events(self) -> bool:
+        """Whether the sink makes copies of tables from Debezium's events, for which it needs all of them."""
+        return False
+
     def checks_cascades(self) -> bool:
         """Whether the task must hold Debezium's topic of a MySQL table whose foreign keys cascade."""
         return False

@@ -206,10 +206,11 @@ class IcebergWriter(TypedSink):
     def record_form(self) -> Form:
         return "shown" if not self.decodes_values else "events" if self._settings.format == "debezium" else "rows"
 
+    def applies_events(self) -> bool:
+        return self._settings.format == "debezium" and not self.only_appends
+
     def checks_cascades(self) -> bool:
-        return (
-            self._settings.format == "debezium" and self._settings.mysql_cascades == "refuse" and not self.only_appends
-        )
+        return self.applies_events() and self._settings.mysql_cascades == "refuse"
 
     def replaces_row(self, record: Record) -> bool:
         has_key = bool(self._settings.keys) or self._settings.format == "debezium" or is_captured_change(record)
@@ -446,6 +447,12 @@ class IcebergWriter(TypedSink):
             files.write(conformed(converted.rows, plan.arrow))
         else:
             upsert.apply(files)
+            if upsert.incomplete and self.errors_tolerance != "all":
+                raise ConfigError(
+                    f"{upsert.incomplete} updates in {topic} lack unchanged columns, and the table has no such rows.",
+                    hint='Give the source\'s table REPLICA IDENTITY FULL. Then set errors.tolerance = "all", with '
+                    "which these columns are null, and let the source copy the table again.",
+                )
         table = commit(files, converted.position, merges_manifests=self._maintains(table))
         if changes := _schema_changes(before, plan.schema):
             log.info("%s changes the columns of %s: %s.", self.connector_name, name_of(table), changes)

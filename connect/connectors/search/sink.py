@@ -90,8 +90,11 @@ class SearchSink(Sink):
         if hasattr(self, "_session"):
             await self._session.close()
 
+    def applies_events(self) -> bool:
+        return self.format == "debezium"
+
     def checks_cascades(self) -> bool:
-        return self.format == "debezium" and self.mysql_cascades == "refuse"
+        return self.applies_events() and self.mysql_cascades == "refuse"
 
     def replaces_row(self, record: Record) -> bool:
         return self.format == "debezium" or is_captured_change(record)

@@ -111,8 +111,11 @@ class TableSink(Sink):
     def describe(self, batch: Batch) -> Iterable[str]:
         return described(batch, self.table)
 
+    def applies_events(self) -> bool:
+        return self.format == "debezium"
+
     def checks_cascades(self) -> bool:
-        return self.format == "debezium" and self.mysql_cascades == "refuse"
+        return self.applies_events() and self.mysql_cascades == "refuse"
 
     def replaces_row(self, record: Record) -> bool:
         return True

@@ -242,6 +242,12 @@ class TableWrite:
         for run in runs:
             for topic in self._topics(run) if run.shape.table else ():
                 facts.put(Fact.ORIGIN, (*run.shape.origin, topic), 1)
+        sources = sorted({f"{about[1]}.{about[2]}" for about in facts.all(Fact.ORIGIN) if about[2]})
+        if len(sources) > 1 and "{table}" in self._sink.table:
+            raise TableError(
+                f"{' and '.join(sources)} would both be copied to {self.name}, where equal keys replace each other.",
+                hint='Set table = "{schema}.{table}". To merge them, give them a sink that names the table itself.',
+            )
         for run in advance_generations(facts, runs):
             await self._truncate(run, earlier)
         kept: list[RecordRun] = []

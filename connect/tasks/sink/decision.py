@@ -126,6 +126,7 @@ class Traits(NamedTuple):
 
     strategy: Strategy
     follows_recreated_topics: bool = False
+    needs_all_records: bool = False
 
 
 class Facts(NamedTuple):
@@ -206,7 +207,7 @@ def _by_group(facts: Facts) -> Decision | None:
 def _without_checkpoint(facts: Facts) -> Decision:
     traits, _, log, commit, _ = facts
     if commit.offset is None:
-        return Decision(Rule.NEW, 0 if log.is_added else log.start)
+        return Decision(Rule.NEW, 0 if log.is_added or traits.needs_all_records else log.start)
     if commit.written is not None and traits.strategy is Strategy.STORED_CHECKPOINT:
         return Decision(Rule.SHORTENED if log.start else Rule.LOST, log.start, commit.written)
     return Decision(Rule.GROUP, commit.offset)

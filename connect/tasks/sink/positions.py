@@ -113,7 +113,7 @@ class SinkPositions:
         self, sink: Sink, cluster: SinkCluster, transforms: object = None, completed_hint: Callable[[str], str] = str
     ) -> None:
         self._sink, self._cluster = sink, cluster
-        self._traits = Traits(strategy_of(sink), sink.follows_recreated_topics)
+        self._traits = Traits(strategy_of(sink), sink.follows_recreated_topics, sink.applies_events())
         self._has_ids = self._traits.strategy is Strategy.RECORD_IDS
         self.is_stored = self._traits.strategy is Strategy.STORED_CHECKPOINT
         self._completed_hint, identity = completed_hint, sink.destination_identity()

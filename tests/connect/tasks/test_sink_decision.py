@@ -98,6 +98,7 @@ CASES = [
     (Rule.UNKNOWN_OWNER, 10, facts(at(50, owner=""), own=at(0, transforms="mask"))),
     (Rule.CHECKPOINT, 50, facts(at(50, owner=""), Commit(adopt="id"), own=at(0, transforms="mask"))),
     (Rule.NEW, 10, facts()),
+    (Rule.DELETED, 10, facts(traits=STORES._replace(needs_all_records=True))),
     (Rule.LOST, 0, facts(None, committed(50, 50), start=0)),
     (Rule.SHORTENED, 10, facts(None, committed(50, 50))),
     (Rule.SHORTENED, 10, facts(at(LOST), committed(50, 50))),

@@ -323,3 +323,15 @@ async def test_a_missing_map_of_objects_stays_null(lake):
     lake.catalog.create_table("default.t", pa.schema({"id": pa.int64(), "m": prices}))
     await lake.sink(keys=["id"]).write(lake.batch({"id": 1, "m": {"k": {"a": 1}}}, {"id": 2, "m": {}}, {"id": 3}))
     assert lake.rows("id", "m") == [(1, [("k", {"a": 1})]), (2, []), (3, None)]
+
+
+async def test_a_partial_update_without_its_row_writes_no_null(lake):
+    sink = lake.sink()
+    await sink.write(lake.batch({"id": 1, "v": "large"}, key=1, headers=PLAIN))
+    moved = lake.batch({"id": 2}, key=2, headers=PLAIN)
+    with pytest.raises(ConfigError, match="lack unchanged columns"):
+        await sink.write(moved)
+    assert lake.rows("id", "v") == [(1, "large")]
+    sink.errors_tolerance = "all"
+    await sink.write(moved)
+    assert lake.rows("id", "v") == [(1, "large"), (2, None)]

@@ -71,3 +71,12 @@ async def test_views_and_virtual_tables_are_not_supported(lite, statement):
     await lite.sql(f"CREATE {statement}")
     with pytest.raises(DestinationError, match="does not support"):
         await lite.write(person(1, "a"))
+
+
+@limited
+async def test_two_source_tables_do_not_get_one_copy_by_their_names(copy):
+    settings = {"table": "{table}", "create": True}
+    await copy.write(person(1, "Ann", schema="eu"), **settings)
+    with pytest.raises(DestinationError, match=r"eu\.things and us\.things would both"):
+        await copy.write(person(1, "Bob", schema="us", topic="us"), **settings)
+    assert await copy.rows() == [(1, "Ann")]
