@@ -89,6 +89,7 @@ class _Target(NamedTuple):
     dialect: str
     decimals: Decimals | None
     declares_table: bool
+    same_types: bool
     origin: tuple[str, str] = ("", "")  # the schema and table to declare, if an event has named them
 
 
@@ -99,17 +100,19 @@ def unwrap(
     decimals: Decimals | None = None,
     *,
     declares_table: bool = False,
+    same_types: bool = False,
     bad: dict[int, str] | None = None,
 ) -> Columns:
     """Convert change events and tombstones to rows. Raises Undetermined if a column's encoding is unknown.
 
     ``columns`` has the declared types of the destination's columns in its ``dialect``, such as ``numeric(10,2)``.
+    Only with ``same_types`` do they give the unit of a time or the scale of a decimal whose event has no types.
     ``decimals`` says how to read a decimal such as ``"1234"``, which could be digits or base64, if the record does not
     say. The types of an event's schema go into the header ``ottla.types``, or with ``declares_table`` ``ottla.table``.
 
     An invalid event is left out, and its reason is added to ``bad`` by its index. Without ``bad``, raises InvalidEvent.
     """
-    reader = _EventReader(_Target(tuple(columns.items()), dialect, decimals, declares_table))
+    reader = _EventReader(_Target(tuple(columns.items()), dialect, decimals, declares_table, same_types))
     keys, values, headers = list(records.keys), list(records.values), list(records.headers)
     for index, key in enumerate(keys):
         try:
@@ -183,6 +186,7 @@ class _ColumnReader:
             declared_encoding(self._sent[name], "postgresql", decimals) if name in self._sent else None,
             self._embedded.get(name),
             declared_encoding(self._wanted[name], dialect, decimals) if name in self._wanted else None,
+            same_types=self._target.same_types,
         )
         if encoding.name == "json" and not encoding.is_array:
             self.json_columns = self.json_columns | {name}  # other threads may be reading it

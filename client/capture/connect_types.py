@@ -1,7 +1,8 @@
 """Converts the values of Kafka Connect's and Debezium's types to those of rows. ``change_events`` reads whole events.
 
 Debezium writes times and decimals as integers and bytes, so a value can be read only with the type of its column. That
-comes from the header ``ottla.table``, else from the schema in the record, else from the destination's column.
+comes from the header ``ottla.table``, else from the schema in the record, else from the destination's column. That
+column gives a unit or a scale only if the user has confirmed that it has exactly the source's type.
 """
 
 import re
@@ -68,6 +69,13 @@ class Undetermined(Exception):
     """A value cannot be decoded, because its column's encoding is unknown, ambiguous or unsupported."""
 
 
+def _unknown_size(what: str, size: str) -> Undetermined:
+    return Undetermined(
+        f"is {what}. If the destination's columns declare exactly the source's {size}, set same_types = true. "
+        "Otherwise let the source send types, as with schemas.enable=true, and take a new snapshot into a new topic."
+    )
+
+
 class ConnectSchema(msgspec.Struct, omit_defaults=True):
     """A schema of Kafka Connect, as its JsonConverter writes it."""
 
@@ -85,10 +93,13 @@ class ConnectSchema(msgspec.Struct, omit_defaults=True):
 
 
 def column_encoding(
-    sent: ColumnEncoding | None, embedded: ColumnEncoding | None, wanted: ColumnEncoding | None
+    sent: ColumnEncoding | None, embedded: ColumnEncoding | None, wanted: ColumnEncoding | None, *, same_types: bool
 ) -> ColumnEncoding:
     """Choose among a column's encodings by the header ``ottla.table``, the record's schema, and the destination."""
     known = sent or embedded
+    if known is None and wanted is not None and not same_types:
+        may_be_scaled = wanted.name == "decimal" and wanted.decimals in (None, "precise")
+        return wanted._replace(size=None) if may_be_scaled or wanted.name in ("time", "timestamp") else wanted
     if known is None or wanted is None:
         return known or wanted or ColumnEncoding("untyped")
     if sent is None and (known.name, wanted.name) in REFINED:
@@ -363,7 +374,7 @@ def _decimal(value: Any, encoding: ColumnEncoding) -> str:
         if scale is None or scale <= 0:  # otherwise the digits would have a decimal point
             raise Undetermined(f"has {value!r:.60}, which may be digits or base64. Set decimals as in the source.")
     if scale is None:
-        raise Undetermined("is a decimal of unknown scale. Give the destination's column the source's scale.")
+        raise _unknown_size("a decimal of unknown scale", "scales")
     return _scaled(value, scale)
 
 
@@ -414,7 +425,7 @@ def _date(value: Any, _: ColumnEncoding) -> str:
 
 def _nanoseconds(value: Any, encoding: ColumnEncoding) -> int:
     if encoding.size is None:
-        raise Undetermined("is a time of unknown unit. Give the destination's column the source's precision.")
+        raise _unknown_size("a time of unknown unit", "precisions")
     return int(_checked(value, int)) * encoding.size
 
 

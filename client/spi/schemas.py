@@ -4,6 +4,7 @@ from ..schemas.codec import BoundCodec, KnownSchema, RecordFormatCodec, SchemaCa
 from ..schemas.from_json import JsonWriter, newest_writer
 from ..tables.connect_format import with_tombstones
 from ..tables.json_records import ADDED_HEADERS, Form, as_json, learn_schemas
+from ..tables.json_schema_format import text_types
 
 __all__ = [
     "ADDED_HEADERS",
@@ -18,5 +19,6 @@ __all__ = [
     "newest_writer",
     "record_format",
     "schema_ids",
+    "text_types",
     "with_tombstones",
 ]

@@ -1,26 +1,38 @@
 """Derives a table's column types from a JSON Schema. Types that the schema does not fix are inferred."""
 
 import json
-from collections.abc import Callable
+import re
+from collections.abc import Callable, Mapping
 from functools import reduce
 from typing import Any
 from urllib.parse import unquote
 
+import msgspec
 from msgspec.structs import replace
 
+from ottla.log.batch.batch_format import Header
+
 from ..capture.connect_types import ConnectSchema
+from ..capture.number_types import TYPES
 from ..schemas.codec import KnownSchema
 from . import field_types as types
 from .connect_format import connect_format
+from .database_format import postgres_name
 from .field_types import FieldType
 from .parsing import parser
 from .value_format import ValueFormat
 from .values import parse_json
 
 _TYPES = {"boolean": types.BOOL, "integer": types.INT64, "number": types.FLOAT64, "string": types.STRING}
-_FORMATS = {"date": types.DATE, "uuid": types.UUID_TYPE, "decimal": types.OPEN_DECIMAL}
+_FORMATS = {
+    "date": types.DATE,
+    "uuid": types.UUID_TYPE,
+    "decimal": types.OPEN_DECIMAL,
+    "singer.decimal": types.OPEN_DECIMAL,
+}
 _FORMATS["date-time"] = replace(types.TIMESTAMP, is_open=True)
 """The format ``time`` stays text, since it has an offset from UTC, which no Arrow type for times of day has."""
+_LOCAL = re.compile(r"\d{4}-\d\d-\d\d[T ][\d:.]+")
 _CONNECT_TYPES = {"object": "struct", "float32": "float", "float64": "double", "number": "double", "integer": "int64"}
 
 
@@ -34,6 +46,26 @@ def json_schema_format(schema: KnownSchema) -> ValueFormat:
     return ValueFormat(
         declared, parse_json if parse is None else lambda data: parse(parse_json(data)), is_verbatim=True
     )
+
+
+def text_types(schema: Any) -> Callable[[Mapping[str, Any]], tuple[Header, ...]]:
+    """Return a function that gives a row the header ``ottla.types``, for its dates, timestamps and decimals.
+
+    JSON has these only as text. ``schema`` is the JSON Schema of the rows. An invalid one declares nothing.
+    """
+    try:
+        fields = _type(schema, {"": schema}, "", (("", ""),)).fields
+    except TypeError, AttributeError, RecursionError:
+        fields = ()
+    declared = {name: postgres_name(kind) for name, kind in fields if kind.kind in ("date", "timestamp", "decimal")}
+    zoned = [name for name, kind in fields if kind.kind == "timestamp"]
+
+    def headers(row: Mapping[str, Any]) -> tuple[Header, ...]:
+        local = [name for name in zoned if type(text := row.get(name)) is str and _LOCAL.fullmatch(text)]
+        found = declared | dict.fromkeys(local, postgres_name(types.LOCAL_TIMESTAMP))
+        return ((TYPES, msgspec.json.encode(found)),) if found else ()
+
+    return headers
 
 
 def _connect_schema(schema: dict[str, Any], field: str = "") -> ConnectSchema:

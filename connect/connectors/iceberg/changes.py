@@ -50,7 +50,7 @@ from ..tables.records import (
     text_of,
     with_binary_integer,
 )
-from ..tables.state import Fact, Facts, advance_generations, current, unordered_deletion
+from ..tables.state import Fact, Facts, advance_generations, ambiguous_deletions, current, unordered_deletion
 from .legacy import has_undeclared_fields
 from .migrations import by_declared_columns, digest, is_outdated, migrated
 from .schemas import conformed, keeps_files
@@ -290,10 +290,19 @@ class _UpsertConversion:
         self._check_one_table(facts)
         if problem := unordered_deletion(facts, runs, 0):
             raise RefillError(problem, hint=REFILL)
+        runs = [rest for run in runs if (rest := self._unambiguous(facts, run)).records.offsets]
         result.position = replace(result.position, facts=list(facts.known.items()))
         kept = [rest for run in runs if (rest := current(facts, run))]
         result.skipped["superseded"] = _row_count(runs) - _row_count(kept)
         return kept
+
+    def _unambiguous(self, facts: Facts, run: RecordRun) -> RecordRun:
+        """Return a run without the tombstones that may delete another row, and mark those as bad."""
+        if not (bad := ambiguous_deletions(facts, run)):
+            return run
+        records = run.records
+        self._result.bad |= {(records.partition, records.offsets[index]): reason for index, reason in bad.items()}
+        return run._replace(records=filter_records(records, [index not in bad for index in range(len(records.keys))]))
 
     def _check_one_table(self, facts: Facts) -> None:
         origins = [origin for origin in facts.all(Fact.GENERATION) if origin != (DEBEZIUM, "", "")]
@@ -313,7 +322,8 @@ class _UpsertConversion:
         """
         state = self._result.state
         named = [run.shape.key for run in runs if run.shape.key and _shows_key(run)]
-        given = () if self._result.position.facts and state.key else tuple(self._settings.keys)
+        is_captured = any(kind != Fact.BINARY_KEYS for (kind, _), _ in self._result.position.facts)
+        given = () if is_captured and state.key else tuple(self._settings.keys)
         key = named[-1] if named else given or state.key
         for other in named if is_empty else (*named, state.key):
             if key and other and set(other) != set(key):

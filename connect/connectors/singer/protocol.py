@@ -22,11 +22,12 @@ import msgspec
 from ottla.client import ConfigError
 from ottla.client.capture.captured_tables import CapturedTable
 from ottla.client.capture.table_headers import TableHeader
+from ottla.client.spi.schemas import text_types
 from ottla.common.text_files import NotText, read_text
 
 from ...capture.retention import SHARED
 from ...connector import Sink, Source
-from ...model import Bad, Position, Record
+from ...model import Bad, Headers, Position, Record
 from ...tasks.encoding import exact_number
 from ...typed_sink import BadRecords
 from ..envelopes import check_whole
@@ -188,6 +189,7 @@ async def _items(
 ) -> AsyncGenerator[Record | Bad | Position]:
     # Complexity: a flat table with one case for each type of Singer message.
     keys: dict[str, list[str]] = {}
+    types: defaultdict[str, Callable[[dict[str, Any]], Headers]] = defaultdict(lambda: text_types({}))
     unknown: set[str] = set()
     topics = _Topics(topic)
     assert program.process.stdout is not None
@@ -202,13 +204,14 @@ async def _items(
         if kind == "SCHEMA":
             names = message.get("key_properties") or []
             keys[str(stream)] = [names] if isinstance(names, str) else names
+            types[str(stream)] = text_types(message.get("schema"))
             await declare(str(stream), named, keys[str(stream)])
         elif kind == "STATE" and not reason and "value" in message:
             if (value := _position_of(message["value"])) != state:
                 state = value
                 yield Position(state)
         elif kind == "RECORD" and named and not reason and isinstance(message.get("record"), dict):
-            yield _record(named, message["record"], keys.get(str(stream), []))
+            yield _record(named, message["record"], keys.get(str(stream), []), types[str(stream)](message["record"]))
         elif kind == "BATCH":
             raise ConfigError("the tap writes BATCH messages.", hint="Remove batch_config from its settings.")
         elif kind == "RECORD" or reason:  # dlt.tap sets ottla.error
@@ -276,9 +279,9 @@ def _message(line: bytes) -> tuple[dict[str, Any], str]:
             return {}, f"the message is no JSON: {error}"
 
 
-def _record(topic: str, row: dict[str, Any], keys: list[str]) -> Record:
+def _record(topic: str, row: dict[str, Any], keys: list[str], headers: Headers) -> Record:
     values = [None if row.get(name) is None else _key_text(row[name]) for name in keys]
-    return Record(topic, row, key_of(values) if any(value is not None for value in values) else None)
+    return Record(topic, row, key_of(values) if any(value is not None for value in values) else None, headers)
 
 
 def _key_text(value: Any) -> str:

@@ -211,11 +211,13 @@ def _schema_types(header: bytes) -> Iterator[tuple[str, str]]:
             yield name, declared
 
 
-def unwrapped(run: RecordRun, types: Mapping[str, str], dialect: str, decimals: Decimals | None) -> Iterator[RecordRun]:
+def unwrapped(
+    run: RecordRun, types: Mapping[str, str], dialect: str, decimals: Decimals | None, *, same_types: bool
+) -> Iterator[RecordRun]:
     """Convert Debezium events to runs of rows. ``types`` are the destination's column types. Raises RecordError."""
     try:
         with needing_types(run.records.topic):
-            rows = unwrap(run.records, types, dialect, decimals)
+            rows = unwrap(run.records, types, dialect, decimals, same_types=same_types)
     except InvalidEvent as error:
         raise RecordError(run.records, error.index, str(error)) from None
     for shape, records in runs_of(rows):
@@ -289,6 +291,16 @@ def with_binary_integer(key: bytes) -> bytes:
     return b"%d" % int.from_bytes(key, signed=True) if is_binary else key
 
 
+def binary_key_sizes(records: Columns) -> set[int]:
+    """Return the sizes of the keys that are unmistakably those of Kafka's IntegerSerializer or LongSerializer."""
+    # No text begins with these bytes, but every integer with up to eight digits does.
+    sizes = {len(key) for key in records.keys if key and not 9 <= key[0] < 255}
+    key, value = next(filter(all, zip(records.keys, records.values, strict=True)), (None, None))
+    if key and value and len(key) in (4, 8) and b"%d" % int.from_bytes(key) in value:
+        sizes.add(len(key))
+    return sizes & {4, 8}
+
+
 def listed_key(key: bytes | None, count: int) -> list[str] | None:
     """Split a key such as ``["de", 7]`` into strings. Returns None unless it is a JSON list of ``count`` values."""
     try:
@@ -311,7 +323,7 @@ def key_order(names: Sequence[str], samples: Iterable[tuple[list[str], RawRow]],
             equal = {name for name in names if name in row and text_of(row[name]) in forms}
             if equal:
                 candidates[index] &= equal
-            elif not _is_number(part):
+            elif not is_number(part):
                 candidates[index] -= numbers
         for _ in names:
             known = {name for each in candidates if len(each) == 1 for name in each}
@@ -322,7 +334,8 @@ def key_order(names: Sequence[str], samples: Iterable[tuple[list[str], RawRow]],
     return None
 
 
-def _is_number(text: str) -> bool:
+def is_number(text: str) -> bool:
+    """Whether a column of numbers may accept this text."""
     try:
         float(text)
     except ValueError:

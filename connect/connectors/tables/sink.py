@@ -48,6 +48,8 @@ class TableSink(Sink):
     """Whether values are rows, or change events in Debezium's envelope."""
     decimals: Literal["auto", "precise", "string", "double"] = "auto"
     """Debezium's ``decimal.handling.mode``, for change events that have neither a schema nor Ottla's headers."""
+    same_types: bool = False
+    """For such events: whether the columns have exactly the source's types, and so give units and scales."""
     mysql_cascades: Literal["refuse", "ignore"] = "refuse"
     """With ``debezium``: whether a MySQL table is held if its foreign keys cascade, or if that is unknown."""
 

@@ -29,7 +29,7 @@ from ...errors import CheckpointConflict
 from ..notations import Notation, notation_of
 from .destination import Database, KeyChange, TableError, TableName
 from .legacy import adopt_offsets
-from .records import RecordRun, named_key, text_of
+from .records import RecordRun, binary_key_sizes, is_number, named_key, text_of
 
 OFFSETS, PENDING = "ottla_connect_offsets", "ottla_connect_pending"
 OFFSETS_COLUMNS = "sink text, topic text, number int, next bigint NOT NULL, PRIMARY KEY (sink, topic, number)"
@@ -58,6 +58,7 @@ class Fact(IntEnum):
     EVENT_TYPE = -11  # topic, column: the CRC-32 of its type in the schema of the last event of Debezium
     NOTATION = -12  # topic, partition, and a ``Notation`` of Debezium's keys in it: the id of the table
     NEXT_COLUMN = -13  # topic, key column: the CRC-32 of the name of the column after it in Debezium's rows
+    BINARY_KEYS = -14  # topic, size in bytes: 1 if the topic has had a key that is a binary integer of this size
 
 
 def _listed(*parts: str) -> str:
@@ -129,6 +130,26 @@ def advance_generations(facts: Facts, runs: Sequence[RecordRun]) -> list[RecordR
             if header.truncated or known is not None:
                 replacing[origin] = run
     return list(replacing.values())
+
+
+def ambiguous_deletions(facts: Facts, run: RecordRun) -> dict[int, str]:
+    """Record whether a topic has binary integers as keys. Returns by index why tombstones may delete another row.
+
+    Such a key may consist of digits: 825373492 has the bytes of "1234". If this topic has written the row 1234, its key
+    was unmistakably binary, so the fact is known by then.
+    """
+    records = run.records
+    if run.shape.key:  # the source has written the keys as text or JSON
+        return {}
+    for size in binary_key_sizes(records):
+        facts.put(Fact.BINARY_KEYS, (records.topic, str(size)), 1)
+    sizes = [size for size in (4, 8) if facts.get(Fact.BINARY_KEYS, records.topic, str(size))]
+    return {
+        index: f"the topic has binary integers as keys, so the key {key.decode()!r} may also be the integer "
+        f"{int.from_bytes(key)}. Delete the right row in the destination, and skip this record"
+        for index, key in enumerate(records.keys if sizes else ())
+        if records.values[index] is None and key and len(key) in sizes and key.isascii() and is_number(key.decode())
+    }
 
 
 def unordered_deletion(facts: Facts, runs: Sequence[RecordRun], table_id: int) -> str:

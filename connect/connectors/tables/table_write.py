@@ -25,7 +25,7 @@ from .row_writer import RowWriter
 from .schema import NEW_SNAPSHOT, TableDefinition, declared_type, definition, note_inferred, null_columns
 from .sink import PLACEHOLDER
 from .staging import STAGED, STAGED_COLUMNS, AwaitedCopy, ReadRecords, StagedBatches
-from .state import Fact, Facts, PendingChanges, advance_generations, current, unordered_deletion
+from .state import Fact, Facts, PendingChanges, advance_generations, ambiguous_deletions, current, unordered_deletion
 
 
 class NeedsLockError(Exception):
@@ -86,7 +86,7 @@ class TableWrite:
         self._row_writer = rows = RowWriter(self._access, self.name, self._schema, facts, self._exclusively)
         rows.left = await pending.load()
         runs = await self._current(runs)
-        self._check_notations(runs, table)
+        self._check_deletions(runs, table)
         for _, same_key in groupby(runs, lambda run: run.shape.key):
             await rows.write([self._with_known_key(run) for run in same_key], is_new=self._is_new)
         if not runs:
@@ -97,9 +97,12 @@ class TableWrite:
         await pending.store(self.left)
         await self._store_facts()
 
-    def _check_notations(self, runs: Sequence[RecordRun], table: DestinationTable) -> None:
-        """Raise TableError if a deletion may remove a newer row. Text columns keep the notations of a key apart."""
+    def _check_deletions(self, runs: Sequence[RecordRun], table: DestinationTable) -> None:
+        """Raise RecordError if a deletion may remove another row, and TableError if it may remove a newer one."""
         for run in runs:
+            for index, reason in ambiguous_deletions(self._facts, run).items():
+                raise RecordError(run.records, index, reason)
+            # Text columns keep the notations of a key apart.
             columns = (column for name in run.shape.free_numbers if (column := table.column(name)))
             has_numbers = any(affinity(column.type) != "TEXT" for column in columns)
             if has_numbers and (problem := unordered_deletion(self._facts, [run], table.id)):
@@ -190,7 +193,7 @@ class TableWrite:
             rows: list[RecordRun] = []
             for run in runs:
                 with blaming(first_topic([run], self._routes), DestinationError):
-                    rows += unwrapped(run, types, self._database.dialect, decimals)
+                    rows += unwrapped(run, types, self._database.dialect, decimals, same_types=self._sink.same_types)
             return rows
         if table is None or not any(all(map(table.column, each)) for each in (("op", "source"), ("schema", "payload"))):
             for run in filter(is_envelope, runs):

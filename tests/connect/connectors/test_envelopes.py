@@ -163,7 +163,7 @@ def test_only_a_truncate_with_a_generation_is_read():
 
 def test_the_schema_in_a_record_comes_before_the_type_of_the_destination():
     columns = {"id": "integer", "v": "timestamp without time zone"}
-    assert row_record(foreign(1000), columns).json == {"v": "1970-01-01T00:00:00.001"}
+    assert row_record(foreign(1000), columns, same_types=True).json == {"v": "1970-01-01T00:00:00.001"}
     record = foreign(1000, {"type": "int64", "name": "io.debezium.time.Timestamp"})
     assert row_record(record, columns).json == {"v": "1970-01-01T00:00:01"}
 
@@ -180,12 +180,27 @@ def test_the_schema_in_a_record_comes_before_the_type_of_the_destination():
 )
 def test_no_unit_or_scale_is_guessed(record, declared, dialect, why):
     with pytest.raises(Undetermined, match=f"the column v .*{why}"):
-        row_record(record, {"id": "integer"} | ({"v": declared} if declared else {}), dialect)
+        row_record(record, {"id": "integer"} | ({"v": declared} if declared else {}), dialect, same_types=True)
+
+
+@pytest.mark.parametrize(
+    ("value", "declared"),
+    [
+        (1709210096000, "timestamp without time zone"),
+        (1709210096000000, "timestamp(3) without time zone"),
+        ([45296789], "time without time zone[]"),
+        ("BM4=", "numeric(10,3)"),
+    ],
+)
+def test_a_column_gives_no_unit_or_scale_by_default(value, declared):
+    with pytest.raises(Undetermined, match="set same_types = true"):
+        row_record(foreign(value), {"id": "integer", "v": declared}, decimals="precise")
 
 
 @pytest.mark.parametrize(("decimals", "number"), [("string", 1234), ("precise", -2658824)])
 def test_decimals_decides_between_digits_and_base64(decimals, number):
-    assert row_record(foreign("1234"), {"id": "int", "v": "numeric(9)"}, decimals=decimals).json == {"v": number}
+    columns = {"id": "int", "v": "numeric(9)"}
+    assert row_record(foreign("1234"), columns, decimals=decimals, same_types=True).json == {"v": number}
 
 
 @pytest.mark.parametrize(

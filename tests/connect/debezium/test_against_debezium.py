@@ -269,13 +269,14 @@ async def test_a_copy_through_debezium_lacks_only_what_debezium_drops(captured):
     if settings.has_schemas or settings.decimals == "string":  # then the sink knows the scale that Debezium has used
         lost["typed"].discard("c_rounded")
     skipped = DECIMAL if settings.decimals == "double" else set()
+    more = {"decimals": settings.decimals, "same_types": not settings.has_schemas}
     for table in (each for each in COPIED if each != "emptied"):
         records = [readable(record, settings) for record in of(captured.theirs, table)]
         if table == "rekeyed":  # Debezium has no large value for a new key
             with pytest.raises(Bad, match="it lacks t"):
-                await copy(captured, records, "theirs", table, decimals=settings.decimals)
+                await copy(captured, records, "theirs", table, **more)
             continue
-        found = await copy(captured, records, "theirs", table, skipped=skipped, decimals=settings.decimals)
+        found = await copy(captured, records, "theirs", table, skipped=skipped, **more)
         assert found == lost.get(table, set()) - skipped, table
 
 
