@@ -17,6 +17,8 @@ import msgspec
 
 from ottla.common.non_finite import NON_FINITE
 
+from .avro_connect import stored_value, text_encoding
+
 # --- scalars ----------------------------------------------------------------------------------------------------------
 # Converts single JSON values to those that fastavro writes.
 
@@ -74,7 +76,7 @@ def scalar(schema: dict[str, Any]) -> Convert:
     if logical == "string-uuid":
         return _uuid
     if logical not in _TEXTS and kind not in _TEXTS:
-        return _SIMPLE[kind]
+        return _or_connect_text(schema, _SIMPLE[kind])
     type_, expected = _TEXTS.get(logical) or _TEXTS[kind]
     size, is_in_ms = schema.get("size"), logical in _TEXTS and logical.endswith("-millis")
 
@@ -90,6 +92,21 @@ def scalar(schema: dict[str, Any]) -> Convert:
         return converted
 
     return convert
+
+
+def _or_connect_text(schema: dict[str, Any], convert: Convert) -> Convert:
+    """Let a converter also accept the text of one of Debezium's times or decimals, if the schema has such a type."""
+    if (encoding := text_encoding(schema)) is None:
+        return convert
+
+    def either(given: Any, exact: bool) -> Any:
+        try:
+            stored = stored_value(given, encoding) if type(given) is str else given
+        except ValueError:
+            raise wrong(given, f"a {encoding.name} that {schema['connect.name']} can store") from None
+        return stored if type(given) is str and type(stored) is dict else convert(stored, exact)
+
+    return either
 
 
 def default_scalar(schema: dict[str, Any]) -> Convert:
@@ -279,8 +296,10 @@ class Converters:
             schema = self._named[name]
             if schema["type"] == "enum":
                 self._converters[name] = _enum(schema["symbols"])
+            elif schema["type"] == "fixed":
+                self._converters[name] = self._scalar(schema)
             else:
-                self._converters[name] = self._scalar(schema) if schema["type"] == "fixed" else self._record(schema)
+                self._converters[name] = _or_connect_text(schema, self._record(schema))
         return self._converters[name]
 
     def _record(self, schema: dict[str, Any]) -> Convert:

@@ -68,15 +68,15 @@ class ReadableCodec(ClusterCodec[bytes]):
         return data
 
 
-def readable(data: bytes, schema: Callable[[int], KnownSchema | None], *, with_branches: bool = False) -> bytes:
+def readable(data: bytes, schema: Callable[[int], KnownSchema | None], **form: bool) -> bytes:
     """Convert a key or value that has a schema id to JSON. Other or undecodable data is returned unchanged.
 
-    Raises ConfigError if the library of its format is missing.
+    ``form`` has the options of ``shown``. Raises ConfigError if the library of its format is missing.
     """
     if (schema_id := id_in(data)) is None or (written := schema(schema_id)) is None:
         return data
     try:
-        return shown(data[PREFIX_SIZE:], written, with_branches=with_branches)
+        return shown(data[PREFIX_SIZE:], written, **form)
     except ModuleNotFoundError as error:
         raise missing_extra(f"the module {error.name}", written.kind.lower()) from error
     except Exception:  # foreign bytes that happen to begin like a record with a schema
@@ -84,10 +84,12 @@ def readable(data: bytes, schema: Callable[[int], KnownSchema | None], *, with_b
 
 
 @lru_cache(maxsize=1_000)
-def _avro_reader(text: str, with_branches: bool, with_uuid_text: bool) -> Callable[[bytes], Any]:
+def _avro_reader(text: str, with_branches: bool, with_uuid_text: bool, as_name: bool) -> Callable[[bytes], Any]:
     from .avro import exact_reader
     from .avro_branches import branch_reader, with_uuids_as_text
+    from .avro_connect import with_connect_texts
 
+    text = text if as_name else with_connect_texts(text)
     read = branch_reader(text) if with_branches else None
     return read or exact_reader(json.loads(with_uuids_as_text(text) if with_uuid_text else text))
 
@@ -99,15 +101,17 @@ def shown(
     with_defaults: bool = False,
     with_branches: bool = False,
     with_uuid_text: bool = False,
+    as_name: bool = False,
 ) -> bytes:
     """Convert the bytes that follow a record's schema id to JSON. Raises an error if they cannot be decoded.
 
     ``with_defaults`` includes the fields that Protobuf omits because they have their default value. ``with_branches``
     names the branch of an Avro union wherever the bare value would be written back to another branch. With it or
     with ``with_uuid_text``, an Avro UUID keeps its stored text. Otherwise it is normalized, as sinks have stored it.
+    ``as_name`` is for a key that names a sink's document, and so must never change: Debezium's times stay numbers.
     """
     if written.kind == "AVRO":
-        return encode_json(_avro_reader(written.text, with_branches, with_uuid_text)(content))
+        return encode_json(_avro_reader(written.text, with_branches, with_uuid_text, as_name)(content))
     if written.kind == "PROTOBUF":
         from .protobuf_json import shown as shown_message
 

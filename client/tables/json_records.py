@@ -84,7 +84,7 @@ def as_json(records: Records, registry: SchemaCache, form: Form) -> Records:
     if form == "rows" and _may_have_types(keys):
         keys, headers = _rows(keys, headers, key_schema, _RowWriter.key)
     else:
-        keys = _shown(keys, key_schema)
+        keys = _shown(keys, key_schema, as_name=True)
     if form != "shown" and _may_have_types(values):
         write = _RowWriter.row if form == "rows" else _RowWriter.document
         values, headers = _rows(values, headers, registry.schema, write)
@@ -109,8 +109,8 @@ def _may_have_types(contents: Sequence[bytes | None]) -> bool:
     return may_be_wrapped(joined) or may_have_placeholders(joined)
 
 
-def _shown(contents: list[bytes | None], schema: SchemaById) -> list[bytes | None]:
-    return [data and readable(data, schema) for data in contents] if may_have_schemas(contents) else contents
+def _shown(contents: list[bytes | None], schema: SchemaById, **form: bool) -> list[bytes | None]:
+    return [data and readable(data, schema, **form) for data in contents] if may_have_schemas(contents) else contents
 
 
 def _events(

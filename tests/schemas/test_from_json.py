@@ -471,3 +471,50 @@ def test_the_fast_path_of_flat_records_equals_the_converters(kind: Any, value: b
 
     spelled_out = [it if it == "null" else {"type": it} for it in kind] if isinstance(kind, list) else {"type": kind}
     assert outcome(kind) == outcome(spelled_out)
+
+
+VARIABLE = {
+    "type": "record",
+    "name": "VariableScaleDecimal",
+    "connect.name": "io.debezium.data.VariableScaleDecimal",
+    "fields": [{"name": "scale", "type": "int"}, {"name": "value", "type": "bytes"}],
+}
+
+
+def debezium_time(name: str, kind: str = "long") -> dict[str, str]:
+    return {"type": kind, "connect.name": f"io.debezium.time.{name}"}
+
+
+@pytest.mark.parametrize(
+    ("kind", "stored", "text"),
+    [
+        (debezium_time("Date", "int"), 19782, "2024-02-29"),
+        (debezium_time("Date", "int"), 2146033979, 2146033979),
+        (debezium_time("Timestamp"), -500, "1969-12-31T23:59:59.5"),
+        (debezium_time("MicroTimestamp"), 1709210096000001, "2024-02-29T12:34:56.000001"),
+        (debezium_time("NanoTimestamp"), 1, "1970-01-01T00:00:00.000000001"),
+        (debezium_time("MicroTime"), 45296789000, "12:34:56.789"),
+        (debezium_time("MicroTime"), -1, -1),
+        (VARIABLE, {"scale": 3, "value": b"\5\xdc"}, "1.500"),
+        (VARIABLE, {"scale": 2, "value": b"\x80"}, "-1.28"),
+        (VARIABLE, {"scale": -2, "value": b"\1"}, {"scale": -2, "value": "AQ=="}),
+    ],
+)
+@pytest.mark.parametrize("others", [["null"], ["null", "boolean"]])
+def test_debeziums_types_are_shown_as_text_and_written_back(kind, stored, text, others) -> None:
+    schema = {"type": "record", "name": "R", "fields": [{"name": "v", "type": [*others, kind]}]}
+    content, writer = avro(schema, {"v": stored}), writer_of(schema)
+    registry = SimpleNamespace(schema=lambda _: writer.schema, key_schema=lambda *_: writer.schema)
+    data = [prefix_of(1) + content]
+    for_sinks = as_json(RecordColumns("t", 0, [0], [0], data, data, [()]), registry, "shown")
+    for found in (shown(content, writer.schema, with_branches=True), *for_sinks.values):
+        assert json.loads(found) == {"v": text}
+        assert writer.encode(found)[PREFIX_SIZE:] == content
+    assert type(json.loads(for_sinks.keys[0])["v"]) is type(stored), "sinks have named documents by this form"
+    assert writer.encode(for_sinks.keys[0])[PREFIX_SIZE:] == content
+
+
+@pytest.mark.parametrize("text", ["2024-02-29T12:34:56.0001", "2024-02-29T12:34:56Z", "2024-02-30T00:00:00", "1"])
+def test_text_that_debeziums_type_cannot_store_is_refused(text: str) -> None:
+    with pytest.raises(ottla.UnencodableRecord, match="must be a timestamp"):
+        writer_of(debezium_time("Timestamp")).encode(json.dumps(text))
