@@ -55,7 +55,7 @@ def stored_value(text: str, encoding: ColumnEncoding) -> Any:
     return number
 
 
-def _shown(value: Any, schema: dict[str, Any], _: Any) -> Any:
+def _shown(value: Any, schema: Any, _: Any) -> Any:
     """Return the text of a value. One that it would not restore, such as an infinite date, stays as it is stored."""
     if (encoding := text_encoding(schema)) is None:
         return value

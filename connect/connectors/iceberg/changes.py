@@ -290,7 +290,7 @@ class _UpsertConversion:
         self._check_one_table(facts)
         if problem := unordered_deletion(facts, runs, 0):
             raise RefillError(problem, hint=REFILL)
-        runs = [rest for run in runs if (rest := self._unambiguous(facts, run)).records.offsets]
+        runs = [clear for run in runs if (clear := self._unambiguous(facts, run)).records.offsets]
         result.position = replace(result.position, facts=list(facts.known.items()))
         kept = [rest for run in runs if (rest := current(facts, run))]
         result.skipped["superseded"] = _row_count(runs) - _row_count(kept)
