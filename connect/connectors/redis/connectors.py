@@ -57,7 +57,7 @@ class RedisSource(Source):
         """
         at = position if isinstance(position, dict) else {"id": position, "count": None}
         last, count, skips = at["id"], at["count"], "skips" in at
-        checksums = at.get("checksums", {})  # by id, which users may edit
+        checksums: Any = at.get("checksums", {})  # by id, which users may edit
         redis = await self._servers.owner_of(unit)
         redis.set_response_callback("XREAD", _entries)
         redis.set_response_callback("XRANGE", lambda response, **_options: response)
