@@ -280,10 +280,15 @@ def row_value(value: Any, encoding: ColumnEncoding) -> Any:
         return text == "t"
     if name == "json":
         return msgspec.Raw(text)
-    if name in ("timestamp", "timestamptz") and text[:1].isdigit() and "T" not in text:
-        text = text.replace(" ", "T", 1)
-        return f"{text}:00" if name == "timestamptz" and text[-3:-2] in ("+", "-") else text
-    return text
+    return iso_timestamp(text, has_zone=name == "timestamptz") if name in ("timestamp", "timestamptz") else text
+
+
+def iso_timestamp(text: str, *, has_zone: bool) -> str:
+    """Convert PostgreSQL's text of a timestamp to that in a row. Other text, such as ``infinity``, stays as it is."""
+    if not text[:1].isdigit() or "T" in text or " " not in text:
+        return text
+    time, space, era = text.replace(" ", "T", 1).partition(" ")
+    return f"{time}:00{space}{era}" if has_zone and time[-3:-2] in ("+", "-") else f"{time}{space}{era}"
 
 
 def _ordinary_date(value: Any, _: ColumnEncoding) -> str | None:
@@ -388,6 +393,11 @@ def _scaled(value: str, scale: int) -> str:
 def scaled_decimal(scale: int, data: bytes) -> Decimal:
     """Return the decimal whose unscaled integer is ``data``, in big-endian two's complement."""
     return _UNROUNDED.scaleb(int.from_bytes(data, signed=True), -scale)
+
+
+def unscaled_bytes(number: int) -> bytes:
+    """Return the unscaled integer of a decimal as the fewest bytes that ``scaled_decimal`` reads."""
+    return number.to_bytes(max(number, ~number).bit_length() // 8 + 1, signed=True)
 
 
 def _money(value: Any, encoding: ColumnEncoding) -> str:

@@ -12,7 +12,15 @@ from typing import Any
 import msgspec
 from fastavro.read import LOGICAL_READERS
 
-from ..capture.connect_types import EPOCH, MICROSECOND, MICROSECONDS_IN_DAY, NAMED, ColumnEncoding, row_value
+from ..capture.connect_types import (
+    EPOCH,
+    MICROSECOND,
+    MICROSECONDS_IN_DAY,
+    NAMED,
+    ColumnEncoding,
+    row_value,
+    unscaled_bytes,
+)
 
 _SHOWN = "ottla-shown"
 _DAY, _CLOCK = r"(?P<day>\d{4}-\d\d-\d\d)", r"(?P<clock>\d\d:\d\d:\d\d)(?:\.(?P<fraction>\d{1,9}))?"
@@ -43,9 +51,7 @@ def stored_value(text: str, encoding: ColumnEncoding) -> Any:
     if (found := _TEXTS[encoding.name].fullmatch(text)) is None:
         raise ValueError(text)
     if encoding.name == "decimal":
-        number = int(text.replace(".", ""))
-        size = max(number, ~number).bit_length() // 8 + 1
-        return {"scale": len(text.partition(".")[2]), "value": number.to_bytes(size, signed=True)}
+        return {"scale": len(text.partition(".")[2]), "value": unscaled_bytes(int(text.replace(".", "")))}
     parts = found.groupdict("")
     moment = datetime.fromisoformat(f"{parts.get('day', '1970-01-01')}T{parts.get('clock', '00:00')}")
     nanoseconds = (moment - EPOCH) // MICROSECOND * 1000 + int(parts.get("fraction", "").ljust(9, "0"))

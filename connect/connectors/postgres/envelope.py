@@ -157,8 +157,7 @@ def _decimal(decimals: Decimals, scale: int | None, text: str) -> Any:
     unscaled = int(Decimal(whole + fraction))  # int() of a text is limited to 4,300 digits
     if scale is not None:
         unscaled = unscaled * 10 ** max(scale - len(fraction), 0) // 10 ** max(len(fraction) - scale, 0)
-    length = (unscaled if unscaled >= 0 else ~unscaled).bit_length() // 8 + 1
-    value = _base64(unscaled.to_bytes(length, "big", signed=True))
+    value = _base64(debezium.unscaled_bytes(unscaled))
     return {"scale": len(fraction), "value": value} if scale is None else value
 
 

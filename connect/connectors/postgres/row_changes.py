@@ -5,6 +5,8 @@ from typing import Any, Literal, NamedTuple, Protocol
 
 import msgspec
 
+from ottla.client.capture.connect_types import iso_timestamp
+
 from ...model import Record
 
 
@@ -83,7 +85,4 @@ def json_value(text: str | None, kind: int) -> Any:
         return text == "t"
     if kind in JSON:
         return msgspec.Raw(text.encode())
-    if kind in TIMES and text[:1].isdigit():
-        time, space, era = text.replace(" ", "T", 1).partition(" ")
-        return f"{time}:00{space}{era}" if kind == TIMES[1] and time[-3] in "+-" else f"{time}{space}{era}"
-    return text
+    return iso_timestamp(text, has_zone=kind == TIMES[1]) if kind in TIMES else text

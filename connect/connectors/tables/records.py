@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ottla.client.capture.change_events import InvalidEvent, unwrap
-from ottla.client.capture.connect_types import FREE_NUMBERS, UNAVAILABLE, Decimals
+from ottla.client.capture.connect_types import FREE_NUMBERS, UNAVAILABLE, Decimals, iso_timestamp
 from ottla.client.capture.number_types import TYPES, number_type, parse_types
 from ottla.client.capture.table_headers import (
     BLOBS,
@@ -262,10 +262,8 @@ def key_value(text: str, declared: str) -> msgspec.Raw:
             return msgspec.json.decode(text, type=msgspec.Raw)
     if name == "boolean" and text in ("t", "f", "true", "false"):
         return msgspec.Raw(b"true" if text[0] == "t" else b"false")
-    if name in (TIMESTAMP, TIMESTAMPTZ) and text[:1].isdigit() and "T" not in text:
-        text = text.replace(" ", "T", 1)
-        if name == TIMESTAMPTZ and len(text) > 10 and text[-3] in "+-":
-            text += ":00"
+    if name in (TIMESTAMP, TIMESTAMPTZ):
+        text = iso_timestamp(text, has_zone=name == TIMESTAMPTZ)
     return msgspec.Raw(msgspec.json.encode(text))
 
 
