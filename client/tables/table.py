@@ -228,8 +228,6 @@ class Table:
     # --- inference ----------------------------------------------------------------------------------------------------
 
     async def _infer(self, ranges: TopicRanges) -> TableLayout:
-        if self._latest is not False:
-            await self._look_for_changes(ranges)
         values, keys = self._kinds
         inference = LayoutInference(
             self._registry.schema,
@@ -239,8 +237,12 @@ class Table:
             keys=keys,
             key_schema=self._key_schema,
         )
-        has_seen_all = bool(self._latest) or self._sample is None
-        await self._observe(self._all(ranges) if has_seen_all else self._sampled(ranges), inference)
+        if not self._latest and self._sample is not None:
+            await self._observe(self._sampled_unless_changes(ranges), inference)
+        elif self._latest is not False:
+            await self._look_for_changes(ranges)
+        if has_seen_all := bool(self._latest) or self._sample is None:
+            await self._observe(self._all(ranges), inference)
         if not inference.has_values:  # the columns of a quiet hour are those of the topic
             whole = await find_ranges(self._cluster, self.topic, None, None, None)
             if self._latest is not False:
@@ -258,14 +260,34 @@ class Table:
         """Find out whether the topic has the changes of a database table, and whether they are events with types."""
         async with aclosing(self._sampled(ranges, FIRST_RECORDS)) as chunks:
             async for chunk in chunks:
-                self._latest = self._latest or is_captured(chunk) or None
-                if not any(chunk.values):
-                    continue
-                if self._kinds[0] in (None, "fields") and are_change_events(events := await self._events(chunk)):
-                    self._latest = self._latest or True
-                    with suppress(Undetermined):
-                        self._unwraps = bool(unwrap(events, declares_table=True, bad={}).offsets)
-                return
+                if await self._note_changes(chunk):
+                    return
+
+    async def _note_changes(self, chunk: Chunk) -> bool:
+        """Note whether a chunk has the changes of a database table. Returns False if it has no value that shows it."""
+        self._latest = self._latest or is_captured(chunk) or None
+        if not any(chunk.values):
+            return False
+        if self._kinds[0] in (None, "fields") and are_change_events(events := await self._events(chunk)):
+            self._latest = self._latest or True
+            with suppress(Undetermined):
+                self._unwraps = bool(unwrap(events, declares_table=True, bad={}).offsets)
+        return True
+
+    async def _sampled_unless_changes(self, ranges: TopicRanges) -> AsyncGenerator[Chunk]:
+        """Yield the sample, or nothing if its first records are the changes of a table. No record is fetched twice."""
+        first: list[Chunk] = []
+        async with aclosing(self._sampled(ranges)) as chunks:
+            if self._latest is not False:
+                async for chunk in chunks:
+                    first.append(chunk)
+                    if await self._note_changes(chunk):
+                        break
+            if not self._latest:
+                for chunk in first:
+                    yield chunk
+                async for chunk in chunks:
+                    yield chunk
 
     async def _events(self, chunk: Chunk) -> Chunk:
         await self._learn(chunk, None, None)
