@@ -556,9 +556,9 @@ class Fetcher:
         topic = partition.topic
         if self._cluster.deleted_topic(partition.target.topic_id) is None:
             return
-        log.warning("The topic %s was deleted, so the consumer no longer has its partitions.", topic)
-        is_missing = self._cluster.known_topic(topic) is None
-        if is_missing and partition.failure is None and not self.continues_without(topic):
+        if self._cluster.known_topic(topic) is not None or self.continues_without(topic):
+            log.warning("The topic %s was deleted, so the consumer no longer has its partitions.", topic)
+        elif partition.failure is None:
             self.fail(partition, _deleted(topic))
 
     def _notice_deletions(self, partitions: Iterable[PartitionState]) -> None:

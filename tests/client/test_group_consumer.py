@@ -510,9 +510,10 @@ async def test_a_deletion_is_reported_also_after_the_partitions_were_revoked(
             del cluster.topics["t"]
             monkeypatch.setattr("ottla.client.consume.fetcher.METADATA_AGE_S", 0.01)
             consumer._fetcher._schedule()
-            await until(lambda: "The topic t was deleted" in caplog.text)
             if topics == ["t"]:
-                with pytest.raises(TopicNotFound):
-                    await consumer.poll(0)
+                with pytest.raises(TopicNotFound, match="topic t was deleted"):
+                    await consumer.poll(60)
+            else:
+                await until(lambda: "The topic t was deleted" in caplog.text)
             assert await consumer.poll(0) is None
-    assert caplog.text.count("was deleted") == 1
+    assert caplog.text.count("was deleted") == len(topics) - 1
