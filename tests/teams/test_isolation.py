@@ -252,7 +252,8 @@ def test_a_team_applies_files_with_its_own_grant(teams: Shared) -> None:
 # --- routes -----------------------------------------------------------------------------------------------------------
 
 QUEUE = "/v1/queues/@jobs/groups/@workers"
-RECORD = '{"value": {"data": 1}}'
+VALUE = '"value": {"data": {"antelope": 1}}'  # it fits the schema of a.orders
+RECORD = f"{{{VALUE}}}"
 OWN_ROUTES = rows(f"""
 GET /v1/topics/@orders | GET /v1/topics/@orders/records?from=start | GET /v1/topics/@orders/records/0/0/value
 POST /v1/topics/@orders/records {RECORD} | POST /v3/clusters/-/topics/@orders/records {RECORD}
@@ -266,7 +267,7 @@ POST /v1/topics {{"topic": "@new"}} | PATCH /v1/topics/@new/configs {{"configs":
 POST /v1/topics/@new/partitions {{"total": 2}} | DELETE /v1/topics/@new
 GET /v1/topics/@orders/losses | GET /v1/topics/@orders/losses?setting=retention.ms&value=1
 GET /v1/groups/@readers | POST /v1/groups/@readers/offsets {{"to": "end"}} | DELETE /v1/groups/@readers?dry_run=true
-POST /v1/transactions {{"records": [{{"topic": "@orders", "value": {{"data": 1}}}}]}} | GET /v1/transactions/@txn
+POST /v1/transactions {{"records": [{{"topic": "@orders", {VALUE}}}]}} | GET /v1/transactions/@txn
 GET {QUEUE} | GET {QUEUE}/dead-letters | GET {QUEUE}/dead-letters/records | POST {QUEUE}/dead-letters/retry
 POST /v1/queues/@jobs {RECORD} | POST {QUEUE}/leases {{}} | POST {QUEUE}/leases/settle {{"ack": ["0.1.1.1"]}}
 GET /subjects/@orders-value/versions/1 | GET /subjects/@Money/versions/1/schema | GET /config/@orders-value
