@@ -252,7 +252,7 @@ def test_a_team_applies_files_with_its_own_grant(teams: Shared) -> None:
 # --- routes -----------------------------------------------------------------------------------------------------------
 
 QUEUE = "/v1/queues/@jobs/groups/@workers"
-VALUE = '"value": {"data": {"antelope": 1}}'  # it fits the schema of a.orders
+VALUE = '"value": {"type": "BINARY", "data": "MQ=="}'  # orders has a subject and plain records, so it refuses JSON
 RECORD = f"{{{VALUE}}}"
 OWN_ROUTES = rows(f"""
 GET /v1/topics/@orders | GET /v1/topics/@orders/records?from=start | GET /v1/topics/@orders/records/0/0/value
@@ -332,7 +332,7 @@ def test_every_route_is_in_the_matrix() -> None:
 def test_routes(teams: Shared) -> None:
     for row in OWN_ROUTES:
         status, body = call(teams, "a", of("a", row))
-        assert status < 300, (row, body)
+        assert status < 300, f"{row}: {body}"
         assert_hidden(body, row)
         status, body = call(teams, "a", of("b", row))
         assert status in (403, 404) or "may not" in body, (row, body)
