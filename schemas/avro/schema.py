@@ -396,7 +396,8 @@ class _Comparison:
                 yield from self.find(reader, branch, location)
         elif reader.kind == "union":
             if not any(self._fits(branch, writer) for branch in reader.inner):
-                yield self._outside(writer, location)
+                same = [each for each in reader.inner if writer.name and each.full_name == writer.full_name]
+                yield from self.find(same[0], writer, location) if same else [self._outside(writer, location)]
         elif reader.kind != writer.kind:
             if writer.kind not in _WIDER.get(reader.kind, ()):
                 yield Break(location, self._direction.changed(reader.full_name, writer.full_name), _OTHER_FIELD)

@@ -46,6 +46,8 @@ def test_a_break_names_its_cause_and_its_remedy() -> None:
     number, price = map(str, type_breaks(new, old))
     assert number == "Order.number was long and is string now. Add a field with another name, and keep this one."
     assert price == 'Order.price is new and has no default. Give it one: "default": ...'
+    nullable = parse(f'["null", {to_text(new)}]')  # as the row in an event of Debezium is
+    assert list(map(str, type_breaks(nullable, old))) == [number, price]
 
 
 @pytest.mark.parametrize(
