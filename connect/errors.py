@@ -23,4 +23,4 @@ class CheckpointConflict(DestinationError):
 
     def __str__(self) -> str:
         what = super().__str__() or "a checkpoint has changed"
-        return f"{what}. The destination was rolled back, or another process has written. The sink restarts"
+        return f"{what}. The destination was dropped or rolled back, or another process has written. The sink restarts"

@@ -61,6 +61,13 @@ async def connected(url: Secret, options: str | None = None, **parameters: str) 
             "url is not the address of a database.",
             hint="It has the form postgresql://USER:PASSWORD@HOST:PORT/DATABASE.",
         ) from None
+    except psycopg.OperationalError as error:
+        if "unsupported startup parameter" not in str(error):
+            raise
+        raise ConfigError(
+            "url names a connection pool such as PgBouncer, which refuses the settings of a session.",
+            hint="Give the address of PostgreSQL itself.",
+        ) from None
 
 
 class SourceConnection:

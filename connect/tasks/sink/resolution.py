@@ -129,7 +129,7 @@ def warnings(facts: Facts, decision: Decision) -> Iterator[str]:
     if rule in (Rule.NEW, Rule.RECREATED) and offset == log.start > 0:
         yield (
             f"it begins to read {own.topic}, whose first records were deleted. If it has a captured table, the first "
-            "copy is gone, and rows that were not written since are missing. For the remedy, run: ottla doctor"
+            "copy is gone, and rows that were not written since are missing. Let its source copy the table again."
         )
 
 

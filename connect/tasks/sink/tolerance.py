@@ -28,7 +28,7 @@ class Tolerance:
             hide(
                 f"{name_of(record)} cannot be applied: {str(bad).removesuffix('.'):.200}. The copy would be "
                 "outdated without it, so it is tried again until you remove the cause, or set errors.tolerance = all. "
-                f"To skip it, run: ottla connect resolve {self._sink.connector_name} --to {after}"
+                f"To skip it, stop the sink, and run: ottla connect resolve {self._sink.connector_name} --to {after}"
             )
         )
         return blamed(error, record)

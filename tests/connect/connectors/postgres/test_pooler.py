@@ -1,7 +1,12 @@
-"""``postgres-sink`` works behind PgBouncer in transaction mode."""
+"""``postgres-sink`` works behind PgBouncer in transaction mode, and ``postgres-source`` says why it does not."""
 
+import pytest
+
+from ottla.client import ConfigError
 from ottla.connect import Batch
 from ottla.connect.connectors.postgres import PostgresSink
+from ottla.connect.connectors.postgres.connection import OPTIONS, connected
+from ottla.connect.secrets import Secret
 from tests.client.time_limit import limited
 from tests.connect.connectors.tables.copies import Copy, person, record
 from tests.connect.servers import pgbouncer
@@ -22,3 +27,9 @@ async def test_no_write_depends_on_its_session(url, database):
             await sink.close()
     found = await (await database.execute("SELECT name, count(*) FROM things GROUP BY name")).fetchall()
     assert found == [("turn 11", 599)]
+
+
+@limited
+async def test_a_source_names_the_pool_as_the_cause(url):
+    with pgbouncer(url) as pooled, pytest.raises(ConfigError, match="connection pool such as PgBouncer"):
+        await connected(Secret(pooled), OPTIONS)
