@@ -17,6 +17,7 @@ from ottla.log.batch.batch_format import Header
 from ..records import RecordColumns, filter_records
 from .connect_types import (
     DECIMALS,
+    FILLED,
     FREE_NUMBERS,
     UNAVAILABLE,
     VERBATIM,
@@ -26,6 +27,7 @@ from .connect_types import (
     column_encoding,
     column_types,
     declared_encoding,
+    embedded_columns,
     embedded_encodings,
     row_value,
 )
@@ -168,7 +170,8 @@ class _ColumnReader:
         self.prefix = b'{"schema":%b,' % schema  # as Kafka's JsonConverter writes it
         self._target, self._wanted = target, dict(target.columns)
         self._sent = {} if table is None else parse_table(table).columns
-        self._embedded = embedded_encodings(schema, field, connector)
+        columns = embedded_columns(schema, field)
+        self._embedded = embedded_encodings(columns, connector)
         self._known: dict[str, tuple[type | None, ColumnEncoding]] = {}
         self.json_columns: set[str] = set()
         self.headers: Headers = ()
@@ -179,6 +182,8 @@ class _ColumnReader:
             self.headers = ((TABLE, _encode(TableHeader(DEBEZIUM, *target.origin, columns=types, is_partial=True))),)
         elif types:
             self.headers = ((TYPES, _encode(types)),)
+        if types and field is not None:
+            self.headers += ((FILLED, _encode({column.field: column.is_filled for column in columns})),)
 
     def _learn(self, name: str) -> tuple[type | None, ColumnEncoding]:
         dialect, decimals = self._target.dialect, self._target.decimals

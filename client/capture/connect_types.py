@@ -8,7 +8,7 @@ column gives a unit or a scale only if the user has confirmed that it has exactl
 import re
 from base64 import b64decode
 from binascii import a2b_base64
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from datetime import date, datetime, timedelta
 from decimal import MAX_EMAX, MAX_PREC, MIN_EMIN, Context, Decimal
 from functools import lru_cache
@@ -29,6 +29,8 @@ UNAVAILABLE = "ottla.unavailable"
 """The header with a JSON list of the columns whose value is unavailable. A real value may look like the placeholder."""
 FREE_NUMBERS = "ottla.free-numbers"
 """In an unwrapped event, the header with a JSON list of the key columns that have several notations of a number."""
+FILLED = "ottla.filled"
+"""In an unwrapped event, the header that says for each column whether it has a default or is NOT NULL."""
 TRUNCATE_KEY = ENVELOPE_TRUNCATE_KEY.decode()
 """The key of the operation ``t``. Debezium's is null, which compacted topics refuse."""
 
@@ -87,6 +89,13 @@ class ConnectSchema(msgspec.Struct, omit_defaults=True):
     keys: "ConnectSchema | None" = None
     values: "ConnectSchema | None" = None
     parameters: dict[str, str] = {}
+    optional: bool = True
+    default: Any = None
+
+    @property
+    def is_filled(self) -> bool:
+        """Whether adding this column to a table may have given the existing rows a value."""
+        return not self.optional or self.default is not None
 
 
 # The types of columns
@@ -192,21 +201,23 @@ PRIMITIVE = {
 }
 
 
-def embedded_encodings(schema: bytes, field: str | None, connector: str) -> dict[str, ColumnEncoding]:
-    """Return each column's encoding from a record's embedded Connect schema, which may be null.
-
-    ``field`` selects a nested struct, such as ``after``. ``connector`` is Debezium's name for the source's kind.
-    """
+def embedded_columns(schema: bytes, field: str | None) -> list[ConnectSchema]:
+    """Return the columns in a record's Connect schema, which may be null. ``field`` selects a nested struct."""
     struct = msgspec.json.decode(schema, type=ConnectSchema | None)
     if struct is not None and field is not None:
         struct = next((inner for inner in struct.fields if inner.field == field), None)
+    return struct.fields if struct else []
+
+
+def embedded_encodings(columns: Iterable[ConnectSchema], connector: str) -> dict[str, ColumnEncoding]:
+    """Return each column's encoding. ``connector`` is Debezium's name for the source's kind."""
     # MySQL's TIME has the same name in schemas as a time of day, but ranges from -838 to 838 hours.
     has_durations = connector in ("mysql", "mariadb", "")
     return {
         column.field: ColumnEncoding("duration", 1000)
         if has_durations and column.name == "io.debezium.time.MicroTime"
         else encoding_of(column)
-        for column in (struct.fields if struct else ())
+        for column in columns
     }
 
 

@@ -154,7 +154,13 @@ def _connect_schema(schema: Any, named: dict[str, ConnectSchema], namespace: str
         named[name := _full_name(schema, namespace)] = found  # without fields, where it refers to itself
         fields = schema["fields"] if kind in ("record", "error") else ()
         parts = [
-            replace(_connect_schema(it["type"], named, name.rpartition(".")[0]), field=it["name"]) for it in fields
+            replace(
+                _connect_schema(it["type"], named, name.rpartition(".")[0]),
+                field=it["name"],
+                optional=isinstance(it["type"], list) and "null" in it["type"],
+                default=it.get("default"),
+            )
+            for it in fields
         ]
         found = named[name] = replace(found, fields=parts)
     return found

@@ -161,7 +161,7 @@ class _RowWriter:
         if form.is_verbatim:  # a number of JSON Schema has any size
             self._types = {name: it for name, it in self._types.items() if it not in ("bigint", "double precision")}
         if form.connect is not None:  # which also knows intervals, the items of arrays, and the like
-            self._types |= column_types(embedded_encodings(_encode(form.connect), None, ""), with_sizes=False)
+            self._types |= column_types(embedded_encodings(form.connect.fields, ""), with_sizes=False)
         self._texts = {name: text for name, kind in fields.items() if (text := self._text(name, kind))}
         self._binary, self._json = ([it for it in fields if fields[it].kind == kind] for kind in ("binary", "json"))
         self._zones = [name for name, kind in fields.items() if kind.kind == "timestamp" and kind.is_open]

@@ -71,15 +71,14 @@ def text_types(schema: Any) -> Callable[[Mapping[str, Any]], tuple[Header, ...]]
 def _connect_schema(schema: dict[str, Any], field: str = "") -> ConnectSchema:
     """Return the Connect schema from which Confluent's JsonSchemaConverter derives this JSON Schema."""
     if len(branches := [each for each in schema.get("oneOf", ()) if each != {"type": "null"}]) == 1:
-        return _connect_schema(branches[0], field)
+        return replace(_connect_schema(branches[0], field), optional=True)
     kind = str(schema.get("connect.type", schema.get("type")))
     parts = sorted(schema.get("properties", {}).items(), key=lambda part: part[1].get("connect.index", 0))
     fields = [_connect_schema(part, name) for name, part in parts]
     items = _connect_schema(schema["items"]) if "items" in schema else None
     parameters = schema.get("connect.parameters", {})
-    return ConnectSchema(
-        _CONNECT_TYPES.get(kind, kind), schema.get("title", ""), field, fields, items, parameters=parameters
-    )
+    found = ConnectSchema(_CONNECT_TYPES.get(kind, kind), schema.get("title", ""), field, fields, items)
+    return replace(found, parameters=parameters, optional=False, default=schema.get("default"))
 
 
 def _type(schema: Any, documents: dict[str, Any], document: str, outer: tuple[tuple[str, str], ...]) -> FieldType:

@@ -50,7 +50,15 @@ from ..tables.records import (
     text_of,
     with_binary_integer,
 )
-from ..tables.state import Fact, Facts, advance_generations, ambiguous_deletions, current, unordered_deletion
+from ..tables.state import (
+    Fact,
+    Facts,
+    advance_generations,
+    ambiguous_deletions,
+    current,
+    unordered_deletion,
+    unsent_values,
+)
 from .legacy import has_undeclared_fields
 from .migrations import by_declared_columns, digest, is_outdated, migrated
 from .schemas import conformed, keeps_files
@@ -290,6 +298,10 @@ class _UpsertConversion:
         self._check_one_table(facts)
         if problem := unordered_deletion(facts, runs, 0):
             raise RefillError(problem, hint=REFILL)
+        known = {*self._settings.columns, *result.state.declared}
+        if problem := unsent_values(facts, runs, 0, known.__contains__):
+            hint = "Give the column's type in the setting columns, and let Debezium take a snapshot of the table."
+            raise ConfigError(f"{problem}, and Debezium sends no events for the existing rows.", hint=hint)
         runs = [clear for run in runs if (clear := self._unambiguous(facts, run)).records.offsets]
         result.position = replace(result.position, facts=list(facts.known.items()))
         kept = [rest for run in runs if (rest := current(facts, run))]

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from ottla.client.capture.change_events import InvalidEvent, unwrap
-from ottla.client.capture.connect_types import FREE_NUMBERS, UNAVAILABLE, Decimals, iso_timestamp
+from ottla.client.capture.connect_types import FILLED, FREE_NUMBERS, UNAVAILABLE, Decimals, iso_timestamp
 from ottla.client.capture.number_types import TYPES, number_type, parse_types
 from ottla.client.capture.table_headers import (
     BLOBS,
@@ -32,7 +32,9 @@ from .column_types import JSONS, NUMBERS, TIMESTAMP, TIMESTAMPTZ, parse_type
 
 RawRow = dict[str, msgspec.Raw]
 decode_row = msgspec.json.Decoder(RawRow).decode
-_HEADERS = frozenset((KEY, TABLE, NULLS, BLOBS, OBSOLETE, TRUNCATE, UNSET, UNAVAILABLE, TYPES, QUOTED, FREE_NUMBERS))
+_HEADERS = frozenset(
+    (KEY, TABLE, NULLS, BLOBS, OBSOLETE, TRUNCATE, UNSET, UNAVAILABLE, TYPES, QUOTED, FREE_NUMBERS, FILLED)
+)
 
 
 class RecordShape(NamedTuple):
@@ -50,6 +52,7 @@ class RecordShape(NamedTuple):
     schema_types: tuple[tuple[str, str], ...] = ()  # types of PostgreSQL for the fields in ottla.types
     has_quoted_key: bool = False
     free_numbers: tuple[str, ...] = ()
+    filled: tuple[tuple[str, bool], ...] = ()  # see the header FILLED
 
     def schema_type(self, name: str) -> str:
         """Return the PostgreSQL type for a field according to the record's schema, or "" if it is unknown."""
@@ -199,6 +202,7 @@ def _shape(headers: Headers) -> RecordShape:
         schema_types=types,
         has_quoted_key=QUOTED in by_name,
         free_numbers=free,
+        filled=tuple(msgspec.json.decode(by_name.get(FILLED, b"{}"), type=dict[str, bool]).items()),
     )
 
 

@@ -25,7 +25,16 @@ from .row_writer import RowWriter
 from .schema import NEW_SNAPSHOT, TableDefinition, declared_type, definition, note_inferred, null_columns
 from .sink import PLACEHOLDER
 from .staging import STAGED, STAGED_COLUMNS, AwaitedCopy, ReadRecords, StagedBatches
-from .state import Fact, Facts, PendingChanges, advance_generations, ambiguous_deletions, current, unordered_deletion
+from .state import (
+    Fact,
+    Facts,
+    PendingChanges,
+    advance_generations,
+    ambiguous_deletions,
+    current,
+    unordered_deletion,
+    unsent_values,
+)
 
 
 class NeedsLockError(Exception):
@@ -87,6 +96,12 @@ class TableWrite:
         rows.left = await pending.load()
         runs = await self._current(runs)
         self._check_deletions(runs, table)
+        if problem := unsent_values(facts, runs, table.id, table.column):
+            raise TableError(
+                f"{problem}, and Debezium sends no events for the existing rows.",
+                hint=f"Add the column to {self.name} as the source did. Unless that gives the rows the same values, "
+                "then let Debezium take a snapshot of the table.",
+            )
         for _, same_key in groupby(runs, lambda run: run.shape.key):
             await rows.write([self._with_known_key(run) for run in same_key], is_new=self._is_new)
         if not runs:

@@ -7,6 +7,7 @@ from decimal import Decimal
 import pytest
 
 from ottla.client import ConfigError
+from ottla.client.tables import avro_format, json_schema_format
 from ottla.connect import Bad, Batch
 from ottla.connect.connectors.search import SearchSink
 from ottla.connect.model import DestinationError
@@ -55,8 +56,54 @@ def records(*events, **options):
     return [record(key, value, **options) for key, value in events]
 
 
-async def to_lake(lake, *events, headers=()):
-    await lake.sink(format="debezium").write(Batch(lake.record(value, key, headers) for key, value in events))
+def with_column(number, kind, value):
+    """Return the insertion of a row into a table that has got the column w."""
+    key, created = event("c", number)
+    payload = created["payload"] | {"after": {"id": number, "v": number, "w": value}}
+    return key, {"schema": struct(after=struct(id=INTEGER, v=INTEGER, w=kind)), "payload": payload}
+
+
+async def to_lake(lake, *events, headers=(), **settings):
+    sink = lake.sink(format="debezium", **settings)
+    await sink.write(Batch(lake.record(value, key, headers) for key, value in events))
+
+
+MIGRATED = {
+    "has added w with a default": with_column(2, INTEGER | {"default": 7}, 8),
+    "has added w with a default or NOT NULL": with_column(2, INTEGER | {"optional": False}, 8),
+    "may have renamed v to w": event("c", 2, 8, column="w"),
+}
+
+
+@pytest.mark.parametrize("cause", MIGRATED)
+async def test_a_migration_that_fills_existing_rows_waits_until_the_copy_has_its_column(copy, cause):
+    with pytest.raises(DestinationError, match=cause):
+        await copy.write(*records(event("c", 1, 7), MIGRATED[cause]), **EVENTS)
+    await copy.write(*records(event("c", 1, 7)), **EVENTS)
+    with pytest.raises(DestinationError, match=cause) as raised:
+        await copy.write(*records(MIGRATED[cause]), **EVENTS)
+    assert raised.value.blamed_topic == "t"
+    await copy.sql("ALTER TABLE things ADD w integer DEFAULT 7")
+    await copy.write(*records(MIGRATED[cause], event("c", 3, 3)), **EVENTS)  # partitions have no common order
+    assert await copy.rows("id, w") == [(1, 7), (2, 8), (3, 7)]
+
+
+async def test_a_column_without_a_default_is_added_also_after_another_was_dropped(copy):
+    await copy.write(*records(with_column(1, INTEGER, 1), event("c", 2, 2)), **EVENTS)
+    key, value = with_column(3, INTEGER, 3)
+    value["schema"] = struct(after=struct(id=INTEGER, v=INTEGER, x=INTEGER))
+    value["payload"]["after"] = {"id": 3, "v": 3, "x": 3}
+    await copy.write(*records((key, value)), **EVENTS)
+    assert await copy.rows("id, w, x") == [(1, 1, None), (2, None, None), (3, None, 3)]
+
+
+@pytest.mark.parametrize("cause", MIGRATED)
+async def test_iceberg_waits_at_such_a_migration_until_the_column_is_named(lake, cause):
+    await to_lake(lake, event("c", 1, 7))
+    with pytest.raises(ConfigError, match=cause):
+        await to_lake(lake, MIGRATED[cause])
+    await to_lake(lake, MIGRATED[cause], with_column(1, INTEGER, 7), columns={"w": "int64"})
+    assert lake.rows("id", "w") == [(1, 7), (2, 8)]
 
 
 @pytest.mark.parametrize(
@@ -122,7 +169,7 @@ async def test_iceberg_upserts_the_rows_of_events(lake):
 async def test_iceberg_loses_no_value_without_a_new_snapshot(lake):
     text = {"type": "string"}
     await to_lake(lake, event(None, 9))
-    await to_lake(lake, event("c", 1, 5), event("c", 2, "long", text, column="w"))
+    await to_lake(lake, event("c", 1, 5), event("c", 2, "long", text, column="w"), columns={"w": "string"})
     await to_lake(lake, event("u", 2, "__debezium_unavailable_value", text, column="w"))
     assert lake.rows("id", "v", "w") == [(1, 5, None), (2, None, "long")]
     await to_lake(lake, event("c", 3, "five", text))
@@ -168,7 +215,7 @@ async def test_iceberg_names_only_the_bad_events_and_guesses_no_type(lake):
     ],
 )
 async def test_a_database_follows_a_changed_type(copy, batches, old, new, texts):
-    events = event("c", 0, column="other"), event("c", 1, *old), event("c", 2, *new)
+    events = keyed("c", id=0), event("c", 1, *old), event("c", 2, *new)
     for batch in batches:
         await copy.write(*records(*(events[number] for number in batch)), **EVENTS)
     rows = await copy.rows("id, CAST(v AS text)")
@@ -284,3 +331,19 @@ async def test_a_key_column_that_may_be_replaced_under_its_name_is_reported_once
     for number in (2, 3):
         await lite.write(record(event("c", number)[0], keyed("c", v=5, id=number)[1]), **EVENTS)
     assert caplog.text.count("things.id has moved in the source") == 1
+
+
+def test_registered_schemas_show_which_columns_a_migration_has_filled():
+    avro = [
+        {"name": "required", "type": "int"},
+        {"name": "defaulted", "type": ["int", "null"], "default": 0},
+        {"name": "plain", "type": ["null", "int"], "default": None},
+    ]
+    number = {"type": "integer", "connect.type": "int32"}
+    json = {"required": number, "defaulted": {"oneOf": [{"type": "null"}, number | {"default": 0}]}}
+    json["plain"] = {"oneOf": [{"type": "null"}, number]}
+    for found in (
+        avro_format._connect_schema({"type": "record", "name": "Value", "fields": avro}, {}, ""),
+        json_schema_format._connect_schema({"type": "object", "properties": json}),
+    ):
+        assert [column.field for column in found.fields if column.is_filled] == ["required", "defaulted"]
