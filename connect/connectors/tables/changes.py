@@ -373,10 +373,11 @@ class TableChanges:
     def __init__(self, pending: dict[str, KeyChange]) -> None:
         self.by_row = pending
         self.origins: Origins = {}
+        self.refused: list[RecordError] = []
         self._rows: dict[tuple[str, bytes | None], str] = {}  # the identity that a record's key had last
 
     def add(self, run: RecordRun, decoder: Decoder, *, is_empty: bool) -> None:
-        """Merge records into one change per row. Raises RecordError, and the decoder's errors about the table.
+        """Merge records into one change per row, or note them as refused. Raises the decoder's errors about the table.
 
         If the table ``is_empty``, leading tombstones delete nothing, so their key columns' order need not be known.
         """
@@ -394,8 +395,9 @@ class TableChanges:
                 if is_empty and not self.by_row:
                     continue
                 raise
-            except (ValueError, msgspec.MsgspecError) as error:
-                raise RecordError(records, index, str(error)) from None
+            except (RecordError, ValueError, msgspec.MsgspecError) as error:
+                self.refused.append(RecordError(records, index, str(error)))
+                continue
             identity = identity or f"{records.topic}:{records.partition}:{records.offsets[index]}:{len(self.by_row)}"
             self._rows[records.topic, key] = identity
             earlier = self.by_row.pop(identity, None)  # changes are in the order of their last records

@@ -8,7 +8,7 @@ from typing import Any, NamedTuple
 
 import msgspec
 
-from ottla.client.capture.change_events import InvalidEvent, unwrap
+from ottla.client.capture.change_events import unwrap
 from ottla.client.capture.connect_types import FILLED, FREE_NUMBERS, UNAVAILABLE, Decimals, iso_timestamp
 from ottla.client.capture.number_types import TYPES, number_type, parse_types
 from ottla.client.capture.table_headers import (
@@ -97,6 +97,14 @@ class RecordError(Exception):
     def __init__(self, records: Columns, index: int, reason: str) -> None:
         super().__init__(reason)
         self.coordinates = records.topic, records.partition, records.offsets[index]
+        self.others: Sequence[RecordError] = ()
+
+
+def raise_together(errors: Sequence[RecordError]) -> None:
+    """Raise the first error, if there is one, with the rest as its ``others``."""
+    if errors:
+        errors[0].others = errors[1:]
+        raise errors[0]
 
 
 def runs_of(records: Columns) -> Iterator[RecordRun]:
@@ -219,11 +227,10 @@ def unwrapped(
     run: RecordRun, types: Mapping[str, str], dialect: str, decimals: Decimals | None, *, same_types: bool
 ) -> Iterator[RecordRun]:
     """Convert Debezium events to runs of rows. ``types`` are the destination's column types. Raises RecordError."""
-    try:
-        with needing_types(run.records.topic):
-            rows = unwrap(run.records, types, dialect, decimals, same_types=same_types)
-    except InvalidEvent as error:
-        raise RecordError(run.records, error.index, str(error)) from None
+    bad: dict[int, str] = {}
+    with needing_types(run.records.topic):
+        rows = unwrap(run.records, types, dialect, decimals, same_types=same_types, bad=bad)
+    raise_together([RecordError(run.records, index, reason) for index, reason in bad.items()])
     for shape, records in runs_of(rows):
         yield RecordRun(shape._replace(has_named_key=True), records)
 

@@ -9,7 +9,17 @@ from .applying import Applier, ChangeError
 from .changes import Decoder, Keying, NeedsColumnsError, NeedsTextError, TableChanges, UnknownOrderError
 from .column_types import NUMBERS, parse_type
 from .destination import ConflictError, KeyChange, TableError, TableName, folded
-from .records import RawRow, RecordError, RecordRun, RecordShape, differ_only_in_types, key_order, listed_key, row_at
+from .records import (
+    RawRow,
+    RecordError,
+    RecordRun,
+    RecordShape,
+    differ_only_in_types,
+    key_order,
+    listed_key,
+    raise_together,
+    row_at,
+)
 from .schema import ADD_COLUMNS, TableDefinition, inferred_numbers, note_inferred
 from .sink import PLACEHOLDER
 from .state import PENDING, Fact, Facts
@@ -76,6 +86,7 @@ class RowWriter:
         for run in runs:
             await self._schema.follow_event_types(run, self._facts)  # the previous run may have added the column
             await self._decode(run, keyings[run.records.topic], changes, is_empty)
+        raise_together(changes.refused)
         if self._facts.changed:
             self._exclusively()
         await self._apply(changes, has_spellings=any(run.shape.table is None for run in runs))

@@ -106,12 +106,10 @@ class DatabaseWriter(TableAccess):
             tables = await self._by_table(batch, routes)
             await self._commit(tables, batch.checkpoints, routes)
         except RecordError as error:
-            record = next(
-                written
-                for written in batch
-                if (written.topic, written.partition or 0, written.offset or 0) == error.coordinates
-            )
-            raise Bad(record, str(error)) from error
+            written = {(each.topic, each.partition or 0, each.offset or 0): each for each in reversed([*batch])}
+            reasons = {each.coordinates: str(each) for each in (error, *error.others)}  # a transform may split a record
+            bad = [Bad(written[coordinates], reason) for coordinates, reason in reasons.items()]
+            raise BadRecords(bad) if len(bad) > 1 else bad[0] from error
 
     async def copy_empty_table(self, captured: CapturedTable) -> None:
         """Create or extend the destination table for an empty source table, unless records were written to it."""

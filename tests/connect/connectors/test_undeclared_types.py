@@ -90,3 +90,14 @@ async def test_the_types_of_a_tap_reach_iceberg(lake):
     found = await tapped()
     await lake.sink().write(Batch([lake.record(found.value, "1", found.headers)]))
     assert lake.rows("day", "at", "naive", "price") == [TAPPED]
+
+
+@pytest.mark.parametrize("form", ["rows", "debezium"])
+async def test_all_records_that_make_no_row_are_refused_at_once(copy, form):
+    await copy.sql("CREATE TABLE things (id integer PRIMARY KEY)")
+    good = {"id": 1} if form == "rows" else {"op": "c", "source": {}, "after": {"id": 1}}
+    values = [good, [2], good, [4], [5]]
+    with pytest.raises(BadRecords) as raised:
+        await copy.write(*(record({"id": 1}, value) for value in values), format=form)
+    assert [bad.record.json for bad in raised.value.bad] == [[2], [4], [5]]
+    assert await copy.rows() == []
