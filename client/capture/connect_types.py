@@ -30,7 +30,7 @@ UNAVAILABLE = "ottla.unavailable"
 FREE_NUMBERS = "ottla.free-numbers"
 """In an unwrapped event, the header with a JSON list of the key columns that have several notations of a number."""
 FILLED = "ottla.filled"
-"""In an unwrapped event, the header that says for each column whether it has a default or is NOT NULL."""
+"""In an unwrapped event, the header that says for each column whether it ``is_filled``."""
 TRUNCATE_KEY = ENVELOPE_TRUNCATE_KEY.decode()
 """The key of the operation ``t``. Debezium's is null, which compacted topics refuse."""
 
@@ -95,7 +95,8 @@ class ConnectSchema(msgspec.Struct, omit_defaults=True):
     @property
     def is_filled(self) -> bool:
         """Whether adding this column to a table may have given the existing rows a value."""
-        return not self.optional or self.default is not None
+        has_unsent_default = self.type in ("array", "map", "struct") or (self.type == "bytes" and not self.name)
+        return not self.optional or self.default is not None or has_unsent_default
 
 
 # The types of columns

@@ -37,6 +37,7 @@ from ..envelopes import needing_types
 from ..parquet.evolution import MayWiden
 from ..parquet.layouts import FORM, TopicConverter, misfits
 from ..tables.destination import TableName
+from ..tables.event_migrations import unsent_values
 from ..tables.records import (
     RecordError,
     RecordRun,
@@ -57,7 +58,6 @@ from ..tables.state import (
     ambiguous_deletions,
     current,
     unordered_deletion,
-    unsent_values,
 )
 from .legacy import has_undeclared_fields
 from .migrations import by_declared_columns, digest, is_outdated, migrated
@@ -298,10 +298,8 @@ class _UpsertConversion:
         self._check_one_table(facts)
         if problem := unordered_deletion(facts, runs, 0):
             raise RefillError(problem, hint=REFILL)
-        known = {*self._settings.columns, *result.state.declared}
-        if problem := unsent_values(facts, runs, 0, known.__contains__):
-            hint = "Give the column's type in the setting columns, and let Debezium take a snapshot of the table."
-            raise ConfigError(f"{problem}, and Debezium sends no events for the existing rows.", hint=hint)
+        if found := unsent_values(facts, runs, 0, self._settings.migrated_columns, lambda _: None):
+            raise ConfigError(found[0], hint=found[1])
         runs = [clear for run in runs if (clear := self._unambiguous(facts, run)).records.offsets]
         result.position = replace(result.position, facts=list(facts.known.items()))
         kept = [rest for run in runs if (rest := current(facts, run))]

@@ -46,6 +46,8 @@ class IcebergSettings(Sink):
     """With ``debezium``, values are change events in Debezium's envelope, whose rows are upserted."""
     mysql_cascades: Literal["refuse", "ignore"] = "refuse"
     """With ``debezium``: whether a MySQL table is held if its foreign keys cascade, or if that is unknown."""
+    migrated_columns: list[str] = []  # noqa: RUF012
+    """With ``debezium``: columns, as ``TOPIC.COLUMN``, at whose rename or default the topic is no longer held."""
     partition_by: list[str] = []  # noqa: RUF012
     """The partitioning of new tables, such as ``["region", "day(_timestamp)", "bucket(16, id)"]``."""
     columns: dict[str, str] = {}  # noqa: RUF012

@@ -52,6 +52,8 @@ class TableSink(Sink):
     """For such events: whether the columns have exactly the source's types, and so give units and scales."""
     mysql_cascades: Literal["refuse", "ignore"] = "refuse"
     """With ``debezium``: whether a MySQL table is held if its foreign keys cascade, or if that is unknown."""
+    migrated_columns: list[str] = []  # noqa: RUF012
+    """With ``debezium``: columns, as ``TOPIC.COLUMN``, at whose rename or default the topic is no longer held."""
 
     checkpoint_strategy = Strategy.STORED_CHECKPOINT
     applies_truncate = True

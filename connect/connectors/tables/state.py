@@ -14,10 +14,10 @@ right to alter it or to create another table. It has three kinds of rows:
 
 import base64
 import hashlib
-from collections.abc import Callable, Iterable, Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from enum import IntEnum
-from itertools import groupby, product
+from itertools import product
 
 import msgspec
 from msgspec.structs import replace
@@ -59,7 +59,10 @@ class Fact(IntEnum):
     NOTATION = -12  # topic, partition, and a ``Notation`` of Debezium's keys in it: the id of the table
     NEXT_COLUMN = -13  # topic, key column: the CRC-32 of the name of the column after it in Debezium's rows
     BINARY_KEYS = -14  # topic, size in bytes: 1 if the topic has had a key that is a binary integer of this size
-    EVENT_COLUMN = -15  # topic, column: the id of the table if Debezium's last event had the column, and otherwise -1
+    EVENT_COLUMNS = -15  # topic, the CRC-32 of the columns of some of Debezium's events: the id of the table
+    NEWEST_COLUMN = -16  # topic, column: 1 if the newest of these has it, 2 if it is also filled, and otherwise 0
+    NEWEST_COLUMNS_MS = -17  # topic: the timestamp of the first event that was seen with them
+    EVENT_TABLE = -18  # the schema and table that Debezium's events name: the id of the table
 
 
 def _listed(*parts: str) -> str:
@@ -175,26 +178,6 @@ def unordered_deletion(facts: Facts, runs: Sequence[RecordRun], table_id: int) -
                 f"the keys of {topic} have several notations, such as 1.0 and 1.00, so a deletion may be older than "
                 "the row of an equal key in another partition. Declare the key's scale in the source."
             )
-    return ""
-
-
-def unsent_values(facts: Facts, runs: Sequence[RecordRun], table_id: int, is_known: Callable[[str], object]) -> str:
-    """Record the columns of Debezium's events. Returns why stored rows may lack the values of a new column, or "".
-
-    Debezium sends no events for the rows that a migration changes. The user has dealt with a column that ``is_known``.
-    """
-    shapes = ((run.records.topic, run.shape.filled, run.shape.key) for run in runs if run.shape.filled)
-    for (topic, filled, key), _ in groupby(shapes):
-        noted, now = facts.all(Fact.EVENT_COLUMN), dict(filled)
-        before = {name for (each, name), value in noted.items() if (each, value) == (topic, table_id)}
-        gone = sorted(before - now.keys())
-        new = [name for name in now if before and name not in (*before, *key) and not is_known(name)]
-        if new and gone:
-            return f"the source of {topic} may have renamed {', '.join(gone)} to {', '.join(new)}"
-        if new := [name for name in new if now[name]]:
-            return f"the source of {topic} has added {', '.join(new)} with a default or NOT NULL"
-        for name in (*gone, *now):
-            facts.put(Fact.EVENT_COLUMN, (topic, name), table_id if name in now else -1)
     return ""
 
 

@@ -14,10 +14,13 @@ from itertools import groupby
 
 import msgspec
 
+from ottla.client.capture.change_events import source_table
+
 from ...model import DestinationError, blaming
 from .access import TableAccess
 from .column_types import affinity
 from .destination import DestinationTable, KeyChange, TableError, TableName
+from .event_migrations import unsent_values
 from .legacy import unadopted_topics
 from .records import RecordError, RecordRun, is_envelope, unwrapped
 from .routes import first_topic, input_topics
@@ -33,7 +36,6 @@ from .state import (
     ambiguous_deletions,
     current,
     unordered_deletion,
-    unsent_values,
 )
 
 
@@ -77,9 +79,9 @@ class TableWrite:
     async def run(self, runs: list[RecordRun], *, may_stage: bool = True) -> None:
         """Write or stage this table's records, and retry its pending changes, in the caller's transaction."""
         self._facts = facts = await self._access.facts(self.name)
-        table = await self._access.describe(self.name)
-        given, runs = runs, self._rows(runs, table)
-        table = await self._table(runs, table)
+        existing = await self._access.describe(self.name)
+        given, runs = runs, self._rows(runs, existing)
+        table = await self._table(runs, existing)
         if may_stage and runs and table is not None and await self._stage(given, table):
             return
         if table is None:
@@ -94,14 +96,12 @@ class TableWrite:
             self._exclusively()
         self._row_writer = rows = RowWriter(self._access, self.name, self._schema, facts, self._exclusively)
         rows.left = await pending.load()
+        self._check_sources(given, table)
         runs = await self._current(runs)
         self._check_deletions(runs, table)
-        if problem := unsent_values(facts, runs, table.id, table.column):
-            raise TableError(
-                f"{problem}, and Debezium sends no events for the existing rows.",
-                hint=f"Add the column to {self.name} as the source did. Unless that gives the rows the same values, "
-                "then let Debezium take a snapshot of the table.",
-            )
+        was_added = existing.column if existing else lambda _: None
+        if found := unsent_values(facts, runs, table.id, self._sink.migrated_columns, was_added):
+            raise TableError(found[0], hint=found[1])
         for _, same_key in groupby(runs, lambda run: run.shape.key):
             await rows.write([self._with_known_key(run) for run in same_key], is_new=self._is_new)
         if not runs:
@@ -111,6 +111,21 @@ class TableWrite:
             self._exclusively()
         await pending.store(self.left)
         await self._store_facts()
+
+    def _check_sources(self, runs: Sequence[RecordRun], table: DestinationTable) -> None:
+        """Raise TableError if ``{table}`` gives this name to two tables of the source."""
+        if "{table}" not in self._sink.table:
+            return
+        facts, events = self._facts, (next(filter(None, it.records.values), None) for it in runs if not it.shape.table)
+        for source in filter(None, map(source_table, filter(None, events))):
+            facts.put(Fact.EVENT_TABLE, source, table.id)
+        sources = {about for about, value in facts.all(Fact.EVENT_TABLE).items() if value == table.id}
+        sources |= {origin[1:3] for origin in (*facts.all(Fact.ORIGIN), *(run.shape.origin for run in runs)) if origin}
+        if len(names := sorted(f"{schema}.{name}" for schema, name in sources if name)) > 1:
+            raise TableError(
+                f"{' and '.join(names)} would both be copied to {self.name}, where equal keys replace each other.",
+                hint='Set table = "{schema}.{table}". To merge them, give them a sink that names the table itself.',
+            )
 
     def _check_deletions(self, runs: Sequence[RecordRun], table: DestinationTable) -> None:
         """Raise RecordError if a deletion may remove another row, and TableError if it may remove a newer one."""
@@ -260,12 +275,6 @@ class TableWrite:
         for run in runs:
             for topic in self._topics(run) if run.shape.table else ():
                 facts.put(Fact.ORIGIN, (*run.shape.origin, topic), 1)
-        sources = sorted({f"{about[1]}.{about[2]}" for about in facts.all(Fact.ORIGIN) if about[2]})
-        if len(sources) > 1 and "{table}" in self._sink.table:
-            raise TableError(
-                f"{' and '.join(sources)} would both be copied to {self.name}, where equal keys replace each other.",
-                hint='Set table = "{schema}.{table}". To merge them, give them a sink that names the table itself.',
-            )
         for run in advance_generations(facts, runs):
             await self._truncate(run, earlier)
         kept: list[RecordRun] = []

@@ -48,7 +48,8 @@ _TEXTS = {
     ),
     Rule.SHORTENED: (
         "the destination is new, or has lost its position in {where}, and the offsets before {offset} were deleted, "
-        "so the topic cannot refill the destination. If you can, restore the destination from a backup.",
+        "so the topic cannot refill the destination. Restore the destination from a backup, or let the source copy "
+        "its table again, as Debezium does in a snapshot.",
         f"The sink writes {{where}} from offset {{offset}}, and skips {{skipped}}. {_STAYS}",
     ),
     Rule.TRUNCATED: (

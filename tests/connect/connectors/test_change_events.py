@@ -1,6 +1,8 @@
 """The sinks that keep rows by their keys apply Debezium's events. tests/connect/debezium uses the real Debezium."""
 
 from base64 import b64encode
+from contextlib import nullcontext
+from dataclasses import replace
 from datetime import date, timedelta
 from decimal import Decimal
 
@@ -68,24 +70,56 @@ async def to_lake(lake, *events, headers=(), **settings):
     await sink.write(Batch(lake.record(value, key, headers) for key, value in events))
 
 
-MIGRATED = {
-    "has added w with a default": with_column(2, INTEGER | {"default": 7}, 8),
-    "has added w with a default or NOT NULL": with_column(2, INTEGER | {"optional": False}, 8),
-    "may have renamed v to w": event("c", 2, 8, column="w"),
-}
+MIGRATED = [
+    ("added w with a default", with_column(2, INTEGER | {"default": 7}, 8)),
+    ("added w with a default", with_column(2, INTEGER | {"optional": False}, 8)),
+    ("added w with a default", with_column(2, {"type": "array", "items": INTEGER}, None)),
+    ("renamed v to w", event("c", 2, 8, column="w")),
+]
 
 
-@pytest.mark.parametrize("cause", MIGRATED)
-async def test_a_migration_that_fills_existing_rows_waits_until_the_copy_has_its_column(copy, cause):
+def at(timestamp_ms, partition, *events):
+    return [replace(each, timestamp_ms=timestamp_ms, partition=partition) for each in records(*events)]
+
+
+@pytest.mark.parametrize(("cause", "migrated"), MIGRATED)
+async def test_a_migration_that_fills_existing_rows_waits_until_its_column_is_named(copy, cause, migrated):
     with pytest.raises(DestinationError, match=cause):
-        await copy.write(*records(event("c", 1, 7), MIGRATED[cause]), **EVENTS)
+        await copy.write(*at(2, 0, migrated), *at(1, 1, event("c", 1, 7)), **EVENTS)
     await copy.write(*records(event("c", 1, 7)), **EVENTS)
-    with pytest.raises(DestinationError, match=cause) as raised:
-        await copy.write(*records(MIGRATED[cause]), **EVENTS)
+    with pytest.raises(DestinationError, match=rf'{cause}.*"t\.w"') as raised:
+        await copy.write(*records(migrated), **EVENTS, migrated_columns=["other.w"])
     assert raised.value.blamed_topic == "t"
+    await copy.write(*records(migrated), **EVENTS, migrated_columns=["t.w"])
+    await copy.write(*records(event("c", 3, 3), migrated), **EVENTS)  # partitions have no common order
+    assert await copy.rows("id") == [(1,), (2,), (3,)]
+
+
+async def test_a_default_may_be_added_to_the_copy_but_a_rename_there_is_not_enough(copy):
+    await copy.write(*records(event("c", 1, 7)), **EVENTS)
     await copy.sql("ALTER TABLE things ADD w integer DEFAULT 7")
-    await copy.write(*records(MIGRATED[cause], event("c", 3, 3)), **EVENTS)  # partitions have no common order
+    with pytest.raises(DestinationError, match="renamed v to w"):
+        await copy.write(*records(MIGRATED[-1][1]), **EVENTS)
+    await copy.write(*records(MIGRATED[0][1], event("c", 3, 3)), **EVENTS)
     assert await copy.rows("id, w") == [(1, 7), (2, 8), (3, 7)]
+
+
+@pytest.mark.parametrize("is_dropped", [True, False])
+async def test_timestamps_tell_a_dropped_column_from_an_added_one(copy, is_dropped):
+    new, old = (event("c", 1, 1), MIGRATED[1][1])[:: 1 if is_dropped else -1]
+    await copy.write(*at(2, 0, new), **EVENTS)
+    with nullcontext() if is_dropped else pytest.raises(DestinationError, match="added w"):
+        await copy.write(*at(1, 1, old), **EVENTS)
+    assert len(await copy.rows()) == 1 + is_dropped
+
+
+async def test_tables_of_one_name_in_two_schemas_are_not_merged(copy):
+    key, value = event("d", 1)
+    value["payload"]["source"]["db"] = "other"
+    await copy.write(*records(event("c", 1, 1)), **EVENTS, table="{table}")
+    with pytest.raises(DestinationError, match=r"other\.things and shop\.things"):
+        await copy.write(*records((key, value), topic="u"), **EVENTS, table="{table}")
+    assert await copy.rows() == [(1, 1)]
 
 
 async def test_a_column_without_a_default_is_added_also_after_another_was_dropped(copy):
@@ -97,12 +131,12 @@ async def test_a_column_without_a_default_is_added_also_after_another_was_droppe
     assert await copy.rows("id, w, x") == [(1, 1, None), (2, None, None), (3, None, 3)]
 
 
-@pytest.mark.parametrize("cause", MIGRATED)
-async def test_iceberg_waits_at_such_a_migration_until_the_column_is_named(lake, cause):
+async def test_iceberg_waits_at_such_a_migration_until_the_column_is_named(lake):
     await to_lake(lake, event("c", 1, 7))
-    with pytest.raises(ConfigError, match=cause):
-        await to_lake(lake, MIGRATED[cause])
-    await to_lake(lake, MIGRATED[cause], with_column(1, INTEGER, 7), columns={"w": "int64"})
+    for cause, migrated in MIGRATED:
+        with pytest.raises(ConfigError, match=cause):
+            await to_lake(lake, migrated, columns={"w": "int64"})
+    await to_lake(lake, MIGRATED[0][1], with_column(1, INTEGER, 7), migrated_columns=[f"{lake.record({}, 1).topic}.w"])
     assert lake.rows("id", "w") == [(1, 7), (2, 8)]
 
 
@@ -169,7 +203,7 @@ async def test_iceberg_upserts_the_rows_of_events(lake):
 async def test_iceberg_loses_no_value_without_a_new_snapshot(lake):
     text = {"type": "string"}
     await to_lake(lake, event(None, 9))
-    await to_lake(lake, event("c", 1, 5), event("c", 2, "long", text, column="w"), columns={"w": "string"})
+    await to_lake(lake, event("c", 1, 5), event("c", 2, "long", text, column="w"), migrated_columns=["t.w"])
     await to_lake(lake, event("u", 2, "__debezium_unavailable_value", text, column="w"))
     assert lake.rows("id", "v", "w") == [(1, 5, None), (2, None, "long")]
     await to_lake(lake, event("c", 3, "five", text))
