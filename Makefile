@@ -1,6 +1,7 @@
 # Two commands on a fresh machine: `make demo` and `make test`. Both need Python 3.15 or later, nothing else.
 # docs/internals/contributing.md describes `make check`, `make test-systems`, `make soak` and `make test-all`.
 # `make compile` compiles the data path in the working tree, for an editable installation.
+# `make bench` times each feature beside a floor or a peer (docs/internals/benchmarks.md).
 # `make docs` builds the manual into site/.
 # `make upgrade-tools` raises the exact versions that the tests run with (tools/constraints.txt).
 PYTHON ?= python3
@@ -25,7 +26,7 @@ endif
 # The parts of test-all. .github/workflows/nightly.yml has a job for each.
 PARTS := test-nightly test-covered test-delayed test-clients test-bugs test-faults test-postgres
 
-.PHONY: build-cache check ci ci-background clients compile demo docs soak test test-systems test-all $(PARTS) upgrade-tools clean
+.PHONY: bench build-cache check ci ci-background clients compile demo docs soak test test-systems test-all $(PARTS) upgrade-tools clean
 
 demo: $(VENV)/installed
 	$(BIN)/python -m ottla.cli.demo
@@ -35,6 +36,9 @@ compile:
 
 docs: $(BIN)/tox
 	$(BIN)/tox run -e docs
+
+bench: $(BIN)/tox
+	$(BIN)/tox run -e bench -- --runs $(or $(RUNS),1) '$(ONLY)'
 
 check: $(BIN)/tox
 	$(INTERPRETED) $(BIN)/tox run -e checks
