@@ -33,10 +33,9 @@ class _Source(msgspec.Struct):
     table: str | None = None
 
 
-class _TableChange(msgspec.Struct, rename="camel"):
+class _TableChange(msgspec.Struct):
     type: str
     id: str
-    previous_id: str | None = None
 
 
 class _Event(msgspec.Struct, rename="camel"):
@@ -57,6 +56,11 @@ def _events(values: Iterable[bytes | None]) -> Iterable[_Event]:
         yield event.payload or event
 
 
+def _table(name: str) -> str:
+    """Return ``orders`` for ``"shop"."orders"``."""
+    return name.rpartition('"."')[2].strip('"')
+
+
 class _Definitions:
     """The tables in one topic of schema changes, each with its cascade or an empty string."""
 
@@ -65,13 +69,15 @@ class _Definitions:
         self.offset, self.read_s = 0, -REFRESH_S
 
     def add(self, event: _Event) -> None:
-        found = CASCADE.search(TEXT.sub(" ", event.ddl or ""))
+        statement = TEXT.sub(" ", event.ddl or "")
+        found = CASCADE.search(statement)
+        # The event of a RENAME has only the new name, so the table inherits from all that its statement names.
+        words = set(re.findall(r"[\w$]+|(?<=`)[^`]+(?=`)", event.ddl or "")) if "RENAME" in statement.upper() else set()
         for change in event.table_changes:
-            names = re.findall(r'"[^"]*"\."[^"]*"', f"{change.id},{change.previous_id}")  # a RENAME has two
-            earlier = [self.cascades[name] for name in names if name in self.cascades]
-            if names and (found or earlier or change.type == "CREATE"):
+            earlier = [it for name, it in self.cascades.items() if name == change.id or _table(name) in words]
+            if found or earlier or change.type == "CREATE":
                 kept = "" if change.type == "CREATE" else max(earlier, default="")
-                self.cascades[names[0]] = " ".join(found[0].upper().split()) if found else kept
+                self.cascades[change.id] = " ".join(found[0].upper().split()) if found else kept
 
 
 class MySqlCascades:

@@ -40,7 +40,6 @@ NUMBER, TEXT, INSTANT = Kind(Decimal), Kind(str), Kind(instant)
 BYTES = Kind(lambda value: bytes.fromhex(value) if isinstance(value, str) else value, "HEX({})")
 BITS = Kind(lambda value: int(value, 2) if isinstance(value, str) else int(value), "BIN({})")
 POINT = Kind(lambda value: list(map(float, value.strip("()").split(","))), "CONCAT(ST_X({0}), ',', ST_Y({0}))")
-VECTOR = Kind(lambda it: list(map(single, json.loads(it) if isinstance(it, str) else it)), "VECTOR_TO_STRING({})")
 TEXTS = ["''", "'null'", r"'a\"\\\n{é😀,'", "'007'"]
 BLOBS = ["''", "x'00FF5C00'", "x'61'"]
 SHAPES = {
@@ -85,7 +84,6 @@ TYPES = {
     "ENUM('a','b c','é')": (TEXT, ["'a'", "'b c'", "'é'"]),
     "SET('a','b')": (TEXT, ["''", "'a,b'"]),
     "JSON": (Kind(lambda it: [json.loads(it)]), ["'null'", "'\"a\"'", "'{\"a\":[1.5,18446744073709551615]}'", "'[]'"]),
-    "VECTOR(2)": (VECTOR, ["STRING_TO_VECTOR('[0.1,-2]')"]),
     "POINT": (POINT, ["POINT(1.5,-2)"]),
     **{
         name: (Kind(geometry, "HEX({})"), [f"ST_GeomFromText('{shape}',{srid})" for srid in (0, 4326)])

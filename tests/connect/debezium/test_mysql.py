@@ -60,7 +60,7 @@ def reader(tmp_path):
 
 
 def mysql(reader, statements):
-    text = f"SET time_zone = '+00:00'; CREATE DATABASE IF NOT EXISTS shop; USE shop; {statements}"
+    text = f"SET time_zone = '+00:00'; CREATE DATABASE IF NOT EXISTS shop CHARSET utf8mb4; USE shop; {statements}"
     return subprocess.check_output([reader.directory / "mysql", "-N"], input=text, encoding="utf-8")
 
 
