@@ -18,13 +18,15 @@ from ottla.log.batch.varints import encode_varint
 from .codec import KnownSchema, read_message_indexes
 from .protobuf_floats import with_floats_in_range
 
+_as_text = json.JSONEncoder(ensure_ascii=False).encode
+
 
 def shown(content: bytes, written: KnownSchema, *, with_defaults: bool = False) -> bytes:
     """Convert a binary Protobuf message to JSON. Raises an error if the bytes are not a valid message."""
     fields = MessageToDict(
         _message(content, written), always_print_fields_with_no_presence=with_defaults, preserving_proto_field_name=True
     )
-    return json.dumps(fields, ensure_ascii=False).encode()
+    return _as_text(fields).encode()
 
 
 def _message(content: bytes, written: KnownSchema) -> Any:
