@@ -41,7 +41,7 @@ from .produce.senders import calling_task
 from .produce.split_batches import BatchSplit
 from .produce.transactional_id import CurrentTransaction
 from .produce.unflushed import warn_at_end, warn_of_unflushed
-from .produce.waiters import Waiter
+from .produce.waiters import Outcomes, OutcomeWaiter, Waiter
 from .records import K, V
 from .runtime import traces
 from .runtime.cleanup import despite_cancellation
@@ -144,6 +144,10 @@ class SendsColumns[K = bytes, V = bytes](ABC):
     def _send_given_nowait(self, given: OutgoingColumns) -> "asyncio.Future[None]":
         """Buffer records given as columns, and return one future that completes when all are acknowledged."""
 
+    @abstractmethod
+    def _take(self, records: "HandedOver", *, is_awaited: bool) -> None:
+        """Buffer encoded records in order, as space allows. Errors go to each record's waiter."""
+
 
 # --- producer ---------------------------------------------------------------------------------------------------------
 
@@ -175,7 +179,7 @@ RecordFuture = asyncio.Future[RecordMetadata]
 Encoded = tuple[str, Any, Any, HeadersLike, int | None, int | None]
 """The arguments of ``send``, with the key and value encoded as bytes."""
 HandedOver = deque[tuple[Any, ...]]
-"""Records that the blocking SDK has encoded in other threads, in order. An item is a Waiter and a topic, followed by
+"""Encoded records of the blocking SDK or of ``send_each``, in order. An item is a Waiter and a topic, followed by
 EncodedColumns or by the other fields of Encoded."""
 
 
@@ -605,7 +609,6 @@ class Producer(SendsColumns[K, V]):
     # --- records of the blocking SDK ---------------------------------------------------------------------------------
 
     def _take(self, records: HandedOver, *, is_awaited: bool) -> None:
-        """Buffer the blocking SDK's records in order, as space allows. Errors go to each record's waiter."""
         sender = self._sender if is_awaited else None
         if sender is not None:
             sender.postpone_wake()
@@ -795,6 +798,20 @@ class Producer(SendsColumns[K, V]):
             self._started().wake()
         while not self._accumulator.is_flushed(number):
             await self._progress.wait()
+
+
+async def send_each(sender: SendsColumns[Any, Any], records: Sequence[Encoded]) -> list[RecordMetadata | Exception]:
+    """Send encoded records in their order, and return the result or the error of each, for a caller within Ottla.
+
+    The records wait for space in the buffer as those of ``send`` do, but they need no task or future of their own.
+    They linger as those of ``send_nowait`` do. After a cancellation, those that still wait for space are dropped.
+    """
+    if not records:
+        return []
+    outcomes = Outcomes(len(records))
+    sender._take(deque([(OutcomeWaiter(outcomes, at), *each) for at, each in enumerate(records)]), is_awaited=False)
+    await outcomes.future
+    return outcomes.found
 
 
 def report_failures_elsewhere(producer: Producer[Any, Any]) -> None:

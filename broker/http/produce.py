@@ -4,14 +4,14 @@ import asyncio
 import itertools
 from collections.abc import Awaitable, Callable, Sequence
 from itertools import islice
-from typing import Annotated, Any, NamedTuple
+from typing import Annotated, Any, NamedTuple, cast
 
 import msgspec
 from aiohttp import web
 
 from ottla.client.client import Client
 from ottla.client.errors import Fenced, NotAuthorized, OttlaError, TransactionAborted
-from ottla.client.producer import Producer, RecordMetadata
+from ottla.client.producer import Producer, RecordMetadata, send_each
 from ottla.common.text_files import read_text
 from ottla.protocol.json_text import documents
 from ottla.protocol.message import INTERNAL_TOPICS, pieces
@@ -94,17 +94,21 @@ class RecordWriter:
     async def _send(self, topic: str, given: Sequence[Posted]) -> tuple[list[SendResult], str]:
         """Return the result of each record, and a warning about a schema that was not applied."""
         records, warning = await encode_records(await self._get_client(), topic, given)
-        producer = await self._get_producer()
-        sending = (producer.send(topic, *record) for record in records)
-        results = await asyncio.gather(*sending, return_exceptions=True)
-        for result in results:
-            if isinstance(result, BaseException) and not isinstance(result, OttlaError):
-                raise result
-            if isinstance(result, OttlaError):
-                current_caller().note_refusal(result)
-        note_written(topic, records, results)
-        count_errors(result.code for result in results if isinstance(result, OttlaError))
-        return [result for result in results if isinstance(result, RecordMetadata | OttlaError)], warning
+        return await send_records(await self._get_producer(), topic, records), warning
+
+
+async def send_records(producer: Producer, topic: str, records: Sequence[Outgoing]) -> list[SendResult]:
+    """Send the records of the current request, count them, and return the result of each."""
+    results = await send_each(producer, [(topic, *record) for record in records])
+    refusals = []
+    for error in [result for result in results if type(result) is not RecordMetadata]:
+        if not isinstance(error, OttlaError):
+            raise cast("Exception", error)
+        current_caller().note_refusal(error)
+        refusals.append(error.code)
+    note_written(topic, records, results if refusals else ())
+    count_errors(refusals)
+    return cast("list[SendResult]", results)
 
 
 def with_warning(document: dict[str, Any], *warnings: str | None) -> dict[str, Any]:
@@ -124,12 +128,8 @@ def position(result: SendResult) -> dict[str, Any]:
     """Return a send result as JSON: the record's topic, partition, offset and timestamp, or the error."""
     if isinstance(result, OttlaError):
         return document_for(result)
-    return {
-        "topic": result.topic,
-        "partition": result.partition,
-        "offset": result.offset,
-        "timestamp": result.timestamp_ms,
-    }
+    topic, partition, offset, timestamp_ms = result
+    return {"topic": topic, "partition": partition, "offset": offset, "timestamp": timestamp_ms}
 
 
 def refuse_other_types(request: web.Request) -> web.Response | None:
@@ -250,8 +250,7 @@ class TransactionWriter:
             async with client.transaction(
                 name, timeout_s=self._timeout_s, linger_ms=0, wait_for_space=False
             ) as transaction:
-                sending = (transaction.send(each.topic, *each.record) for each in records)
-                results = await asyncio.gather(*sending, return_exceptions=True)
+                results = await send_each(transaction, [(each.topic, *each.record) for each in records])
                 if (failed := _first_failure(results)) is not None:
                     number, error = failed
                     refused = f"{records[number].location}: "

@@ -1,10 +1,8 @@
 """Queues over HTTP: send jobs, lease some, and acknowledge them from any process and at any node."""
 
-import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from itertools import islice
 from shlex import quote
-from typing import Annotated, Any
+from typing import Annotated, Any, cast
 
 import msgspec
 from aiohttp import web
@@ -20,10 +18,8 @@ from ottla.client.queue.job import AcquiredJob, Lock
 from ottla.client.queue.leasing import LeaseAcknowledgement, LeaseManager
 from ottla.client.schemas.labelled import Labelled
 from ottla.common.clock import Clock
-from ottla.common.text_files import read_text
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import ACK, GIVE_BACK, REJECT, RENEW, retry_type
-from ottla.protocol.json_text import documents
 from ottla.protocol.offsets import EARLIEST
 from ottla.protocol.schemas import id_in
 
@@ -33,10 +29,10 @@ from .groups import takes_no_parameters
 from .memory import parse_body, read_body
 from .middleware import count_errors
 from .problem import invalid_request, json_response, problem_for
-from .produce import position, refuse_other_types, with_warning
+from .produce import position, refuse_other_types, send_records, with_warning
 from .record_encoding import encode_records, formats_of
-from .record_json import RECORDS_MAX, Posted, RecordBody, decode_json, posted, show_record
-from .traffic import note_read, note_written
+from .record_json import Posted, RecordBody, decode_json, read_records, show_record
+from .traffic import note_read
 
 LEASES_MAX = 1_000
 WAIT_S_MAX = 60.0
@@ -122,29 +118,25 @@ class QueueHandlers:
         if (refused := refuse_other_types(request)) is not None:
             return refused
         try:
-            jobs, given = await parse_body(request, _read_jobs)
+            given = await parse_body(request, _read_jobs)
         except ValueError as error:
             return invalid_request(f"the body is not a job: {error}")
         producer, topic = await self._producer(), request.match_info["topic"]
         records, of_schema = await encode_records(await self._client(), topic, given)
-        sending, of_keys = [], ""
-        for job, record in zip(jobs, records, strict=True):
+        of_keys = ""
+        for at, (each, record) in enumerate(zip(given, records, strict=True)):
+            job = cast("JobBody", each.body)
             if job.key is not None and job.key.type is msgspec.UNSET and (record.key or b"").startswith(b'"'):
                 of_keys = QUOTED_KEY
-            headers: Any = record.headers
             if job.delay_s is not None:
-                headers = with_delivery(headers, job.delay_s, None, self._clock)
-            sending.append(
-                producer.send(topic, record.value, record.key, headers, record.partition, record.timestamp_ms)
-            )
-        results = await asyncio.gather(*sending, return_exceptions=True)
-        note_written(topic, records, results)
-        shown = list[dict[str, Any]]()
+                headers: Any = with_delivery(record.headers, job.delay_s, None, self._clock)
+                records[at] = record._replace(headers=headers)
+        results = await send_records(producer, topic, records)
         for result in results:
-            if isinstance(result, BaseException):
+            if isinstance(result, OttlaError):
                 raise result
-            shown.append(with_warning(position(result), *(() if shown else (of_schema, of_keys))))
-        return json_response(shown)
+        shown = [position(result) for result in results]
+        return json_response([with_warning(shown[0], of_schema, of_keys), *shown[1:]])
 
     async def lease(self, request: web.Request) -> web.Response:
         """Lease jobs to the caller, who holds them until it acknowledges them or the leases expire."""
@@ -218,14 +210,10 @@ async def _with_schemas(client: Client, topic: str, jobs: list[AcquiredJob]) -> 
     return [job._replace(record=decoded(decoding, job.record) or job.record) for job in jobs]
 
 
-def _read_jobs(body: bytes) -> tuple[list[JobBody], list[Posted]]:
-    found = list(islice(documents(read_text(body)), RECORDS_MAX + 1))
-    if not 0 < len(found) <= RECORDS_MAX:
-        raise ValueError("it is empty" if not found else f"it has more than {RECORDS_MAX} jobs")
-    jobs = [decode_json(document.text, JobBody, f"line {document.line}: ") for document in found]
-    return jobs, [
-        posted(job, f"line {it.line}: " if len(jobs) > 1 else "") for job, it in zip(jobs, found, strict=True)
-    ]
+def _read_jobs(body: bytes) -> list[Posted]:
+    if not (jobs := read_records(body, JobBody, "jobs")):
+        raise ValueError("it is empty")
+    return jobs
 
 
 def _acknowledgements(body: SettleBody) -> list[LeaseAcknowledgement]:

@@ -8,9 +8,10 @@ from ottla.client.client import Client
 from ottla.client.produce.partitioner import crc32_partition
 from ottla.client.schemas.key_placement import KeyPlacement
 from ottla.client.schemas.topic_encoder import SchemaChoice, TopicEncoder
-from ottla.client.schemas.topic_formats import Part, TopicFormats
+from ottla.client.schemas.topic_formats import TopicFormats
 from ottla.client.serializers import UnencodableRecord
 from ottla.common.scheduling import in_slices
+from ottla.log.model import new_tuple
 
 from .memory import DecodedBatches
 from .record_json import Data, Outgoing, Posted, SchemaReference, kind_of
@@ -81,31 +82,25 @@ async def encode_by_schema(client: Client, topic: str, posted: Sequence[Posted])
 
 
 async def _encode(encoder: TopicEncoder, posted: Sequence[Posted]) -> Encoded:
-    bodies = [each.body for each in posted]
+    bodies = [each.body for each in posted if each.body.names_schema]
     await encoder.learn({_choice(body.key, body.key_schema) for body in bodies})
     await encoder.learn({_choice(body.value, body.value_schema) for body in bodies})
-    records = [record async for some in in_slices(_encoded(encoder, each) for each in posted) for record in some]
+    records: list[Outgoing] = []
+    async for some in in_slices(_encoded(encoder, each) for each in posted):
+        records += some
     return Encoded(records)
 
 
 def _encoded(encoder: TopicEncoder, posted: Posted) -> Outgoing:
-    record, body, location = posted
+    (value, key, headers, partition, timestamp_ms), body = posted.record, posted.body
     try:
-        return record._replace(
-            key=_part(encoder, "key", record, body.key, body.key_schema),
-            value=_part(encoder, "value", record, body.value, body.value_schema),
-        )
+        if key is not None and (given := body.key) is not None and (kind := kind_of(given)) != "BINARY":
+            key = encoder.encode("key", key, _choice(given, body.key_schema), headers, is_text=kind == "STRING")
+        if value is not None and (given := body.value) is not None and (kind := kind_of(given)) != "BINARY":
+            value = encoder.encode("value", value, _choice(given, body.value_schema), headers, is_text=kind == "STRING")
     except UnencodableRecord as error:
-        raise UnencodableRecord(f"{location}{error.args[0]}", hint=error.hint) from error
-
-
-def _part(
-    encoder: TopicEncoder, part: Part, record: Outgoing, given: Data | None, read_with: SchemaReference | None
-) -> bytes | None:
-    data = record.key if part == "key" else record.value
-    if data is None or given is None or _is_raw(given, data):
-        return data
-    return encoder.encode(part, data, _choice(given, read_with), record.headers, is_text=kind_of(given) == "STRING")
+        raise UnencodableRecord(f"{posted.location}{error.args[0]}", hint=error.hint) from error
+    return new_tuple(Outgoing, (value, key, headers, partition, timestamp_ms))
 
 
 def _is_raw(given: Data | None, data: bytes | None) -> bool:

@@ -1,6 +1,7 @@
 """Records as JSON in requests and responses. JSON in a record keeps its text, since a parser would round numbers."""
 
 import base64
+from functools import cache
 from itertools import islice
 from typing import Annotated, Any, Literal, NamedTuple, Self, get_args
 
@@ -11,6 +12,7 @@ from ottla.client.errors import RequestFailed
 from ottla.client.records import to_timestamp_ms
 from ottla.client.schemas.labelled import HasLabel, is_binary, schema_fields, with_header_labels
 from ottla.common.text_files import read_text
+from ottla.log.model import new_tuple
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.json_text import (
     compact,
@@ -70,7 +72,10 @@ def shorten(record: ConsumerRecord, cut: int | None) -> ConsumerRecord:
 
 RECORDS_MAX = 10_000
 """The most records in one request. Each waits for its acknowledgement in the node's memory."""
+AT_ONCE_CHARACTERS_MAX, AT_ONCE_OBJECTS_MAX = 4 << 20, 5 * RECORDS_MAX
+"""The limits of a body that is decoded in one call. That call holds the GIL, and cannot stop at RECORDS_MAX."""
 DataType = Literal["JSON", "STRING", "BINARY"]
+_KINDS: dict[object, str] = {msgspec.UNSET: "JSON", **{kind: kind for kind in get_args(DataType)}}
 SchemaId = Annotated[int, msgspec.Meta(ge=1, lt=1 << 32)]
 
 
@@ -122,6 +127,11 @@ class RecordBody(msgspec.Struct, forbid_unknown_fields=True):
     def requires_schema(self) -> bool:
         return bool((self.value and self.value.schema_id) or (self.key and self.key.schema_id))
 
+    @property
+    def names_schema(self) -> bool:
+        """Whether the record requires a schema, or names one with which it was read."""
+        return self.key_schema is not None or self.value_schema is not None or self.requires_schema
+
 
 class Outgoing(NamedTuple):
     """The arguments of the producer's ``send``, without the topic."""
@@ -133,24 +143,60 @@ class Outgoing(NamedTuple):
     timestamp_ms: int | None
 
 
-class Posted(NamedTuple):
-    """A record of a request, before it is encoded by a schema. ``location`` begins the messages of its errors."""
+class LineOf(msgspec.Struct, gc=False):
+    """The location of the document with this index in ``text``. Its line is counted only if an error names it."""
+
+    text: str
+    index: int
+
+    def __str__(self) -> str:
+        return f"line {next(islice(documents(self.text), self.index, None)).line}: "
+
+
+Location = str | LineOf
+"""The beginning of the messages of a record's errors."""
+
+
+class Posted(msgspec.Struct, gc=False):
+    """A record of a request, before it is encoded by a schema."""
 
     record: Outgoing
     body: RecordBody
-    location: str
+    location: Location
 
 
-def read_records(body: bytes) -> list[Posted]:
-    """Parse a request body with one JSON record, several concatenated ones, or an array of them.
+def read_records(body: bytes, kind: type[RecordBody] = RecordBody, noun: str = "records") -> list[Posted]:
+    """Parse a request body with one JSON record of the type ``kind``, several concatenated ones, or an array of them.
 
     Raises ValueError, which names the line, and RequestFailed for a wrong timestamp.
     """
-    found = list(islice(documents(read_text(body)), RECORDS_MAX + 1))
+    text = read_text(body)
+    if (bodies := _decode_at_once(text, kind)) is not None:
+        if len(bodies) == 1:
+            return [posted(bodies[0], "")]
+        return [posted(each, LineOf(text, index)) for index, each in enumerate(bodies)]
+    found = list(islice(documents(text), RECORDS_MAX + 1))
     if len(found) > RECORDS_MAX:
-        raise ValueError(f"it has more than {RECORDS_MAX} records; send several requests")
+        raise ValueError(f"it has more than {RECORDS_MAX} {noun}; send several requests")
     located = ((document.text, f"line {document.line}: " if len(found) > 1 else "") for document in found)
-    return [posted(decode_json(text, RecordBody, location), location) for text, location in located]
+    return [posted(decode_json(text, kind, location), location) for text, location in located]
+
+
+def _decode_at_once(text: str, kind: type[RecordBody]) -> list[RecordBody] | None:
+    """The fast path for one valid array or sequence of records. Returns None for all other text."""
+    if len(text) > AT_ONCE_CHARACTERS_MAX or text.count("{") > AT_ONCE_OBJECTS_MAX:
+        return None
+    of_array, of_lines = _decoders(kind)
+    try:
+        bodies = of_array.decode(text) if text.lstrip().startswith("[") else of_lines.decode_lines(text)
+    except msgspec.MsgspecError, RecursionError:
+        return None
+    return bodies if len(bodies) <= RECORDS_MAX else None
+
+
+@cache
+def _decoders(kind: Any) -> tuple[msgspec.json.Decoder[list[RecordBody]], msgspec.json.Decoder[RecordBody]]:
+    return msgspec.json.Decoder(list[kind]), msgspec.json.Decoder(kind)
 
 
 def decode_json[T](text: bytes | str, kind: type[T], location: str = "") -> T:
@@ -161,22 +207,23 @@ def decode_json[T](text: bytes | str, kind: type[T], location: str = "") -> T:
         raise ValueError(f"{location}{describe_decode_error(error)}") from error
 
 
-def posted(body: RecordBody, location: str) -> Posted:
+def posted(body: RecordBody, location: Location) -> Posted:
     """Convert a JSON record to arguments of ``send``. Raises ValueError, or RequestFailed for a bad timestamp."""
+    partition = body.partition if body.partition_id is None else body.partition_id
     try:
-        record = Outgoing(
-            value=value_bytes(body.value),
-            key=key_bytes(body.key),
-            headers=[(header.name, _header_bytes(header)) for header in body.headers],
-            partition=partition_number(body.partition if body.partition_id is None else body.partition_id),
-            timestamp_ms=None if body.timestamp is None else _read_timestamp(body.timestamp, location),
+        fields = (
+            value_bytes(body.value),
+            key_bytes(body.key),
+            [(header.name, _header_bytes(header)) for header in body.headers],
+            None if partition is None else partition_number(partition),
+            None if body.timestamp is None else _read_timestamp(body.timestamp, location),
         )
     except (msgspec.MsgspecError, RecursionError, ValueError) as error:
         raise ValueError(f"{location}{error}") from error
-    return Posted(record, body, location)
+    return Posted(new_tuple(Outgoing, fields), body, location)
 
 
-def _read_timestamp(given: int | float | str, location: str) -> int:
+def _read_timestamp(given: int | float | str, location: Location) -> int:
     try:
         return to_timestamp_ms(given)
     except ValueError as error:
@@ -209,11 +256,9 @@ def value_bytes(data: Data | None) -> bytes | None:
 
 def kind_of(data: Data) -> str:
     """Return the type of a key or value in capitals. Raises ValueError."""
-    if data.type is msgspec.UNSET:
-        return "JSON"
-    kind = data.type.strip().upper()
-    if kind not in get_args(DataType):
-        raise ValueError(f"type is {data.type[:50]!r}, not JSON, STRING or BINARY")
+    kind = _KINDS.get(data.type) or _KINDS.get(str(data.type).strip().upper())
+    if kind is None:
+        raise ValueError(f"type is {str(data.type)[:50]!r}, not JSON, STRING or BINARY")
     return kind
 
 

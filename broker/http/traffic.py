@@ -5,7 +5,6 @@ The partitions' leaders cannot: they get a node's requests, in which the records
 
 from collections.abc import Iterable, Sequence
 from contextvars import ContextVar
-from itertools import zip_longest
 from typing import Protocol
 
 from aiohttp import web
@@ -37,9 +36,10 @@ def meter_request(meters: TrafficMeters, caller: Caller, request: web.Request) -
 
 def note_written(topic: str, records: Sequence[KeyAndValue], results: Sequence[object] = ()) -> None:
     """Count records that were sent for the current request, except those whose entry in ``results`` is an error."""
-    sizes = [_size(record) for record, result in zip_longest(records, results) if not isinstance(result, BaseException)]
-    if sizes and (metered := _metered.get()) is not None:
-        metered[0].forwarded(topic, _name(*metered[1:]), len(sizes), sum(sizes), is_write=True)
+    if results:
+        records = [each for each, result in zip(records, results, strict=True) if not isinstance(result, BaseException)]
+    if records and (metered := _metered.get()) is not None:
+        metered[0].forwarded(topic, _name(*metered[1:]), len(records), sum(map(_size, records)), is_write=True)
 
 
 def note_read(topic: str, records: Iterable[KeyAndValue]) -> None:

@@ -70,6 +70,37 @@ class LazyWaiter(Waiter):
         raise NotImplementedError
 
 
+class Outcomes:
+    """The outcomes of ``count`` records that one caller awaits together. ``future`` resolves when each has one."""
+
+    __slots__ = ("found", "future", "left")
+
+    def __init__(self, count: int) -> None:
+        self.found: list[Any] = [None] * count
+        self.left = count
+        self.future: asyncio.Future[None] = asyncio.get_running_loop().create_future()
+
+
+class OutcomeWaiter(Waiter):
+    """Stores the outcome of one record at its index in ``Outcomes``."""
+
+    is_raised = True
+
+    def __init__(self, outcomes: Outcomes, index: int) -> None:
+        self._outcomes = outcomes
+        self._index = index
+
+    def settle(self, outcome: object) -> None:
+        outcomes = self._outcomes
+        outcomes.found[self._index] = outcome
+        outcomes.left -= 1
+        if not outcomes.left and not outcomes.future.done():
+            outcomes.future.set_result(None)
+
+    def is_abandoned(self) -> bool:
+        return self._outcomes.future.cancelled()
+
+
 # --- asyncio ----------------------------------------------------------------------------------------------------------
 
 

@@ -21,6 +21,7 @@ from ottla.client.errors import (
     TopicNotFound,
 )
 from ottla.client.produce.sender import Sender
+from ottla.client.producer import send_each
 from ottla.log.batch import batch_builder
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import MetadataRequest
@@ -251,6 +252,28 @@ async def test_the_buffer_is_bounded_and_send_waits_for_space() -> None:
                 producer.send_nowait("t", b"x" * 100)
             metas = await asyncio.gather(*(producer.send("t", b"y" * 100) for _ in range(100)))
             assert [meta.offset for meta in metas] == sorted(meta.offset for meta in metas)
+
+
+async def test_sends_that_have_waited_for_space_form_large_batches() -> None:
+    async with FakeCluster() as cluster, connect(cluster.servers) as client:
+        cluster.create("t")
+        async with client.producer(buffer_bytes=100_000) as producer:
+            await asyncio.gather(*(producer.send("t", b"y" * 100) for _ in range(5_000)))
+        assert len(cluster.topics["t"].partitions[0].batches) < 100
+
+
+async def test_records_that_are_sent_together_wait_for_space_and_have_their_own_outcomes() -> None:
+    records = [("t", b"%d" % number, None, None, 9 if number == 70 else 0, None) for number in range(100)]
+    async with FakeCluster() as cluster, connect(cluster.servers) as client:
+        cluster.create("t")
+        async with client.producer(linger_ms=0, buffer_bytes=3_000) as producer:
+            outcomes: list[Any] = await send_each(producer, records)
+            assert isinstance(outcomes.pop(70), TopicNotFound)
+            assert [each.offset for each in outcomes] == list(range(99))
+            cancelled = asyncio.create_task(send_each(producer, [("t", b"x" * 1_000, None, None, 0, None)] * 100))
+            await asyncio.sleep(0)
+            cancelled.cancel()
+        assert await values(cluster) == [b"%d" % number for number in range(100) if number != 70] + [b"x" * 1_000] * 2
 
 
 async def test_a_record_over_the_limit_is_refused_before_it_is_sent(connect: Connect) -> None:

@@ -1,5 +1,6 @@
 """Records in the body of a request: Confluent's form, several at once, and files of any form."""
 
+import asyncio
 import json
 import urllib.error
 
@@ -119,6 +120,17 @@ def test_each_record_that_fails_is_named(topic: LocalCluster) -> None:
     stored, failed = problem["records"]  # type: ignore[misc]
     assert stored["offset"] == 0
     assert failed["code"] == "OTTLA-UNKNOWN-TOPIC-OR-PARTITION"
+
+
+@pytest.mark.parametrize("path", [V1, V3, "/v1/transactions", "/v1/queues/t"])
+def test_records_need_no_task_of_their_own(topic: LocalCluster, path: str, monkeypatch: pytest.MonkeyPatch) -> None:
+    records = [{"topic": "t", "value": {"data": number}} for number in range(1_000)]
+    body = json.dumps({"records": records} if "transactions" in path else records).encode()
+    awaited, gather = [0], asyncio.gather
+    monkeypatch.setattr(asyncio, "gather", lambda *some, **how: awaited.append(len(some)) or gather(*some, **how))
+    ask(topic, path, body)
+    assert max(awaited) < 100
+    assert values(topic) == [b"%d" % number for number in range(1_000)]
 
 
 def test_the_last_records(ottla_cluster: LocalCluster) -> None:
