@@ -5,7 +5,6 @@ compete for the GIL, and delay each step of the loop by up to 5 ms.
 """
 
 import asyncio
-from collections import defaultdict
 from collections.abc import AsyncIterator, Callable, Iterator, Mapping
 from contextlib import suppress
 
@@ -26,7 +25,6 @@ from ..metrics.kafka_names import (
     add_group,
     add_node,
     add_partitions,
-    add_sums,
 )
 from ..metrics.request_metrics import RequestMetrics
 from ..progress.monitor import ProgressMonitor
@@ -74,8 +72,10 @@ class KafkaMetrics:
             return KafkaMetricsResponse((await self._built(self._own)).families)
         await self._groups.renew()
         progress, coverage = await self._groups.sums()
-        await _do(self._sums(page := MetricsPage()))
-        return KafkaMetricsResponse(page.families, progress, coverage)
+        await self._manager.totals.renew()
+        families: dict[str, dict[str, int]] = {}
+        await _do(self._manager.totals.by_topic.copy_to(families, self._manager.traffic))
+        return KafkaMetricsResponse(families, progress, coverage)
 
     async def _built(self, add: Callable[[MetricsPage], Steps]) -> MetricsPage:
         await self._groups.renew()
@@ -96,19 +96,6 @@ class KafkaMetrics:
         if isinstance(response, KafkaMetricsResponse | str):
             return response
         return response.message if isinstance(response, ErrorResponse) else "it sent an unexpected response"
-
-    def _sums(self, page: MetricsPage) -> Steps:
-        """Add only the per-topic sums, for the console. A full page is too slow with thousands of partitions."""
-        node, logs = str(self._manager.local), defaultdict[str, list[int]](lambda: [0, 0, 0, 0])
-        for replica in list(self._manager.replicas.values()):
-            yield
-            sums, log = logs[replica.name.topic], replica.log
-            sums[0] += log.size_bytes
-            if replica.leader is not None and replica.leader.latest_is_known:
-                sums[1] += replica.high_watermark
-                sums[2] += log.log_start_offset
-                sums[3] += 1
-        yield from add_sums(page, node, logs, dict(self._manager.traffic))
 
     def _own(self, page: MetricsPage) -> Steps:
         manager, image = self._manager, self._manager.image

@@ -5,8 +5,8 @@ reports each partition. Offsets are printed as integers, so large ones lose no p
 """
 
 from collections import Counter
-from collections.abc import Callable, Generator, Iterable, Iterator, Mapping, Sequence
-from itertools import islice, repeat
+from collections.abc import Callable, Generator, Iterable, Iterator, Mapping
+from itertools import batched, islice, repeat
 from operator import add, sub
 from typing import NamedTuple
 
@@ -220,32 +220,57 @@ def add_partitions(
     return PartitionGauges(led, behind)
 
 
-def add_sums(
-    page: MetricsPage, node: str, logs: Mapping[str, Sequence[int]], traffic: Mapping[str, TopicStats]
-) -> Steps:
-    """Add a node's sizes, offsets and traffic to ``page``, summed by topic.
+class LogSums(NamedTuple):
+    """Sums over replicas: their bytes, and the high watermarks, log start offsets and number of the leaders."""
 
-    ``logs`` maps a topic to four sums: its replicas' bytes, its leaders' high watermarks and log start offsets, and the
-    number of these leaders.
-    """
-    for topic, (size, end, start, led) in logs.items():
-        yield
-        values = {
-            "kafka_log_log_size": size,
-            "kafka_topic_partition_current_offset": end,
-            "kafka_topic_partition_oldest_offset": start,
-            "kafka_server_replicamanager_leadercount": led,
-        }
-        page.add_lines(f'topic="{topic}",node="{node}"', values)
-    for topic, counted in traffic.items():
-        yield
-        if counted.bytes_in or counted.bytes_out:
-            values = {
-                "kafka_server_brokertopicmetrics_bytesin_total": counted.bytes_in,
-                "kafka_server_brokertopicmetrics_bytesout_total": counted.bytes_out,
-                "kafka_server_brokertopicmetrics_messagesin_total": counted.messages_in,
-            }
-            page.add_lines(f'topic="{topic}",node="{node}"', values)
+    size_bytes: int
+    end: int
+    start: int
+    leaders: int
+
+
+_LOG_SUMS = (
+    "kafka_log_log_size",
+    "kafka_topic_partition_current_offset",
+    "kafka_topic_partition_oldest_offset",
+    "kafka_server_replicamanager_leadercount",
+)
+"""The family of each field of LogSums."""
+_TRAFFIC_SUMS = tuple(_TRAFFIC)[:3]
+TOPICS_AT_ONCE = 200
+
+
+class TopicSums:
+    """A node's sizes and offsets by topic, for the console. They are kept as the lines in which they are sent."""
+
+    def __init__(self, node: int) -> None:
+        self._suffix = f'",node="{node}"'
+        self._replicas: dict[str, int] = {}  # by labels
+        self._lines: tuple[dict[str, int], ...] = tuple({} for _ in _LOG_SUMS)
+
+    def add(self, topic: str, sums: LogSums, sign: int) -> None:
+        """Add a replica, or with the sign -1 remove it. A topic without replicas has no lines."""
+        labels = f'topic="{topic}{self._suffix}'
+        self._replicas[labels] = self._replicas.get(labels, 0) + sign
+        for lines, value in zip(self._lines, sums, strict=True):
+            lines[labels] = lines.get(labels, 0) + sign * value
+        if not self._replicas[labels]:
+            for lines in (self._replicas, *self._lines):
+                del lines[labels]
+
+    def copy_to(self, families: dict[str, dict[str, int]], traffic: Mapping[str, TopicStats]) -> Steps:
+        """Put the lines into ``families``, with those of the topics that have had traffic, up to SERIES_MAX."""
+        count = min(len(self._replicas), SERIES_MAX // len(_LOG_SUMS))
+        for family, lines in zip(_LOG_SUMS, self._lines, strict=True):
+            families[family] = lines.copy() if count == len(lines) else dict(islice(lines.items(), count))
+        left = (SERIES_MAX - count * len(_LOG_SUMS)) // len(_TRAFFIC_SUMS)
+        busy = [(topic, counted) for topic, counted in traffic.items() if counted.bytes_in or counted.bytes_out]
+        for some in batched(busy[:left], TOPICS_AT_ONCE, strict=False):
+            yield
+            labelled = [(f'topic="{topic}{self._suffix}', counted) for topic, counted in some]
+            for family in _TRAFFIC_SUMS:
+                value_of = _TRAFFIC[family]
+                families.setdefault(family, {}).update({labels: value_of(counted) for labels, counted in labelled})
 
 
 def _add_partition(

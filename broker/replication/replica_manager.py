@@ -70,6 +70,7 @@ from ottla.raft.metadata.image_changes import changed_partitions, changed_topics
 
 from ..errors import ApiError
 from ..metrics.client_traffic import ClientName, TrafficMeters
+from ..metrics.kafka_names import TopicSums
 from ..metrics.topic_traffic import TopicStats
 from ..resources.background_tasks import BackgroundTasks, OnBug
 from .absent_replicas import AbsentReplicas
@@ -79,6 +80,7 @@ from .log_tasks import DeletionWriter, LogOpener, LogRemover
 from .mirror_truncations import MirrorTruncations
 from .replica import Replica
 from .replica_roles import FollowerStep, PartitionLeader, ReplicationHealth
+from .replica_totals import ReplicaTotals
 from .state_topics import early_roll_bytes, urgency_of
 from .throttle import (
     FOLLOWER_RATE,
@@ -212,6 +214,7 @@ class ReplicaManager:
         self._confirmed: set[PartitionLeader] = set()  # by this image; see ``is_current``
         self.replicas: dict[TopicIdPartition, Replica] = {}
         self.traffic: dict[str, TopicStats] = {}  # by topic
+        self.totals = ReplicaTotals(TopicSums(local))
         self.meters = TrafficMeters(clock.monotonic, lambda name: name in self.image.topics)
         self.offline: dict[TopicIdPartition, LogError] = {}  # replicas whose logs could not be opened, or failed later
         self.incomplete: dict[Replica, None] = {}  # their first segments were missing; see damaged_replicas.py
@@ -537,6 +540,7 @@ class ReplicaManager:
             except LogError as error:
                 self.fail(replica, error)
         elif replica.leader is not None:
+            self.totals.note(replica)
             replica.isr_committed(state, min_insync, self.clock.monotonic())
         self._throttle(replica, topic, state, min_insync)
 
@@ -742,6 +746,7 @@ class ReplicaManager:
             await self._set_aside(name, topic.topic_id, self._trashed([key], replica if is_whole else None))
             return
         self.replicas[key] = replica
+        self.totals.note(replica)
         if name.partition == 0 and name.topic.startswith(STATE_PREFIX):
             self.mirror_states[replica] = None
         self._check_start(replica)
@@ -849,6 +854,7 @@ class ReplicaManager:
         if trashed:
             replica.log.prepare_trash()
         del self.replicas[key]
+        self.totals.forget(replica)
         self.mirror_states.pop(replica, None)
         self._queue(replica.name, lambda: self._set_aside(replica.name, replica.topic_id, trashed))
 
@@ -911,6 +917,7 @@ class ReplicaManager:
         self._unfollow(replica)
         replica.leave()
         self.replicas.pop(key, None)
+        self.totals.forget(replica)
         self.mirror_states.pop(replica, None)
         self.offline[key] = error
         log.error("partition.offline", partition=str(replica.name), problem=str(error))

@@ -254,6 +254,7 @@ class Components(QuorumComponents):
             self.apis.try_catch_up,
             lambda: self.quorum.leader_id is not None and not self.readiness.is_isolated,
             self.history.queries,
+            lambda: (self.machine.image, self.machine.replicas),
         )
 
     def _quorum_metrics(self) -> tuple[QuorumGauges, int]:

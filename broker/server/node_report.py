@@ -3,11 +3,9 @@
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
 from pathlib import Path
 
 from ottla.common.clock import Clock
-from ottla.common.scheduling import in_turns
 from ottla.log.directory.manager import QUARANTINE_SUFFIX
 from ottla.log.environment.storage import Storage
 from ottla.log.model import BrokerId
@@ -20,21 +18,8 @@ from ottla.raft.metadata.image import MetadataImage
 from ottla.raft.peers.feature_levels import KNOWN
 
 from ..metrics.node_metrics import ClusterView
-from ..replication.replica import Replica
 from .components import Components
 from .installation import InstallationWatch
-
-
-@dataclass(slots=True)
-class PartitionTotals:
-    """Totals over all partitions, which ``NodeReporter.renew`` counts."""
-
-    led: int = 0
-    under_replicated: int = 0
-    leaderless: int = 0
-    log_bytes: int = 0
-    unstable_records: int = 0
-    moving: Counter[str] = field(default_factory=Counter)  # automatic moves of the cluster, by reason
 
 
 class NodeReporter:
@@ -65,20 +50,10 @@ class NodeReporter:
         self._installation = installation
         self._founds_alone = founds_alone
         self._started_s = clock.monotonic()
-        self._tally = PartitionTotals()
 
     async def renew(self) -> None:
-        """Recount the partition totals for ``gauges`` and ``describe``, yielding to the event loop in between."""
-        manager, tally = self._components.manager, PartitionTotals()
-        async for replicas in in_turns(manager.replicas.values()):
-            tally.led += sum(replica.leader is not None for replica in replicas)
-            tally.under_replicated += sum(map(_under_replicated, replicas))
-            tally.unstable_records = max([tally.unstable_records, *map(_unstable_records, replicas)])
-            tally.log_bytes += sum(replica.log.size_bytes for replica in replicas)
-        index = self._components.machine.replicas
-        tally.leaderless = len(index.leaderless)
-        tally.moving.update(index.moving.values())
-        self._tally = tally
+        """Bring the totals for ``gauges`` and ``describe`` up to date, yielding to the event loop in between."""
+        await self._components.manager.totals.renew()
 
     async def describe(self, state: str) -> DescribeNodeResponse:
         """Return the node's current description. ``state`` is its stage, such as ``ready``."""
@@ -95,9 +70,9 @@ class NodeReporter:
             commit_index=quorum.commit_index,
             applied_index=quorum.applied_index,
             voters=tuple((number, voter.host, voter.port) for number, voter in sorted(components.voters.items())),
-            partitions_led=self._tally.led,
+            partitions_led=components.manager.totals.led,
             partitions_held=len(components.manager.replicas),
-            log_bytes=self._tally.log_bytes,
+            log_bytes=components.manager.totals.log_bytes,
             free_bytes=min(map(self._storage.free_bytes, self.directories())),
             uptime_s=self._clock.monotonic() - self._started_s,
             room_bytes=components.logs.usable_bytes(),
@@ -140,7 +115,8 @@ class NodeReporter:
         response = components.channel.last_response if components.quorum.leader_id is not None else None
         status = None if response is None else response.balance
         machine = components.machine
-        return describe_balance(machine.image, machine.replicas.load.replicas, status, self._tally.moving)
+        moving = Counter[str](machine.replicas.moving.values())
+        return describe_balance(machine.image, machine.replicas.load.replicas, status, moving)
 
     def view(self) -> ClusterView:
         components = self._components
@@ -152,7 +128,7 @@ class NodeReporter:
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
         """Yield name, description and value of the gauges for a scrape. Call ``renew`` before."""
-        components, quorum, tally = self._components, self._components.quorum, self._tally
+        components, quorum, tally = self._components, self._components.quorum, self._components.manager.totals
         yield "ottla_raft_term", "Current Raft term", quorum.term
         yield "ottla_raft_commit_index", "Commit index of the metadata quorum, as known here", quorum.commit_index
         yield "ottla_raft_applied_index", "Index up to which this node has applied the metadata", quorum.applied_index
@@ -172,9 +148,10 @@ class NodeReporter:
         yield (
             "ottla_partition_unstable_records_max",
             "Largest distance between a partition's high watermark and last stable offset",
-            tally.unstable_records,
+            tally.unstable_records_max,
         )
-        yield "ottla_partitions_leaderless", "Partitions of the cluster without a leader", tally.leaderless
+        leaderless = len(components.machine.replicas.leaderless)
+        yield "ottla_partitions_leaderless", "Partitions of the cluster without a leader", leaderless
         yield (
             "ottla_isr_shrinks",
             "ISR shrinks that this node requested as a leader; fencing a node is not counted",
@@ -224,13 +201,3 @@ def _replaced_nodes(image: MetadataImage, replicas: Mapping[BrokerId, int], *, i
             states = (state for topic in image.topics.values() for state in topic.partitions) if count else ()
             leaderless = sum(state.leader is None and number in state.replicas for state in states)
             yield ReplacedNode(number, successor.broker_id, count, is_automatic, leaderless)
-
-
-def _unstable_records(replica: Replica) -> int:
-    high_watermark = replica.high_watermark
-    return high_watermark - replica.log.last_stable_offset(high_watermark)
-
-
-def _under_replicated(replica: Replica) -> bool:
-    leader = replica.leader
-    return leader is not None and len(leader.isr.committed) < 1 + len(leader.followers) - len(leader.adding)

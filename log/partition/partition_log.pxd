@@ -33,7 +33,7 @@ cdef class PartitionLog:
     cdef readonly BatchRules rules
     cdef public object latest_epoch, _saved_epoch, remote, removals, _epochs, _clock
     cdef public object topic_partition, topic_id, directory, cut_bytes, first_dirty_offset, missing_from, cuts, moves
-    cdef public object _storage, _has_remote_epochs, _snapshots, _swap, _durability, _replay
+    cdef public object _storage, _has_remote_epochs, _snapshots, _swap, _durability, _replay, on_change
     cdef object __weakref__
 
     @cython.locals(segment=Segment)

@@ -162,6 +162,8 @@ class PartitionLog:
         self.awaits_last_sync = False  # see ``prepare_trash``
         self.cuts = 0  # number of truncations; background work compares it to notice one
         self.moves = 0  # number of moves to another directory, for the same purpose
+        # Is called once, at the next change of the size or of the log start offset.
+        self.on_change: Callable[[], None] | None = None
         self._use_producers(recovered.producers)
         self._snapshots = recovered.snapshots
         self._is_clean = recovered.is_clean  # nothing has changed since the last clean stop
@@ -839,6 +841,7 @@ class PartitionLog:
         if offset <= self.log_start_offset:
             return False
         self.log_start_offset = offset
+        self._report_change()
         self.first_dirty_offset = max(self.first_dirty_offset, offset)
         self._epochs.cache.truncate_from_start(offset)
         return True
@@ -908,6 +911,8 @@ class PartitionLog:
                 self._epochs_changed()
             raise self._shared.translate_error(error) from error
         self.log_end_offset = last.next_offset
+        if self.on_change is not None:
+            self._report_change()
         self._is_clean = False
         active.arrived_ms = now_ms
         if active.first_append_ms is None:
@@ -921,6 +926,11 @@ class PartitionLog:
         self._shared.note_appended(size, self._sync_point)
         if self.counts_once_durable:
             self.tail.appended(parts, size)
+
+    def _report_change(self) -> None:
+        notify, self.on_change = self.on_change, None
+        if notify is not None:
+            notify()
 
     def _use_reserve(self, run: list[RecordBatch], size: int, is_follower: bool) -> None:
         """Raise StorageFull unless these batches may be written to a full disk."""
@@ -960,6 +970,7 @@ class PartitionLog:
 
     def _forget_from(self, end: Offset) -> None:
         """Remove epochs and producer state from ``end`` on, after the log was cut there."""
+        self._report_change()
         self._durability.restart_points.drop_invalid(end)
         self._epochs.truncate_from_end(end)
         if not self._epochs.is_saved and self._shared.admit_epoch_file():  # a deposed leader does this for all its logs
@@ -1022,6 +1033,7 @@ class PartitionLog:
             if self.remote is None:
                 self.advance_log_start(self.segments[count].base_offset)
                 self._save_start()
+            self._report_change()
             return self._segments.detach_first(count)
 
     @failpoint("log.roll_old")
@@ -1092,6 +1104,7 @@ class PartitionLog:
         if self._snapshots.first_unwritten is None:  # otherwise recovery may need an older one
             self._durability.drop_unused_snapshots()
         self.note_changed()
+        self._report_change()
         return True
 
     def abandon_swap(self, new: Segment) -> None:

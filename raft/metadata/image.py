@@ -457,6 +457,11 @@ class Partition(msgspec.Struct, frozen=True, omit_defaults=True, gc=False, cache
         return len(self.isr) < len(self.replicas) - len(self.adding)
 
     @property
+    def out_of_sync(self) -> list[BrokerId]:
+        """The replicas outside the ISR, except those that a reassignment adds."""
+        return [replica for replica in self.replicas if replica not in self.isr and replica not in self.adding]
+
+    @property
     def reassigning(self) -> bool:
         return bool(self.adding or self.removing)
 

@@ -17,13 +17,14 @@ _Key = tuple[TopicId, int]
 
 
 class ReplicaIndex:
-    """Each broker's load and partitions, and the leaderless or moving partitions. ``replay`` keeps it up to date."""
+    """Each broker's load and partitions, and the partitions in unusual states. ``replay`` keeps it up to date."""
 
     def __init__(self, topics: Mapping[str, Topic]) -> None:
         self.topics = topics  # what is counted here: the topics of one image
         self.load = Load(Counter(), Counter())
         self.partition_count = self.under_replicated = 0
         self.leaderless: dict[_Key, None] = {}
+        self.out_of_sync: dict[_Key, None] = {}  # those with a leader, and with ``Partition.out_of_sync`` replicas
         self.moving: dict[_Key, MoveReason] = {}  # automatic moves
         # for each broker, the partitions that another one leads although it is their preferred replica and in sync
         self.led_by_others: defaultdict[BrokerId, dict[_Key, None]] = defaultdict(dict)
@@ -80,6 +81,8 @@ class ReplicaIndex:
         self.under_replicated += state.under_replicated
         if state.move:
             self.moving[topic_id, number] = state.move
+        if state.leader is not None and len(state.isr) < len(state.replicas) and state.out_of_sync:
+            self.out_of_sync[topic_id, number] = None
         if state.leader is None:
             self.leaderless[topic_id, number] = None
         elif (first := state.replicas[0]) != state.leader and first in state.isr:
@@ -89,6 +92,7 @@ class ReplicaIndex:
         self.under_replicated -= state.under_replicated
         if state.move:
             del self.moving[topic_id, number]
+        self.out_of_sync.pop((topic_id, number), None)
         if state.leader is None:
             del self.leaderless[topic_id, number]
         elif (first := state.replicas[0]) != state.leader:

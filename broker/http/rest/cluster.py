@@ -1,24 +1,24 @@
 """REST handlers for the cluster's state and problems, and for the draining of nodes."""
 
-import asyncio
 from collections import Counter
 from collections.abc import Iterator
 from dataclasses import replace
+from itertools import islice
 
 import msgspec
 
 from ottla.client.admin import ClusterDescription, NodeDescription
 from ottla.common.scheduling import in_turns
-from ottla.log.model import BrokerId
 from ottla.protocol.balance import REASONS, BalanceDescription
 from ottla.protocol.nodes import SECURE_REMEDY, describe_unprotected
 from ottla.protocol.remote_storage import remote_problems
 from ottla.raft.metadata.image import REPAIRS, MetadataImage, Partition
+from ottla.raft.metadata.replica_index import ReplicaIndex
 
 from ...metrics.topic_traffic import is_user_topic
 from ..authentication import current_caller
 from ..external import external_endpoint, is_external
-from .cluster_metrics import ClusterSample
+from .cluster_metrics import SamplePair
 from .context import RestContext
 from .documents import (
     AutomaticMoves,
@@ -34,7 +34,7 @@ from .documents import (
 
 PROBLEMS_MAX = 50
 AT_ONCE = 2_000
-"""Topics or partitions in one turn of the event loop."""
+"""Topics in one turn of the event loop."""
 
 
 class Nothing(msgspec.Struct, forbid_unknown_fields=True):
@@ -45,9 +45,8 @@ async def show_cluster(context: RestContext, query: Nothing) -> ClusterState:
     """Return the state of the cluster as this node sees it."""
     around = context.around
     described, samples = await (await context.admin()).describe_cluster(), await around.metrics.last_two()
-    image, now = around.image(), samples.now
-    old, new = await _totals(samples.before, image), await _totals(now, image)
-    counts, behind, of_partitions = await _examine_partitions(image)
+    old, new = await _changed_traffic(samples, around.image())
+    (image, index), now = around.indexed_image(), samples.now
     if is_external():
         translated = (replace(node, endpoint=external_endpoint(node.endpoint, image)) for node in described.nodes)
         described = replace(described, nodes=tuple(translated))
@@ -60,54 +59,41 @@ async def show_cluster(context: RestContext, query: Nothing) -> ClusterState:
         answered_by=described.answered_by,
         quorum=QuorumState(described.quorum_leader, described.quorum_term),
         nodes=nodes,
-        partitions=counts,
+        partitions=PartitionCounts(
+            total=index.partition_count, leaderless=len(index.leaderless), under_replicated=index.under_replicated
+        ),
         bytes_in_per_s=samples.rate(old["bytes_in"], new["bytes_in"]),
         bytes_out_per_s=samples.rate(old["bytes_out"], new["bytes_out"]),
         records_per_s=samples.rate(old["records_in"], new["records_in"]),
-        lag=new["lag"],
-        has_all_lag=now.has_all_groups and not new["unknown"],
-        problems=[*of_nodes, *of_partitions][:PROBLEMS_MAX],
-        problem_count=len(of_nodes) + counts.leaderless + behind,
+        lag=now.lag,
+        has_all_lag=now.has_all_groups and not now.unknown_lags,
+        problems=[*of_nodes, *_partition_problems(image, index)][:PROBLEMS_MAX],
+        problem_count=len(of_nodes) + len(index.leaderless) + len(index.out_of_sync),
         unanswered=[Unanswered(node, problem) for node, problem in now.unanswered.items()],
         balance=None if described.balance is None else _balance(described.balance),
     )
 
 
-async def _totals(sample: ClusterSample | None, image: MetadataImage) -> Counter[str]:
-    """Return the total traffic of user topics, and the total consumer lag of all topics."""
-    totals: Counter[str] = Counter()
-    topics = {} if sample is None else sample.topics
-    async for names in in_turns(topics, AT_ONCE):
+async def _changed_traffic(samples: SamplePair, image: MetadataImage) -> tuple[Counter[str], Counter[str]]:
+    """Return the traffic counters in both samples, summed over the user's topics that differ between them."""
+    old, new = Counter[str](), Counter[str]()
+    if samples.before is None:
+        return old, new
+    async for names in in_turns(samples.now.changed, AT_ONCE):
         for name in names:
-            topic = topics[name]
-            for progress in topic.groups.values():
-                totals["lag"] += progress.lag
-                totals["unknown"] += progress.unknown
-            if (topic.bytes_in or topic.bytes_out) and is_user_topic(name, image.topics):
-                totals["bytes_in"] += topic.bytes_in
-                totals["bytes_out"] += topic.bytes_out
-                totals["records_in"] += topic.records_in
-    return totals
+            for totals, topic in ((old, samples.before.topics.get(name)), (new, samples.now.topics.get(name))):
+                if topic is not None and (topic.bytes_in or topic.bytes_out) and is_user_topic(name, image.topics):
+                    totals["bytes_in"] += topic.bytes_in
+                    totals["bytes_out"] += topic.bytes_out
+                    totals["records_in"] += topic.records_in
+    return old, new
 
 
-async def _examine_partitions(image: MetadataImage) -> tuple[PartitionCounts, int, list[Finding]]:
-    """Return the partition counts, the number of online partitions with a lagging replica, and the problems found."""
-    counts, behind = PartitionCounts(0, 0, 0), 0
-    findings: list[Finding] = []
-    turns = 0
-    for topic in image.topics.values():
-        for number, state in enumerate(topic.partitions):
-            counts.total += 1
-            counts.under_replicated += state.under_replicated
-            if state.leader is None or _behind(state):
-                counts.leaderless += state.leader is None
-                behind += state.leader is not None
-                if len(findings) < PROBLEMS_MAX:
-                    findings.append(_partition_problem(f"{topic.name}-{number}", state, image))
-        if counts.total // AT_ONCE > turns:
-            turns = counts.total // AT_ONCE
-            await asyncio.sleep(0)
-    return counts, behind, findings
+def _partition_problems(image: MetadataImage, index: ReplicaIndex) -> Iterator[Finding]:
+    """Yield the problems of some partitions. Those without a leader come first."""
+    for keys in (index.leaderless, index.out_of_sync):
+        for name, number in sorted((image.topic_names[topic], number) for topic, number in islice(keys, PROBLEMS_MAX)):
+            yield _partition_problem(f"{name}-{number}", image.topics[name].partitions[number], image)
 
 
 def _balance(balance: BalanceDescription) -> BalanceState:
@@ -138,11 +124,6 @@ def _balance_problems(balance: BalanceDescription | None) -> Iterator[Finding]:
             if old.is_automatic:
                 hint = old.takeover()
             yield Finding("OTTLA-NODE-SILENT", text, hint, f"n{old.node}")
-
-
-def _behind(state: Partition) -> list[BrokerId]:
-    """Return the out-of-sync replicas, except those that a reassignment is adding."""
-    return [replica for replica in state.replicas if replica not in state.isr and replica not in state.adding]
 
 
 def _row(cluster: ClusterDescription, node: NodeDescription, voters: frozenset[int]) -> NodeRow:
@@ -215,9 +196,9 @@ def _partition_problem(name: str, state: Partition, image: MetadataImage) -> Fin
     if state.leader is None:
         hint = f"Start one of its nodes: {', '.join(f'n{replica}' for replica in state.replicas)}"
         return Finding("OTTLA-NO-LEADER", f"{name} has no leader, so it is offline.", hint, name)
-    behind = ", ".join(f"n{replica}" for replica in _behind(state))
+    behind = ", ".join(f"n{replica}" for replica in state.out_of_sync)
     hint = "Wait: it is being repaired." if state.move in REPAIRS else "Wait, or start the node."
-    if all(image.brokers[each].active and image.brokers[each].degradation for each in _behind(state)):
+    if all(image.brokers[each].active and image.brokers[each].degradation for each in state.out_of_sync):
         hint = "That node is degraded. It keeps copying, and joins when it is needed."
     return Finding("OTTLA-BEHIND", f"{name}: {behind} is not in sync.", hint, name)
 

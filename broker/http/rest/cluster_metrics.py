@@ -1,12 +1,17 @@
 """Samples of the metrics of topics, groups and connections from all nodes, and the rates between two samples.
 
-All requests share one sample of the topic and group metrics, which is cached for at least FRESH_S.
+All requests share one sample of the topic and group metrics, which is cached for at least FRESH_S. A sample is built
+from the one before it and the lines that differ, and shares the objects of all other topics with it.
 """
 
 import asyncio
-from collections import defaultdict
-from collections.abc import Awaitable, Callable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
+from copy import copy
+from itertools import chain
+from operator import attrgetter
 from typing import NamedTuple
+
+import msgspec
 
 from ottla.common.clock import Clock
 from ottla.common.scheduling import in_turns
@@ -16,23 +21,26 @@ from ottla.raft.metadata.image import Topic
 
 FRESH_S = 1.8
 FRESH_S_PER_TOPIC, FRESH_S_MAX = 0.000_5, 60.0
-"""A sample takes about 30 microseconds of CPU for each topic. So with many topics, a sample is reused for longer."""
+"""Each node sends the sums of all its topics, changed or not. So with many topics, a sample is reused for longer."""
 LABELS_AT_ONCE = 2_000
 Responses = Mapping[int, KafkaMetricsResponse | str]
 """Each node's sums by topic, or the reason why it did not respond."""
 
 
-class TopicSample:
+class TopicSample(msgspec.Struct):
     """One topic's size, traffic counters and progress by group, summed over the nodes that have responded.
 
-    ``leaders`` counts the partitions whose records are in ``records``.
+    ``leaders`` counts the partitions whose records are in ``records``, and ``lines`` the metrics that were added.
     """
 
-    __slots__ = ("bytes", "bytes_in", "bytes_out", "groups", "leaders", "records", "records_in")
-
-    def __init__(self) -> None:
-        self.records = self.bytes = self.records_in = self.bytes_in = self.bytes_out = self.leaders = 0
-        self.groups: dict[str, Progress] = {}
+    records: int = 0
+    bytes: int = 0
+    records_in: int = 0
+    bytes_in: int = 0
+    bytes_out: int = 0
+    leaders: int = 0
+    lines: int = 0
+    groups: Mapping[str, Progress] = {}
 
 
 class ClusterSample(NamedTuple):
@@ -40,6 +48,7 @@ class ClusterSample(NamedTuple):
 
     ``answered`` has the nodes that they are from, and ``unanswered`` the errors of the others that should run.
     ``groups`` has each group's progress by topic. Unless ``has_all_groups``, whole groups may be missing.
+    ``changed`` names the topics that differ from the sample before.
     """
 
     at_s: float
@@ -48,6 +57,10 @@ class ClusterSample(NamedTuple):
     answered: frozenset[int]
     groups: Mapping[str, Sequence[Progress]]
     has_all_groups: bool
+    lag: int
+    unknown_lags: int
+    changed: Sequence[str]
+    families: Mapping[int, Mapping[str, Mapping[str, int]]]  # as each node has sent them
 
     def records_of(self, topic: Topic) -> int | None:
         """Return the number of a topic's records, or None unless each partition was counted once."""
@@ -71,27 +84,76 @@ _SUMS = (
 """Each metric with the field of TopicSample that it counts for, and its sign."""
 
 
-async def build_sample(responses: Responses, at_s: float) -> ClusterSample:
+_NO_SAMPLE = ClusterSample(
+    0.0, {}, {}, frozenset(), {}, has_all_groups=False, lag=0, unknown_lags=0, changed=(), families={}
+)
+
+
+class _ChangedTopics(dict[str, TopicSample]):
+    """Copies of the topics of the sample before, which are made when they are first needed."""
+
+    def __init__(self, before: ClusterSample) -> None:
+        self._before = before.topics
+
+    def __missing__(self, name: str) -> TopicSample:
+        found = self[name] = copy(self._before[name]) if name in self._before else TopicSample()
+        return found
+
+
+async def build_sample(responses: Responses, at_s: float, before: ClusterSample | None = None) -> ClusterSample:
     """Build a ClusterSample from the nodes' responses: each topic's sums, and the progress of each of its groups."""
-    topics: defaultdict[str, TopicSample] = defaultdict(TopicSample)
-    groups: dict[str, list[Progress]] = {}
+    before = before or _NO_SAMPLE
     answered = {node: each for node, each in responses.items() if not isinstance(each, str)}
-    for response in answered.values():
-        for family, field, sign in _SUMS:
-            values = response.families.get(family, {})
-            async for some in in_turns(values, LABELS_AT_ONCE):
-                for labels in some:
-                    sample = topics[labels.split('"', 2)[1]]
-                    setattr(sample, field, getattr(sample, field) + sign * values[labels])
-            await asyncio.sleep(0)
-        async for rows in in_turns(response.progress, LABELS_AT_ONCE):
-            for row in rows:
-                if row.group not in (of_topic := topics[row.topic].groups):  # two nodes have a group while it moves
-                    of_topic[row.group] = row
-                    groups.setdefault(row.group, []).append(row)
+    families = {node: each.families for node, each in answered.items()}
+    changed = _ChangedTopics(before)
+    for node in {*before.families, *families}:
+        await _add_differences(changed, before.families.get(node, {}), families.get(node, {}))
+    groups = await _add_groups(changed, before, chain.from_iterable(each.progress for each in answered.values()))
+    rows = list(chain.from_iterable(groups.values()))
+    lag, unknown = sum(map(attrgetter("lag"), rows)), sum(map(attrgetter("unknown"), rows))
+    topics = dict(before.topics)
+    topics.update(changed)
+    for name in [name for name, topic in changed.items() if not topic.lines and not topic.groups]:
+        del topics[name]
     unanswered = {node: each for node, each in responses.items() if isinstance(each, str)}
-    coverages = [each.coverage for each in answered.values() if each.coverage is not None]
-    return ClusterSample(at_s, dict(topics), unanswered, frozenset(answered), groups, is_complete(coverages))
+    has_all = is_complete([each.coverage for each in answered.values() if each.coverage is not None])
+    return ClusterSample(
+        at_s, topics, unanswered, frozenset(answered), groups, has_all, lag, unknown, list(changed), families
+    )
+
+
+async def _add_groups(
+    topics: _ChangedTopics, before: ClusterSample, progress: Iterable[Progress]
+) -> dict[str, list[Progress]]:
+    """Give the topics their groups, where these differ from the sample before. Returns the progress by group."""
+    groups: dict[str, list[Progress]] = {}
+    readers: dict[str, dict[str, Progress]] = {row.topic: {} for rows in before.groups.values() for row in rows}
+    async for rows in in_turns(progress, LABELS_AT_ONCE):
+        for row in rows:
+            if row.group not in (of_topic := readers.setdefault(row.topic, {})):  # two nodes have it while it moves
+                of_topic[row.group] = row
+                groups.setdefault(row.group, []).append(row)
+    async for names in in_turns(readers, LABELS_AT_ONCE):
+        for name in names:
+            if name not in before.topics or before.topics[name].groups != readers[name]:
+                topics[name].groups = readers[name]
+    return groups
+
+
+async def _add_differences(
+    topics: _ChangedTopics, before: Mapping[str, Mapping[str, int]], now: Mapping[str, Mapping[str, int]]
+) -> None:
+    """Subtract the lines that one node no longer sends from their topics, and add those that are new."""
+    for family, field, sign in _SUMS:
+        old, new = before.get(family, {}), now.get(family, {})
+        if old == new:
+            continue
+        async for some in in_turns(old.items() ^ new.items(), LABELS_AT_ONCE):
+            for labels, value in some:
+                sample, count = topics[labels.split('"', 2)[1]], 1 if new.get(labels) == value else -1
+                setattr(sample, field, getattr(sample, field) + count * sign * value)
+                sample.lines += count
+        await asyncio.sleep(0)
 
 
 class ClusterMetrics:
@@ -116,7 +178,7 @@ class ClusterMetrics:
 
     async def _take_sample(self) -> ClusterSample:
         try:
-            sample = await build_sample(await self._fetch(), self.clock.monotonic())
+            sample = await build_sample(await self._fetch(), self.clock.monotonic(), self._last)
             self.before, self._last = self._last, sample
             return sample
         finally:

@@ -21,6 +21,7 @@ from ottla.log.model import BrokerId, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.raft.metadata.image import MetadataImage, Operation, ResourceType
+from ottla.raft.metadata.replica_index import ReplicaIndex
 
 from ...history.queries import HistoryQueries
 from ..authentication import current_caller
@@ -105,6 +106,7 @@ class NodeContext(NamedTuple):
     try_catch_up: Callable[[], Awaitable[None]]  # brings ``image`` up to date, if the quorum responds
     has_quorum: Callable[[], bool]
     history: HistoryQueries
+    indexed_image: Callable[[], tuple[MetadataImage, ReplicaIndex]]
 
 
 class RestContext:

@@ -104,6 +104,11 @@ def test_decisions_are_those_of_looking_at_every_partition(seed: int) -> None:
             assert index.under_replicated == sum(state.under_replicated for state in states.values())
             assert index.moving == {key: state.move for key, state in states.items() if state.move}
             assert set(index.leaderless) == {key for key, state in states.items() if state.leader is None}
+            assert set(index.out_of_sync) == {
+                key
+                for key, state in states.items()
+                if state.leader is not None and set(state.replicas) - {*state.isr, *state.adding}
+            }
             for broker in history.image.brokers:
                 assert set(index.led_by_others[broker]) == {
                     key

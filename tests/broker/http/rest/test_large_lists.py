@@ -6,7 +6,7 @@ from typing import Any
 
 import pytest
 
-from ottla.broker.http.rest.cluster import PROBLEMS_MAX, _examine_partitions
+from ottla.broker.http.rest.cluster import PROBLEMS_MAX, _partition_problems
 from ottla.broker.http.rest.cluster_metrics import ClusterSample, SamplePair, build_sample
 from ottla.broker.http.rest.context import ListQuery, PartQuery, part_of
 from ottla.broker.http.rest.topics import list_topics
@@ -65,9 +65,13 @@ async def test_only_the_rows_of_the_page_are_built() -> None:
     assert calls["_row"] == 2
 
 
-def test_all_problems_are_counted_in_short_steps() -> None:
-    counts, _, findings = in_short_steps(_examine_partitions(IMAGE))
-    assert (counts.total, counts.leaderless, len(findings)) == (len(NAMES), len(NAMES), PROBLEMS_MAX)
+def test_only_the_problems_that_are_shown_are_examined() -> None:
+    image: Any = SimpleNamespace(topics=IMAGE.topics, topic_names={name: name for name in NAMES})
+    index: Any = SimpleNamespace(leaderless={(name, 0): None for name in NAMES}, out_of_sync={})
+    with counted_lines() as lines:
+        findings = list(_partition_problems(image, index))
+    assert len(findings) == PROBLEMS_MAX
+    assert lines.total() < len(NAMES)
 
 
 @pytest.mark.parametrize(("after", "page"), [("b", ["d"]), ("c", ["d"]), ("e", [])])
