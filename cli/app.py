@@ -1,43 +1,53 @@
 """The `ottla` command line: builds the tree of commands, and rewords Click's usage errors.
 
-The code behind a command is imported when the command runs, so that `--help` stays quick.
+A command's declaration is imported only if it is named or listed, and the code behind it only when it runs.
 """
 
 import os
 import re
 import sys
-from collections.abc import Sequence
-from typing import Annotated, Any
+from collections.abc import Callable, Sequence
+from typing import Annotated, Any, NamedTuple
 
 import typer
 
 from ottla.client.version import VERSION
 from ottla.common import compiled
 
-from .backup.commands import backup_app
-from .cluster.dev_commands import dev_app
-from .cluster.upgrade_commands import upgrade_app
-from .connect.commands import connect_app
-from .generate.commands import COMPLETE_VARIABLE, generate_app
 from .help import use_own_classes
 from .logins import add_login_options
-from .manage.config_commands import config_app
-from .manage.group_commands import group_app
-from .manage.log_commands import log_app
-from .manage.node_commands import node_app
-from .manage.partition_commands import partition_app, rebalance_command
-from .manage.queue_commands import queue_app
-from .manage.quorum_commands import quorum_app
-from .manage.topic_commands import topic_app
-from .manage.transaction_commands import transaction_app
-from .manifest.commands import apply_command, export_command
-from .mirror.commands import mirror_app
-from .options import DEFAULT_SERVERS, ConfigFile, OutputOption, Servers, Watch, examples, interval, seconds
+from .options import (
+    COMPLETE_VARIABLE,
+    DEFAULT_SERVERS,
+    ConfigFile,
+    OutputOption,
+    Servers,
+    Watch,
+    examples,
+    interval,
+    seconds,
+)
 from .output import Output
-from .records.commands import bench_app, consume_command, get_command, produce_command
-from .remote.commands import remote_app
-from .schemas.commands import schema_app
-from .security.commands import (
+lazy from .backup.commands import backup_app
+lazy from .cluster.dev_commands import dev_app
+lazy from .cluster.upgrade_commands import upgrade_app
+lazy from .connect.commands import connect_app
+lazy from .generate.commands import generate_app
+lazy from .manage.config_commands import config_app
+lazy from .manage.group_commands import group_app
+lazy from .manage.log_commands import log_app
+lazy from .manage.node_commands import node_app
+lazy from .manage.partition_commands import partition_app, rebalance_command
+lazy from .manage.queue_commands import queue_app
+lazy from .manage.quorum_commands import quorum_app
+lazy from .manage.topic_commands import topic_app
+lazy from .manage.transaction_commands import transaction_app
+lazy from .manifest.commands import apply_command, export_command
+lazy from .mirror.commands import mirror_app
+lazy from .records.commands import bench_app, consume_command, get_command, produce_command
+lazy from .remote.commands import remote_app
+lazy from .schemas.commands import schema_app
+lazy from .security.commands import (
     acl_app,
     audit_command,
     cert_app,
@@ -49,8 +59,8 @@ from .security.commands import (
     use_command,
     user_app,
 )
-from .sql.commands import sql_command
-from .streams.commands import streams_app
+lazy from .sql.commands import sql_command
+lazy from .streams.commands import streams_app
 
 
 def make_app(arguments: Sequence[str] = ()) -> typer.Typer:
@@ -67,10 +77,12 @@ def make_app(arguments: Sequence[str] = ()) -> typer.Typer:
         rich_markup_mode=None,
     )
     app.callback()(_root)
-    _add_nodes(app)
-    _add_topics(app)
-    _add_security(app)
-    _add_records(app)
+    for name in [word for word in arguments[:1] if word in COMMANDS] or COMMANDS:
+        declared = COMMANDS[name]()
+        if isinstance(declared, _Command):
+            app.command(name, description=declared.description, epilog=declared.epilog)(declared.run)
+        else:
+            app.add_typer(declared, name=name)
     _keep_only(app, arguments)
     add_login_options(app)
     use_own_classes(app)
@@ -92,126 +104,125 @@ def _keep_only(app: typer.Typer, words: Sequence[str]) -> None:
             _keep_only(group.typer_instance, words[1:])
 
 
-def _add_nodes(app: typer.Typer) -> None:
-    app.command(
-        "start",
-        description="Run one node until SIGTERM or Ctrl-C.",
-        epilog=examples("ottla start", "ottla start --data node1 --set num.partitions=12"),
-    )(_start)
-    app.add_typer(dev_app(), name="dev")
-    app.command(
-        "health",
-        description="Check that every node is settled and the quorum has a leader. The exit code is 0 if so.",
-        epilog=examples("ottla health", "ottla health -w --exit-when-healthy --timeout 30"),
-    )(_health)
-    app.command(
-        "status",
-        description="Show nodes, quorum, disk space and unhealthy partitions.",
-        epilog=examples("ottla status", "ottla status -o json"),
-    )(_status)
-    app.command(
-        "top",
-        description="Show the load of nodes, topics and groups until Ctrl-C.",
-        epilog=examples("ottla top", "ottla top -n 1 -o json"),
-    )(_top)
-    app.command(
-        "doctor",
-        description="Report problems of the cluster, and how to solve them. The exit code is 1 if one is an error.",
-        epilog=examples("ottla doctor", "ottla doctor --strict"),
-    )(_doctor)
-    app.add_typer(upgrade_app(), name="upgrade")
-    app.add_typer(backup_app(), name="backup")
-    app.add_typer(mirror_app(), name="mirror")
-    app.add_typer(remote_app(), name="remote")
-    app.add_typer(node_app(), name="node")
-    app.add_typer(quorum_app(), name="quorum")
+class _Command(NamedTuple):
+    """A command without subcommands."""
+
+    run: Callable[..., Any]
+    description: str
+    epilog: str
 
 
-def _add_topics(app: typer.Typer) -> None:
-    app.add_typer(topic_app(), name="topic")
-    app.add_typer(group_app(), name="group")
-    app.add_typer(queue_app(), name="queue")
-    app.add_typer(transaction_app(), name="txn")
-    app.add_typer(schema_app(), name="schema")
-    app.add_typer(config_app(), name="config")
-    app.command(
-        "apply",
-        description="Make topics, queues, schemas and access match a file.",
-        epilog=examples("ottla apply cluster.toml --dry-run", "ottla apply pay.toml --prune pay."),
-    )(apply_command)
-    app.command(
-        "export",
-        description="Print the cluster's setup as a file for `ottla apply`.",
-        epilog=examples("ottla export", "ottla export --prefix pay. --schemas schemas"),
-    )(export_command)
-
-
-def _add_security(app: typer.Typer) -> None:
-    app.add_typer(user_app(), name="user")
-    app.add_typer(acl_app(), name="acl")
-    app.add_typer(token_app(), name="token")
-    app.add_typer(quota_app(), name="quota")
-    app.add_typer(secure_app(), name="secure")
-    app.add_typer(cert_app(), name="cert")
-    app.command(
-        "login",
-        description="Log in once, for all your commands and programs on this machine.",
-        epilog=examples("ottla login a:7080 --use", "ottla login a:7080 --user ci --password-file ci.password -y"),
-    )(login_command)
-    app.command(
-        "logout",
-        description="Remove a saved login from this machine.",
-        epilog=examples("ottla logout", "ottla logout a:7080"),
-    )(logout_command)
-    app.command(
-        "use",
-        description=(
-            "Choose or show the current cluster. Your commands and programs act on it, unless they name another."
-        ),
-        epilog=examples("ottla use a:7080", "ottla use --none"),
-    )(use_command)
-    app.command(
-        "audit",
-        description="Show refused requests, failed logins and administrative changes. Those are changes of users, "
+COMMANDS: dict[str, Callable[[], typer.Typer | _Command]] = {
+    "start": lambda: _Command(
+        _start,
+        "Run one node until SIGTERM or Ctrl-C.",
+        examples("ottla start", "ottla start --data node1 --set num.partitions=12"),
+    ),
+    "dev": lambda: dev_app(),
+    "health": lambda: _Command(
+        _health,
+        "Check that every node is settled and the quorum has a leader. The exit code is 0 if so.",
+        examples("ottla health", "ottla health -w --exit-when-healthy --timeout 30"),
+    ),
+    "status": lambda: _Command(
+        _status,
+        "Show nodes, quorum, disk space and unhealthy partitions.",
+        examples("ottla status", "ottla status -o json"),
+    ),
+    "top": lambda: _Command(
+        _top,
+        "Show the load of nodes, topics and groups until Ctrl-C.",
+        examples("ottla top", "ottla top -n 1 -o json"),
+    ),
+    "doctor": lambda: _Command(
+        _doctor,
+        "Report problems of the cluster, and how to solve them. The exit code is 1 if one is an error.",
+        examples("ottla doctor", "ottla doctor --strict"),
+    ),
+    "upgrade": lambda: upgrade_app(),
+    "backup": lambda: backup_app(),
+    "mirror": lambda: mirror_app(),
+    "remote": lambda: remote_app(),
+    "node": lambda: node_app(),
+    "quorum": lambda: quorum_app(),
+    "topic": lambda: topic_app(),
+    "group": lambda: group_app(),
+    "queue": lambda: queue_app(),
+    "txn": lambda: transaction_app(),
+    "schema": lambda: schema_app(),
+    "config": lambda: config_app(),
+    "apply": lambda: _Command(
+        apply_command,
+        "Make topics, queues, schemas and access match a file.",
+        examples("ottla apply cluster.toml --dry-run", "ottla apply pay.toml --prune pay."),
+    ),
+    "export": lambda: _Command(
+        export_command,
+        "Print the cluster's setup as a file for `ottla apply`.",
+        examples("ottla export", "ottla export --prefix pay. --schemas schemas"),
+    ),
+    "user": lambda: user_app(),
+    "acl": lambda: acl_app(),
+    "token": lambda: token_app(),
+    "quota": lambda: quota_app(),
+    "secure": lambda: secure_app(),
+    "cert": lambda: cert_app(),
+    "login": lambda: _Command(
+        login_command,
+        "Log in once, for all your commands and programs on this machine.",
+        examples("ottla login a:7080 --use", "ottla login a:7080 --user ci --password-file ci.password -y"),
+    ),
+    "logout": lambda: _Command(
+        logout_command,
+        "Remove a saved login from this machine.",
+        examples("ottla logout", "ottla logout a:7080"),
+    ),
+    "use": lambda: _Command(
+        use_command,
+        "Choose or show the current cluster. Your commands and programs act on it, unless they name another.",
+        examples("ottla use a:7080", "ottla use --none"),
+    ),
+    "audit": lambda: _Command(
+        audit_command,
+        "Show refused requests, failed logins and administrative changes. Those are changes of users, "
         "permissions, quotas, topics and settings.",
-        epilog=examples("ottla audit -f", "ottla audit --from @-1h -o json"),
-    )(audit_command)
-
-
-def _add_records(app: typer.Typer) -> None:
-    app.add_typer(partition_app(), name="partition")
-    app.command(
-        "rebalance",
-        description="Spread replicas and leaders evenly over nodes and racks.",
-        epilog=examples("ottla rebalance --dry-run", "ottla rebalance --watch"),
-    )(rebalance_command)
-    app.add_typer(log_app(), name="log")
-    app.command(
-        "produce",
-        description="Send each line of standard input as a record. On a terminal, Ctrl-D ends the input.",
-        epilog=examples("ottla produce greetings", "echo hello | ottla produce greetings"),
-    )(produce_command)
-    app.command(
-        "consume",
-        description="Print the records of topics up to their current end. With -f, also wait for more.",
-        epilog=examples("ottla consume greetings -f", "ottla consume greetings --from @-1h -o '%T %k %v'"),
-    )(consume_command)
-    app.command(
-        "get",
-        description="Print the newest record of a key, or its history. The topic needs key.index.",
-        epilog=examples("ottla get ledger ann", "ottla get ledger ann --history -o json"),
-    )(get_command)
-    app.command(
-        "sql",
-        description="Query topics with DuckDB's SQL. DESCRIBE TOPIC shows the columns. This needs the extra `tables`.",
-        epilog=examples(
+        examples("ottla audit -f", "ottla audit --from @-1h -o json"),
+    ),
+    "partition": lambda: partition_app(),
+    "rebalance": lambda: _Command(
+        rebalance_command,
+        "Spread replicas and leaders evenly over nodes and racks.",
+        examples("ottla rebalance --dry-run", "ottla rebalance --watch"),
+    ),
+    "log": lambda: log_app(),
+    "produce": lambda: _Command(
+        produce_command,
+        "Send each line of standard input as a record. On a terminal, Ctrl-D ends the input.",
+        examples("ottla produce greetings", "echo hello | ottla produce greetings"),
+    ),
+    "consume": lambda: _Command(
+        consume_command,
+        "Print the records of topics up to their current end. With -f, also wait for more.",
+        examples("ottla consume greetings -f", "ottla consume greetings --from @-1h -o '%T %k %v'"),
+    ),
+    "get": lambda: _Command(
+        get_command,
+        "Print the newest record of a key, or its history. The topic needs key.index.",
+        examples("ottla get ledger ann", "ottla get ledger ann --history -o json"),
+    ),
+    "sql": lambda: _Command(
+        sql_command,
+        "Query topics with DuckDB's SQL. DESCRIBE TOPIC shows the columns. This needs the extra `tables`.",
+        examples(
             "ottla sql 'select city, count(*) from orders group by city'", "ottla sql 'from orders' --since -1d -o csv"
         ),
-    )(sql_command)
-    app.add_typer(streams_app(), name="streams")
-    app.add_typer(connect_app(), name="connect")
-    app.add_typer(bench_app(), name="bench")
-    app.add_typer(generate_app(), name="generate")
+    ),
+    "streams": lambda: streams_app(),
+    "connect": lambda: connect_app(),
+    "bench": lambda: bench_app(),
+    "generate": lambda: generate_app(),
+}
+"""The function that declares each command. Its call imports the command's module."""
 
 
 def _print_version(requested: bool) -> None:

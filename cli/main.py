@@ -21,6 +21,8 @@ _ONLY_PRINT = frozenset(
     {"audit", "consume", "dump", "export", "generate", "get", "ls", "settings", "show", "sql", "status", "top", "try"}
 )
 _SERVERS = frozenset({"dev", "run", "start"})
+_RUN_OTHER_CODE = frozenset({"connect", "dev", "start", "streams"})
+"""These commands run nodes or the user's code, which may rely on finalizers."""
 _CANNOT_WRITE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EBADF)
 
 
@@ -30,8 +32,8 @@ def main(arguments: Sequence[str] | None = None) -> None:
     arguments = sys.argv[1:] if arguments is None else arguments
     _occupy_closed_streams(needs_output=_SERVERS.isdisjoint(arguments[:2]))
     _print_utf8()
-    if "sql" in arguments[:1]:
-        atexit.register(gc.freeze)  # the last collection would visit all objects of its large libraries
+    if _RUN_OTHER_CODE.isdisjoint(arguments[:1]):
+        atexit.register(gc.freeze)  # collecting the objects of all modules takes a fifth of a short command's time
     code = run(arguments)
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # Python would print a traceback from here on

@@ -18,6 +18,9 @@ from .output import Output
 from .problems import EXIT_FAILED
 from .target import DEFAULT_SERVERS as DEFAULT_SERVERS, SERVERS_OPTION, implicit_servers, name_cluster
 
+COMPLETE_VARIABLE = "_OTTLA_COMPLETE"
+"""A completion script runs `ottla` with this variable, and typer then prints the candidates."""
+
 
 def or_current(context: typer.Context, parameter: typer.CallbackParam, value: str) -> str:
     """Replace the default of an address by the current cluster. An explicit one stays, even if it is the same."""

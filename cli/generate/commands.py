@@ -9,10 +9,7 @@ import typer
 from ottla.common.command_errors import UsageProblem
 
 from ..help import command_group
-from ..options import examples
-
-COMPLETE_VARIABLE = "_OTTLA_COMPLETE"
-"""A completion script runs `ottla` with this variable, and typer then prints the candidates."""
+from ..options import COMPLETE_VARIABLE, examples
 
 
 class Shell(StrEnum):

@@ -10,6 +10,9 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import eprint
+lazy from ottla.client.schemas.labelled import Labelled, is_binary, schema_fields, with_header_labels
+lazy from ottla.client.schemas.readable import Readable
+lazy from ottla.client.schemas.topic_formats import TopicFormats
 
 if TYPE_CHECKING:
     from ottla.client.client import Client
@@ -88,10 +91,6 @@ def parse_header(text: str) -> tuple[str, bytes]:
 
 def codec_for(client: "Client", shape: str, *, raw: bool) -> Any:
     """Return the codec of the keys and values that are printed in this ``shape``. Only JSON shows their schemas."""
-    from ottla.client.schemas.labelled import Labelled
-    from ottla.client.schemas.readable import Readable
-    from ottla.client.schemas.topic_formats import TopicFormats
-
     if shape == "json":
         return Labelled(TopicFormats(client), is_raw=raw)
     return bytes if raw else Readable(with_branches=True)
@@ -102,7 +101,6 @@ def record_formatter(shape: str) -> "Callable[[ConsumerRecord], bytes]":
     if shape == "value":
         return lambda record: (record.value or b"") + b"\n"
     if shape == "json":
-        from ottla.client.schemas.labelled import is_binary, schema_fields, with_header_labels
 
         def as_json(record: "ConsumerRecord") -> bytes:
             record = with_header_labels(record)

@@ -183,6 +183,13 @@ def test_help_loads_nothing_heavy() -> None:
     assert done.returncode == 0, done.stderr
 
 
+def test_a_command_imports_no_other_command() -> None:
+    script = "import sys; from ottla.cli.main import run; run(['consume', '--help']); print(*sys.modules)"
+    done = subprocess.run([sys.executable, "-c", script], capture_output=True, text=True, check=True)
+    declarations = [name for name in done.stdout.split() if name.startswith("ottla.cli.") and name.endswith("commands")]
+    assert declarations == ["ottla.cli.records.commands"]
+
+
 def test_no_answer_and_a_no_change_nothing(capsys: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch) -> None:
     for typed, output in (
         ("", "Use -y to skip the prompt."),
