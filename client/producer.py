@@ -8,7 +8,6 @@ from collections.abc import Callable, Coroutine, Iterable, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from datetime import datetime
-from functools import partial
 from types import EllipsisType, TracebackType
 from typing import Any, NamedTuple, Self, TypeVar, cast
 
@@ -439,8 +438,9 @@ class Producer(SendsColumns[K, V]):
             except BufferFull:
                 pass
         if future is None:
-            again = partial(buffer, *arguments)
-            future = await self._progress.with_backpressure(again, self._options.delivery_timeout_s)
+            self._cluster.check_loop()
+            self._started()
+            future = self._progress.hold(self._buffer_held, arguments, self._options.delivery_timeout_s)
         self._note_awaited()
         sender = self._sender
         assert sender is not None
@@ -452,9 +452,19 @@ class Producer(SendsColumns[K, V]):
             raise
         except asyncio.CancelledError:
             self._failures.note_caller(future, asyncio.current_task())
+            self._progress.note()
             raise
         finally:
             sender.waiting_callers -= 1
+
+    def _buffer_held(self, future: "asyncio.Future[Any]", *arguments: Any) -> None:
+        """Buffer columns or a record that have waited for space. Their caller wakes only when ``future`` resolves."""
+        self._started()
+        if isinstance(arguments[0], EncodedColumns):
+            self._send_encoded_columns_nowait(arguments[0], future)
+        else:
+            self._appender.add(future, *arguments)
+        self._note_awaited()
 
     def _note_awaited(self) -> None:
         """Mark the buffered records as awaited by a caller, so that they linger only while their connection is busy."""
@@ -588,9 +598,11 @@ class Producer(SendsColumns[K, V]):
     async def send_encoded_columns(self, columns: EncodedColumns) -> None:
         await self._acknowledged(self._send_encoded_columns_nowait, columns)
 
-    def _send_encoded_columns_nowait(self, columns: EncodedColumns) -> "asyncio.Future[None]":
+    def _send_encoded_columns_nowait(
+        self, columns: EncodedColumns, future: "asyncio.Future[None] | None" = None
+    ) -> "asyncio.Future[None]":
         sender = self._sender or self._started()
-        future: asyncio.Future[None] = self._cluster.check_loop().create_future()
+        future = future or self._cluster.check_loop().create_future()
         if not columns.values:
             future.set_result(None)
             return future

@@ -36,7 +36,7 @@ from collections import deque
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import repeat
-from typing import Any, TypeVar
+from typing import Any
 
 from ottla.log.batch.batch_format import SEQUENCE_COUNT, Header
 from ottla.log.batch.compression import Compression
@@ -647,7 +647,6 @@ class Accumulator:
 # --- backpressure -----------------------------------------------------------------------------------------------------
 # Waiting for acknowledgements, which free space in a producer's buffer.
 
-T = TypeVar("T")
 TIMER_SLACK_S = 0.001
 """An event loop may run a timer slightly before its time."""
 
@@ -661,8 +660,9 @@ class DeliveryProgress:
     def __init__(self) -> None:
         self._changed = asyncio.Event()
         self._is_awaited = False
-        # The sends that wait for space, in the order of the calls, with their futures, deadlines and timeouts.
-        self.held_back: deque[tuple[Callable[[], Any], asyncio.Future[Any], float, float]] = deque()
+        # The sends that wait for space, in the order of the calls: the arguments of ``hold``, and their deadline.
+        self.held_back: deque[tuple[asyncio.Future[Any], Callable[..., object], tuple[Any, ...], float, float]]
+        self.held_back = deque()
         self._next_admission: asyncio.Handle | None = None
 
     def note(self) -> None:
@@ -677,32 +677,42 @@ class DeliveryProgress:
         self._changed.clear()
         await self._changed.wait()
 
-    async def with_backpressure(self, send: Callable[[], T], timeout_s: float) -> T:
-        """Call ``send``. While it raises BufferFull, wait for free space and retry. Raises DeliveryTimeout."""
+    def hold(
+        self, buffer: Callable[..., object], arguments: tuple[Any, ...], timeout_s: float
+    ) -> "asyncio.Future[Any]":
+        """Return a future, and call ``buffer(future, *arguments)`` in its turn, until that does not raise BufferFull.
+
+        ``buffer`` has the future resolved. Its other errors go to the future, and so does DeliveryTimeout. Call
+        ``note`` if the future is cancelled, since the next send may be smaller.
+        """
         loop = asyncio.get_running_loop()
-        future: asyncio.Future[T] = loop.create_future()
-        self.held_back.append((send, future, loop.time() + timeout_s, timeout_s))
+        future = loop.create_future()
+        self.held_back.append((future, buffer, arguments, timeout_s, loop.time() + timeout_s))
         if len(self.held_back) == 1:
             self._admit()
+        return future
+
+    async def with_backpressure(self, send: Callable[[], object], timeout_s: float) -> None:
+        """Call ``send``. While it raises BufferFull, wait for free space and retry. Raises DeliveryTimeout."""
         try:
-            return await future
+            await self.hold(lambda future: future.set_result(send()), (), timeout_s)
         except asyncio.CancelledError:
-            self.note()  # the next send may be smaller
+            self.note()
             raise
 
     def _admit_soon(self) -> None:
         if self._next_admission is not None:
             self._next_admission.cancel()
-        self._next_admission = self.held_back[0][1].get_loop().call_soon(self._admit)
+        self._next_admission = self.held_back[0][0].get_loop().call_soon(self._admit)
 
     def _admit(self) -> None:
         if self._next_admission is not None:
             self._next_admission.cancel()
         while self.held_back:
-            send, future, until_s, timeout_s = self.held_back[0]
+            future, buffer, arguments, timeout_s, until_s = self.held_back[0]
             try:
                 if not future.done():
-                    future.set_result(send())
+                    buffer(future, *arguments)
             except BufferFull:
                 if (loop := future.get_loop()).time() < until_s:
                     self._next_admission = loop.call_at(until_s + TIMER_SLACK_S, self._admit)
