@@ -62,10 +62,14 @@ class BatchIterator:
         return len(self._offsets) - length_hint(self._left)
 
     @property
+    def is_exhausted(self) -> bool:
+        return not length_hint(self._left)
+
+    @property
     def position(self) -> Offset:
-        taken = self.taken
-        if taken == len(self._offsets):
+        if not (left := length_hint(self._left)):
             return self._next_offset
+        taken = len(self._offsets) - left
         return Offset(self._offsets[taken - 1] + 1) if taken else self._start
 
     @property
@@ -96,7 +100,8 @@ class BatchIterator:
         return True
 
     def stop(self) -> None:
-        del self._offsets[self.taken :]
+        if left := length_hint(self._left):
+            del self._offsets[-left:]
 
 
 def _rows_from(
@@ -445,7 +450,7 @@ class RecordReader:
             self._fetcher.fail(partition, failure)
             raise failure from error
         handout = BatchIterator(partition, columns, next_offset)
-        if handout.peek() is None:
+        if handout.is_exhausted:
             partition.moved_to(next_offset)
         else:
             self._opened, self._unlearnt = handout, self._learns
