@@ -23,6 +23,7 @@ from .http.authentication import AuthMiddleware, current_caller, show_session
 from .http.console_pages import ConsolePages
 from .http.event_format import retry_reconnects
 from .http.external import external_response, is_external, mark_external
+from .http.local_logs import read_locally
 from .http.memory import within_budget
 from .http.middleware import measuring, refuse_conditions, within_quota
 from .http.origins import allow_origins
@@ -307,6 +308,7 @@ class HttpServer:
                 return self._not_ready()
             caller = current_caller()
             meter_request(components.manager.meters, caller, request)
+            read_locally(components.api, caller)
             try:
                 async with components.sdk_handlers.acting_for(caller, is_audited=is_audited) as handlers:
                     return await within_quota(components.api, caller, request, lambda: choose(handlers)(request))

@@ -163,7 +163,7 @@ class Settings(msgspec.Struct, frozen=True, kw_only=True, forbid_unknown_fields=
     group_share_partition_max_record_locks: Annotated[int, msgspec.Meta(ge=1, le=10_000)] = 2_000
 
     connections_max: _Count = 2_000  # of the HTTP port, and as many of the Kafka ports
-    connections_followers_max: _Count = 10_000  # event streams of single keys at an HTTP port, beside those
+    connections_followers_max: _Count = 10_000  # event streams at an HTTP port, beside those
     connections_max_idle_ms: _Milliseconds = 600_000  # a Kafka connection without requests for this long is closed
     connections_max_reauth_ms: Annotated[int, msgspec.Meta(ge=0, le=86_400_000)] = 0  # limit of a login; 0: none
     kafka_request_bytes_max: _Bytes = 1 << 20  # of a Kafka request, except Produce and those that grow with a group

@@ -6,7 +6,7 @@ from contextlib import aclosing
 from types import TracebackType
 
 from ottla.log.batch.records import RecordBatch
-from ottla.log.model import LeaderEpoch, Offset, TopicId, TopicPartition
+from ottla.log.model import Offset, TopicId, TopicPartition
 from ottla.protocol.offsets import EARLIEST, LATEST
 
 from .base_consumer import POLL, BaseConsumer
@@ -21,7 +21,6 @@ from .consume.arguments import (
     chosen_partitions,
     is_whole,
 )
-from .consume.fetcher import BatchMemory
 from .consume.last_records import seek_to_last
 from .consume.offsets import offsets_for_time
 from .consume.options import ConsumerOptions, LogTruncated, PartitionState, consumer_closed
@@ -30,7 +29,7 @@ from .consume.runner import DELIVERY_RECORDS
 from .consume.start_offsets import StartOffsets
 from .consume.starts import Start
 from .consume.unfinished_records import Delivery
-from .errors import ConfigError, OttlaError, TopicNotFound, no_partition
+from .errors import ConfigError, TopicNotFound, no_partition
 from .metrics import ConsumerMetrics
 from .records import ConsumerRecord, K, V
 from .runtime.cleanup import despite_cancellation
@@ -181,7 +180,6 @@ class Consumer(BaseConsumer[K, V]):
                 self._hold_what_is_done(ends, held)
                 if len(held) == len(self._fetcher.partitions):
                     return
-                self._reader.free_batch()
                 self._reader.open(await self._fetcher.next_expected())
                 self._end_handout(ends)
         finally:
@@ -207,10 +205,6 @@ class Consumer(BaseConsumer[K, V]):
                 self._fetcher.pause((partition,), held_back=True)
                 if end is not None and position is not None and position > end and partition.has_read:
                     self._fetcher.seek(partition, Offset(end))
-
-    def limit_memory(self, memory: BatchMemory) -> None:
-        """Reserve ``memory`` before each batch is decoded, and keep only one decoded batch. For use within a broker."""
-        self._fetcher.limit_memory(memory)
 
     async def fetch_batches(self) -> AsyncIterator[tuple[int, RecordBatch]]:
         """Iterate over partition numbers and stored batches, for tools that copy or measure.
@@ -254,26 +248,6 @@ class Consumer(BaseConsumer[K, V]):
             offset = (await self._offsets(offset, partition))[partition]
         check_offset(offset)
         self._unfinished.seek(target, Offset(offset))
-
-    def continue_at(self, partition: int, offset: int, leader_epoch: int | None = None, *, waits: bool = False) -> None:
-        """Continue at ``offset``, where another reader stopped after a record of ``leader_epoch``. For use in a broker.
-
-        Reading raises an error if the log does not have the offset, or has diverged before it. With ``waits``, an
-        offset beyond the end is awaited instead.
-        """
-        check_offset(offset)
-        target = self._partition(partition)
-        target.trail.begin(Offset(offset), None if leader_epoch is None else LeaderEpoch(leader_epoch))
-        self._fetcher.seek(target, Offset(offset))
-        target.restart_as(offset if waits else LATEST)  # only EARLIEST skips deleted records without an error
-
-    def leader_epoch(self, partition: int, offset: int) -> int | None:
-        """Return the leader epoch of a record that was just read, or None if unknown. For use within a broker."""
-        return self._partition(partition).trail.before(offset + 1)
-
-    def failure(self, partition: int) -> OttlaError | None:
-        """Return the error that has stopped a partition, or None. For use within a broker."""
-        return self._partition(partition).failure
 
     def pause(self, *partitions: int) -> None:
         """Return no more records of these partitions until ``resume``. Without arguments it pauses all."""

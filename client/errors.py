@@ -38,6 +38,11 @@ def no_partition(topic: str, count: int, number: int) -> TopicNotFound:
     return TopicNotFound(f"{topic} has partitions 0 to {count - 1}, not {number}.")
 
 
+def topic_deleted(topic: str) -> TopicNotFound:
+    """Build the error for a topic that was deleted while it was in use."""
+    return TopicNotFound(f"the topic {topic} was deleted.", code=ErrorCode.UNKNOWN_TOPIC_ID.stable_code)
+
+
 class TopicExists(OttlaError):
     """The topic already exists."""
 

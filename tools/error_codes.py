@@ -400,9 +400,9 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "Start it with the cluster's `--secret-file`.",
     ),
     "TOO-MANY-CONNECTIONS TOO-MANY-STREAMS": (
-        "The node has too many connections, or 200 event streams: of this user in the security modes `trial` and "
-        "`on`, else in all. Streams of single keys have the limit `connections.followers.max` instead. "
-        "A streams worker also serves at most 200.",
+        "The node has too many connections, or too many [event streams](http.md#events): `connections.followers.max` "
+        "in all, or streams of 200 different topics, partitions or options for this user. "
+        "A streams worker serves at most 200 streams.",
         "Use another node. For more connections, raise `connections.max` or the [limit of open "
         "files](cluster.md#open-files).",
     ),

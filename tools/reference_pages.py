@@ -32,9 +32,7 @@ INTERNAL = {
     "App": "is_transactional written_topics",
     "Avro Json Protobuf": "bound",
     "Batch RecordColumns": "of by_partition",
-    "Consumer": (
-        "limit_memory decode_elsewhere continue_at leader_epoch failure take_records stretches_to_end handed_over"
-    ),
+    "Consumer": "decode_elsewhere take_records stretches_to_end handed_over",
     "ConsumerOptions GroupOptions ProducerOptions": "chosen_assignors acks_number limits",
     "GroupConsumer": "decode_elsewhere take_part",
     "Job": "failed",

@@ -19,7 +19,7 @@ RETRY_MS = 2_000
 RETRIABLE_STATUSES = (429, 503, 504)
 
 follower_admission: ContextVar[Callable[[web.Request], None]] = ContextVar("follower_admission")
-"""Moves a request's connection to its port's limit for followers of keys. Its response must close the connection."""
+"""Moves a request's connection to its port's limit for event streams. Its response must close the connection."""
 
 
 def event(name: str, data: dict[str, Any]) -> bytes:

@@ -1,6 +1,6 @@
 """Streams the records of one key as server-sent events. Each event has an id from which a reader can resume.
 
-Such a stream has no consumer. It reads a page of the key's history whenever its Follower says that the key may have
+Such a stream reads a page of the key's history whenever its Follower says that the key may have
 changed, and reserves memory only until that page is sent. A slow reader just reads its next page later.
 """
 
@@ -22,9 +22,10 @@ from ottla.protocol.key_hash import key_partition
 from ottla.protocol.keys import KeyLookup
 
 from .event_format import LAST_EVENT_ID, follower_admission
+from .event_ids import EventPosition, id_of_partition, positions_of
 from .events import EventResponse
 from .memory import request_memory
-from .read_options import OFFSET_MAX, EventPosition, id_of_partition, positions_of
+from .read_options import OFFSET_MAX
 from .record_json import DataType, show_record
 from .traffic import note_read
 

@@ -15,12 +15,10 @@ import msgspec
 from aiohttp import hdrs, web
 
 from ottla.client.client import Client
-from ottla.client.consume.reader import Decoding
 from ottla.client.errors import Conflict, OttlaError
 from ottla.client.keys import NEW, After, conditional_batch
 from ottla.client.producer import Producer, RecordMetadata
 from ottla.client.records import ConsumerRecord
-from ottla.client.schemas.labelled import Labelled
 from ottla.client.serializers import UnencodableRecord
 from ottla.log.model import TopicId
 from ottla.protocol.key_hash import key_partition
@@ -37,7 +35,7 @@ from .produce import position, read_outgoing, with_warning
 from .read_options import OFFSET_MAX, data_type, typed_query
 from .record_encoding import encode_by_schema, formats_of
 from .record_json import Outgoing, Posted, kind_of, show_record
-from .record_pages import LARGE_READ_BYTES, SMALL_READ_BYTES
+from .record_reads import LARGE_READ_BYTES, SMALL_READ_BYTES, decoding_of
 from .records import READ_LIMIT_DEFAULT
 from .traffic import note_read, note_written
 
@@ -149,7 +147,7 @@ class KeyHandlers:
             raise _invalid(str(error)) from error
         client, topic = await self._client(), request.match_info["topic"]
         if SSE in request.headers.get("accept", "") and request.method == "GET":
-            stream = KeyStream(request, client, key, _decoding(client, is_raw=kind == "BINARY"), kind)
+            stream = KeyStream(request, client, key, decoding_of(client, is_raw=kind == "BINARY"), kind)
             return await stream.run(query.start, query.limit if "limit" in request.query else None, self._stream_turns)
         read = partial(_read, client, self._image, topic, key, query.start)
 
@@ -226,11 +224,6 @@ async def _encoded(client: Client, topic: str, key: bytes, given: Posted | None)
     return record, warning
 
 
-def _decoding(client: Client, *, is_raw: bool) -> Decoding:
-    codec = Labelled(formats_of(client), is_raw=is_raw)
-    return Decoding(codec.bound(client.cluster, "key"), codec.bound(client.cluster, "value"))
-
-
 async def _read(
     client: Client,
     image: Callable[[], MetadataImage],
@@ -241,7 +234,7 @@ async def _read(
     *,
     is_raw: bool,
 ) -> _Page:
-    cluster, decoding = client.cluster, _decoding(client, is_raw=is_raw)
+    cluster, decoding = client.cluster, decoding_of(client, is_raw=is_raw)
     while True:
         topic_id, before = (await cluster.topic(name)).topic_id, image()
         records, next_offset = await client.key_calls.page(name, key, decoding, start, limit, TIMEOUT_S)

@@ -36,7 +36,8 @@ OBJECT_BYTES, OBJECTS_MAX = 1500, 20_000
 """The memory for each JSON object of a body, which becomes Python objects and a task, and the most objects counted."""
 DECODED_RECORD_BYTES = 200
 STREAM_BYTES = 1 << 20
-"""What the consumer of an event stream reads ahead."""
+"""What an event stream reserves before a range read."""
+STREAM_FETCH_BYTES = 1 << 18
 TURN_BYTES = 2 << 20
 
 
@@ -247,9 +248,9 @@ def _inflated(body: bytes) -> Iterator[bytes]:
 
 
 class DecodedBatches:
-    """Reserves memory for the batches that an HTTP handler's consumer decodes; see ``Consumer.limit_memory``.
+    """Reserves memory for the batches that an HTTP handler's RangeReader decodes; see ``BatchMemory``.
 
-    With ``is_streamed``, a batch is kept until the client has read its records.
+    With ``is_streamed``, it also covers what is fetched and encoded, and a slow client may be disconnected for it.
     """
 
     def __init__(self, *, is_streamed: bool = False) -> None:
@@ -270,7 +271,7 @@ class DecodedBatches:
         records = min(batch.record_count, PIECE_RECORDS_MAX)
         self._needed = 2 * batch.decompressed_bytes_max() + DECODED_RECORD_BYTES * records
         if self._client is not None:  # otherwise the handler's reservation covers what is fetched
-            self._needed += 2 * batch.size_bytes + STREAM_BYTES
+            self._needed += 2 * batch.size_bytes + STREAM_FETCH_BYTES
         if self._turn_bytes <= 0 or self._needed > self._reservation.size:
             self.release()
             if not self._reservation.try_resize(self._needed):
@@ -284,6 +285,11 @@ class DecodedBatches:
         with waiting_as("queue"):
             await self._reservation.acquire(self._needed)
         self._begin_turn()
+
+    async def wait_for_turn(self) -> None:
+        """Wait for the memory of a stream's next fetch."""
+        self._needed = max(self._needed, STREAM_BYTES)
+        await self.wait()
 
     def _begin_turn(self) -> None:
         self._turn_bytes = TURN_BYTES

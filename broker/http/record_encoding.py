@@ -2,7 +2,7 @@
 
 from collections.abc import Iterable, Sequence
 from typing import NamedTuple
-from weakref import WeakKeyDictionary, proxy
+from weakref import WeakKeyDictionary
 
 from ottla.client.client import Client
 from ottla.client.produce.partitioner import crc32_partition
@@ -30,7 +30,7 @@ _formats: WeakKeyDictionary[Client, TopicFormats] = WeakKeyDictionary()
 def formats_of(client: Client) -> TopicFormats:
     """Return the formats of topics as this client sees them. All handlers of one user share the client."""
     if client not in _formats:
-        _formats[client] = TopicFormats(proxy(client), DecodedBatches)
+        _formats[client] = TopicFormats(client, DecodedBatches)
     return _formats[client]
 
 

@@ -12,62 +12,43 @@ import msgspec
 from aiohttp import web
 
 from ottla.client.client import Client
-from ottla.client.consume.last_records import in_time_order
-from ottla.client.consumer import Consumer
 from ottla.client.producer import Producer, report_failures_elsewhere
 from ottla.client.records import ConsumerRecord
 from ottla.client.schemas.topic_formats import PARTS, PartFormat
 from ottla.common.clock import Clock
-from ottla.protocol.offsets import EARLIEST
 
-from .event_format import LAST_EVENT_ID, SSE
-from .events import READ_AHEAD, EventStream
+from .event_format import SSE
+from .event_tails import Tails
+from .events import EventStream
 from .memory import DecodedBatches, request_memory
 from .problem import invalid_request, problem
 from .produce import RecordWriter
-from .read_options import (
-    ISOLATIONS,
-    OFFSET_MAX,
-    PARTITION_MAX,
-    EventPosition,
-    LastRecords,
-    ReadOptions,
-    open_consumer,
-    positions_of,
-    read_options,
-    whole,
-)
+from .read_options import OFFSET_MAX, PARTITION_MAX, LastRecords, ReadOptions, isolation_of, read_options, whole
 from .record_encoding import formats_of
-from .record_json import shorten, show_record
-from .record_pages import (
-    READ_AHEAD_BYTES,
-    READ_BYTES_MAX,
-    SMALL_READ_BYTES,
-    read_merged,
-    read_page,
-    reserve_for,
-    size_of,
-)
+from .record_json import show_record
+from .record_pages import read_page
+from .record_reads import FETCHED_BYTES, SMALL_READ_BYTES, TopicRead, topic_to_read
 from .traffic import note_read
 
 # --- Downloading one value --------------------------------------------------------------------------------------------
 
 BATCH_BYTES = 2 << 20
-"""Memory for the batch with the record and for the next one, at the default limit of their size."""
+"""Memory for the batch with the record and for the record, at the default limit of their size."""
 
 
-async def send_value(client: Client, request: web.Request, isolation: str) -> web.StreamResponse:
+async def send_value(client: Client, request: web.Request) -> web.StreamResponse:
     """Respond with one record's value as a file to download. A value that has a schema is converted to JSON."""
     named = request.match_info
     try:
         partition = whole(named["partition"], "partition", PARTITION_MAX)
         offset = whole(named["offset"], "offset", OFFSET_MAX)
+        isolation = isolation_of(request.query)
     except ValueError as error:
         return invalid_request(str(error))
     topic = named["topic"]
-    options = ReadOptions(start=offset, partition=partition, isolation=isolation)
-    found = await request_memory().read(BATCH_BYTES, partial(_first_record, client, topic, options))
-    if found is None or found.offset != offset:
+    options = ReadOptions(partition=partition, isolation=isolation)
+    found = await request_memory().read(BATCH_BYTES, partial(_record_at, client, topic, options, offset))
+    if found is None:
         return problem(404, "OTTLA-NO-SUCH-RECORD", f"{topic}-{partition} has no record at {offset}")
     note_read(topic, [found])
     headers = {
@@ -77,20 +58,17 @@ async def send_value(client: Client, request: web.Request, isolation: str) -> we
     return web.Response(body=bytes(found.value or b""), content_type="application/octet-stream", headers=headers)
 
 
-async def _first_record(client: Client, topic: str, options: ReadOptions) -> ConsumerRecord | None:
+async def _record_at(client: Client, topic: str, options: ReadOptions, offset: int) -> ConsumerRecord | None:
     with DecodedBatches() as batches:
-        async with open_consumer(client, topic, options, batches, fetch_bytes=1, prefetch_bytes=1) as source:
-            async for record in source.consumer.read_to_end():
-                request_memory().grow(len(record.value or b""))
-                return record
-    return None
+        read = TopicRead(client, await topic_to_read(client, topic), options, batches)
+        extents = await read.reader.extents(read.partitions)
+        wanted = {number: range(offset, offset + 1) for number, offsets in extents.items() if offset in offsets}
+        return next(iter((await read.oldest(wanted, 1)).records), None)
 
 
 # --- The handlers -----------------------------------------------------------------------------------------------------
 
 READ_LIMIT_DEFAULT = 100
-SSE_STREAMS_MAX = 200
-"""For each user on a node. In the security mode open, all callers count as one user."""
 LAST_FLUSH_S = 1.0
 """Time limit of a stopping node for records that no request waits for, such as lines of the audit log."""
 
@@ -107,10 +85,11 @@ class RecordHandlers:
         self._client: Client | None = None
         self._producer: Producer | None = None
         self._opening = asyncio.Lock()
-        self._sse = 0
+        self._tails = Tails()
         self.writer = RecordWriter(self.client, self.producer, cluster_id)
 
     async def close(self) -> None:
+        await self._tails.close()
         if self._producer is not None:
             await self._producer.close(timeout_s=LAST_FLUSH_S)
         if self._client is not None:
@@ -147,45 +126,15 @@ class RecordHandlers:
         if SSE in request.headers.get("accept", ""):
             if options.page is not None:
                 return invalid_request("a stream of events has no pages")
-            return await self._stream(request, client, topic, options)
+            with DecodedBatches(is_streamed=True) as batches:
+                followed = TopicRead(client, await topic_to_read(client, topic), options, batches)
+                return await EventStream(request, followed, batches, self._tails).run()
         read = partial(_read_list if options.page is None else _read_page, client, topic, options)
-        return await request_memory().read(READ_AHEAD_BYTES + SMALL_READ_BYTES, read)
+        return await request_memory().read(FETCHED_BYTES + SMALL_READ_BYTES, read)
 
     async def value(self, request: web.Request) -> web.StreamResponse:
         """Return one record's value: as JSON if it has a schema, else its bytes."""
-        return await send_value(await self.client(), request, request.query.get("isolation", ISOLATIONS[0]))
-
-    async def _stream(
-        self, request: web.Request, client: Client, topic: str, options: ReadOptions
-    ) -> web.StreamResponse:
-        seen = request.headers.get(LAST_EVENT_ID)
-        if self._sse >= SSE_STREAMS_MAX:
-            detail = "this node serves no more event streams for this user; close some, or use another node"
-            return problem(503, "OTTLA-TOO-MANY-STREAMS", detail, retriable=True)
-        self._sse += 1
-        batches = DecodedBatches(is_streamed=True)
-        try:
-            known = await client.cluster.current_topic(topic)
-            assert known.topic_id is not None
-            one = options.partition
-            resumed = {} if not seen else positions_of(seen, known.topic_id, one, len(known.partitions))
-            async with open_consumer(client, topic, options, batches, resumed, **READ_AHEAD) as source:
-                if one is None and not resumed and options.start == EARLIEST:  # so that a reconnect notices all gaps
-                    for number, begin in (await source.consumer.beginning_offsets()).items():
-                        source.positions.setdefault(number, EventPosition(begin))
-                stream = EventStream(
-                    request,
-                    source,
-                    known.topic_id,
-                    one=one is not None,
-                    show=lambda record: show_record(shorten(record, options.cut), options.kind),
-                )
-                note_read(topic, ())
-                await stream.run(options.limit)
-                return stream.response
-        finally:
-            batches.release()
-            self._sse -= 1
+        return await send_value(await self.client(), request)
 
 
 def _limit(options: ReadOptions) -> int:
@@ -194,33 +143,15 @@ def _limit(options: ReadOptions) -> int:
 
 async def _read_list(client: Client, topic: str, options: ReadOptions) -> web.Response:
     with DecodedBatches() as batches:
-        async with open_consumer(client, topic, options, batches, prefetch_bytes=READ_AHEAD_BYTES) as source:
-            consumer = source.consumer
-            if len(consumer.partitions) == 1 or isinstance(options.start, LastRecords):
-                records = in_time_order(await _next_records(consumer, options))
-            else:
-                starts = await consumer.beginning_offsets() | {at: it.offset for at, it in source.positions.items()}
-                ranges = {number: range(starts[number], end) for number, end in (await consumer.end_offsets()).items()}
-                records, _ = await read_merged(consumer, ranges, _limit(options), options.cut)
+        records = await TopicRead(client, await topic_to_read(client, topic), options, batches).listed(_limit(options))
     response = _response([show_record(record, options.kind) for record in records])
     note_read(topic, records)  # only now, since a read that lacks memory is repeated
     return response
 
 
-async def _next_records(consumer: Consumer, options: ReadOptions) -> list[ConsumerRecord]:
-    records: list[ConsumerRecord] = []
-    size, limit = 0, _limit(options)
-    async for record in consumer.read_to_end():
-        records.append(record := shorten(record, options.cut))
-        size += size_of(record)
-        reserve_for(size, len(records))
-        if len(records) >= limit or size >= READ_BYTES_MAX:
-            break
-    return records
-
-
 async def _read_page(client: Client, topic: str, options: ReadOptions) -> web.Response:
-    page = await read_page(client, topic, options, _limit(options))
+    with DecodedBatches() as batches:
+        page = await read_page(TopicRead(client, await topic_to_read(client, topic), options, batches), _limit(options))
     found = await formats_of(client).for_display(topic)
     response = _response(
         {

@@ -44,8 +44,13 @@ def note_written(topic: str, records: Sequence[KeyAndValue], results: Sequence[o
 
 def note_read(topic: str, records: Iterable[KeyAndValue]) -> None:
     """Count records that the current request returns. Without any, its caller is a reader all the same."""
+    note_read_bytes(topic, sum(map(_size, records)))
+
+
+def note_read_bytes(topic: str, size: int) -> None:
+    """Do as ``note_read``, for records whose keys and values have this size."""
     if (metered := _metered.get()) is not None and CONSOLE_HEADER not in metered[2].headers:
-        metered[0].forwarded(topic, _name(*metered[1:]), 0, sum(map(_size, records)), is_write=False)
+        metered[0].forwarded(topic, _name(*metered[1:]), 0, size, is_write=False)
 
 
 def _size(record: KeyAndValue) -> int:

@@ -13,7 +13,8 @@ from collections.abc import Awaitable, Callable
 from typing import NamedTuple
 
 from ottla.common.scheduling import TurnLimit
-from ottla.log.batch.pieces import Piece, decoded_pieces
+from ottla.log.batch.pieces import decoded_pieces
+from ottla.log.batch.record_decoder import DecodedColumns
 from ottla.log.batch.records import RecordBatch, whole_batches_in
 from ottla.log.errors import CorruptBatch, CorruptLog, LogError
 from ottla.log.model import Offset
@@ -38,6 +39,14 @@ class _Candidate(NamedTuple):
 
     record: KeyRecord
     transaction: OpenTransaction | None
+
+
+class _Decoded(NamedTuple):
+    """A batch, its decompressed ``data``, and some of its records."""
+
+    batch: RecordBatch
+    data: bytes
+    columns: DecodedColumns
 
 
 class HistoryPage(NamedTuple):
@@ -68,7 +77,7 @@ class KeyFinder:
         self._is_decided = is_decided
         self._turns = turns
         self._until_s = until_s
-        self._decoded: tuple[RecordBatch, Piece] | None = None  # that of the last candidate
+        self._decoded: _Decoded | None = None  # for the last candidate
 
     async def newest(self) -> KeyRecord | None:
         """Return the key's newest record that is neither aborted nor in an open transaction, or None."""
@@ -163,9 +172,9 @@ class KeyFinder:
 
     def _read(self, offset: Offset) -> _Candidate | None:
         own = self._replica.log
-        if offset < own.log_start_offset or (decoded := self._piece_with(offset)) is None:
+        if offset < own.log_start_offset or (decoded := self._decode(offset)) is None:
             return None
-        batch, (columns, _) = decoded
+        batch, _, columns = decoded
         at = bisect_left(columns.offsets, offset)
         if at == len(columns.offsets) or (columns.offsets[at], columns.keys[at]) != (offset, self._key):
             return None
@@ -179,16 +188,26 @@ class KeyFinder:
         aborted = own.aborted_transactions(offset, Offset(offset + 1))
         return None if any(each.producer_id == batch.producer_id for each in aborted) else _Candidate(record, None)
 
-    def _piece_with(self, offset: Offset) -> tuple[RecordBatch, Piece] | None:
+    def _decode(self, offset: Offset) -> _Decoded | None:
+        """Decode the record at an offset. For a second one of the same batch, its successors are decoded too."""
         known, own = self._decoded, self._replica.log
         # Compaction removes an aborted batch before it forgets the abort, so such a batch is read again.
-        if known is not None and not known[0].is_transactional and offset in known[1].columns.offsets:
+        if (
+            known is None
+            or known.batch.is_transactional
+            or not known.batch.base_offset <= offset < known.batch.next_offset
+        ):
+            stored = own.recent.read(offset, 1, own.log_end_offset) or own.read(offset, 1, own.log_end_offset)
+            batch = next(whole_batches_in(stored), None)
+            if batch is None or batch.is_control or batch.base_offset > offset:
+                return None
+            batch.verify_crc()
+            data, stop = batch.decompressed(), offset + 1
+        elif offset in known.columns.offsets:
             return known
-        data = own.recent.read(offset, 1, own.log_end_offset) or own.read(offset, 1, own.log_end_offset)
-        batch = next(whole_batches_in(data), None)
-        if batch is None or batch.is_control or batch.base_offset > offset:
-            return None
-        batch.verify_crc()
+        else:
+            batch, data, stop = known.batch, known.data, known.batch.next_offset
         self._turns.count(1 + batch.record_count // 4)
-        self._decoded = next(((batch, each) for each in decoded_pieces(batch) if each.next_offset > offset), None)
+        pieces = decoded_pieces(batch, data, range(offset, stop))
+        self._decoded = next((_Decoded(batch, data, it.columns) for it in pieces if it.next_offset > offset), None)
         return self._decoded

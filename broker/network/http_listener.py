@@ -206,14 +206,14 @@ class ConnectionLimiter:
             self._nodes.add(protocol)
 
     def admit_follower(self, request: web.Request) -> None:
-        """Count a client's connection as the follower of a key until it closes. Raises OttlaError at their limit.
+        """Count a client's connection as an event stream until it closes. Raises OttlaError at their limit.
 
-        Followers leave ``connections.max``, and half of the node's file descriptors, to producers and consumers.
+        Event streams leave ``connections.max``, and half of the node's file descriptors, to producers and consumers.
         """
         limit = self._followers_max if self._files is None else min(self._followers_max, self._files.clients_end // 2)
         if len(self._followers) >= limit:
             cause = "connections.followers.max" if limit == self._followers_max else "its limit of open files"
-            detail = f"this node serves {limit} followers of keys, which is all that {cause} allows."
+            detail = f"this node serves {limit} event streams, which is all that {cause} allows."
             raise OttlaError(detail, hint="Use another node.", code="OTTLA-TOO-MANY-STREAMS", retriable=True)
         if request.protocol in self._clients:  # or else it is closed already
             self._clients.remove(request.protocol)

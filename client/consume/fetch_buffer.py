@@ -60,10 +60,6 @@ class FetchBuffer:
         assert partition.failure is not None
         self.add(FetchFailure(partition, partition.generation, partition.failure, self.next_order()))
 
-    def put_back(self, item: FetchedBatch) -> None:
-        self._items.appendleft(item)
-        self._count(item, 1)
-
     # --- reading -----------------------------------------------------------------------------------------------------
 
     def pop(self) -> PrefetchItem | None:
@@ -112,10 +108,9 @@ class FetchBuffer:
         if self.taken_bytes > self.taken_bytes_max:
             self._taken.pop(item.partition, None)
             self._release()
-        if self.taken_bytes_max:
-            self._last_taken = item if self._taken else None
-            self._taken.setdefault(item.partition, []).append(item)
-            self.taken_bytes += size
+        self._last_taken = item if self._taken else None
+        self._taken.setdefault(item.partition, []).append(item)
+        self.taken_bytes += size
 
     def release_finished(self) -> None:
         """Free the taken batches, since their records are finished. The last one stays, which may have more."""

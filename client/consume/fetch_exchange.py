@@ -7,7 +7,7 @@ from typing import NamedTuple
 
 from ottla.log.batch.records import RecordBatch, batches_in
 from ottla.log.errors import CorruptBatch
-from ottla.log.model import BrokerId, LeaderEpoch, Offset, RemovedTombstones, TopicIdPartition
+from ottla.log.model import BrokerId, LeaderEpoch, Offset, RemovedTombstones, TopicIdPartition, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.fetch import (
     INITIAL_EPOCH,
@@ -259,7 +259,7 @@ class FetchExchange:
             if partition.window is not None:
                 partition.window = 2 * partition.window if 2 * partition.window < self.partition_bytes else None
         where = partition.fetch_offset
-        ranges = sorted([(each.producer_id, each.first_offset, each.last_offset) for each in aborted])
+        ranges = aborted_ranges(aborted)
         try:
             for batch in batches_in(part):
                 assert where is not None
@@ -269,25 +269,19 @@ class FetchExchange:
                     return
                 if self._options.check_crc:
                     batch.verify_crc()
-                is_aborted, order = _is_aborted(batch, ranges), self._read_ahead.next_order()
-                self._read_ahead.add(FetchedBatch(partition, partition.generation, batch, where, order, is_aborted))
-                if is_aborted or batch.is_control:
+                is_hidden, order = is_aborted(batch, ranges), self._read_ahead.next_order()
+                self._read_ahead.add(FetchedBatch(partition, partition.generation, batch, where, order, is_hidden))
+                if is_hidden or batch.is_control:
                     markers = partition.markers
                     partition.markers = range(markers.start if markers.stop == where else where, batch.next_offset)
                 where = batch.next_offset
                 partition.fetched(batch)
         except CorruptBatch as error:
-            failure = CorruptBatchError(
-                f"{partition.key}: the batch at offset {where} is damaged: {error}.", hint="Seek past it to continue."
-            )
-            partition.failure = failure  # the batches before it are returned first
+            partition.failure = damaged(partition.key, where, error)  # the batches before it are returned first
             self._read_ahead.add_failure(partition)
 
     def _refused(self, partition: PartitionState, result: FetchResult) -> OttlaError | None:
-        message = result.message or result.error.name
-        error = error_for(
-            result.error, message if message.startswith(f"{partition.key} ") else f"{partition.key}: {message}"
-        )
+        error = refusal_of(partition.key, result)
         if result.error is ErrorCode.OFFSET_OUT_OF_RANGE:
             self._out_of_range(partition, result, error)
             return None
@@ -335,8 +329,25 @@ class FetchExchange:
             partition.jump(end_offset)
 
 
-def _is_aborted(batch: RecordBatch, ranges: Sequence[tuple[int, int, int]]) -> bool:
-    """``ranges`` has the sorted producer ids, first offsets and last offsets. Those of one producer do not overlap."""
+def refusal_of(key: TopicPartition, result: FetchResult) -> OttlaError:
+    """Build the error for a partition whose fetch was refused."""
+    message = result.message or result.error.name
+    return error_for(result.error, message if message.startswith(f"{key} ") else f"{key}: {message}")
+
+
+def damaged(key: TopicPartition, offset: int | None, error: CorruptBatch) -> CorruptBatchError:
+    """Build the error for a fetched batch whose framing or CRC is wrong."""
+    message = f"{key}: the batch at offset {offset} is damaged: {error}."
+    return CorruptBatchError(message, hint="Seek past it to continue.")
+
+
+def aborted_ranges(aborted: Sequence[AbortedRange]) -> list[tuple[int, int, int]]:
+    """Return the sorted producer ids, first offsets and last offsets. The ranges of one producer do not overlap."""
+    return sorted([(each.producer_id, each.first_offset, each.last_offset) for each in aborted])
+
+
+def is_aborted(batch: RecordBatch, ranges: Sequence[tuple[int, int, int]]) -> bool:
+    """Return whether a batch is in one of the ``aborted_ranges``."""
     if not ranges or not batch.is_transactional:
         return False
     after = bisect_right(ranges, (batch.producer_id, batch.base_offset + 1))

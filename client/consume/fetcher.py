@@ -35,11 +35,8 @@ import logging
 import math
 from collections.abc import Callable, Collection, Iterable, Mapping
 from operator import attrgetter
-from typing import Protocol
 
-from ottla.log.batch.records import RecordBatch
 from ottla.log.model import BrokerId, Offset, TopicId, TopicIdPartition, TopicPartition
-from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.frames import BadFrame
 from ottla.protocol.message import MAX_REQUEST_PARTITIONS, PIECE
 from ottla.protocol.offsets import EARLIEST, OffsetResult
@@ -51,7 +48,7 @@ from ..cluster.grants import Need, advise_grants, to_consume
 from ..cluster.metadata import Cluster, ClusterReplaced
 from ..cluster.moves import Move
 from ..cluster.tasks import TaskSupervisor
-from ..errors import AuthenticationFailed, NotAuthorized, OttlaError, TopicNotFound
+from ..errors import AuthenticationFailed, NotAuthorized, OttlaError, topic_deleted
 from .fetch_buffer import FetchBuffer
 from .fetch_exchange import METADATA_AGE_S, FetchExchange, FetchTarget
 from .first_poll import BackgroundStart
@@ -73,23 +70,6 @@ _FETCH_ORDER = attrgetter("fetch_order")
 _ACCESS_ERRORS = NotAuthorized, AuthenticationFailed
 
 
-class BatchMemory(Protocol):
-    """Limits the memory of decoded batches, for a process with many consumers."""
-
-    def reserve(self, batch: RecordBatch) -> bool:
-        """Try to reserve memory to decode this batch, replacing the last reservation. Returns whether it succeeded."""
-
-    async def wait(self) -> None:
-        """After ``reserve`` has failed, wait until there is memory for that batch."""
-
-    def release(self) -> None:
-        """Release the reservation, because the consumer holds no batch."""
-
-
-def _deleted(topic: str) -> TopicNotFound:
-    return TopicNotFound(f"the topic {topic} was deleted.", code=ErrorCode.UNKNOWN_TOPIC_ID.stable_code)
-
-
 class Fetcher:
     """Prefetches a consumer's partitions. Partitions added to a topic in ``growing`` are read too, from the start."""
 
@@ -108,9 +88,6 @@ class Fetcher:
         # A group may revoke a deleted topic before a fetch fails. The next refresh checks these, one for each topic.
         self._removed: dict[TopicId, PartitionState] = {}
         self._has_gone_back = False
-        self.memory: BatchMemory | None = None
-        # Whether a batch was dropped to wait for memory. Its reservation must then outlast the empty buffer.
-        self._fetches_again = False
         # Invariant: the sum of ``max_bytes`` of the fetches in flight. It reserves buffer space for their responses.
         self._requested_bytes = 0
         self._requests = 0
@@ -177,10 +154,6 @@ class Fetcher:
         expired = [target for target, (_, until_s) in self._revoked.items() if until_s <= now_s]
         self._drop([self._revoked.pop(target)[0] for target in expired])
 
-    def limit_memory(self, memory: BatchMemory) -> None:
-        """Reserve ``memory`` before each batch is decoded, and keep no batch that was read or is paused."""
-        self.memory, self.read_ahead.taken_bytes_max = memory, 0
-
     def end(self, error: OttlaError) -> None:
         """Make every current and future read of records raise this error."""
         self._ended = advise_grants(error, self.needs)
@@ -212,18 +185,13 @@ class Fetcher:
         if self._has_gone_back:  # a loop that retries one record for ever must not stop heartbeats
             self._has_gone_back = False
             await asyncio.sleep(0)
-        if self.memory is None and (fetched := self._pop()) is not None:  # a timer costs as much as decoding a batch
+        if (fetched := self._pop()) is not None:  # a timer costs as much as decoding a batch
             return fetched
-        if self.memory is not None and self._continues_batch():
-            await asyncio.sleep(0)  # a batch may have thousands of pieces
         try:
             async with asyncio.timeout(timeout_s):
-                while True:
-                    if self.memory is not None:
-                        await self._reserve(self.memory)
-                    if (fetched := self._pop()) is not None:
-                        return fetched
+                while (fetched := self._pop()) is None:
                     await self.read_ahead.wait()
+                return fetched
         except TimeoutError:
             return None
 
@@ -234,29 +202,6 @@ class Fetcher:
             if asyncio.get_running_loop().time() - self._cluster.moved_at_s("fetch") >= timeout_s:
                 raise self.stalled()
         return fetched
-
-    def _continues_batch(self) -> bool:
-        item = self.read_ahead.peek()
-        return isinstance(item, FetchedBatch) and item.pieces is not None
-
-    async def _reserve(self, memory: BatchMemory) -> None:
-        """Reserve memory to decode the next batch. If none is free, drop the buffered batches, wait, and refetch."""
-        item = self.read_ahead.peek()
-        if not isinstance(item, FetchedBatch):
-            if not self._fetches_again:
-                memory.release()
-            return
-        if item.pieces is not None:
-            return  # a batch keeps its memory: after a refetch, skipping its first pieces could use up each turn
-        self._fetches_again = not memory.reserve(item.batch)
-        del item  # this reference would keep the dropped batch in memory during the wait
-        if self._fetches_again:
-            partitions = [partition for partition in self.partitions.values() if not partition.held]
-            self.pause(partitions, held_back=True)
-            try:
-                await memory.wait()
-            finally:
-                self.resume(partitions, held_back=True)
 
     def _pop(self) -> FetchedBatch | None:
         if self.closed:
@@ -370,8 +315,6 @@ class Fetcher:
         if not offsets:
             return ()
         self._schedule()
-        if self.memory is not None:
-            return self.read_ahead.remove(offsets).keys()
         return self.read_ahead.requeue(offsets, is_last=is_last)
 
     def fetch_until(self, ends: Mapping[int, int]) -> None:
@@ -559,7 +502,7 @@ class Fetcher:
         if self._cluster.known_topic(topic) is not None or self.continues_without(topic):
             log.warning("The topic %s was deleted, so the consumer no longer has its partitions.", topic)
         elif partition.failure is None:
-            self.fail(partition, _deleted(topic))
+            self.fail(partition, topic_deleted(topic))
 
     def _notice_deletions(self, partitions: Iterable[PartitionState]) -> None:
         by_topic: dict[str, list[PartitionState]] = {}
@@ -586,7 +529,7 @@ class Fetcher:
                 partition.muted_until_s = math.inf
             return
         for partition in gone:
-            self.fail(partition, _deleted(topic))
+            self.fail(partition, topic_deleted(topic))
 
     def _grow(self) -> None:
         for topic, topic_id in self.growing.items():

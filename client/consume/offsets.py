@@ -6,7 +6,6 @@ from contextlib import suppress
 from typing import Any, TypeVar
 
 from ottla.log.model import BrokerId, LeaderEpoch, TopicId, TopicIdPartition, TopicPartition
-from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import PIECE, pieces
 from ottla.protocol.offsets import (
     AT_TIME,
@@ -23,7 +22,7 @@ from ottla.protocol.requests import ErrorResponse
 from ..cluster.backoff import backoff_s
 from ..cluster.connection import ConnectionLost
 from ..cluster.metadata import Cluster
-from ..errors import NotAuthorized, OttlaError, TopicNotFound, error_for
+from ..errors import NotAuthorized, OttlaError, error_for, topic_deleted
 from .options import PartitionState
 
 REQUEST_TIMEOUT_S = 5.0
@@ -284,8 +283,7 @@ async def _send_once[Result](
     by_leader: dict[BrokerId, list[TopicIdPartition]] = {}
     for target in targets:
         if (name := cluster.deleted_topic(target.topic_id)) is not None:
-            code = ErrorCode.UNKNOWN_TOPIC_ID.stable_code
-            responses[target] = TopicNotFound(f"the topic {name} was deleted.", code=code)
+            responses[target] = topic_deleted(name)
         elif (leader := cluster.leader(*target)) is None:
             problem = f"partition {target.partition} of {cluster.topic_name(target.topic_id)} has no leader."
             responses[target] = OttlaError(problem, code="OTTLA-LEADER-NOT-AVAILABLE", retriable=True)

@@ -1,11 +1,9 @@
 """The consumer options, and the state of each partition that a consumer reads."""
 
-from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple, Protocol
 
 from ottla.common.durations import convert_durations
-from ottla.log.batch.pieces import Piece
 from ottla.log.batch.records import RecordBatch
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId, TopicIdPartition, TopicPartition
 
@@ -338,10 +336,6 @@ class PartitionState:
         self.moved_to(offset)
         self.restart_at = offset
 
-    def restart_as(self, start: str | int) -> None:
-        """Treat the partition as newly opened at ``start``, which decides how OFFSET_OUT_OF_RANGE is handled."""
-        self.start, self._has_read = start, False
-
     def forget_epochs(self) -> None:
         """Forget all leader epochs that were read, so that the next Fetch request has no last fetched epoch."""
         self.trail.begin(self.fetch_offset, None)
@@ -389,7 +383,6 @@ class FetchedBatch(NamedTuple):
     start: Offset  # the fetch offset that it answers, which may be in a gap before the batch
     order: int  # its place in the fetch buffer
     is_aborted: bool = False
-    pieces: Iterator[Piece] | None = None  # the rest of a batch that is decoded piece by piece
 
 
 class FetchFailure(NamedTuple):

@@ -12,7 +12,6 @@ from typing import Any, Literal, NamedTuple
 
 from ottla.common.clock import Clock
 from ottla.common.tasks import retrieve_exception
-from ottla.log.batch.pieces import Piece, decoded_pieces
 from ottla.log.batch.record_decoder import DecodedColumns
 from ottla.log.batch.records import RecordBatch
 from ottla.log.errors import CorruptBatch
@@ -227,7 +226,7 @@ class RecordReader:
         """
         opened = self._opened
         # The rest of a batch overtakes nothing, or a busy partition could keep the others waiting for ever.
-        overtakes = OVERTAKES_MAX if opened is not None and not opened.taken and self._fetcher.memory is None else 0
+        overtakes = OVERTAKES_MAX if opened is not None and not opened.taken else 0
         if opened is None or not (columns := opened.take(max_records)).offsets:
             return None
         partition = opened.partition
@@ -311,16 +310,10 @@ class RecordReader:
         """
         until_s = None if timeout_s is None else self._clock.monotonic() + timeout_s
         if not self._unlearnt:
-            self.free_batch()
             if (fetched := await self._fetcher.next(timeout_s)) is None:
                 return False
             self.open(fetched)
         return await self.learn(until_s)
-
-    def free_batch(self) -> None:
-        """Free the current batch once it is fully read. This applies only to consumers with a memory limit."""
-        if self._fetcher.memory is not None and self._opened is not None and self._opened.peek() is None:
-            self.close()
 
     def close(self) -> None:
         """Drop the current batch now. A consumer has reference cycles, so it would otherwise be freed late."""
@@ -377,14 +370,14 @@ class RecordReader:
     ) -> None:
         """Add records to the non-empty list ``batch`` until it has ``max_records`` or ``max_wait`` seconds have passed.
 
-        If ``max_wait`` is None or the consumer has a memory limit, only the current record batch is read.
+        If ``max_wait`` is None, only the current record batch is read.
         ``is_ahead`` means that the application has not asked for a list, so its bytes are limited too.
         """
         deadline_s = self._clock.monotonic() + (max_wait or 0.0)
         try:
             while True:
                 batch += islice(self.buffered(), max_records - len(batch))
-                if len(batch) >= max_records or max_wait is None or self._fetcher.memory is not None:
+                if len(batch) >= max_records or max_wait is None:
                     return
                 if is_ahead and self._fetcher.has_full_delivery:
                     return
@@ -433,10 +426,7 @@ class RecordReader:
             partition.moved_to(batch.next_offset)
             return
         try:
-            if self._fetcher.memory is None:
-                columns, next_offset = batch.columns(), batch.next_offset
-            else:
-                columns, next_offset = self._next_piece(fetched)
+            columns, next_offset = batch.columns(), batch.next_offset
         except ConfigError as missing_codec:  # the batch is intact, so no later read may pass it
             self._fetcher.fail(partition, missing_codec)
             raise
@@ -454,16 +444,6 @@ class RecordReader:
             partition.moved_to(next_offset)
         else:
             self._opened, self._unlearnt = handout, self._learns
-
-    def _next_piece(self, fetched: FetchedBatch) -> Piece:
-        """Decode a batch's next piece, and return the rest to the fetch buffer. Raises CorruptBatch, ConfigError."""
-        pieces = fetched.pieces or decoded_pieces(fetched.batch)
-        piece, position = next(pieces), fetched.partition.position
-        if piece.next_offset < fetched.batch.next_offset:
-            self._fetcher.read_ahead.put_back(fetched._replace(pieces=pieces))
-            if position is not None and position > piece.next_offset:
-                return Piece(DecodedColumns(), position)
-        return piece
 
 
 def decoded(decoding: Decoding, record: ConsumerRecord[Any, Any]) -> ConsumerRecord[Any, Any] | None:

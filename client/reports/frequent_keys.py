@@ -7,15 +7,14 @@ partition's end, whichever limit stops it.
 import asyncio
 from collections import Counter
 from contextlib import aclosing
-from typing import Any
 
 import msgspec
 
 from ottla.protocol.schemas import id_in
 
 from ..client import Client
-from ..consume.fetcher import BatchMemory
-from ..consumer import Consumer
+from ..cluster.grants import advising_grants, to_consume
+from ..consume.ranges import BatchMemory, LocalLogs, RangeReader
 from ..schemas.codec import SchemaCache
 from ..schemas.readable import ReadableCodec
 
@@ -24,7 +23,6 @@ BYTES_MAX = 16 << 20
 """The most bytes of keys and values that are read."""
 SECONDS_MAX = 5.0
 """No further range is begun after this time."""
-FETCH_BYTES = 1 << 20
 FIRST_RANGE, GROWTH = 16, 8
 KEYS_SHOWN = 20
 KEY_CHARS_MAX = 200
@@ -82,30 +80,33 @@ class _Counts:
 
 
 async def frequent_keys(
-    client: Client, topic: str, partition: int, records: int = RECORDS_DEFAULT, memory: BatchMemory | None = None
+    client: Client,
+    topic: str,
+    partition: int,
+    records: int = RECORDS_DEFAULT,
+    memory: BatchMemory | None = None,
+    local: LocalLogs | None = None,
 ) -> KeySample:
     """Sample up to ``records`` of a partition's newest committed records. Raises OttlaError."""
     loop, counts, limited_by = asyncio.get_running_loop(), _Counts(), None
     until_s = loop.time() + SECONDS_MAX
-    options: dict[str, Any] = {"isolation": "read_committed", "fetch_bytes": FETCH_BYTES, "prefetch_bytes": FETCH_BYTES}
-    async with client.consumer(topic, partitions=[partition], max_wait_ms=20, **options) as consumer:
-        if memory is not None:
-            consumer.limit_memory(memory)
-        start, end = (await consumer.beginning_offsets())[partition], (await consumer.end_offsets())[partition]
-        width = min(FIRST_RANGE, records)
-        while end > start and limited_by is None:
-            first, bytes_left = max(start, end - width), BYTES_MAX - counts.sizes.total()
-            found = await _count_range(consumer, partition, range(first, end), bytes_left)
-            is_whole = found.sizes.total() <= bytes_left
-            if is_whole or not counts.records:  # the beginning of a range would leave a gap in the sample
-                counts.add(found)
-            taken, size = counts.records.total(), counts.sizes.total()
-            fitting = (BYTES_MAX - size) * taken // size if size else records
-            end, width = first, min(width * GROWTH, records - taken, fitting)
-            if not is_whole or (end > start and width <= 0):
-                limited_by = "records" if taken >= records else "bytes"
-            elif end > start and loop.time() > until_s:
-                limited_by = "time"
+    with advising_grants(to_consume([topic])):
+        reader = RangeReader(client.cluster, await client.cluster.current_topic(topic), memory=memory, local=local)
+    extent = (await reader.extents(reader.partitions(partition)))[partition]
+    start, end, width = extent.start, extent.stop, min(FIRST_RANGE, records)
+    while end > start and limited_by is None:
+        first, bytes_left = max(start, end - width), BYTES_MAX - counts.sizes.total()
+        found = await _count_range(reader, partition, range(first, end), bytes_left)
+        is_whole = found.sizes.total() <= bytes_left
+        if is_whole or not counts.records:  # the beginning of a range would leave a gap in the sample
+            counts.add(found)
+        taken, size = counts.records.total(), counts.sizes.total()
+        fitting = (BYTES_MAX - size) * taken // size if size else records
+        end, width = first, min(width * GROWTH, records - taken, fitting)
+        if not is_whole or (end > start and width <= 0):
+            limited_by = "records" if taken >= records else "bytes"
+        elif end > start and loop.time() > until_s:
+            limited_by = "time"
     return KeySample(
         topic=topic,
         partition=partition,
@@ -121,13 +122,12 @@ async def frequent_keys(
     )
 
 
-async def _count_range(consumer: Consumer[bytes, bytes], partition: int, offsets: range, bytes_max: int) -> _Counts:
+async def _count_range(reader: RangeReader, partition: int, offsets: range, bytes_max: int) -> _Counts:
     """Count the records at these offsets. Stops at the one with which they exceed ``bytes_max``."""
     found, total = _Counts(), 0
-    await consumer.seek(consumer.topic, partition, offsets.start)
-    async with aclosing(consumer.stretches_to_end({partition: offsets.stop})) as stretches:
-        async for records in stretches:
-            for record in records:
+    async with aclosing(reader.read({partition: offsets})) as stretches:
+        async for stretch in stretches:
+            for record in stretch.records(reader.topic):
                 size = len(record.key or b"") + len(record.value or b"")
                 found.records[record.key] += 1
                 found.sizes[record.key] += size

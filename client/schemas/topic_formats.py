@@ -20,7 +20,7 @@ keys are partitioned.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Sequence
-from contextlib import AbstractContextManager, ExitStack, suppress
+from contextlib import AbstractContextManager, nullcontext, suppress
 from dataclasses import dataclass, field
 from functools import lru_cache
 from typing import Any, Literal, NamedTuple, Protocol
@@ -36,6 +36,7 @@ from ..administration.permissions import has_permission
 from ..administration.schemas import SchemaNotFound, ask_registry
 from ..cluster.metadata import Cluster
 from ..consume.offsets import list_offsets
+from ..consume.ranges import RangeReader
 from ..errors import NotAuthorized, OttlaError
 from ..records import ConsumerRecord
 from .codec import KnownSchema, SchemaCache, is_foreign
@@ -195,10 +196,6 @@ class RecordSource(Protocol):
     def cluster(self) -> Cluster:
         """The client's connections and metadata."""
 
-    @property
-    def consumer(self) -> Callable[..., Any]:
-        """``Client.consumer``."""
-
 
 @dataclass(slots=True)
 class _Sample:
@@ -266,7 +263,6 @@ class TopicFormats:
     """Looks up and caches the formats of topics. ``memory`` limits the decoding of a sample, within a broker."""
 
     def __init__(self, client: RecordSource, memory: Callable[[], AbstractContextManager[Any]] | None = None) -> None:
-        self._client = client
         self._cluster = client.cluster
         self._memory = memory
         self._cached: dict[str, _Cached] = {}
@@ -284,8 +280,9 @@ class TopicFormats:
     async def for_display(self, topic: str) -> TopicFormat:
         """Return a topic's format, or that of a topic without schemas if the lookup fails. Reading goes on anyway."""
         cached = self._entry(topic)
-        with suppress(OttlaError):
-            await wait_at_most(LEARN_S, self.of(topic))
+        if cached.format is None or self._cluster.clock.monotonic() >= cached.until_s:
+            with suppress(OttlaError):
+                await wait_at_most(LEARN_S, self.of(topic))
         return cached.format or TopicFormat()
 
     async def of(self, topic: str, *, current: bool = False) -> TopicFormat:
@@ -405,15 +402,10 @@ class TopicFormats:
                     ranges = await self._ranges(topic, sample, end, OPTIONAL_S)
                 if not ranges:
                     return
-                options = {"isolation": "read_uncommitted", "max_wait_ms": 20, "partition_bytes": 1 << 14}
-                consumer = self._client.consumer(topic.name, partitions=list(ranges), start=LATEST, **options)
-                with ExitStack() as stack:
-                    if self._memory is not None:
-                        consumer.limit_memory(stack.enter_context(self._memory()))
-                    async with consumer:
-                        for number, offsets in ranges.items():
-                            await consumer.seek(topic.name, number, offsets.start)
-                        async for record in consumer.read_to_end({number: it.stop for number, it in ranges.items()}):
+                with nullcontext() if self._memory is None else self._memory() as memory:
+                    reader = RangeReader(self._cluster, topic, committed=False, memory=memory)
+                    async for stretch in reader.read(ranges):
+                        for record in stretch.records(topic.name):
                             sample.add(record, len(topic.partitions))
         except OttlaError, TimeoutError:
             sample.has_failed = True

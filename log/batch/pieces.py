@@ -4,6 +4,7 @@ A kilobyte of compressed data may hold millions of records or headers. The limit
 they are far too high for one piece, not every batch is validated, and stored batches may be older than the limits.
 """
 
+from bisect import bisect_left
 from collections.abc import Iterator
 from dataclasses import dataclass
 from typing import NamedTuple
@@ -11,7 +12,7 @@ from typing import NamedTuple
 from ..errors import CorruptBatch
 from ..model import Offset
 from .batch_format import LOG_APPEND_TIME_BIT, MAGIC, RECORD_HEADERS_MAX
-from .record_decoder import DecodedColumns, decode_records
+from .record_decoder import DecodedColumns, decode_records, skip_records
 from .records import RecordBatch
 from .varints import decode_varint
 
@@ -35,22 +36,53 @@ class _PieceHeader:
     record_count: int
 
 
-def decoded_pieces(batch: RecordBatch, data: bytes | None = None) -> Iterator[Piece]:
+def decoded_pieces(
+    batch: RecordBatch, data: bytes | None = None, wanted: range | None = None, records_max: int = PIECE_RECORDS_MAX
+) -> Iterator[Piece]:
     """Decode a batch in one or more pieces of about PIECE_BYTES. Pass ``data`` if it is already decompressed.
+
+    With ``wanted``, the pieces have only the records at these offsets, and the last one ends at most at their end. The
+    records before them are passed by their lengths; a long run of those gives pieces without records.
 
     Raises CorruptBatch, also for a record with more than RECORD_HEADERS_MAX headers.
     """
     if batch.magic != MAGIC:
         raise CorruptBatch(f"the batch at offset {batch.base_offset} has magic {batch.magic}; only 2 is supported")
     data = batch.decompressed() if data is None else data
-    start, left, next_offset = 0, batch.record_count, batch.base_offset
+    first, stop = batch.base_offset, batch.next_offset
+    if wanted is not None:
+        first, stop = Offset(max(first, wanted.start)), Offset(min(stop, wanted.stop))
+    try:
+        # Compaction leaves offsets without a record. Even if all of those come first, so many records are unwanted.
+        unwanted = min(first - batch.base_offset, batch.record_count - (batch.next_offset - first))
+        start, left = 0, batch.record_count
+        while unwanted > 0:
+            count = min(unwanted, PIECE_RECORDS_MAX)
+            start, skipped = skip_records(data, start, count, len(data))
+            if skipped < count:
+                raise IndexError
+            left, unwanted = left - count, unwanted - count
+            if unwanted:
+                yield Piece(DecodedColumns(), first)
+        for columns, next_offset in _pieces(batch, data, start, left, stop, records_max):
+            offsets = columns.offsets
+            if offsets and (offsets[0] < first or offsets[-1] >= stop):
+                yield Piece(
+                    columns.part(bisect_left(offsets, first), bisect_left(offsets, stop)), max(first, next_offset)
+                )
+            else:
+                yield Piece(columns, next_offset)
+    except IndexError:
+        raise CorruptBatch(f"the batch at offset {batch.base_offset} has a record that is cut short") from None
+
+
+def _pieces(batch: RecordBatch, data: bytes, start: int, left: int, stop: Offset, records_max: int) -> Iterator[Piece]:
+    """Decode the last ``left`` records, which begin at the position ``start``, until the offset ``stop`` is reached."""
+    next_offset = Offset(batch.base_offset + batch.record_count - left)
     while True:
-        end, count = len(data), left
-        if end - start > PIECE_BYTES:
-            try:
-                end, count = _extent(data, start, left)
-            except IndexError:
-                raise CorruptBatch(f"the batch at offset {batch.base_offset} has a record that is cut short") from None
+        end, count = len(data), min(left, records_max, max(1, stop - next_offset))
+        if count < left or end - start > PIECE_BYTES:
+            end, count = _extent(data, start, count)
         header = _PieceHeader(batch.base_offset, batch.base_timestamp, batch.last_offset_delta, count)
         columns = decode_records(header, data[start:end], 0)
         if batch.attributes & LOG_APPEND_TIME_BIT:
@@ -59,29 +91,22 @@ def decoded_pieces(batch: RecordBatch, data: bytes | None = None) -> Iterator[Pi
         has_rest = start < len(data) or left > 0
         if (count and columns.offsets[0] < next_offset) or (has_rest and not (left > 0 and count)):
             raise CorruptBatch(f"the batch at offset {batch.base_offset} has bad records from offset {next_offset} on")
-        if not has_rest:
-            yield Piece(columns, batch.next_offset)
-            return
-        next_offset = Offset(columns.offsets[-1] + 1)
-        if next_offset == batch.next_offset:
+        if has_rest and (next_offset := Offset(columns.offsets[-1] + 1)) == batch.next_offset:
             raise CorruptBatch(f"the batch at offset {batch.base_offset} has records after its last offset")
+        if not has_rest or next_offset >= stop:
+            yield Piece(columns, stop)
+            return
         yield Piece(columns, next_offset)
 
 
 def _extent(data: bytes, start: int, left: int) -> tuple[int, int]:
     """Return the end position and the record count of the piece at ``start``, which has at most ``left`` records."""
-    position = start
-    for count in range(left):
-        length, body = (first >> 1, position + 1) if (first := data[position]) < 0x80 else decode_varint(data, position)
-        if length <= 0:
-            raise CorruptBatch(f"a record has a length of {length}")
-        if body + length - start > PIECE_BYTES:
-            if count:
-                return position, count
-            _check_headers(data, body)
-            return body + length, 1
-        position = body + length
-    return position, left
+    end, count = skip_records(data, start, max(0, left), start + PIECE_BYTES)
+    if count or left <= 0:
+        return end, count
+    length, body = decode_varint(data, start)
+    _check_headers(data, body)
+    return body + length, 1
 
 
 def _check_headers(data: bytes, position: int) -> None:

@@ -8,6 +8,9 @@ from ottla.log.primitives cimport i64
 @cython.locals(offsets=list, timestamps=list, keys=list, values=list, all_headers=list)
 cdef (i64, i64) _one_by_one(batch, bytes data, i64 position, i64 count, i64 previous, columns)
 
+@cython.locals(skipped=i64, length=i64, more=i64, body=i64)
+cpdef (i64, i64) skip_records(bytes data, i64 position, i64 count, i64 end_max)
+
 @cython.locals(byte=i64, more=i64, number=object)
 cpdef (i64, i64) read_int32(bytes data, i64 position)
 

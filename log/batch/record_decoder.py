@@ -152,6 +152,28 @@ def _one_by_one(
     return position, previous
 
 
+def skip_records(data: bytes, position: int, count: int, end_max: int) -> tuple[int, int]:
+    """Pass up to ``count`` records by their lengths, but none that ends after ``end_max``.
+
+    Returns the position after them, and their number. Raises CorruptBatch, and IndexError at the end of ``data``.
+    """
+    for skipped in range(count):
+        length = data[position]
+        if length < 0x80:
+            body = position + 1
+        elif (more := data[position + 1]) < 0x80:
+            length, body = length & 0x7F | more << 7, position + 2
+        else:
+            length, body = read_int32(data, position)
+            length *= 2
+        if length <= 0 or length & 1:
+            raise CorruptBatch("a record has a length below 1")
+        if body + (length >> 1) > end_max:
+            return position, skipped
+        position = body + (length >> 1)
+    return position, count
+
+
 def read_int32(data: bytes, position: int) -> tuple[int, int]:
     """Decode a varint that must be between -1 and INT32_MAX. Returns it and the position after it."""
     byte = data[position]

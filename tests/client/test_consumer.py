@@ -318,7 +318,7 @@ async def test_reading_continues_when_a_revoked_permission_is_granted_again() ->
             for _ in range(2):
                 with pytest.raises(NotAuthorized) as caught:
                     await take(consumer, 1)
-                assert caught.value in map(consumer.failure, range(3))
+                assert caught.value in [each.failure for each in consumer._fetcher.partitions.values()]
             cluster.fetch_error = None
             records: list[ConsumerRecord] = []
             for _ in range(6 + 2):  # refusals for the two other partitions may be in flight

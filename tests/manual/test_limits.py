@@ -61,7 +61,8 @@ CONSTANTS = {
     "problems in `GET /v1/cluster`": "broker.http.rest.cluster.PROBLEMS_MAX",
     "rows in a page of the HTTP API": "broker.http.rest.context.LIMIT_MAX",
     "versions in a page of `GET /schemas`": "broker.coordinator.schemas.reads.LISTED_MAX",
-    "partitions of a topic whose events have ids": "broker.http.read_options.PARTITIONS_MAX",
+    "topics, partitions and options of a user's event streams on a node": "broker.http.event_tails.TAILS_MAX",
+    "partitions of a topic whose events have ids": "broker.http.event_ids.PARTITIONS_MAX",
 }
 
 

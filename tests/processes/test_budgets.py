@@ -3,6 +3,8 @@
 import asyncio
 import contextlib
 import re
+import resource
+import socket
 from collections import Counter
 from pathlib import Path
 
@@ -10,12 +12,13 @@ import aiohttp
 import pytest
 from confluent_kafka.admin import AdminClient, NewTopic
 
+from ottla.broker.settings import Settings
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError
 from tests.helpers.certificates import node_files, trusting
 from tests.helpers.polling import until
 
-from .crowd import KINDS, SINK, kafka_request, prepared, read_kafka, reset_peak, status_bytes
+from .crowd import KINDS, SINK, http_request, kafka_request, prepared, read_kafka, reset_peak, status_bytes
 from .harness import Cluster, is_ready, ottla, with_file_limit
 from .node_checks import metrics_of
 
@@ -54,6 +57,44 @@ async def test_a_crowd_of_slow_and_fast_clients_stays_within_the_budget(tmp_path
 
         await until(is_returned, interval_s=0.1, timeout_s=TIME_S)
         assert "memory.clients_disconnected" in node.log
+        node.assert_no_logged_error()
+
+
+async def test_a_thousand_readers_that_never_read_stay_within_the_budget(tmp_path) -> None:
+    budget, path = Settings().inflight_bytes_max, "/v1/topics/t/records"
+    resource.setrlimit(resource.RLIMIT_NOFILE, (resource.getrlimit(resource.RLIMIT_NOFILE)[1],) * 2)
+    cluster = Cluster(tmp_path, 1)
+    async with (
+        asyncio.timeout(TIME_S),
+        cluster,
+        connect(cluster.servers) as client,
+        contextlib.AsyncExitStack() as stack,
+    ):
+        node, events = cluster.node(1), "Accept: text/event-stream\r\n"
+        session = await stack.enter_async_context(aiohttp.ClientSession(f"http://{node.address}"))
+        producer = await stack.enter_async_context(client.producer())
+
+        async def write(count: int) -> None:
+            await asyncio.gather(*(producer.send("t", b"x" * 2_000) for _ in range(count)))
+
+        await write(2_000)
+        healthy = await session.get(f"{path}?from=end&limit=3000", headers={"Accept": "text/event-stream"})
+        idle = node.rss_bytes()
+        reset_peak(node)
+        kinds = [("?from=end", events), ("", events)] * 9 + [("?limit=10000", ""), ("?from=end&page=first", "")]
+        for query, header in kinds * 50:
+            sock = stack.enter_context(socket.socket())
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, 4 << 10)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_MAXSEG, 1_400)  # keeps the kernel's send buffers small
+            sock.connect(("127.0.0.1", node.port))
+            sock.sendall(http_request(f"GET {path}{query}", header))
+        reading = asyncio.create_task(healthy.read())
+        for _ in range(30):
+            await write(100)
+        assert (await reading).count(b"data: ") == 3_000
+        await until(lambda: "its reader accepts no data" in node.log, timeout_s=TIME_S)
+        print(f"the node has grown by {(grown := status_bytes(node, 'VmHWM') - idle) // MB} MB")
+        assert grown < budget
         node.assert_no_logged_error()
 
 

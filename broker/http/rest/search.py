@@ -10,7 +10,7 @@ import json
 import re
 import time
 from collections.abc import Callable, Iterable
-from contextlib import AsyncExitStack, aclosing
+from contextlib import aclosing
 from dataclasses import dataclass, field
 from functools import partial
 from itertools import islice
@@ -19,9 +19,10 @@ from typing import Any
 import msgspec
 
 from ottla.client.client import Client
+from ottla.client.consume.ranges import RangeReader
 from ottla.client.consume.reader import Decoding
-from ottla.client.consumer import Consumer, ConsumerRecord
 from ottla.client.errors import OttlaError
+from ottla.client.records import ConsumerRecord
 from ottla.client.schemas.labelled import labelled
 from ottla.client.schemas.topic_formats import TopicFormat
 from ottla.log.batch.batch_format import RECORD_HEADERS_MAX
@@ -30,8 +31,10 @@ from ottla.protocol.keys import is_indexed
 
 from ..memory import DecodedBatches, request_memory
 from ..middleware import charge_search, may_search
+from ..read_options import ReadOptions
 from ..record_encoding import formats_of
 from ..record_json import shorten, show_record
+from ..record_reads import TopicRead, topic_to_read
 from .context import RestContext
 from .search_decoding import SearchDecoder, Undecodable, has_schema_id, unquoted_key
 
@@ -176,12 +179,6 @@ WINDOW_BYTES = 8 << 20
 WINDOW_RECORDS = 64
 WINDOW_DECODING_S = 0.1
 """The target decoding time of a window of records. A window that takes three times as long is retried smaller."""
-READING: dict[str, Any] = {
-    "max_wait_ms": 20,
-    "fetch_bytes": 1 << 20,
-    "partition_bytes": 1 << 20,
-    "prefetch_bytes": WINDOW_BYTES,
-}
 PARTITIONS_MAX = 300
 FOUND_MAX = 500
 KEY_PAGE_RECORDS, KEY_TIMEOUT_S = 200, 1.0
@@ -229,28 +226,26 @@ async def search(context: RestContext, query: SearchQuery, *, topic: str) -> Fou
     if not 1 <= query.limit <= FOUND_MAX or query.cut < 1:
         raise ValueError(f"limit={query.limit}, cut={query.cut}: use 1 to {FOUND_MAX}, and at least 1")
     terms = read_terms(query.find)
-    partitions = None if query.partition is None else [query.partition]
-    reading: dict[str, Any] = READING | {"skip_unreadable": query.skip_unreadable}
     await request_memory().reserve(WINDOW_BYTES + min(query.limit * query.cut, WINDOW_BYTES))
-    async with AsyncExitStack() as stack:
-        client = await context.client()
-        found = await formats_of(client).for_display(topic)
-        consumer = client.consumer(topic, partitions=partitions, start="latest", **reading)
-        consumer.limit_memory(stack.enter_context(DecodedBatches()))
-        await stack.enter_async_context(consumer)
-        if len(consumer.partitions) > PARTITIONS_MAX:
+    client = await context.client()
+    found = await formats_of(client).for_display(topic)
+    with DecodedBatches() as batches:
+        options = ReadOptions(partition=query.partition, skip_unreadable=query.skip_unreadable)
+        read = TopicRead(client, await topic_to_read(client, topic), options, batches)
+        if len(read.partitions) > PARTITIONS_MAX:
             raise ValueError(f"{topic} has more than {PARTITIONS_MAX} partitions: search one with partition=0")
-        run = _Search(consumer, client, topic, terms, query.cut, found)
-        run.begins, run.ends = await consumer.beginning_offsets(), await consumer.end_offsets()
+        run = _Search(read.reader, client, topic, terms, query.cut, found)
+        for number, offsets in (await read.reader.extents(read.partitions)).items():
+            run.begins[number], run.ends[number] = offsets.start, offsets.stop
         if query.more:
-            run.ends |= _read_more(query.more, run.ends)
+            run.ends |= {number: min(end, run.ends[number]) for number, end in _read_more(query.more, run.ends).items()}
         clock = asyncio.get_running_loop().time
         until_s = clock() + TIME_S
         while run.is_open and len(run.total.found) < query.limit and not run.total.is_full and clock() < until_s:
             await run.scan_older()
             if run.is_open and not await may_search():
                 break
-        unreadable = consumer.metrics().unreadable_records
+    unreadable = read.reader.unreadable_records
     total = run.total
     total.found.sort(key=lambda record: (-record.timestamp_ms, record.partition, -record.offset))
     more = ",".join(f"{number}:{end}" for number, end in run.ends.items()) if run.is_open else None
@@ -304,9 +299,9 @@ class _Search:
     """A search in progress, from new to old. In each partition, the offsets from ``begins`` to ``ends`` are unread."""
 
     def __init__(
-        self, consumer: Consumer, client: Client, topic: str, terms: Terms, cut: int, found: TopicFormat
+        self, reader: RangeReader, client: Client, topic: str, terms: Terms, cut: int, found: TopicFormat
     ) -> None:
-        self._consumer = consumer
+        self._reader = reader
         self._keys, self._values = SearchDecoder(client.cluster, topic), SearchDecoder(client.cluster, topic)
         self._format = found
         self._client, known = client, client.cluster.known_topic(topic)
@@ -351,7 +346,7 @@ class _Search:
         number = key_partition(key, self._partitions)
         end = self.ends.get(number, 0)
         start = max(self.begins.get(number, 0), end - span)
-        page = partial(self._client.key_calls.page, self._consumer.topic, key, Decoding())
+        page = partial(self._client.key_calls.page, self._reader.topic, key, Decoding())
         records, following = await page(start, KEY_PAGE_RECORDS, KEY_TIMEOUT_S)
         if following is not None and following < end:
             self._span = (end - start) // 2
@@ -369,12 +364,12 @@ class _Search:
         """Search the next window of older records. Their bytes and decoding time decide the following window's size."""
         of_each = max(1, self._window // len(self.ends))
         starts = {number: max(self.begins[number], end - of_each) for number, end in self.ends.items()}
-        for number, start in starts.items():
-            await self._consumer.seek(self._consumer.topic, number, start)
+        wanted = {number: range(start, self.ends[number]) for number, start in starts.items()}
         window, self._resumed_s = _Result(), self._work_clock()
-        async with aclosing(self._consumer.stretches_to_end(self.ends)) as stretches:
+        async with aclosing(self._reader.read(wanted)) as stretches:
             async for stretch in stretches:
-                while together := list(islice(stretch, self._at_once)):
+                records = iter(stretch.records(self._reader.topic))
+                while together := list(islice(records, self._at_once)):
                     before = len(window.found)
                     if not await self._scan(together, window):
                         self._window = max(WINDOW_RECORDS, min(self._window, window.searched) // 4)

@@ -7,9 +7,9 @@ import msgspec
 
 from ottla.client.administration import traffic
 from ottla.client.administration.traffic import NodeTraffic, PartitionTraffic, TrafficRates
+from ottla.client.consume.ranges import FETCH_BYTES
 from ottla.client.reports.frequent_keys import (
     BYTES_MAX,
-    FETCH_BYTES,
     RECORDS_DEFAULT,
     RECORDS_MAX,
     KeySample,
@@ -18,6 +18,7 @@ from ottla.client.reports.frequent_keys import (
 from ottla.log.model import BrokerId
 from ottla.protocol.traffic import RATE_WINDOW_S
 
+from ..local_logs import local_logs
 from ..memory import DecodedBatches, request_memory
 from ..read_options import PARTITION_MAX, whole
 from .cluster import Nothing
@@ -112,5 +113,5 @@ async def list_frequent_keys(context: RestContext, query: SampleQuery, *, topic:
     number = whole(partition, "the partition", PARTITION_MAX)
     client = await context.client()
     with DecodedBatches() as batches:  # at worst, all sampled bytes are keys
-        sample = partial(frequent_keys, client, topic, number, query.records, batches)
+        sample = partial(frequent_keys, client, topic, number, query.records, batches, local_logs(topic))
         return await request_memory().read(BYTES_MAX + 2 * FETCH_BYTES, sample)

@@ -64,6 +64,7 @@ async def test_a_new_stream_waits_if_the_budget_is_full(tmp_path) -> None:
 
 async def test_an_id_is_stale_although_the_new_log_has_grown_past_it(tmp_path, monkeypatch) -> None:
     monkeypatch.setattr("ottla.broker.http.events.current_caller", Mock)
+    monkeypatch.setattr("ottla.broker.http.events.follower_admission", Mock())
     async with served(tmp_path) as (node, _), FakeCluster() as cluster:
         topic = cluster.create("t")
         fill(topic, 0, 10)

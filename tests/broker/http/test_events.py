@@ -12,8 +12,8 @@ from types import SimpleNamespace
 import pytest
 from hypothesis import given, strategies as st
 
-from ottla.broker.http import events, records
-from ottla.broker.http.read_options import BadEventId, EventPosition, id_of_partition, id_of_positions, positions_of
+from ottla.broker.http import event_tails, events
+from ottla.broker.http.event_ids import BadEventId, EventPosition, id_of_partition, id_of_positions, positions_of
 from ottla.client import sync
 from ottla.client.testing import LocalCluster
 
@@ -199,7 +199,8 @@ def test_a_group_or_an_offset_below_the_start_gives_a_gap(ottla_cluster: LocalCl
 
 
 def test_a_refused_reconnect_lets_a_browser_return(ottla_cluster: LocalCluster, monkeypatch) -> None:
-    monkeypatch.setattr(records, "SSE_STREAMS_MAX", 0)
+    monkeypatch.setattr(event_tails, "TAILS_MAX", 0)
+    send(ottla_cluster, range(3), partitions=1)
     path = "/v1/topics/orders/records?partition=0"
     assert refused(ottla_cluster, path, EVENTS) == (503, "OTTLA-TOO-MANY-STREAMS")
     text = get(ottla_cluster, path, {**EVENTS, "Last-Event-ID": "0:1"})

@@ -11,7 +11,7 @@ import pytest
 import ottla.client as ottla
 from ottla.broker.api.keys import KeysApi
 from ottla.broker.http import events, key_events
-from ottla.broker.http.read_options import EventPosition, id_of_partition
+from ottla.broker.http.event_ids import EventPosition, id_of_partition
 from ottla.broker.keys import key_index
 from ottla.broker.keys.lookups import KeyFinder
 from ottla.client import keys, sync

@@ -245,6 +245,23 @@ def test_a_path_is_closed_to_strangers_and_to_users_without_permissions(
         assert status == 403, response
 
 
+def test_who_may_only_write_reads_nothing_from_the_logs_of_the_node(secured: Secured) -> None:
+    with sync.connect(secured.servers, token=secured.tokens["admin"]) as admin:
+        admin.admin.add_user("writer", "password")
+        admin.admin.grant("writer", "produce", "orders")
+        token = admin.admin.add_token("writer", expires_s=3600)
+    assert secured.http("/v1/topics/orders/records", token, "POST", {"value": {"data": 1}})[0] == 200
+    for path in ("records", "records?from=-1", "records?page=first", "records/0/0/value", "search?find=1"):
+        assert secured.http(f"/v1/topics/orders/{path}", token)[0] == 403, path
+    for start in ("start", "end"):
+        url = f"http://{secured.servers.servers[0]}/v1/topics/orders/records?from={start}&limit=1"
+        request = urllib.request.Request(
+            url, headers={"Authorization": f"Bearer {token}", "accept": "text/event-stream"}
+        )
+        with urllib.request.urlopen(request, timeout=30) as response:
+            assert b'event: error\ndata: {"code":"OTTLA-TOPIC-AUTHORIZATION-FAILED"' in response.read()
+
+
 def test_http_acts_with_the_rights_of_the_caller(secured: Secured) -> None:
     record = {"value": {"data": 1}}
     assert secured.http("/v1/topics/orders/records", "shop", "POST", record)[0] == 200

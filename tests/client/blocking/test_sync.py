@@ -40,8 +40,7 @@ PAIRS = [
     (schedule.Schedule, sync.Schedule),
 ]
 NOT_FOR_USERS = {
-    consumer.Consumer: {"handed_over", "decode_elsewhere", "stretches_to_end", "limit_memory"}
-    | {"continue_at", "leader_epoch", "failure", "take_records"},
+    consumer.Consumer: {"handed_over", "decode_elsewhere", "stretches_to_end", "take_records"},
     group_consumer.GroupConsumer: {"decode_elsewhere", "take_part"},
     producer.Producer: {"encoded", "send_encoded", "encoded_columns", "send_encoded_columns"},
     queue.Queue: {"settle", "entered", "interrupted"},

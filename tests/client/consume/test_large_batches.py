@@ -57,16 +57,16 @@ def get(node, path):
 @pytest.mark.parametrize("start", [0, 31, COUNT - 1])
 def test_http_reads_all_records_from_any_offset(node, decoded, start):
     assert [each["offset"] for each in get(node, f"records?from={start}")] == list(range(start, COUNT + 1))
-    assert max(decoded) == 3
+    assert max(decoded) <= 3
 
 
 def test_http_decodes_only_what_it_needs(node, decoded):
     assert len(get(node, "records?limit=1")) == 1
-    assert decoded == [3]
+    assert decoded == [1]
 
 
 def test_headers_count_for_the_size_of_a_page(node, monkeypatch):
-    monkeypatch.setattr("ottla.broker.http.records.READ_BYTES_MAX", 1000)
+    monkeypatch.setattr("ottla.broker.http.record_reads.READ_BYTES_MAX", 1000)
     assert len(get(node, "records")) == 2
 
 

@@ -7,6 +7,7 @@ from hypothesis import given, strategies as st
 
 from ottla.log.batch import pieces, record_decoder, validation
 from ottla.log.batch.pieces import decoded_pieces
+from ottla.log.batch.rebuilding import rebuilt, spans_in
 from ottla.log.batch.records import RecordBatch
 from ottla.log.batch.validation import rules_of, validate_records, validated
 from ottla.log.config import LogConfig
@@ -97,3 +98,19 @@ def test_a_piece_needs_little_memory_and_too_many_headers_are_not_decoded(monkey
     assert read[-1] == 200
     assert peak < len(data)
     assert len(list(batch.records())) == 201, "consumers read it"
+
+
+@given(st.sets(st.integers(0, 39), min_size=1), st.integers(0, 39), st.integers(1, 45), st.integers(1, 50), st.data())
+def test_the_pieces_of_a_range_have_its_records(kept, start, length, records_max, data) -> None:
+    whole = with_headers(*[1] * 40, codec=data.draw(st.sampled_from(CODECS)))
+    spans = spans_in(plain := whole.decompressed(), 40)
+    batch = RecordBatch.parse(rebuilt(whole, plain, [spans[at] for at in sorted(kept)], compressed=True))
+    wanted = range(start, start + length)
+    with pytest.MonkeyPatch.context() as patched:
+        patched.setattr(pieces, "PIECE_BYTES", 60)
+        patched.setattr(pieces, "PIECE_RECORDS_MAX", 7)
+        found = list(decoded_pieces(batch, None, wanted, records_max))
+    rows = [columns.row(at) for columns, _ in found for at in range(len(columns.offsets))]
+    assert rows == [tuple(record) for record in batch.records() if record.offset in wanted]
+    assert (ends := [each.next_offset for each in found]) == sorted(ends)
+    assert ends[-1] == min(wanted.stop, batch.next_offset)

@@ -18,7 +18,7 @@ class _EndsAtAnyMarker:
     """Forgets the aborted transactions of an answer at its first marker."""
 
     def __init__(self) -> None:
-        self._is_aborted = fetch_exchange._is_aborted
+        self._is_aborted = fetch_exchange.is_aborted
         self._aborted: Sequence[Any] = ()
         self._has_marker = False
 
@@ -55,12 +55,12 @@ async def _goes_on(known: TransactionalId, ended: Any, timeout_s: float) -> None
 
 TXN_SDK: dict[str, Bug] = {
     "filter_hides_a_producer": Bug(
-        put(fetch_exchange, "_is_aborted", _hides_all_of_a_producer),
+        put(fetch_exchange, "is_aborted", _hides_all_of_a_producer),
         "A consumer skips a producer's records up to the abort marker, not further",
         "librdkafka issue 3369",
     ),
     "filter_ends_at_any_marker": Bug(
-        put(fetch_exchange, "_is_aborted", _EndsAtAnyMarker()),
+        put(fetch_exchange, "is_aborted", _EndsAtAnyMarker()),
         "A consumer skips a producer's records up to its own abort marker, not to another one",
         "librdkafka issue 3369",
     ),
