@@ -24,6 +24,7 @@ def test_a_seed_that_has_failed_passes(case, pytestconfig):
 KNOWN = {
     270295576: ("simulation/test_short_histories.py::test_the_guarantees_hold_under_faults[group]", "not callable"),
     640433666: ("soak/test_workloads.py::test_aged_faults[group]", "not callable"),
+    684920374: ("soak/test_workloads.py::test_faults[five-nodes]", "not callable"),
     300167929: (
         "soak/test_workloads.py::test_400_days_with_default_settings_lose_nothing[streams]",
         "not without open transactions",
@@ -32,8 +33,8 @@ KNOWN = {
 
 
 @known_fault("the rows on HTTP and on simulated days in not-yet.md")
-@pytest.mark.parametrize("seed", KNOWN)
-def test_a_seed_of_a_known_fault_passes(seed, pytestconfig):
-    test, message = KNOWN[seed]
+@pytest.mark.parametrize("known", KNOWN)  # a search would replace a parameter named seed
+def test_a_seed_of_a_known_fault_passes(known, pytestconfig):
+    test, message = KNOWN[known]
     with expected_failure(message):
-        test_a_seed_that_has_failed_passes(found_seeds.Case(f"tests/{test}", seed), pytestconfig)
+        test_a_seed_that_has_failed_passes(found_seeds.Case(f"tests/{test}", known), pytestconfig)
