@@ -19,6 +19,7 @@ from ...model import Batch, Columns, DestinationError, Record, blaming
 REFRESH_S = 2.0
 TEXT = re.compile(r"""'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*"|`[^`]*`|/\*(?!!).*?\*/""", re.DOTALL)
 """Strings, quoted names and comments, whose words are no SQL."""
+NAME = re.compile(r"`[^`]+`|[\w$]+")
 CASCADE = re.compile(r"\bON\s+(?:DELETE|UPDATE)\s+(?:CASCADE|SET\s+NULL)\b", re.IGNORECASE)
 REMEDY = (
     'Set mysql_cascades = "ignore" if MySQL is 9.6 or later, if the copy has the same foreign keys, or if no row is '
@@ -72,9 +73,10 @@ class _Definitions:
         statement = TEXT.sub(" ", event.ddl or "")
         found = CASCADE.search(statement)
         # The event of a RENAME has only the new name, so the table inherits from all that its statement names.
-        words = set(re.findall(r"[\w$]+|(?<=`)[^`]+(?=`)", event.ddl or "")) if "RENAME" in statement.upper() else set()
+        words = {it.strip("`") for it in NAME.findall(event.ddl or "")} if "RENAME" in statement.upper() else set()
+        inherited = [it for name, it in self.cascades.items() if _table(name) in words] if words else []
         for change in event.table_changes:
-            earlier = [it for name, it in self.cascades.items() if name == change.id or _table(name) in words]
+            earlier = [*inherited, self.cascades[change.id]] if change.id in self.cascades else inherited
             if found or earlier or change.type == "CREATE":
                 kept = "" if change.type == "CREATE" else max(earlier, default="")
                 self.cascades[change.id] = " ".join(found[0].upper().split()) if found else kept
