@@ -262,14 +262,17 @@ class EventStream(EventResponse):
         """Returns False if the connection has blocked, perhaps before the end of the stretch."""
         if stretch.is_deleted:
             self._ids.move(stretch.partition, EventPosition(stretch.stop))
-            await self._write(self._id_line() + event("gap", gap_of(stretch.partition, stretch.start, stretch.stop)))
+            gap = event("gap", gap_of(stretch.partition, stretch.start, stretch.stop))
+            with self._batches.waiting_for_client():
+                await self._write(self._id_line() + gap)
             return True
         chunk, is_complete = await chunk_of(self._read, stretch), False
         while not is_complete:
             is_complete = self._take(chunk)
             if len(self._block) > 2 * BLOCK_BYTES:
                 await self._unsent.acquire(len(self._block))
-            await self._send()
+            with self._batches.waiting_for_client():  # and for its quota
+                await self._send()
             if self._draining is not None:
                 if not (await asyncio.wait([self._draining], timeout=BLOCKED_S))[0]:
                     return False

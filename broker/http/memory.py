@@ -6,7 +6,7 @@ A request waits in turn for its memory. After WAIT_S it gets status 503, and may
 import asyncio
 import zlib
 from collections.abc import Awaitable, Callable, Iterator
-from contextlib import ExitStack
+from contextlib import ExitStack, contextmanager
 from contextvars import ContextVar
 from typing import TypeVar
 
@@ -20,7 +20,7 @@ from ottla.wire.traffic import sent_bytes
 
 from ..metrics.request_timing import waiting_as
 from ..resources.idle_timer import LazyTimeout
-from ..resources.memory_budget import SIZE_CLASSES, MemoryBudget, Reservation
+from ..resources.memory_budget import SIZE_CLASSES, MemoryBudget, MemoryPurpose, Reservation
 
 T = TypeVar("T")
 
@@ -250,13 +250,13 @@ def _inflated(body: bytes) -> Iterator[bytes]:
 class DecodedBatches:
     """Reserves memory for the batches that an HTTP handler's RangeReader decodes; see ``BatchMemory``.
 
-    With ``is_streamed``, it also covers what is fetched and encoded, and a slow client may be disconnected for it.
+    With ``is_streamed``, it also covers what is fetched and encoded.
     """
 
-    def __init__(self, *, is_streamed: bool = False) -> None:
+    def __init__(self, purpose: MemoryPurpose = "decompression", *, is_streamed: bool = False) -> None:
         memory = request_memory()
         self._client = memory.request.transport if is_streamed else None
-        self._reservation = memory.budget.reservation("decompression")
+        self._reservation = memory.budget.reservation(purpose)
         self._needed = 0
         self._turn_bytes = 0  # of batches that may be decoded before others get their turn
 
@@ -276,7 +276,7 @@ class DecodedBatches:
             self.release()
             if not self._reservation.try_resize(self._needed):
                 return False
-            self._begin_turn()
+            self._turn_bytes = TURN_BYTES
         self._turn_bytes -= batch.size_bytes
         return True
 
@@ -284,16 +284,21 @@ class DecodedBatches:
         """Wait for the memory that the last call of ``reserve`` could not get."""
         with waiting_as("queue"):
             await self._reservation.acquire(self._needed)
-        self._begin_turn()
+        self._turn_bytes = TURN_BYTES
 
     async def wait_for_turn(self) -> None:
         """Wait for the memory of a stream's next fetch."""
         self._needed = max(self._needed, STREAM_BYTES)
         await self.wait()
 
-    def _begin_turn(self) -> None:
-        self._turn_bytes = TURN_BYTES
+    @contextmanager
+    def waiting_for_client(self) -> Iterator[None]:
+        """Let a slow client be disconnected for this memory, during the block only. Other delays are the node's."""
         self._reservation.depend_on(self._client)
+        try:
+            yield
+        finally:
+            self._reservation.depend_on(None)
 
     def release(self) -> None:
         self._reservation.release()

@@ -30,7 +30,8 @@ _formats: WeakKeyDictionary[Client, TopicFormats] = WeakKeyDictionary()
 def formats_of(client: Client) -> TopicFormats:
     """Return the formats of topics as this client sees them. All handlers of one user share the client."""
     if client not in _formats:
-        _formats[client] = TopicFormats(client, DecodedBatches)
+        # A reader that holds decoded batches may need a sample, so the two must not wait in one queue.
+        _formats[client] = TopicFormats(client, lambda: DecodedBatches("samples"))
     return _formats[client]
 
 

@@ -10,7 +10,7 @@ Memory is counted in two ways.
 
 A queue gets at most a quarter of the budget, and the last eighth is kept for small reservations. So one kind of client
 cannot stop the others. A queue that holds no memory always grants its first reservation. This prevents deadlocks, since
-whoever holds memory waits only in the queue of a later purpose: requests, then handlers, then decompression.
+whoever holds memory waits only in the queue of a later purpose: requests, handlers, decompression, and then samples.
 
 A slow client could keep its memory for long. While others wait for that memory, such a client is disconnected.
 
@@ -34,7 +34,7 @@ from .idle_timer import PROGRESS_MIN
 
 log = structlog.get_logger(__name__)
 
-MemoryPurpose = Literal["incomplete_requests", "handlers", "decompression", "responses", "remote"]
+MemoryPurpose = Literal["incomplete_requests", "handlers", "decompression", "samples", "responses", "remote"]
 
 SIZE_CLASSES = (128 << 10, 4 << 20)
 """The largest small and the largest medium reservation."""

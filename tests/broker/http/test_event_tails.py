@@ -155,6 +155,31 @@ async def test_readers_continue_after_the_tail_has_found_no_memory(tmp_path, tai
         assert [await offsets_in(each) for each in readers] == [[1, 2, 3, 4]] * 3
 
 
+async def test_a_reader_is_not_taken_for_slow_while_the_node_works(tmp_path, monkeypatch) -> None:
+    async with served(tmp_path) as (node, session):
+        watched, encode = [], events.chunk_of
+        monkeypatch.setattr(
+            events, "chunk_of", lambda *it: watched.append([*node.budgets.memory.clients]) or encode(*it)
+        )
+        await post(session, body_of(2, 5))
+        assert await offsets_in(await session.get(f"{RECORDS}?limit=2", headers=EVENTS)) == [0, 1]
+        assert watched == [[]]
+
+
+async def test_the_sample_of_a_topics_format_does_not_wait_behind_its_readers(tmp_path, monkeypatch) -> None:
+    monkeypatch.setattr("ottla.client.schemas.topic_formats.SAMPLE_S", 1e3)
+    async with (
+        served(tmp_path) as (node, session),
+        connect(f"127.0.0.1:{node.port}") as client,
+        AsyncExitStack() as stack,
+    ):
+        async with client.producer() as producer:
+            await producer.send("t", b"1")
+        for size in (MB, MB // 16):
+            stack.enter_context(exhausted(node.budgets.memory, "decompression", size))
+        assert (await post(session, body_of(1, 5)))[0] == 200
+
+
 async def test_a_live_reader_gets_new_partitions_and_learns_of_the_deletion(tmp_path, tails, monkeypatch) -> None:
     monkeypatch.setattr("ottla.client.consume.fetcher.METADATA_AGE_S", 0.1)
     async with served(tmp_path) as (node, session), connect(f"127.0.0.1:{node.port}") as client:
