@@ -87,15 +87,17 @@ async def _encode(encoder: TopicEncoder, posted: Sequence[Posted]) -> Encoded:
     await encoder.learn({_choice(body.key, body.key_schema) for body in bodies})
     await encoder.learn({_choice(body.value, body.value_schema) for body in bodies})
     records: list[Outgoing] = []
-    async for some in in_slices(_encoded(encoder, each) for each in posted):
+    has_plain_keys = not bodies and not encoder.format.key.has_schema
+    async for some in in_slices(_encoded(encoder, each, has_plain_keys) for each in posted):
         records += some
     return Encoded(records)
 
 
-def _encoded(encoder: TopicEncoder, posted: Posted) -> Outgoing:
+def _encoded(encoder: TopicEncoder, posted: Posted, has_plain_keys: bool) -> Outgoing:
     (value, key, headers, partition, timestamp_ms), body = posted.record, posted.body
+    given = None if has_plain_keys and not headers else body.key
     try:
-        if key is not None and (given := body.key) is not None and (kind := kind_of(given)) != "BINARY":
+        if key is not None and given is not None and (kind := kind_of(given)) != "BINARY":
             key = encoder.encode("key", key, _choice(given, body.key_schema), headers, is_text=kind == "STRING")
         if value is not None and (given := body.value) is not None and (kind := kind_of(given)) != "BINARY":
             value = encoder.encode("value", value, _choice(given, body.value_schema), headers, is_text=kind == "STRING")
