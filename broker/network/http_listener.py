@@ -66,6 +66,10 @@ class ProtocolDetector(asyncio.BufferedProtocol):
         return self._protocol.eof_received()
 
     def connection_lost(self, error: Exception | None) -> None:
+        # If a request has arrived in this pass of the event loop, aiohttp would begin it with what it now discards.
+        handler: Any = self._protocol
+        if handler._waiter is not None and handler._waiter.done() and handler._task_handler is not None:
+            handler._task_handler.cancel()
         self._protocol.connection_lost(error)
         self._limiter.closed(self._protocol)
 

@@ -11,6 +11,7 @@ from aiohttp import web
 from ottla.broker.network import http_listener as guard_module
 from ottla.broker.network.http_listener import ConnectionLimiter, limiter_middleware
 from ottla.raft.peers.session import has_proved
+from tests.helpers.polling import until
 
 
 class Gate:
@@ -156,3 +157,15 @@ async def test_a_new_client_over_the_quota_of_its_address_learns_when_to_retry()
 def test_uvloop_reports_them_too(monkeypatch):
     """Nodes run on uvloop, whose transports are of another class."""
     uvloop.run(test_beyond_the_reserve_nobody_comes_in(monkeypatch))
+
+
+async def test_a_request_that_arrives_as_its_connection_is_lost_is_dropped_without_an_error():
+    async with Gate() as gate:
+        await gate.get()
+        [handler] = gate.runner.server.connections
+        await until(lambda: handler._waiter is not None)
+        task, protocol = handler._task_handler, handler.transport.get_protocol()
+        handler.data_received(b"GET / HTTP/1.1\r\nHost: h\r\n\r\n")
+        protocol.connection_lost(None)
+        await asyncio.wait([task])
+        assert task.cancelled()
