@@ -17,6 +17,7 @@ HEADERS = {"Content-Type": SSE, "Cache-Control": "no-store", "X-Accel-Buffering"
 RETRY_MS = 2_000
 """A browser reconnects after this time."""
 RETRIABLE_STATUSES = (429, 503, 504)
+_LINE_BREAKS = [(chr(code).encode(), b"\\u%04x" % code) for code in (0x85, 0x2028, 0x2029)]
 
 follower_admission: ContextVar[Callable[[web.Request], None]] = ContextVar("follower_admission")
 """Moves a request's connection to its port's limit for event streams. Its response must close the connection."""
@@ -24,7 +25,16 @@ follower_admission: ContextVar[Callable[[web.Request], None]] = ContextVar("foll
 
 def event(name: str, data: dict[str, Any]) -> bytes:
     """Encode a server-sent event of the type ``name``, with ``data`` as JSON."""
-    return f"event: {name}\ndata: ".encode() + msgspec.json.encode(data) + b"\n\n"
+    return f"event: {name}\n".encode() + data_line(data)
+
+
+def data_line(data: dict[str, Any]) -> bytes:
+    """Encode the data of an event as one line of JSON, and end the event."""
+    text = msgspec.json.encode(data)
+    if not text.isascii():  # many clients split lines as Python's ``splitlines`` does
+        for character, escaped in _LINE_BREAKS:
+            text = text.replace(character, escaped)
+    return b"data: %b\n\n" % text
 
 
 @web.middleware

@@ -5,8 +5,9 @@ exists while it has members. It keeps its encoded records in numbered *chunks* u
 never more than KEPT_BYTES, nor more than the memory budget grants at once. So it waits for no reader. A member whose
 next chunk is gone leaves, catches up by range reads, and joins again.
 
-A tail also ends if its position is no longer in the log, or if there is no memory to decode a batch. Its members then
-do the same, and each finds out by itself whether it has a gap or has seen truncated records.
+A tail also ends if its position is no longer in the log, if the topic has new partitions, or if there is no memory to
+decode a batch. Its members then do the same, and each finds out by itself whether it has a gap or has seen truncated
+records.
 
 Invariant: A member that has read up to ``ends``, and takes the chunks from ``next_number`` on, misses no record.
 """
@@ -18,19 +19,19 @@ from contextlib import contextmanager
 from itertools import accumulate
 from typing import NamedTuple
 
-import msgspec
-
 from ottla.client.consume.missed_tombstones import TombstonesMissed
 from ottla.client.consume.ranges import NoMemory, Stretch
 from ottla.client.consumer import LogTruncated
 from ottla.client.errors import OttlaError, topic_deleted
-from ottla.common.tasks import TaskSet
+from ottla.common.tasks import TaskSet, cancel_and_wait
 from ottla.log.batch.pieces import PIECE_BYTES
 from ottla.log.batch.records import RecordBatch
 from ottla.log.model import LeaderEpoch
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.offsets import LATEST
 
+from .event_format import data_line
+from .local_logs import partition_count
 from .memory import DecodedBatches, request_memory
 from .record_json import show_record
 from .record_reads import TopicRead
@@ -43,6 +44,7 @@ CHUNK_RECORDS = 500
 WOKEN_AT_ONCE = 64
 """So many members continue in one pass of the event loop, so that thousands do not delay the quorum's heartbeats."""
 FETCH_BYTES = 1 << 18
+GROWTH_CHECK_S = 0.5
 
 
 class Chunk(NamedTuple):
@@ -63,9 +65,9 @@ class Chunk(NamedTuple):
 
 async def chunk_of(read: TopicRead, stretch: Stretch) -> Chunk:
     """Encode the records of a stretch."""
-    kind, encode, columns = read.options.kind, msgspec.json.encode, stretch.columns
+    kind, columns = read.options.kind, stretch.columns
     records = await read.shown(stretch.records(read.topic.name)) if columns.offsets else []
-    events = [b"data: %b\n\n" % encode(show_record(record, kind)) for record in records]
+    events = [data_line(show_record(record, kind)) for record in records]
     totals = list(accumulate([len(it.key or b"") + len(it.value or b"") for it in records], initial=0))
     size = sum(map(len, events)) + EVENT_OBJECT_BYTES * len(events) + CHUNK_OBJECT_BYTES
     largest = max(map(len, events), default=0)
@@ -121,7 +123,7 @@ class Tail:
     async def run(self) -> None:
         """Follow the topic until that fails, or the task is cancelled."""
         try:
-            await self._follow()
+            await self._follow_until_grown()
         except NoMemory, LogTruncated, TombstonesMissed:
             pass
         except OttlaError as error:
@@ -131,13 +133,22 @@ class Tail:
             self._batches.release()
             self._announce()
 
+    async def _follow_until_grown(self) -> None:
+        read, following = self._read, asyncio.create_task(self._follow(), name="event-tail-reader")
+        try:
+            while not (await asyncio.wait([following], timeout=GROWTH_CHECK_S))[0]:
+                if read.options.partition is None and partition_count(read.topic.name) > len(self.ends):
+                    return
+            following.result()
+        finally:
+            await cancel_and_wait(following)
+
     async def _follow(self) -> None:
         client, name, options = self._read.client, self._read.topic.name, self._read.options
-        only = None if options.partition is None else [options.partition]
         async with client.consumer(
             name,
             start=LATEST,
-            partitions=only,
+            partitions=list(self.ends),
             isolation=options.isolation,
             fetch_bytes=FETCH_BYTES,
             partition_bytes=FETCH_BYTES,
@@ -147,16 +158,16 @@ class Tail:
             if known is None or known.topic_id != self._read.topic.topic_id:
                 raise topic_deleted(name)
             for number in consumer.partitions:
-                await consumer.seek(name, number, self.ends.get(number, 0))
+                await consumer.seek(name, number, self.ends[number])
             async for number, batch in consumer.fetch_batches():
                 await self._add_batch(number, batch)
                 self._batches.release()
                 del batch  # it refers to the whole response
 
     async def _add_batch(self, number: int, batch: RecordBatch) -> None:
-        offsets = range(self.ends.get(number, 0), batch.next_offset)
+        offsets = range(self.ends[number], batch.next_offset)
         for columns, stop, _ in self._read.reader.pieces(number, batch, offsets, CHUNK_RECORDS, batch.is_control):
-            stretch = Stretch(number, self.ends.get(number, 0), stop, columns, batch.leader_epoch)
+            stretch = Stretch(number, self.ends[number], stop, columns, batch.leader_epoch)
             self._add(await chunk_of(self._read, stretch))
             if self._unannounced >= PIECE_BYTES or not (columns.offsets or batch.is_control):
                 await self._all_woken.wait()  # members that keep up have their turn before their chunks are dropped

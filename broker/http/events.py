@@ -31,6 +31,7 @@ from .authentication import current_caller, when_revoked
 from .event_format import HEADERS, LAST_EVENT_ID, RETRY_MS, event, follower_admission
 from .event_ids import EventPosition, StreamPositions, positions_of
 from .event_tails import CHUNK_RECORDS, Chunk, Tail, Tails, chunk_of
+from .local_logs import learn_new_partitions
 from .memory import FREE_BYTES, STREAM_FETCH_BYTES, DecodedBatches, request_memory
 from .middleware import count_errors, may_send
 from .read_options import LastRecords
@@ -210,6 +211,7 @@ class EventStream(EventResponse):
 
     async def _look_up_ends(self) -> None:
         read, failures = self._read, dict[int, OttlaError]()
+        await learn_new_partitions(read.client, read.topic.name)
         known = read.client.cluster.known_topic(read.topic.name)
         has_grown = read.options.partition is None and known is not None and known.topic_id == read.reader.topic_id
         numbers = range(len(known.partitions)) if has_grown and known is not None else read.partitions

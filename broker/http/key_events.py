@@ -21,7 +21,7 @@ from ottla.log.model import TopicId
 from ottla.protocol.key_hash import key_partition
 from ottla.protocol.keys import KeyLookup
 
-from .event_format import LAST_EVENT_ID, follower_admission
+from .event_format import LAST_EVENT_ID, data_line, follower_admission
 from .event_ids import EventPosition, id_of_partition, positions_of
 from .events import EventResponse
 from .memory import request_memory
@@ -133,7 +133,7 @@ class KeyStream(EventResponse):
         events = bytearray()
         for record, stored in zip(records, result.records, strict=True):
             self._partition, self._position = record.partition, EventPosition(record.offset + 1, stored.leader_epoch)
-            events += self._id_line() + b"data: " + msgspec.json.encode(show_record(record, self._kind)) + b"\n\n"
+            events += self._id_line() + data_line(show_record(record, self._kind))
         if result.offset is not None and not records:  # the page had only aborted or removed records
             self._position = EventPosition(result.offset)
         self._left = None if self._left is None else self._left - len(records)

@@ -17,6 +17,7 @@ from ..api.list_offsets import list_offsets
 from ..security.access import Caller
 
 if TYPE_CHECKING:
+    from ottla.client.client import Client
     from ottla.client.consume.ranges import Fetched
 
 _serving: ContextVar[tuple[Api, Caller] | None] = ContextVar("serving", default=None)
@@ -30,6 +31,19 @@ def read_locally(api: Api, caller: Caller) -> None:
 def local_logs(topic: str) -> "NodeLogs | None":
     """Return this node's logs of a topic, or None outside of a request."""
     return None if (serving := _serving.get()) is None else NodeLogs(*serving, topic)
+
+
+def partition_count(topic: str) -> int:
+    """Return how many partitions this node knows a topic to have, or 0 outside of a request."""
+    found = None if (serving := _serving.get()) is None else serving[0].manager.image.topics.get(topic)
+    return 0 if found is None else len(found.partitions)
+
+
+async def learn_new_partitions(client: "Client", topic: str) -> None:
+    """Renew a client's metadata of a topic if this node knows of more partitions. Raises OttlaError."""
+    known = client.cluster.known_topic(topic)
+    if known is not None and len(known.partitions) < partition_count(topic):
+        await client.cluster.refresh((topic,))
 
 
 class NodeLogs:

@@ -13,6 +13,7 @@ from ottla.client.serializers import UnencodableRecord
 from ottla.common.scheduling import in_slices
 from ottla.log.model import new_tuple
 
+from .local_logs import learn_new_partitions
 from .memory import DecodedBatches
 from .record_json import Data, Outgoing, Posted, SchemaReference, kind_of
 
@@ -44,6 +45,7 @@ class Encoded(NamedTuple):
 
 async def encode_records(client: Client, topic: str, posted: Sequence[Posted]) -> Encoded:
     """Encode the keys and values that need it. Raises UnencodableRecord, or another OttlaError, before any is sent."""
+    await learn_new_partitions(client, topic)
     records, of_schema = await encode_by_schema(client, topic, posted)
     by_key = {at: posted[at].body.partitioner for at, it in enumerate(records) if it.key and it.partition is None}
     is_sampled = not {None, "sampled"}.isdisjoint(by_key.values())

@@ -114,7 +114,8 @@ class TopicRead:
     ) -> dict[int, EventPosition]:
         """Return where each partition begins: by the options, or at ``resumed``. Deleted offsets go into ``gaps``."""
         positions = {number: EventPosition(offsets.start) for number, offsets in extents.items()}
-        for number, position in (resumed or await self._named_starts(extents)).items():
+        added = dict.fromkeys(extents, EventPosition(0))  # a reader has seen nothing of newer partitions
+        for number, position in ({**added, **resumed} if resumed else await self._named_starts(extents)).items():
             if position.offset < (begin := extents[number].start):
                 self.gaps.append(gap_of(number, position.offset, begin))
             else:

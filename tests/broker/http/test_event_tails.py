@@ -181,7 +181,7 @@ async def test_the_sample_of_a_topics_format_does_not_wait_behind_its_readers(tm
 
 
 async def test_a_live_reader_gets_new_partitions_and_learns_of_the_deletion(tmp_path, tails, monkeypatch) -> None:
-    monkeypatch.setattr("ottla.client.consume.fetcher.METADATA_AGE_S", 0.1)
+    monkeypatch.setattr("ottla.client.consume.fetcher.METADATA_AGE_S", 1e3)
     async with served(tmp_path) as (node, session), connect(f"127.0.0.1:{node.port}") as client:
         await client.admin.create_topic("t", partitions=1)
         reader = await session.get(RECORDS, headers=EVENTS)
@@ -193,6 +193,32 @@ async def test_a_live_reader_gets_new_partitions_and_learns_of_the_deletion(tmp_
         await client.admin.delete_topic("t")
         [error] = parsed(await reader.text())
         assert (error.name, error.data["code"]) == ("error", "OTTLA-UNKNOWN-TOPIC-ID")
+
+
+async def test_the_deleted_records_of_a_new_partition_are_a_gap(tmp_path, tails, monkeypatch) -> None:
+    monkeypatch.setattr(event_tails, "partition_count", lambda _: 0)  # until the records are deleted
+    async with served(tmp_path) as (node, session), connect(f"127.0.0.1:{node.port}") as client:
+        await post(session, body_of(2, 5))
+        seen = parsed(await (await session.get(f"{RECORDS}?limit=2", headers=EVENTS)).text())[-1].identity
+        cursor = (await (await session.get(f"{RECORDS}?page=first&limit=1")).json())["next"]
+        live = await session.get(f"{RECORDS}?from=end&limit=2", headers=EVENTS)
+        await until(lambda: tails)
+        await client.admin.grow_topic("t", 2)
+        assert (await post(session, json.dumps([{"partition": 1, "value": {"data": 1}}] * 10).encode()))[0] == 200
+        await client.admin.delete_records("t", {1: 8})
+        monkeypatch.undo()
+        gap = {"partition": 1, "from": 0, "to": 8}
+        for reader in (live, await session.get(f"{RECORDS}?limit=2", headers=EVENTS | {"Last-Event-ID": seen})):
+            assert [each.data.get("offset", each.data) for each in parsed(await reader.text())] == [gap, 8, 9]
+        assert (await (await session.get(RECORDS, params={"page": cursor})).json())["gaps"] == [gap]
+
+
+async def test_an_event_is_one_line_for_clients_that_split_at_all_line_breaks_of_unicode(tmp_path) -> None:
+    async with served(tmp_path) as (_, session):
+        value = {"text": "a\u2028b\u2029c\x85é"}
+        await post(session, json.dumps({"value": {"data": value}}, ensure_ascii=False).encode())
+        [found] = parsed(await (await session.get(f"{RECORDS}?limit=1", headers=EVENTS)).text())
+        assert found.data["value"]["data"] == value
 
 
 async def test_an_idle_stream_gets_comments(tmp_path, monkeypatch) -> None:
