@@ -22,7 +22,9 @@ PRODUCE, CONSUME = ("plain produce", ottla("produce", "NEW")), ("plain consume",
 SEND, NOWAIT = ("confluent-kafka", w(kafka_send, how="send")), ("confluent-kafka", w(kafka_send, how="nowait"))
 LARGE, POLL = ("confluent-kafka", w(kafka_send, how="nowait", size=1000)), ("confluent-kafka", kafka_read)
 TYPED, LOOP = ("plain JSON", w(async_send, how="nowait", form="json")), ("plain loop", plain_loop)
-JOBS, TUMBLING = ("async def", w(async_read, how="jobs")), ("tumbling", windows(lambda _: streams.tumbling(10)))
+JOBS = "async def", w(async_read, how="jobs")
+TUMBLING = "tumbling", windows(lambda _: streams.tumbling(10, grace=0))
+HOPPING = windows(lambda n: streams.hopping(10 * n, every=10, grace=0))
 PARQUET = w(connector, use="files-sink", format="parquet", every_s=1)
 POSTGRES, SQLITE = (w(connector, use=f"{name}-sink") for name in ("postgres", "sqlite"))
 REMOTE = elsewhere(w(old_records, is_remote=True), "--remote", "store"), ("local", w(old_records, is_remote=False))
@@ -103,9 +105,9 @@ SHAPES: list[Shape] = [
     ("sql-json-schema", "row", 50_000, "rows", ottla("sql", QUERY, form="schema"), SQL, 1.3),
     ("streams-map", "record", 10_000, "records", w(application, steps=lambda it, _: it.map(vars)), LOOP, 1.5),
     ("streams-agg", "record", 10_000, "records", w(application, steps=sums), LOOP, 2.5),
-    ("streams-hopping", "record", 6, "overlaps", windows(lambda n: streams.hopping(10 * n, every=10)), TUMBLING, 3),
-    ("streams-sliding", "record", 60, "a window", windows(streams.sliding), TUMBLING, 6.5),
-    ("streams-session", "record", 6, "s of gap", windows(lambda n: streams.session(gap=n)), TUMBLING, 2),
+    ("streams-hopping", "record", 6, "overlaps", HOPPING, TUMBLING, 3),
+    ("streams-sliding", "record", 60, "a window", windows(w(streams.sliding, grace=0)), TUMBLING, 6.5),
+    ("streams-session", "record", 6, "s of gap", windows(lambda n: streams.session(gap=n, grace=0)), TUMBLING, 2),
     ("connect-files-source", "record", 10_000, "records", w(connector, use="files-source"), LOOP, 2),
     ("connect-parquet-sink", "record", 10_000, "records", PARQUET, LOOP, 3),
     ("connect-parquet-sink-avro", "record", 10_000, "records", w(PARQUET, form="avro"), ("JSON", PARQUET), 2.5),
