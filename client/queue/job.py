@@ -9,7 +9,7 @@ from typing import TYPE_CHECKING, Any, NamedTuple, Protocol, Self, cast
 from ottla.common.durations import Duration, seconds_from_zero
 from ottla.log.batch.batch_format import Header
 from ottla.log.batch.records import batches_in
-from ottla.log.model import TopicId
+from ottla.log.model import TopicId, new_tuple
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import ACK, REJECT, RENEW, RETRY, TakeResult, retry_type
 
@@ -313,8 +313,8 @@ def jobs_in(topic: str, rank: int, result: TakeResult, part: memoryview, until_s
         batch.verify_crc()
         for record in batch.columns().rows(ConsumerRecord, topic, partition):
             acquisition, attempt, is_last, together = about[record.offset]
-            lock = Lock(partition, record.offset, acquisition, created_ms)
-            yield AcquiredJob(rank, lock, record, attempt, is_last, until_s, together)
+            lock = new_tuple(Lock, (partition, record.offset, acquisition, created_ms))
+            yield new_tuple(AcquiredJob, (rank, lock, record, attempt, is_last, until_s, together))
 
 
 # --- topic ------------------------------------------------------------------------------------------------------------

@@ -28,6 +28,7 @@ from collections.abc import Callable, Iterable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
+from operator import attrgetter
 from typing import NamedTuple
 
 from ottla.log.errors import CorruptBatch
@@ -103,30 +104,17 @@ class AcknowledgementRange:
 def ranges_of(acknowledgements: Iterable[Acknowledgement]) -> list[AcknowledgementRange]:
     """Merge equal acknowledgements of consecutive jobs into ranges."""
     ack_ranges: list[AcknowledgementRange] = []
-    for acknowledgement in sorted(acknowledgements, key=lambda ack: ack.lock[:2]):
-        lock, last = acknowledgement.lock, ack_ranges[-1].acknowledgements[-1] if ack_ranges else None
-        if (
-            last is not None
-            and last.lock == (lock.partition, lock.offset - 1, lock.acquisition, lock.created_ms)
-            and (last.how, last.delay_ms, last.reason)
-            == (acknowledgement.how, acknowledgement.delay_ms, acknowledgement.reason)
-            and not (last.alone or acknowledgement.alone or len(ack_ranges[-1].acknowledgements) >= MERGED_MAX)
-        ):
-            ack_ranges[-1].item.last = Offset(lock.offset)
-            ack_ranges[-1].acknowledgements.append(acknowledgement)
-            continue
-        offset = Offset(lock.offset)
-        item = SettledJobs(
-            lock.partition,
-            offset,
-            offset,
-            lock.acquisition,
-            lock.created_ms,
-            acknowledgement.how,
-            acknowledgement.delay_ms,
-            acknowledgement.reason,
-        )
-        ack_ranges.append(AcknowledgementRange(item, [acknowledgement]))
+    following = None  # what an acknowledgement must have to extend the last range
+    for each in sorted(acknowledgements, key=attrgetter("lock")):
+        partition, offset, acquisition, created_ms = each.lock
+        rest = partition, acquisition, created_ms, each.how, each.delay_ms, each.reason
+        if (offset, rest) == following and not each.alone and len(ack_ranges[-1].acknowledgements) < MERGED_MAX:
+            ack_ranges[-1].item.last = Offset(offset)
+            ack_ranges[-1].acknowledgements.append(each)
+        else:
+            item = SettledJobs(partition, Offset(offset), Offset(offset), *rest[1:])
+            ack_ranges.append(AcknowledgementRange(item, [each]))
+        following = None if each.alone else (offset + 1, rest)
     return ack_ranges
 
 

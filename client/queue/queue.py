@@ -309,10 +309,11 @@ class Queue[K = bytes, V = bytes]:
             self._acknowledge(Job(self, record, lock, attempt, is_last, until_s, rank), GIVE_BACK)
 
     def _accept(self, found: Sequence[AcquiredJob]) -> None:
+        is_plain = self._decoding == Decoding()
         for rank, lock, record, attempt, is_last, until_s, together in found:
             job: Job[K, V] = Job(self, record, lock, attempt, is_last, until_s, rank, together)
             try:
-                result = decoded(self._decoding, record)
+                result = record if is_plain else decoded(self._decoding, record)
             except UndecodableRecord as error:
                 reason = error.args[0]  # without the hint, which is for consumers
                 log.warning("A job is rejected: %s", reason)

@@ -130,7 +130,7 @@ class Attempts[T]:
         return result
 
     def _check_interrupted(self) -> None:
-        if self._is_cancelled() and (task := asyncio.current_task()) is not None and task.cancelling():
+        if (task := asyncio.current_task()) is not None and task.cancelling() and self._is_cancelled():
             raise asyncio.CancelledError
 
     # --- the timeout and the span -------------------------------------------------------------------------------------
