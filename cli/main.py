@@ -23,6 +23,8 @@ _ONLY_PRINT = frozenset(
 _SERVERS = frozenset({"dev", "run", "start"})
 _RUN_OTHER_CODE = frozenset({"connect", "dev", "start", "streams"})
 """These commands run nodes or the user's code, which may rely on finalizers."""
+_OBJECTS_OF_IMPORTS = 150_000
+"""A command that uses the SDK imports about 100,000 objects that the garbage collector tracks."""
 _CANNOT_WRITE = (errno.ENOSPC, errno.EDQUOT, errno.EFBIG, errno.EBADF)
 
 
@@ -33,11 +35,27 @@ def main(arguments: Sequence[str] | None = None) -> None:
     _occupy_closed_streams(needs_output=_SERVERS.isdisjoint(arguments[:2]))
     _print_utf8()
     if _RUN_OTHER_CODE.isdisjoint(arguments[:1]):
-        atexit.register(gc.freeze)  # collecting the objects of all modules takes a fifth of a short command's time
+        _spare_collections()
     code = run(arguments)
     if signal.getsignal(signal.SIGINT) is not signal.SIG_IGN:
         signal.signal(signal.SIGINT, signal.SIG_DFL)  # Python would print a traceback from here on
     sys.exit(_flush_or_forget(code))
+
+
+def _spare_collections() -> None:
+    """Keep the garbage collector from visiting the objects of all modules, at the start and at the exit.
+
+    It would find nothing to free, and take a third of a short command's time.
+    """
+    usual = gc.get_threshold()
+
+    def restore(*_: object) -> None:
+        gc.set_threshold(*usual)
+        gc.callbacks.remove(restore)
+
+    gc.set_threshold(_OBJECTS_OF_IMPORTS)
+    gc.callbacks.append(restore)
+    atexit.register(gc.freeze)
 
 
 def run(arguments: Sequence[str]) -> int:

@@ -1,12 +1,10 @@
 """Runs a command's SDK calls: connecting to ``--servers``, permission checks, hints for errors, and signals."""
 
 import asyncio
-import gc
 import logging
 import os
 import re
 import signal
-import sys
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
 from contextlib import contextmanager
@@ -76,9 +74,8 @@ def with_client(
     target = TARGET.get()
 
     async def run() -> T:
-        with _without_collections("ottla.client.client"):
-            from ottla.client.administration.permissions import require_all
-            from ottla.client.client import connect
+        from ottla.client.administration.permissions import require_all
+        from ottla.client.client import connect
 
         user, password = (login or (None, None)) if secret_file is None else owner_login(secret_file)
         client = connect(servers, user=user, password=password)
@@ -97,20 +94,6 @@ def with_client(
             error.args = (f"{secret_file} does not have the secret of this cluster.",)
             error.hint = "Use an exact copy of the nodes' file: a byte-order mark counts, too."
         raise
-
-
-@contextmanager
-def _without_collections(module: str) -> Iterator[None]:
-    """Hide what the first import of ``module`` creates from the garbage collector, which would find nothing to free."""
-    if module in sys.modules or not gc.isenabled():
-        yield
-        return
-    gc.disable()
-    try:
-        yield
-    finally:
-        gc.freeze()
-        gc.enable()
 
 
 async def describe_cluster(client: "Client") -> "ClusterDescription":
