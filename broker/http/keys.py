@@ -23,6 +23,7 @@ from ottla.client.serializers import UnencodableRecord
 from ottla.log.model import TopicId
 from ottla.protocol.key_hash import key_partition
 from ottla.protocol.keys import HISTORY_PAGE_MAX
+from ottla.protocol.metadata import TopicMetadata
 from ottla.protocol.schemas import id_in
 from ottla.raft.metadata.image import LogTruncation, MetadataImage
 from ottla.raft.metadata.mirror_decisions import TRUNCATIONS_KEPT
@@ -181,7 +182,7 @@ class KeyHandlers:
         if match == _ANY or none_match not in (None, _ANY) or (match and none_match):
             raise _invalid("a write takes either If-Match with entity tags, or If-None-Match: *")
         client = await self._client()
-        topic = await client.cluster.current_topic(request.match_info["topic"])
+        topic = await self._current_topic(client, request.match_info["topic"])
         assert topic.topic_id is not None
         record, warning = await _encoded(client, topic.name, key, given)
         partition = key_partition(key, len(topic.partitions))
@@ -202,6 +203,13 @@ class KeyHandlers:
         note_written(topic.name, [record])
         assert stored.offset is not None  # the producer waits for all in-sync replicas
         return _tagged(json_response(with_warning(position(stored), warning)), tags.of(stored.offset))
+
+    async def _current_topic(self, client: Client, name: str) -> TopicMetadata:
+        """Return a topic's metadata. That needs a request only if the client's cache and this node disagree."""
+        cached, own = client.cluster.known_topic(name), self._image().topics.get(name)
+        if cached and own and (cached.topic_id, len(cached.partitions)) == (own.topic_id, len(own.partitions)):
+            return await client.cluster.topic(name)
+        return await client.cluster.current_topic(name)
 
 
 async def _encoded(client: Client, topic: str, key: bytes, given: Posted | None) -> tuple[Outgoing, str]:

@@ -133,6 +133,9 @@ def test_a_tag_of_a_deleted_topic_never_matches(topic: Topic, monkeypatch: pytes
     monkeypatch.setattr(keys, "conditional_batch", after_a_replacement)
     assert topic.put(3, {"If-Match": current.etag}).status == 404
     assert topic.values() == [b"1"]
+    topic.get()
+    replace_topic()
+    assert topic.put(4).etag == topic.get().etag, "although the node's client had cached the deleted topic"
 
 
 @pytest.mark.parametrize(
