@@ -1,6 +1,7 @@
 """Records as JSON in requests and responses. JSON in a record keeps its text, since a parser would round numbers."""
 
 import base64
+from collections.abc import Callable
 from functools import cache
 from itertools import islice
 from typing import Annotated, Any, Literal, NamedTuple, Self, get_args
@@ -213,7 +214,7 @@ def posted(body: RecordBody, location: Location) -> Posted:
     try:
         fields = (
             value_bytes(body.value),
-            key_bytes(body.key),
+            value_bytes(body.key, compact),  # so that the spacing of its JSON does not affect the key's partition
             [(header.name, _header_bytes(header)) for header in body.headers],
             None if partition is None else partition_number(partition),
             None if body.timestamp is None else _read_timestamp(body.timestamp, location),
@@ -241,13 +242,12 @@ def _header_bytes(header: HeaderBody) -> bytes | None:
         raise ValueError(f"header {header.name[:50]!r}: {error}; for text, write {text}") from error
 
 
-def value_bytes(data: Data | None) -> bytes | None:
-    """Return the bytes of a value, or None for a tombstone. JSON keeps its text, on one line. Raises ValueError."""
+def value_bytes(data: Data | None, of_json: Callable[[bytes], bytes] = on_one_line) -> bytes | None:
+    """Return the bytes of a key or value, or None for null. ``of_json`` converts JSON text. Raises ValueError."""
     if data is None or (raw := bytes(data.data)) == b"null":
         return None
-    kind = kind_of(data)
-    if kind == "JSON":
-        return on_one_line(raw)
+    if (kind := kind_of(data)) == "JSON":
+        return of_json(raw)
     text = msgspec.json.decode(raw)
     if not isinstance(text, str):
         raise ValueError(f"{kind} data must be a string, not {type(text).__name__}")
@@ -260,12 +260,6 @@ def kind_of(data: Data) -> str:
     if kind is None:
         raise ValueError(f"type is {str(data.type)[:50]!r}, not JSON, STRING or BINARY")
     return kind
-
-
-def key_bytes(data: Data | None) -> bytes | None:
-    """Return the bytes of a key. JSON is compacted, so that its spacing does not affect the key's partition."""
-    key = value_bytes(data)
-    return key if key is None or data is None or kind_of(data) != "JSON" else compact(key)
 
 
 def show_record(record: ConsumerRecord, kind: DataType | None = None) -> dict[str, Any]:
