@@ -165,7 +165,7 @@ class StreamPositions:
 
 
 def positions_of(text: str, topic_id: str, partition: int | None, count: int) -> dict[int, EventPosition]:
-    """Decode an event id into the position at which each partition resumes. Raises BadEventId.
+    """Decode an event id into the position at which each partition resumes. Raises OttlaError, mostly BadEventId.
 
     ``partition`` is the stream's only partition, or None. ``count`` is the topic's number of partitions.
     """
@@ -192,7 +192,9 @@ def positions_of(text: str, topic_id: str, partition: int | None, count: int) ->
         raise BadEventId("the last event id is incomplete")
     pairs = list(zip(numbers[1::2], numbers[2::2], strict=True))
     if len(pairs) > count:
-        raise BadEventId(f"the last event id has {len(pairs)} partitions, but the topic has {count}")
+        # A topic never loses partitions, so another node has sent this id, and this one is behind.
+        problem = f"the last event id has {len(pairs)} partitions, but this node knows only {count} so far."
+        raise OttlaError(problem, hint="Try again.", code="OTTLA-LEADER-NOT-AVAILABLE", retriable=True)
     return {number: _position(shifted - 1, state) for number, (shifted, state) in enumerate(pairs) if shifted}
 
 

@@ -28,7 +28,7 @@ from ottla.log.batch.pieces import PIECE_BYTES
 from ottla.log.batch.records import RecordBatch
 from ottla.log.model import LeaderEpoch
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.offsets import LATEST
+from ottla.protocol.offsets import EARLIEST
 
 from .event_format import data_line
 from .local_logs import partition_count
@@ -147,7 +147,7 @@ class Tail:
         client, name, options = self._read.client, self._read.topic.name, self._read.options
         async with client.consumer(
             name,
-            start=LATEST,
+            start=EARLIEST,  # which needs no lookup, so a partition without a leader delays no other
             partitions=list(self.ends),
             isolation=options.isolation,
             fetch_bytes=FETCH_BYTES,

@@ -112,9 +112,8 @@ async def _ranges(read: TopicRead, cursor: _Cursor, failures: dict[int, OttlaErr
             continue
         at_time = timed.get(number, begin)
         start = known.get(number, cursor.offset if cursor.offset is not None else end if at_time is None else at_time)
-        if 0 < len(cursor.steps) <= number and cursor.offset is None and cursor.timestamp_ms is None:
-            start = 0  # the partition was added since the first page
-        if start < begin:
-            read.gaps.append(gap_of(number, start, begin))
+        is_added = 0 < len(cursor.steps) <= number and cursor.offset is None  # since the first page
+        if (first := 0 if is_added else start) < begin:
+            read.gaps.append(gap_of(number, first, begin))
         ranges[number] = range(max(begin, start), end)
     return ranges

@@ -14,7 +14,7 @@ from hypothesis import given, strategies as st
 
 from ottla.broker.http import event_tails, events
 from ottla.broker.http.event_ids import BadEventId, EventPosition, id_of_partition, id_of_positions, positions_of
-from ottla.client import sync
+from ottla.client import OttlaError, sync
 from ottla.client.testing import LocalCluster
 
 from .event_stream import EVENTS, Event, parsed
@@ -76,6 +76,12 @@ def test_positions_come_back(positions: dict[int, EventPosition], count: int) ->
 
 def test_an_id_that_a_user_has_typed_is_accepted() -> None:
     assert positions_of("1:7", "t", 1, 3) == {1: EventPosition(8)}
+
+
+def test_a_node_that_does_not_know_all_partitions_of_an_id_yet_asks_for_a_retry() -> None:
+    with pytest.raises(OttlaError, match="knows only 1") as raised:
+        positions_of(id_of_positions("t", dict.fromkeys(range(2), EventPosition(5))), "t", None, 1)
+    assert raised.value.retriable
 
 
 def test_an_id_stays_small() -> None:
