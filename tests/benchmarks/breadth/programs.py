@@ -32,9 +32,9 @@ consumer.assign([k.TopicPartition("FULL", at, 0) for at in range(6)])
 for _ in range(COUNT): sys.stdout.buffer.write(consumer.poll().value() + b"\\n")"""
 
 
-@cache
 def file_of(n: int, suffix: str, first: int = 0) -> str:
-    name = f"orders_{first}_{n}.{suffix}"
+    if Path(name := f"orders_{first}_{n}.{suffix}").exists():
+        return name
     if suffix == "parquet":
         run(sys.executable, "-c", f"import duckdb; duckdb.read_json('{file_of(n, 'jsonl')}').write_parquet('{name}')")
     else:
