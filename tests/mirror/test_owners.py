@@ -57,6 +57,11 @@ async def treatment(sites: Sites, names: list[str]) -> dict[str, dict]:
             await a.admin.delete_records(name, {0: 1})
             facts["trash"] = [each.reason for each in await a.admin.list_trash(name)]
     await b.next_cut()
+
+    async def has_trims() -> bool:  # a cut has the log starts of the last fetch, which may precede a trim
+        return all([await a.extent(name) == await b.extent(name) for name in names])
+
+    await b.until(has_trims, "trims")
     for name in names:
         await a.admin.delete_topic(name)
     await b.next_cut()
