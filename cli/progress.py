@@ -32,14 +32,14 @@ def age_cell(progress: "Progress | None") -> str | None:
 
 def state_text(progress: "Progress") -> str:
     """Return a phrase such as ``3 days behind, stuck on partition 4 since 2027-01-02 02:10``."""
-    from ottla.protocol.progress import summary
+    from ottla.client.administration.progress_texts import summary
 
     return summary(progress) + ("" if progress.since_ms is None else f" since {time_cell(progress.since_ms)}")
 
 
 def print_progress(progress: "Progress | None") -> None:
     """Print the state of a reader that has unread records, and its warnings."""
-    from ottla.protocol.progress import warnings_of
+    from ottla.client.administration.progress_texts import warnings_of
 
     if progress is None:
         return
@@ -52,6 +52,6 @@ def print_progress(progress: "Progress | None") -> None:
 
 def progress_json(progress: "Progress | None") -> dict[str, Any] | None:
     """Return the document of a progress record."""
-    from ottla.protocol.progress import json_of
+    from ottla.client.administration.progress_texts import json_of
 
     return json_of(progress, now_ms())

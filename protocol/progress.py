@@ -1,16 +1,14 @@
 """The progress of a reader: a consumer group, a queue, a Streams application or a sink connector.
 
 A group's coordinator computes one record for each partition (broker/progress). All views only add these records up
-with ``total``, and display them. So the rules for sums, warnings and their wording exist once, here.
+with ``total``, and display them. Their wording is in client/administration/progress_texts.py.
 """
 
 from collections.abc import Sequence
 from operator import attrgetter
-from typing import Any, Literal, get_args
+from typing import Literal, get_args
 
-import msgspec
-
-from ottla.common.messages import counted, show_duration
+from ottla.common.figures import Bound, Figure, at_least, figure_of, sum_of
 from ottla.log.model import Offset
 
 from .message import GroupId, Message, Name
@@ -35,7 +33,7 @@ Kind = Literal["group", "queue", "streams", "connector", "retries"]
 _URGENCY = {status: rank for rank, status in enumerate(get_args(Status))}
 STALLED = frozenset({"stuck", "blocked", "stopped"})
 NAMED_MAX = 4
-_COUNTS = attrgetter("partitions", "unknown", "lag", "expired", "dead")
+_COUNTS = attrgetter("partitions", "unknown", "lag", "expired", "given_up")
 
 
 class Progress(Message, gc=False):
@@ -47,7 +45,9 @@ class Progress(Message, gc=False):
       its parts, and ``named`` has the first of the ``affected`` partitions with it.
     * ``partitions``: how many partitions it covers. The figures of ``unknown`` ones are missing from all sums.
     * ``lag``: the unread records, or a queue's unfinished jobs. ``expired``: those that were deleted unread.
-      ``dead``: the jobs that were given up lately.
+      ``lag_bound`` is "at-most" if transaction markers or the gaps of compaction may count in ``lag``.
+    * ``dead``: a queue's dead letters that still wait. ``dead_bound`` says whether that is exact. ``given_up``: the
+      jobs that it has given up lately, whether they were retried since or not.
     * ``behind_s``: the age of the oldest unread record; 0 if there is none.
     * ``progress_ms``: when the group last advanced. ``since_ms``: since when records have waited without any progress.
     * ``read_per_s``, ``written_per_s``: how fast the group's position and the end of the log advance.
@@ -55,6 +55,7 @@ class Progress(Message, gc=False):
       expire first. ``expires_ms``: the time for it.
     * ``member``, ``client``, ``host``: who has the partition, or the first of the ``named`` ones.
     * ``committed``, ``first``, ``end``: a partition's position, its first unread record, and its high watermark.
+    * ``waits_for_member``: the partition makes no progress because its member is stuck on another one.
     """
 
     group: str
@@ -83,6 +84,22 @@ class Progress(Message, gc=False):
     affected: int = 1
     named: tuple[tuple[str, int], ...] = ()
     dead: int = 0
+    dead_bound: Bound = "exact"
+    given_up: int = 0
+    lag_bound: Bound = "exact"
+    waits_for_member: bool = False
+
+    @property
+    def lag_figure(self) -> Figure:
+        """The lag, which is a lower bound if a part of it is unknown."""
+        if self.unknown:
+            return at_least(0 if self.lag_bound == "at-most" else self.lag)
+        return figure_of(self.lag, self.lag_bound)
+
+    @property
+    def dead_letters(self) -> Figure:
+        """The dead letters of a queue that still wait."""
+        return figure_of(self.dead, self.dead_bound)
 
     @property
     def known_lag(self) -> int | None:
@@ -143,7 +160,8 @@ def total(parts: Sequence[Progress]) -> Progress:
     worst = max(parts, key=lambda each: _URGENCY[each.status])
     alike = sorted((each for each in parts if each.status == worst.status), key=_longest_first)
     at_risk = min((each for each in parts if each.risk), key=lambda each: each.expires_ms or 0, default=worst)
-    partitions, unknown, lag, expired, dead = map(sum, zip(*map(_COUNTS, parts), strict=True))
+    partitions, unknown, lag, expired, given_up = map(sum, zip(*map(_COUNTS, parts), strict=True))
+    dead = sum_of(each.dead_letters for each in parts if each.kind == "queue")
     return Progress(
         group=worst.group,
         topic=worst.topic if all(each.topic == worst.topic for each in parts) else "",
@@ -155,7 +173,10 @@ def total(parts: Sequence[Progress]) -> Progress:
         unknown=unknown,
         lag=lag,
         expired=expired,
-        dead=dead,
+        dead=dead.value or 0,
+        dead_bound=dead.bound,
+        given_up=given_up,
+        lag_bound="at-most" if any(each.lag_bound == "at-most" for each in parts) else "exact",
         behind_s=_behind_s(parts),
         progress_ms=max((each.progress_ms for each in parts if each.progress_ms is not None), default=None),
         since_ms=_since_ms(alike),
@@ -167,7 +188,7 @@ def total(parts: Sequence[Progress]) -> Progress:
         client=alike[0].client,
         host=alike[0].host,
         affected=sum(each.affected for each in alike),
-        named=tuple(key for each in alike[:NAMED_MAX] for key in _named(each))[:NAMED_MAX],
+        named=tuple(key for each in alike[:NAMED_MAX] for key in named_partitions(each))[:NAMED_MAX],
     )
 
 
@@ -197,7 +218,8 @@ def _longest_first(progress: Progress) -> tuple[float, int]:
     return -(progress.behind_s or 0), -progress.lag
 
 
-def _named(progress: Progress) -> tuple[tuple[str, int], ...]:
+def named_partitions(progress: Progress) -> tuple[tuple[str, int], ...]:
+    """Return the first partitions that have the status of a record or a sum."""
     return progress.named if progress.partition is None else ((progress.topic, progress.partition),)
 
 
@@ -212,123 +234,3 @@ def _since_ms(alike: Sequence[Progress]) -> int | None:
 def _rate(rates: Sequence[float | None]) -> float | None:
     known = [each for each in rates if each is not None]
     return round(sum(known), 3) if len(known) == len(rates) else None
-
-
-# --- wording ----------------------------------------------------------------------------------------------------------
-
-
-def summary(progress: Progress) -> str:
-    """Return the state in a few words. If ``since_ms`` is set, a view appends "since" and that time in its own zone."""
-    noun = _words(progress)[0]
-    if progress.status in ("caught-up", "unknown"):
-        return progress.status.replace("-", " ")
-    if progress.kind == "retries":
-        return f"{counted(progress.lag, 'dead letter')} not retried"
-    lag = counted(progress.lag, noun)
-    without_age = {
-        "delayed": f"caught up, with {counted(progress.lag, 'delayed job')}",
-        "uncommitted": f"no commit yet in {_where(progress)}, so {lag} may be unread",
-        "out-of-range": f"its offset is beyond the end of {_where(progress)}, so it will skip or repeat records",
-    }
-    if progress.status in without_age:
-        return without_age[progress.status]
-    amount = lag if progress.behind_s is None else show_duration(progress.behind_s)
-    behind = f"{'at least ' if progress.unknown else ''}{amount} behind"
-    if progress.expired and not progress.lag:
-        behind = f"its backlog of {counted(progress.expired, noun)} has expired"
-    if (reason := cause(progress)) is None:
-        return behind + _trend(progress)
-    return f"{behind}, {reason}{' and no progress' if progress.status == 'stopped' and progress.since_ms else ''}"
-
-
-def cause(progress: Progress) -> str | None:
-    """Return why a group makes no progress, or None if it does."""
-    topics = ", ".join(dict.fromkeys(topic for topic, _ in _named(progress)))
-    return {
-        "unsubscribed": f"no member subscribes to {topics}",
-        "stuck": f"stuck on {_where(progress)}",
-        "blocked": f"waiting for an open transaction in {_where(progress)}",
-        "stopped": "no worker" if progress.kind == "queue" else "no consumer",
-        "paused": "paused",
-    }.get(progress.status)
-
-
-def _where(progress: Progress) -> str:
-    named = _named(progress)
-    more = f" and {progress.affected - len(named):,} more" if progress.affected > len(named) else ""
-    if not progress.topic:
-        return ", ".join(f"{topic}-{number}" for topic, number in named) + more
-    numbers = ", ".join(str(number) for _, number in sorted(named))
-    return f"partition{'s' if progress.affected > 1 else ''} {numbers}{more}"
-
-
-TREND_S = 10.0
-"""A group that is less behind only has the records between two commits, so its rates show no trend."""
-
-
-def _trend(progress: Progress) -> str:
-    read, written = progress.read_per_s, progress.written_per_s
-    if (progress.behind_s or 0) < TREND_S or read is None or written is None or progress.unknown:
-        return ""
-    if (catch_up_s := progress.time_to_catch_up_s()) is not None:
-        return f", catches up in about {show_duration(max(1, catch_up_s))}"
-    return ", and not catching up"
-
-
-def loss_warning(progress: Progress) -> str | None:
-    """Return a sentence about the records that were deleted unread, if there are any."""
-    if not progress.expired:
-        return None
-    noun, unread = _words(progress)
-    return f"{counted(progress.expired, noun)} {'was' if progress.expired == 1 else 'were'} deleted {unread}."
-
-
-def risk_warning(progress: Progress, now_ms: int) -> str | None:
-    """Return a sentence about the records that retention will soon delete unread, if there are any."""
-    noun, unread = _words(progress)
-    if progress.expires_ms is not None:
-        left_s = (progress.expires_ms - now_ms) / 1000
-        when = f"in {show_duration(left_s)}" if left_s >= 1 else "at any moment"
-        if progress.risk == "offsets":
-            return f"Its offsets expire {when}. Kafka's consumers then skip the unread records, or repeat all."
-        return f"Retention deletes {unread} {noun}s {when}."
-    return f"The {unread} {noun}s are near retention.bytes, which deletes the oldest." if progress.risk else None
-
-
-def dead_warning(progress: Progress) -> str | None:
-    """Return a sentence about the jobs that were given up lately, if there are any."""
-    verb = "was" if progress.dead == 1 else "were"
-    return f"{counted(progress.dead, 'job')} {verb} given up lately." if progress.dead else None
-
-
-def _words(progress: Progress) -> tuple[str, str]:
-    return ("job", "unfinished") if progress.kind == "queue" else ("record", "unread")
-
-
-def warnings_of(progress: Progress, now_ms: int) -> list[str]:
-    """Return a sentence for what the group has lost, for what it may lose, and for figures that are missing."""
-    unknown = f"The lag in {counted(progress.unknown, 'partition')} is unknown, because a node does not respond."
-    found = loss_warning(progress), risk_warning(progress, now_ms), dead_warning(progress)
-    return [*filter(None, found), *[unknown] * bool(progress.unknown)]
-
-
-class ProgressDocument(Progress, array_like=False):
-    """A group's progress in one partition, or a sum. See docs/reference/progress.md for each field.
-
-    ``summary`` states it in words, and ``warnings`` names losses and missing figures.
-    """
-
-    catch_up_s: float | None = None
-    summary: str = ""
-    warnings: Sequence[str] = ()
-
-
-def document_of(progress: Progress, now_ms: int) -> ProgressDocument:
-    """Return a record with its wording, as HTTP and the commands show it."""
-    fields = msgspec.structs.astuple(progress)
-    return ProgressDocument(*fields, progress.time_to_catch_up_s(), summary(progress), warnings_of(progress, now_ms))  # type: ignore[call-arg]
-
-
-def json_of(progress: Progress | None, now_ms: int) -> dict[str, Any] | None:
-    """Return ``document_of`` as a dict."""
-    return None if progress is None else msgspec.structs.asdict(document_of(progress, now_ms))

@@ -3,11 +3,12 @@
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from typing import NamedTuple
 
+from ottla.client.administration.progress_texts import cause, dead_warning, loss_warning
 from ottla.common.clock import Clock
 from ottla.common.messages import counted
 from ottla.common.scheduling import in_turns
 from ottla.protocol.history import EventKind, ReadEventsRequest
-from ottla.protocol.progress import STALLED, Progress, cause, dead_warning, loss_warning
+from ottla.protocol.progress import STALLED, Progress
 
 from ..history.queries import EventPage
 from ..history.sampler import ReaderSample

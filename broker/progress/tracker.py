@@ -276,6 +276,7 @@ def _progress(
         lag=lag.unread,
         expired=lag.expired + track.lost.count if is_wanted else 0,
         dead=track.dead.count,
+        given_up=track.dead.count,
         behind_s=0.0 if backlog.first >= backlog.end else behind_s,
         progress_ms=track.progress_ms,
         since_ms=since_ms if status in STALLED and since_ms else None,

@@ -7,7 +7,9 @@ from typing import Any
 from ottla.log.model import BrokerId, Offset, TopicPartitionKey
 from ottla.protocol.group_admin import ListedGroup
 from ottla.protocol.message import CONSUMER
-from ottla.protocol.progress import Progress, json_of, total
+from ottla.protocol.progress import Progress, total
+
+from .progress_texts import json_of
 
 
 @dataclass(frozen=True, slots=True)

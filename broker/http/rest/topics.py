@@ -8,13 +8,14 @@ import msgspec
 from ottla.client.admin import PartitionDescription
 from ottla.client.administration.configs import new_index_warning
 from ottla.client.administration.offset_targets import SetTo
+from ottla.client.administration.progress_texts import summary, warnings_of
 from ottla.client.errors import RequestFailed
 from ottla.common.owners import STREAMS, owner_of
 from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.common.units import plain_setting, readable_setting
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import INTERNAL_TOPICS
-from ottla.protocol.progress import Progress, most_urgent_first, summary, total, warnings_of
+from ottla.protocol.progress import Progress, most_urgent_first, total
 from ottla.raft.metadata.image import Topic
 
 from .cluster import Nothing

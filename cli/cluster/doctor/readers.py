@@ -5,9 +5,10 @@ from collections.abc import Iterator
 from shlex import quote
 from typing import TYPE_CHECKING
 
+from ottla.client.administration.progress_texts import loss_warning, risk_warning
 from ottla.common.messages import counted, visible
 from ottla.protocol.mirrors import mirror_in
-from ottla.protocol.progress import Progress, loss_warning, most_urgent_first, risk_warning
+from ottla.protocol.progress import Progress, most_urgent_first
 
 from ...progress import state_text
 from .findings import ADVICE, WARNING, DoctorFinding

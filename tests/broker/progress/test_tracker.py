@@ -5,7 +5,8 @@ import pytest
 from ottla.broker.peers.coordinator_messages import Backlog, JobCounts
 from ottla.broker.progress.positions import Owner, Position, Reader
 from ottla.broker.progress.tracker import GroupTracker
-from ottla.protocol.progress import summary, total, totals_by_group, warnings_of
+from ottla.client.administration.progress_texts import summary, warnings_of
+from ottla.protocol.progress import total, totals_by_group
 
 START_S, HOUR_S, DAY_S = 1_800_000_000, 3_600, 86_400
 ANN = Owner("m1", "ann", "10.0.0.7")
