@@ -26,7 +26,7 @@ endif
 # The parts of test-all. .github/workflows/nightly.yml has a job for each.
 PARTS := test-nightly test-covered test-delayed test-clients test-bugs test-faults test-postgres
 
-.PHONY: bench build-cache check ci ci-background clients compile demo docs soak test test-systems test-all $(PARTS) upgrade-tools clean
+.PHONY: bench build-cache check check-console format-console ci ci-background clients compile demo docs soak test test-systems test-all $(PARTS) upgrade-tools clean
 
 demo: $(VENV)/installed
 	$(BIN)/python -m ottla.cli.demo
@@ -42,6 +42,18 @@ bench: $(BIN)/tox
 
 check: $(BIN)/tox
 	$(INTERPRETED) $(BIN)/tox run -e checks
+
+# These two need Node.js. Biome does not format templates, in which most of the console is written.
+CONSOLE := $(wildcard broker/http/console/*.js broker/http/console/*.css)
+PRETTIER := npx --yes prettier@3.10.3 --config tools/console/prettier.json --log-level warn
+BIOME := npx --yes @biomejs/biome@2.6.13
+
+check-console:
+	@$(PRETTIER) --check $(CONSOLE)
+	@$(BIOME) lint --config-path tools/console/biome.json --error-on-warnings $(CONSOLE)
+
+format-console:
+	@$(PRETTIER) --write $(CONSOLE)
 
 test: $(BIN)/tox
 	$(INTERPRETED) $(BIN)/tox run -e tests
@@ -60,7 +72,7 @@ ci: $(BIN)/tox
 	$(MAKE) test-systems
 
 ci-background:
-	nice -n 19 $(MAKE) --jobs --output-sync check build-cache clients
+	nice -n 19 $(MAKE) --jobs --output-sync check check-console build-cache clients
 
 # Fills the cache of object files, from which later installations only link.
 build-cache: $(BIN)/uv

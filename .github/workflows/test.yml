@@ -21,7 +21,10 @@ jobs:
       - uses: actions/setup-python@v6
         with:
           python-version: "3.15"
-      - run: make check docs
+      - uses: actions/setup-node@v5
+        with:
+          node-version: "26"
+      - run: make check check-console docs
 
   test:
     runs-on: ubuntu-latest

@@ -14,24 +14,68 @@ export function Form({ title, action, danger, command, run, done, close, childre
     try {
       if ((await run()) !== false) close();
       done();
-    } catch (failed) { setError(failed); }
+    } catch (failed) {
+      setError(failed);
+    }
   };
-  return html`<${Dialog} title=${title} close=${close}><form onSubmit=${submit}>
-    <${Problem} error=${error} />${children}
-    <${Command}>${command}<//>
-    <menu><button type="button" onClick=${close}>Cancel</button><button class=${danger ? 'danger' : 'main'}>${action}</button></menu></form><//>`;
+  return html`<${Dialog} title=${title} close=${close}>
+    <form onSubmit=${submit}>
+      <${Problem} error=${error} />${children}
+      <${Command}>${command}<//>
+      <menu>
+        <button type="button" onClick=${close}>Cancel</button>
+        <button class=${danger ? 'danger' : 'main'}>${action}</button>
+      </menu>
+    </form>
+  <//>`;
 }
 
-export const Field = ({ name, value, set, ...more }) => html`<label>${name}<input autocomplete="off" ...${more} value=${value} onInput=${(event) => set(event.target.value)} /></label>`;
-export const Choice = ({ name, value, set, of }) => html`<label>${name}<select value=${value} onChange=${(event) => set(event.target.value)}>${Object.entries(of).map(([key, text]) => html`<option key=${key} value=${key}>${text}</option>`)}</select></label>`;
-export const Check = ({ name, value, set }) => html`<label class="check"><input type="checkbox" checked=${value} onChange=${(event) => set(event.target.checked)} />${name}</label>`;
+export const Field = ({ name, value, set, ...more }) =>
+  html`<label>
+    ${name}<input autocomplete="off" ...${more} value=${value} onInput=${(event) => set(event.target.value)} />
+  </label>`;
+export const Choice = ({ name, value, set, of }) =>
+  html`<label>
+    ${name}<select value=${value} onChange=${(event) => set(event.target.value)}>
+      ${Object.entries(of).map(([key, text]) => html`<option key=${key} value=${key}>${text}</option>`)}
+    </select>
+  </label>`;
+export const Check = ({ name, value, set }) =>
+  html`<label class="check">
+    <input type="checkbox" checked=${value} onChange=${(event) => set(event.target.checked)} />${name}
+  </label>`;
 
 export function OwnPassword({ close }) {
   const user = usePoll('v1/session', 0).data?.user;
   const [old, setOld] = useState('');
   const [password, setPassword] = useState('');
-  return user && html`<${Form} title="Change your password" action="Change" close=${close} done=${() => location.reload()} command=${`ottla user passwd ${shell(user)}`} run=${() => changeOwnPassword(user, old, password)}>
-    <p>Your tokens end, and connections that use the old password are closed.</p>
-    <${Field} name="Old password" value=${old} set=${setOld} type="password" autocomplete="current-password" required />
-    <${Field} name="New password" value=${password} set=${setPassword} type="password" autocomplete="new-password" required /><//>`;
+  return (
+    user &&
+    html`<${Form}
+      title="Change your password"
+      action="Change"
+      close=${close}
+      done=${() => location.reload()}
+      command=${`ottla user passwd ${shell(user)}`}
+      run=${() => changeOwnPassword(user, old, password)}
+    >
+      <p>Your tokens end, and connections that use the old password are closed.</p>
+      <${Field}
+        name="Old password"
+        value=${old}
+        set=${setOld}
+        type="password"
+        autocomplete="current-password"
+        required
+      />
+      <${Field}
+        name="New password"
+        value=${password}
+        set=${setPassword}
+        type="password"
+        autocomplete="new-password"
+        required
+      />
+    <//>`
+  );
 }

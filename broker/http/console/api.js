@@ -13,7 +13,8 @@ export class Failed extends Error {
 
 export const hasLogin = () => token !== null;
 
-const basic = (user, password) => 'Basic ' + btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)));
+const basic = (user, password) =>
+  'Basic ' + btoa(String.fromCharCode(...new TextEncoder().encode(`${user}:${password}`)));
 
 // The password is sent once. Only the token in the response is kept.
 export async function logIn(user, password) {
@@ -24,7 +25,11 @@ export async function logIn(user, password) {
 }
 
 export async function changeOwnPassword(user, old, password) {
-  await request(`v1/users/${encodeURIComponent(user)}`, { method: 'PATCH', body: JSON.stringify({ password }), authorization: basic(user, old) });
+  await request(`v1/users/${encodeURIComponent(user)}`, {
+    method: 'PATCH',
+    body: JSON.stringify({ password }),
+    authorization: basic(user, old),
+  });
   await logIn(user, password); // the old token has ended with the old password
 }
 
@@ -34,7 +39,10 @@ export function logOut() {
   sessionStorage.removeItem('token');
 }
 
-export async function request(path, { method = 'GET', body, signal, accept, tag, after, authorization = token && `Bearer ${token}` } = {}) {
+export async function request(
+  path,
+  { method = 'GET', body, signal, accept, tag, after, authorization = token && `Bearer ${token}` } = {},
+) {
   const headers = { 'ottla-console': '1' }; // so that looking at records does not make the user a topic's reader
   if (tag) headers['if-none-match'] = tag;
   if (authorization) headers.authorization = authorization;

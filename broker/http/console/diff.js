@@ -10,8 +10,10 @@ const CONTEXT = 4;
 function editScript(before, after) {
   const rounds = [];
   const reached = (edits, diagonal) => rounds[edits][diagonal + edits];
-  const adds = (edits, diagonal) => diagonal === -edits || (diagonal !== edits && reached(edits - 1, diagonal - 1) < reached(edits - 1, diagonal + 1));
-  const start = (edits, diagonal) => (edits === 0 ? 0 : adds(edits, diagonal) ? reached(edits - 1, diagonal + 1) : reached(edits - 1, diagonal - 1) + 1);
+  const adds = (edits, diagonal) =>
+    diagonal === -edits || (diagonal !== edits && reached(edits - 1, diagonal - 1) < reached(edits - 1, diagonal + 1));
+  const start = (edits, diagonal) =>
+    edits === 0 ? 0 : adds(edits, diagonal) ? reached(edits - 1, diagonal + 1) : reached(edits - 1, diagonal - 1) + 1;
   const trace = (last) => {
     let script = '';
     for (let edits = last, diagonal = before.length - after.length; edits >= 0; edits--) {
@@ -38,12 +40,15 @@ export function diffLines(beforeText, afterText) {
   const [before, after] = [beforeText.split('\n'), afterText.split('\n')];
   const script = editScript(before, after);
   let [left, right] = [0, 0];
-  return script && [...script].map((sign) => {
-    const text = sign === '+' ? after[right] : before[left];
-    if (sign !== '+') left++;
-    if (sign !== '-') right++;
-    return { sign, text };
-  });
+  return (
+    script &&
+    [...script].map((sign) => {
+      const text = sign === '+' ? after[right] : before[left];
+      if (sign !== '+') left++;
+      if (sign !== '-') right++;
+      return { sign, text };
+    })
+  );
 }
 
 // Replaces each run of lines that are far from any change by its length.
@@ -57,13 +62,19 @@ function collapse(lines) {
   return rows;
 }
 
-const Row = ({ sign, text, skipped }) => (skipped > 1 ? html`<span class="soft">${`  ... ${whole(skipped)} unchanged lines`}</span>`
-  : html`<${{ '+': 'ins', '-': 'del', ' ': 'span' }[sign]}>${`${sign} ${text}`}<//>`);
+const Row = ({ sign, text, skipped }) =>
+  skipped > 1
+    ? html`<span class="soft">${`  ... ${whole(skipped)} unchanged lines`}</span>`
+    : html`<${{ '+': 'ins', '-': 'del', ' ': 'span' }[sign]}>${`${sign} ${text}`}<//>`;
 
 export function Diff({ before, after }) {
   if (before === after) return html`<p class="empty">No differences.</p>`;
   const lines = diffLines(before, after);
-  if (lines === null) return html`<p class="note">More than ${whole(EDITS_MAX)} lines differ, so both versions are shown in full.</p><pre>${before}</pre><pre>${after}</pre>`;
+  if (lines === null)
+    return html`<p class="note">More than ${whole(EDITS_MAX)} lines differ, so both versions are shown in full.</p>
+      <pre>${before}</pre>
+      <pre>${after}</pre>`;
   const count = (sign) => whole(lines.filter((line) => line.sign === sign).length);
-  return html`<p class="soft">Lines: ${count('+')} added, ${count('-')} removed.</p><pre class="diff">${collapse(lines).map(Row)}</pre>`;
+  return html`<p class="soft">Lines: ${count('+')} added, ${count('-')} removed.</p>
+    <pre class="diff">${collapse(lines).map(Row)}</pre>`;
 }

@@ -3,21 +3,49 @@ import { Problem, Stat, html, link, useEffect, usePoll, useState } from './parts
 import { moment } from './chart.js';
 import { byteRate, countRate, counted, fraction, whole } from './text.js';
 
-export const RANGES = { '15m': [900, '15 minutes'], '1h': [3600, '1 hour'], '6h': [21600, '6 hours'], '24h': [86400, '24 hours'], '7d': [604800, '7 days'] };
+export const RANGES = {
+  '15m': [900, '15 minutes'],
+  '1h': [3600, '1 hour'],
+  '6h': [21600, '6 hours'],
+  '24h': [86400, '24 hours'],
+  '7d': [604800, '7 days'],
+};
 const WEEK_S = RANGES['7d'][0];
 const MARKS = 200;
 const LISTED = 20;
 
 // The title and the tone of each kind of event.
 export const KINDS = {
-  node_started: ['Node started', 'good'], node_stopped: ['Node stopped', 'warn'], node_failed: ['Node failed', 'bad'], node_returned: ['Node returned', 'good'], node_stalled: ['Node stalled', 'warn'],
-  node_outlier: ['Outlier', 'warn'], node_demoted: ['Node demoted', 'bad'], node_recovered: ['Node recovered', 'good'], quorum_lost: ['Quorum lost', 'bad'], quorum_leader: ['Quorum leader', 'soft'],
-  partitions_offline: ['Partitions offline', 'bad'], partitions_online: ['Partitions online', 'good'], disk_full: ['Disk full', 'bad'], disk_failed: ['Disk failed', 'bad'], disk_recovered: ['Disk recovered', 'good'],
-  rebalance: ['Rebalance', 'soft'], group_stuck: ['Group stuck', 'bad'], group_stopped: ['Group stopped', 'bad'], group_expired: ['Expired unread', 'bad'], group_recovered: ['Group recovered', 'good'],
-  jobs_dead: ['Jobs given up', 'bad'], produce_refused: ['Batch refused', 'bad'], connector_failed: ['Connector failed', 'bad'], connector_recovered: ['Connector recovered', 'good'], change: ['Change', 'soft'],
+  node_started: ['Node started', 'good'],
+  node_stopped: ['Node stopped', 'warn'],
+  node_failed: ['Node failed', 'bad'],
+  node_returned: ['Node returned', 'good'],
+  node_stalled: ['Node stalled', 'warn'],
+  node_outlier: ['Outlier', 'warn'],
+  node_demoted: ['Node demoted', 'bad'],
+  node_recovered: ['Node recovered', 'good'],
+  quorum_lost: ['Quorum lost', 'bad'],
+  quorum_leader: ['Quorum leader', 'soft'],
+  partitions_offline: ['Partitions offline', 'bad'],
+  partitions_online: ['Partitions online', 'good'],
+  disk_full: ['Disk full', 'bad'],
+  disk_failed: ['Disk failed', 'bad'],
+  disk_recovered: ['Disk recovered', 'good'],
+  rebalance: ['Rebalance', 'soft'],
+  group_stuck: ['Group stuck', 'bad'],
+  group_stopped: ['Group stopped', 'bad'],
+  group_expired: ['Expired unread', 'bad'],
+  group_recovered: ['Group recovered', 'good'],
+  jobs_dead: ['Jobs given up', 'bad'],
+  produce_refused: ['Batch refused', 'bad'],
+  connector_failed: ['Connector failed', 'bad'],
+  connector_recovered: ['Connector recovered', 'good'],
+  change: ['Change', 'soft'],
 };
 export const kindOf = (event) => KINDS[event.kind] ?? [event.kind, 'soft'];
-export const INCIDENTS = Object.keys(KINDS).filter((kind) => ['bad', 'warn'].includes(KINDS[kind][1])).join();
+export const INCIDENTS = Object.keys(KINDS)
+  .filter((kind) => ['bad', 'warn'].includes(KINDS[kind][1]))
+  .join();
 
 // --- The range: #/overview?range=1h&until=1798900000000. Without `until`, it ends now.
 
@@ -25,7 +53,8 @@ function addressWith(range, until) {
   const [path, query] = location.hash.split('?');
   const found = new URLSearchParams(query);
   found.set('range', range);
-  if (until && until < Date.now()) found.set('until', Math.round(until)); else found.delete('until');
+  if (until && until < Date.now()) found.set('until', Math.round(until));
+  else found.delete('until');
   return `${path || '#/'}?${found}`;
 }
 
@@ -44,20 +73,48 @@ export function useRange(usual = '15m') {
   const until = /^\d{1,14}$/.test(query.get('until')) ? Number(query.get('until')) : null;
   const seconds = RANGES[name][0];
   // A longer range has longer steps, and changes less often.
-  return { name, isChosen, until, seconds, query: `seconds=${seconds}${until === null ? '' : `&end_ms=${until}`}`, every: until === null ? Math.min(60000, Math.max(5000, 2 * seconds)) : 60000 };
+  return {
+    name,
+    isChosen,
+    until,
+    seconds,
+    query: `seconds=${seconds}${until === null ? '' : `&end_ms=${until}`}`,
+    every: until === null ? Math.min(60000, Math.max(5000, 2 * seconds)) : 60000,
+  };
 }
 
 const localText = (ms) => new Date(ms - new Date(ms).getTimezoneOffset() * 60000).toISOString().slice(0, 16);
 
 export function RangePicker({ range: { name, until, seconds } }) {
-  const show = (...range) => { location.hash = addressWith(...range); };
+  const show = (...range) => {
+    location.hash = addressWith(...range);
+  };
   const end = () => until ?? Date.now();
   return html`<div class="range" role="group" aria-label="Time range">
-    <select aria-label="Range" value=${name} onChange=${(event) => show(event.target.value, until)}>${Object.entries(RANGES).map(([key, [, title]]) => html`<option key=${key} value=${key}>${until === null ? `Last ${title.replace('1 ', '')}` : title}</option>`)}</select>
-    ${until !== null && html`<label class="check">until<input type="datetime-local" value=${localText(until)} onChange=${(event) => event.target.value && show(name, new Date(event.target.value).getTime())} /></label>`}
+    <select aria-label="Range" value=${name} onChange=${(event) => show(event.target.value, until)}>
+      ${Object.entries(RANGES).map(
+        ([key, [, title]]) =>
+          html`<option key=${key} value=${key}>${until === null ? `Last ${title.replace('1 ', '')}` : title}</option>`,
+      )}
+    </select>
+    ${
+      until !== null &&
+      html`<label class="check">
+        until<input
+          type="datetime-local"
+          value=${localText(until)}
+          onChange=${(event) => event.target.value && show(name, new Date(event.target.value).getTime())}
+        />
+      </label>`
+    }
     <button onClick=${() => show(name, end() - 1000 * seconds)}>Earlier</button>
-    ${until !== null && html`<button onClick=${() => show(name, end() + 1000 * seconds)}>Later</button><button onClick=${() => show(name)}>Now</button>`}
-    <span class="soft">Times in ${Intl.DateTimeFormat().resolvedOptions().timeZone}</span></div>`;
+    ${
+      until !== null &&
+      html`<button onClick=${() => show(name, end() + 1000 * seconds)}>Later</button>
+        <button onClick=${() => show(name)}>Now</button>`
+    }
+    <span class="soft">Times in ${Intl.DateTimeFormat().resolvedOptions().timeZone}</span>
+  </div>`;
 }
 
 // --- Series
@@ -70,23 +127,52 @@ export function useSeries(range, of = '') {
   const { data } = poll;
   const all = Object.values(data?.series ?? {});
   // Unless a range is chosen, the charts of a new cluster or group begin with its first value.
-  const first = range.isChosen || !data ? 0 : Math.max(0, Math.min(data.partial.length - SHORTEST, ...all.map((values) => values.findIndex((value) => value !== null)).filter((index) => index >= 0)));
-  const points = (name) => (data?.series[name] ?? []).map((value, index) => ({
-    at: Math.min(data.end_ms, data.start_ms + 1000 * data.step_s * (index + 1)), value, partial: data.partial[index] || (['lag', 'behind_s'].includes(name) && data.lag_partial[index]),
-  })).slice(first);
+  const first =
+    range.isChosen || !data
+      ? 0
+      : Math.max(
+          0,
+          Math.min(
+            data.partial.length - SHORTEST,
+            ...all.map((values) => values.findIndex((value) => value !== null)).filter((index) => index >= 0),
+          ),
+        );
+  const points = (name) =>
+    (data?.series[name] ?? [])
+      .map((value, index) => ({
+        at: Math.min(data.end_ms, data.start_ms + 1000 * data.step_s * (index + 1)),
+        value,
+        partial: data.partial[index] || (['lag', 'behind_s'].includes(name) && data.lag_partial[index]),
+      }))
+      .slice(first);
   return { ...poll, points };
 }
 
 const milliseconds = (number) => `${fraction(number)} ms`;
 const percent = (share) => `${whole(100 * share)} %`;
 const inUnit = (size, unit) => (seconds) => `${fraction(seconds / size)} ${unit}`;
-const SPANS = [[86400, 'd'], [3600, 'h'], [60, 'min'], [1, 's']];
+const SPANS = [
+  [86400, 'd'],
+  [3600, 'h'],
+  [60, 'min'],
+  [1, 's'],
+];
 const unitOf = (seconds) => SPANS.find(([size]) => seconds >= 2 * size) ?? SPANS.at(-1);
 
 // The title of each series, its format, and the lowest top of its axis.
 const SERIES = {
-  bytes_in: ['Bytes in', byteRate], bytes_out: ['Bytes out', byteRate], records_in: ['Records in', countRate], lag: ['Consumer lag', whole], behind_s: ['Time behind'], read_per_s: ['Records read', countRate],
-  requests: ['Requests', countRate], produce_p99_ms: ['Produce p99', milliseconds], cpu: ['CPU', percent, 0.1], disk_used: ['Disk used', percent, 1], under_replicated: ['Under-replicated partitions', whole], offline: ['Offline partitions', whole],
+  bytes_in: ['Bytes in', byteRate],
+  bytes_out: ['Bytes out', byteRate],
+  records_in: ['Records in', countRate],
+  lag: ['Consumer lag', whole],
+  behind_s: ['Time behind'],
+  read_per_s: ['Records read', countRate],
+  requests: ['Requests', countRate],
+  produce_p99_ms: ['Produce p99', milliseconds],
+  cpu: ['CPU', percent, 0.1],
+  disk_used: ['Disk used', percent, 1],
+  under_replicated: ['Under-replicated partitions', whole],
+  offline: ['Offline partitions', whole],
 };
 const RATES = ['bytes_in', 'bytes_out', 'records_in', 'read_per_s', 'requests'];
 
@@ -99,14 +185,45 @@ export function SeriesStat({ name, title = SERIES[name][0], heading, series, ran
   const format = show ?? ((seconds) => inUnit(...unitOf(seconds))(seconds));
   const isPeak = range.until !== null || Boolean(heading) || (range.seconds > 3600 && now === undefined);
   const shown = isPeak ? peak : points.at(-1);
-  const remark = [isPeak && (RATES.includes(name) && series.data?.resolution_s > 10 ? 'highest mean' : 'peak'), shown?.partial && 'partial'].filter(Boolean).join(', ');
-  const value = !isPeak && now != null ? (typeof now === 'string' ? now : format(now)) : (shown?.value ?? null) === null ? '–' : html`${format(shown.value)}${remark && html` <small class="soft">${remark}</small>`}`;
-  if (!show) { // the axis has round numbers in the unit of the peak
+  const remark = [
+    isPeak && (RATES.includes(name) && series.data?.resolution_s > 10 ? 'highest mean' : 'peak'),
+    shown?.partial && 'partial',
+  ]
+    .filter(Boolean)
+    .join(', ');
+  const value =
+    !isPeak && now != null
+      ? typeof now === 'string'
+        ? now
+        : format(now)
+      : (shown?.value ?? null) === null
+        ? '–'
+        : html`${format(shown.value)} ${remark && html`<small class="soft">${remark}</small>`}`;
+  if (!show) {
+    // the axis has round numbers in the unit of the peak
     const [size, unit] = unitOf(peak?.value ?? 0);
-    [points, show] = [points.map((point) => ({ ...point, value: point.value === null ? null : point.value / size })), inUnit(1, unit)];
+    [points, show] = [
+      points.map((point) => ({ ...point, value: point.value === null ? null : point.value / size })),
+      inUnit(1, unit),
+    ];
   }
-  const zoom = range.seconds > RANGES['15m'][0] ? (at) => { location.hash = around(at, range.seconds > 3600 ? '1h' : '15m'); } : undefined;
-  return html`<${Stat} name=${heading ?? title} label=${title} value=${value} tone=${range.until === null ? tone : ''} series=${points} show=${show} least=${least} marks=${marks} zoom=${zoom} />`;
+  const zoom =
+    range.seconds > RANGES['15m'][0]
+      ? (at) => {
+          location.hash = around(at, range.seconds > 3600 ? '1h' : '15m');
+        }
+      : undefined;
+  return html`<${Stat}
+    name=${heading ?? title}
+    label=${title}
+    value=${value}
+    tone=${range.until === null ? tone : ''}
+    series=${points}
+    show=${show}
+    least=${least}
+    marks=${marks}
+    zoom=${zoom}
+  />`;
 }
 
 // What the charts leave out or simplify.
@@ -116,7 +233,8 @@ export function Remarks({ series: { data, error }, range }) {
   const remarks = [
     data.resolution_s > 10 && `Each step of ${step} shows the mean of rates, and the peak of other values.`,
     range.seconds > RANGES['15m'][0] && 'Click a chart or the time of an event to zoom in.',
-    (data.partial.includes(true) || data.lag_partial.includes(true)) && 'Shaded: partial, since a node did not record, or a lag was unknown.',
+    (data.partial.includes(true) || data.lag_partial.includes(true)) &&
+      'Shaded: partial, since a node did not record, or a lag was unknown.',
     ...data.unanswered.map((each) => `n${each.node} was not read: ${each.problem}.`),
   ].filter(Boolean);
   return remarks.length > 0 && html`<p class="soft remarks">${remarks.join(' ')}</p>`;
@@ -130,16 +248,43 @@ const SCREENS = { topic: 'topics', group: 'groups', node: 'nodes', connector: 'c
 export function Resource({ event }) {
   const [type, name] = [event.resource.split(':', 1)[0], event.resource.slice(event.resource.indexOf(':') + 1)];
   const until = event.time_ms + 1800000;
-  return Object.hasOwn(SCREENS, type) ? html`<a href=${`${link(SCREENS[type], name)}?range=1h${until < Date.now() ? `&until=${until}` : ''}`}>${type === 'node' ? `node n${name}` : `${type} ${name}`}</a>` : event.resource;
+  return Object.hasOwn(SCREENS, type)
+    ? html`<a href=${`${link(SCREENS[type], name)}?range=1h${until < Date.now() ? `&until=${until}` : ''}`}>
+        ${type === 'node' ? `node n${name}` : `${type} ${name}`}
+      </a>`
+    : event.resource;
 }
 
-export const When = ({ event }) => html`<a href=${around(event.time_ms)} title="Show the hour around this event"><time datetime=${new Date(event.time_ms).toISOString()}>${moment(event.time_ms)}</time></a>`;
+export const When = ({ event }) =>
+  html`<a href=${around(event.time_ms)} title="Show the hour around this event">
+    <time datetime=${new Date(event.time_ms).toISOString()}>${moment(event.time_ms)}</time>
+  </a>`;
 // A client's name must not reverse the rest of the text.
-export const textOf = (event) => `${event.text.replace(/[\u202a-\u202e\u2066-\u2069]/g, '\ufffd')}${event.omitted ? ` (after ${counted(event.omitted, 'similar event')})` : ''}`;
-export const marksOf = (events = []) => events.map((event) => ({ at: event.time_ms, tone: kindOf(event)[1], title: `${kindOf(event)[0]}: ${event.resource}` }));
+export const textOf = (event) =>
+  `${event.text.replace(/[\u202a-\u202e\u2066-\u2069]/g, '\ufffd')}${
+    event.omitted ? ` (after ${counted(event.omitted, 'similar event')})` : ''
+  }`;
+export const marksOf = (events = []) =>
+  events.map((event) => ({
+    at: event.time_ms,
+    tone: kindOf(event)[1],
+    title: `${kindOf(event)[0]}: ${event.resource}`,
+  }));
 
-const EventItems = ({ events, resource }) => html`<ul>${events.map((event) => html`<li>
-  <div><${When} event=${event} /> <strong class=${kindOf(event)[1]}>${kindOf(event)[0]}</strong> ${![resource, 'cluster'].includes(event.resource) && html`<${Resource} event=${event} />`}</div>${textOf(event)}</li>`)}</ul>`;
+const EventItems = ({ events, resource }) =>
+  html`<ul>
+    ${events.map(
+      (event) =>
+        html`<li>
+          <div>
+            <${When} event=${event} />
+            <strong class=${kindOf(event)[1]}>${kindOf(event)[0]}</strong>
+            ${![resource, 'cluster'].includes(event.resource) && html`<${Resource} event=${event} />`}
+          </div>
+          ${textOf(event)}
+        </li>`,
+    )}
+  </ul>`;
 
 // A consumer in a crash loop would push everything else off a short list.
 function withoutRepeats(events) {
@@ -158,10 +303,27 @@ function Events({ events, range, resource, filter }) {
   const start = (range.until ?? Date.now()) - 1000 * range.seconds;
   const earlier = (week.data?.events ?? []).filter((event) => event.time_ms < start);
   const found = events.data?.events ?? [];
-  return html`<section class="events" aria-label="Events"><div tabindex="0" role="group" aria-label="List of events">
-    <p><strong>Events</strong> <a href=${`${link('timeline')}${resource ? `?resource=${encodeURIComponent(resource)}` : ''}`}>${found.length > LISTED ? `Show all ${found.length}${events.data.next === null ? '' : '+'}` : 'Show all'}</a></p><${Problem} error=${events.error} />
-    ${found.length > 0 ? html`<${EventItems} events=${withoutRepeats(found).slice(0, LISTED)} resource=${resource} />` : events.data && html`<p class="soft">None in this range.</p>`}
-    ${earlier.length > 0 && html`<p><strong>Earlier incidents</strong></p><${EventItems} events=${earlier} resource=${resource} />`}</div></section>`;
+  return html`<section class="events" aria-label="Events">
+    <div tabindex="0" role="group" aria-label="List of events">
+      <p>
+        <strong>Events</strong>
+        <a href=${`${link('timeline')}${resource ? `?resource=${encodeURIComponent(resource)}` : ''}`}>
+          ${found.length > LISTED ? `Show all ${found.length}${events.data.next === null ? '' : '+'}` : 'Show all'}
+        </a>
+      </p>
+      <${Problem} error=${events.error} />
+      ${
+        found.length > 0
+          ? html`<${EventItems} events=${withoutRepeats(found).slice(0, LISTED)} resource=${resource} />`
+          : events.data && html`<p class="soft">None in this range.</p>`
+      }
+      ${
+        earlier.length > 0 &&
+        html`<p><strong>Earlier incidents</strong></p>
+          <${EventItems} events=${earlier} resource=${resource} />`
+      }
+    </div>
+  </section>`;
 }
 
 // --- Charts with events beside them. `now` and `tones` are by the name of a series.
@@ -172,24 +334,63 @@ export function History({ names, of = '', resource = '', titles = {}, now = {}, 
   const filter = resource && `&resource=${encodeURIComponent(resource)}`;
   const events = usePoll(`v1/history/events?${range.query}&limit=${MARKS}${filter}`, range.every);
   const marks = marksOf(events.data?.events);
-  return html`<div class="history"><div><${RangePicker} range=${range} />
-    <dl class="facts three">${names.map((name) => html`<${SeriesStat} key=${name} name=${name} title=${titles[name]} series=${series} range=${range} marks=${marks} now=${now[name]} tone=${tones[name]} />`)}</dl>
-    <${Remarks} series=${series} range=${range} /></div><${Events} events=${events} range=${range} resource=${resource} filter=${filter} /></div>`;
+  return html`<div class="history">
+    <div>
+      <${RangePicker} range=${range} />
+      <dl class="facts three">
+        ${names.map(
+          (name) =>
+            html`<${SeriesStat}
+              key=${name}
+              name=${name}
+              title=${titles[name]}
+              series=${series}
+              range=${range}
+              marks=${marks}
+              now=${now[name]}
+              tone=${tones[name]}
+            />`,
+        )}
+      </dl>
+      <${Remarks} series=${series} range=${range} />
+    </div>
+    <${Events} events=${events} range=${range} resource=${resource} filter=${filter} />
+  </div>`;
 }
 
 // The events of a resource that has no charts.
 export function EventHistory({ resource }) {
   const range = useRange('7d');
   const filter = `&resource=${encodeURIComponent(resource)}`;
-  return html`<${Events} events=${usePoll(`v1/history/events?${range.query}&limit=${MARKS}${filter}`, 10000)} range=${range} resource=${resource} filter=${filter} />`;
+  return html`<${Events}
+    events=${usePoll(`v1/history/events?${range.query}&limit=${MARKS}${filter}`, 10000)}
+    range=${range}
+    resource=${resource}
+    filter=${filter}
+  />`;
 }
 
-export const TopicHistory = ({ topic }) => html`<${History} names=${['bytes_in', 'records_in', 'bytes_out']} of=${`&topic=${encodeURIComponent(topic)}`} resource=${`topic:${topic}`} />`;
+export const TopicHistory = ({ topic }) =>
+  html`<${History}
+    names=${['bytes_in', 'records_in', 'bytes_out']}
+    of=${`&topic=${encodeURIComponent(topic)}`}
+    resource=${`topic:${topic}`}
+  />`;
 
-export const GroupHistory = ({ group }) => html`<${History} names=${['lag', 'behind_s', 'read_per_s']} titles=${{ lag: 'Unread records' }} of=${`&group=${encodeURIComponent(group)}`} resource=${`group:${group}`} />`;
+export const GroupHistory = ({ group }) =>
+  html`<${History}
+    names=${['lag', 'behind_s', 'read_per_s']}
+    titles=${{ lag: 'Unread records' }}
+    of=${`&group=${encodeURIComponent(group)}`}
+    resource=${`group:${group}`}
+  />`;
 
 export function NodeHistory({ node }) {
   const number = encodeURIComponent(String(node).replace(/^n/, ''));
-  return html`<${History} names=${['bytes_in', 'bytes_out', 'records_in', 'requests', 'produce_p99_ms', 'cpu', 'disk_used', 'lag']}
-    titles=${{ lag: 'Lag of the groups that it coordinates' }} of=${`&node=${number}`} resource=${`node:${number}`} />`;
+  return html`<${History}
+    names=${['bytes_in', 'bytes_out', 'records_in', 'requests', 'produce_p99_ms', 'cpu', 'disk_used', 'lag']}
+    titles=${{ lag: 'Lag of the groups that it coordinates' }}
+    of=${`&node=${number}`}
+    resource=${`node:${number}`}
+  />`;
 }

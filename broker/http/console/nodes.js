@@ -4,8 +4,9 @@ import { FrequentKeys, KeysButton, Missing, rateOf } from './traffic.js';
 import { send } from './api.js';
 import { bytes, countRate, duration, whole } from './text.js';
 
-const DRAIN_EFFECT = 'Other nodes take over the partitions that it leads, if they have a replica in sync. '
-  + 'It keeps its replicas: they are not rebuilt automatically, even if it is lost.';
+const DRAIN_EFFECT =
+  'Other nodes take over the partitions that it leads, if they have a replica in sync. ' +
+  'It keeps its replicas: they are not rebuilt automatically, even if it is lost.';
 
 function stateOf(node) {
   if (node.replaced_by) return `replaced by n${node.replaced_by}`;
@@ -20,12 +21,25 @@ function Drain({ node, close, done }) {
   const verb = node.drained ? 'undrain' : 'drain';
   const run = async (event) => {
     event.preventDefault();
-    try { await send('POST', `v1/nodes/${node.node}/${verb}`); done(); close(); } catch (failed) { setError(failed); }
+    try {
+      await send('POST', `v1/nodes/${node.node}/${verb}`);
+      done();
+      close();
+    } catch (failed) {
+      setError(failed);
+    }
   };
-  return html`<${Dialog} title=${`${node.drained ? 'Undrain' : 'Drain'} n${node.node}?`} close=${close}><form onSubmit=${run}><${Problem} error=${error} />
-    <p>${node.drained ? 'It leads partitions again.' : DRAIN_EFFECT}</p>
-    <${Command}>ottla node ${verb} ${node.node}<//>
-    <menu><button type="button" onClick=${close}>Cancel</button><button class="main">${node.drained ? 'Undrain' : 'Drain'}</button></menu></form><//>`;
+  return html`<${Dialog} title=${`${node.drained ? 'Undrain' : 'Drain'} n${node.node}?`} close=${close}>
+    <form onSubmit=${run}>
+      <${Problem} error=${error} />
+      <p>${node.drained ? 'It leads partitions again.' : DRAIN_EFFECT}</p>
+      <${Command}>ottla node ${verb} ${node.node}<//>
+      <menu>
+        <button type="button" onClick=${close}>Cancel</button>
+        <button class="main">${node.drained ? 'Undrain' : 'Drain'}</button>
+      </menu>
+    </form>
+  <//>`;
 }
 
 const MODES = {
@@ -35,14 +49,42 @@ const MODES = {
 };
 
 function Balance({ balance, problems }) {
-  const blocked = problems.filter((each) => each.code === 'OTTLA-BALANCE-BLOCKED' && each.about !== balance.paused?.about);
+  const blocked = problems.filter(
+    (each) => each.code === 'OTTLA-BALANCE-BLOCKED' && each.about !== balance.paused?.about,
+  );
   return html`<h2>Automatic moves</h2>
-    <p class="soft"><code>auto.balance=${balance.mode}</code>: ${MODES[balance.mode]}${balance.mode === 'off' && html` To turn them on: <code>ottla config set auto.balance=balance</code>`}</p>
-    ${[balance.paused, ...blocked].filter(Boolean).map((each) => html`<p class="note" key=${each.about}>${each.text} <span class="soft">${each.hint}</span></p>`)}
-    ${balance.moves.length === 0 ? html`<p class="soft">No automatic move is running or planned.</p>`
-    : html`<table><thead><tr><th>Reason</th><th class="number">Moving</th><th class="number">Waiting</th></tr></thead>
-      <tbody>${balance.moves.map((each) => html`<tr class="row" key=${each.reason}><td>${each.reason} <span class="soft small">${each.text}</span></td>
-        <td class="number">${whole(each.moving)}</td><td class="number">${whole(each.waiting)}</td></tr>`)}</tbody></table>`}
+    <p class="soft">
+      <code>auto.balance=${balance.mode}</code>:
+      ${MODES[balance.mode]}${
+        balance.mode === 'off' && html` To turn them on: <code>ottla config set auto.balance=balance</code>`
+      }
+    </p>
+    ${[balance.paused, ...blocked]
+      .filter(Boolean)
+      .map((each) => html`<p class="note" key=${each.about}>${each.text} <span class="soft">${each.hint}</span></p>`)}
+    ${
+      balance.moves.length === 0
+        ? html`<p class="soft">No automatic move is running or planned.</p>`
+        : html`<table>
+            <thead>
+              <tr>
+                <th>Reason</th>
+                <th class="number">Moving</th>
+                <th class="number">Waiting</th>
+              </tr>
+            </thead>
+            <tbody>
+              ${balance.moves.map(
+                (each) =>
+                  html`<tr class="row" key=${each.reason}>
+                    <td>${each.reason} <span class="soft small">${each.text}</span></td>
+                    <td class="number">${whole(each.moving)}</td>
+                    <td class="number">${whole(each.waiting)}</td>
+                  </tr>`,
+              )}
+            </tbody>
+          </table>`
+    }
     ${balance.has_more && html`<p class="soft">More moves will be planned.</p>`}`;
 }
 
@@ -56,22 +98,68 @@ const percent = (value) => rateOf(value, (known) => (known === undefined ? '–'
 function isHot(row, all) {
   if (row.cpu_percent >= HOT_CPU_PERCENT) return true;
   const others = all.filter((each) => each !== row && each.bytes_in_per_s !== null);
-  return others.length > 0 && load(row) >= Math.max(HOT_BYTES_PER_S, HOT_RATIO * others.reduce((sum, each) => sum + load(each), 0) / others.length);
+  return (
+    others.length > 0 &&
+    load(row) >=
+      Math.max(HOT_BYTES_PER_S, (HOT_RATIO * others.reduce((sum, each) => sum + load(each), 0)) / others.length)
+  );
 }
 
 function Busiest({ report, withNode }) {
   const [keysOf, setKeysOf] = useState(null);
   const active = report.nodes.reduce((sum, each) => sum + each.active_partitions, 0);
   const totals = Object.fromEntries(report.nodes.map((each) => [each.node, load(each)]));
-  return html`<h2>Busiest partitions</h2>${report.partitions.length === 0 ? html`<p class="soft">${report.unanswered.length > 0 ? 'None is known.' : `No client has written or read in the last ${report.window_s} s.`}</p>`
-    : html`<${Paged} rows=${report.partitions} size=${10} noun="partitions">${(page) => html`<table class="words" aria-label="Busiest partitions">
-      <thead><tr><th>Partition</th>${withNode && html`<th class="small">Node</th>`}<th class="number small">Share of its node</th><th class="number small">Records in</th><th class="number">Bytes in</th><th class="number">Bytes out</th><td></td></tr></thead>
-      <tbody>${page.map((row) => html`<tr class="row" key=${`${row.node} ${row.topic} ${row.partition}`}><td><a href=${link('topics', row.topic, 'clients')}>${row.topic}-${row.partition}</a></td>
-        ${withNode && html`<td class="small"><a href=${link('nodes', row.node)}>n${row.node}</a></td>`}<td class="number small">${percent(100 * load(row) / totals[row.node] || 0)}</td>
-        <td class="number small">${countRate(row.records_in_per_s)}</td><td class="number">${rateOf(row.bytes_in_per_s)}</td><td class="number">${rateOf(row.bytes_out_per_s)}</td>
-        <td class="number"><${KeysButton} topic=${row.topic} partition=${row.partition} open=${() => setKeysOf(row)} /></td></tr>`)}</tbody></table>`}<//>`}
-    ${active > report.partitions.length && html`<p class="soft">${whole(active - report.partitions.length)} more partitions have traffic.</p>`}
-    ${keysOf && html`<${FrequentKeys} topic=${keysOf.topic} partition=${keysOf.partition} close=${() => setKeysOf(null)} />`}`;
+  return html`<h2>Busiest partitions</h2>
+    ${
+      report.partitions.length === 0
+        ? html`<p class="soft">
+            ${
+              report.unanswered.length > 0
+                ? 'None is known.'
+                : `No client has written or read in the last ${report.window_s} s.`
+            }
+          </p>`
+        : html`<${Paged} rows=${report.partitions} size=${10} noun="partitions">
+            ${(page) =>
+              html`<table class="words" aria-label="Busiest partitions">
+                <thead>
+                  <tr>
+                    <th>Partition</th>
+                    ${withNode && html`<th class="small">Node</th>`}
+                    <th class="number small">Share of its node</th>
+                    <th class="number small">Records in</th>
+                    <th class="number">Bytes in</th>
+                    <th class="number">Bytes out</th>
+                    <td></td>
+                  </tr>
+                </thead>
+                <tbody>
+                  ${page.map(
+                    (row) =>
+                      html`<tr class="row" key=${`${row.node} ${row.topic} ${row.partition}`}>
+                        <td><a href=${link('topics', row.topic, 'clients')}>${row.topic}-${row.partition}</a></td>
+                        ${withNode && html`<td class="small"><a href=${link('nodes', row.node)}>n${row.node}</a></td>`}
+                        <td class="number small">${percent((100 * load(row)) / totals[row.node] || 0)}</td>
+                        <td class="number small">${countRate(row.records_in_per_s)}</td>
+                        <td class="number">${rateOf(row.bytes_in_per_s)}</td>
+                        <td class="number">${rateOf(row.bytes_out_per_s)}</td>
+                        <td class="number">
+                          <${KeysButton} topic=${row.topic} partition=${row.partition} open=${() => setKeysOf(row)} />
+                        </td>
+                      </tr>`,
+                  )}
+                </tbody>
+              </table>`}
+          <//>`
+    }
+    ${
+      active > report.partitions.length &&
+      html`<p class="soft">${whole(active - report.partitions.length)} more partitions have traffic.</p>`
+    }
+    ${
+      keysOf &&
+      html`<${FrequentKeys} topic=${keysOf.topic} partition=${keysOf.partition} close=${() => setKeysOf(null)} />`
+    }`;
 }
 
 const UNKNOWN = { bytes_in_per_s: null, bytes_out_per_s: null, cpu_percent: null };
@@ -79,31 +167,115 @@ const UNKNOWN = { bytes_in_per_s: null, bytes_out_per_s: null, cpu_percent: null
 export function Nodes() {
   const traffic = usePoll('v1/nodes/all/traffic');
   const report = traffic.error ? null : traffic.data;
-  const trafficOf = (node) => report?.nodes.find((each) => each.node === node.node) ?? (report || traffic.error ? UNKNOWN : {});
+  const trafficOf = (node) =>
+    report?.nodes.find((each) => each.node === node.node) ?? (report || traffic.error ? UNKNOWN : {});
   const poll = usePoll('v1/cluster');
   const refusal = useRefusal('alter', 'cluster');
   const [changing, setChanging] = useState(null);
-  return html`<h1>Nodes</h1><${Loaded} of=${poll}>${({ nodes, unanswered, balance, problems }) => html`<table>
-    <thead><tr><th>Node</th><th>State</th><th class="small">Quorum</th><th class="number">CPU</th><th class="number small">Bytes in</th><th class="number small">Bytes out</th><th class="number small">Leaders</th><th class="number small">Replicas</th><th class="number small">Log size</th><th class="number">Free disk</th><th class="number small">Uptime</th><td></td></tr></thead>
-    <tbody>${nodes.map((node) => html`<tr class="row" key=${node.node}>
-      <td><a class="inline" href=${link('nodes', node.node)}>n${node.node}</a> ${report && isHot(trafficOf(node), report.nodes) && html`<strong class="hot warn">hot</strong> `}<span class="soft mono small">${node.address}</span>${node.rack && html` <span class="soft small">${node.rack}</span>`}${nodes.some((other) => other !== node && node.machine && other.machine === node.machine) && html` <span class="soft small">on ${node.machine}</span>`}</td>
-      <td class=${node.replaced_by ? 'soft' : node.state === 'ready' ? (node.drained || !node.settled ? 'warn' : 'good') : 'bad'}>${stateOf(node)}</td>
-      <td class="small">${node.leads_quorum ? 'leader' : node.voter ? 'voter' : 'observer'}${node.quorum_lag > 10 && html` <span class="warn">${whole(node.quorum_lag)} behind</span>`}</td>
-      <td class="number">${percent(trafficOf(node).cpu_percent)}</td><td class="number small">${rateOf(trafficOf(node).bytes_in_per_s)}</td><td class="number small">${rateOf(trafficOf(node).bytes_out_per_s)}</td>
-      <td class="number small">${whole(node.leads)}</td><td class="number small">${whole(node.holds)}</td>
-      <td class="number small">${bytes(node.log_bytes)}</td><td class="number">${bytes(node.free_bytes)}${node.disk_days_left != null && html`<span class="soft small"> for ${duration(node.disk_days_left * 86400)}</span>`}</td><td class="number small">${duration(node.uptime_s)}</td>
-      <td class="number"><${Action} refusal=${refusal} onClick=${() => setChanging(node)} aria-label=${`${node.drained ? 'Undrain' : 'Drain'} n${node.node}`}>${node.drained ? 'Undrain' : 'Drain'}<//></td></tr>`)}</tbody></table>
-    ${problems.filter((each) => ['OTTLA-NODE-OUTLIER', 'OTTLA-DISK-FILLING'].includes(each.code)).map((each) => html`<p class="note" key=${each.code + each.about}>${each.text} <span class="soft">${each.hint}</span></p>`)}
-    <p class="soft">To remove a node permanently: <code>ottla node decommission N</code></p>
-    ${changing && html`<${Drain} node=${changing} close=${() => setChanging(null)} done=${poll.refresh} />`}
-    ${unanswered.map((each) => html`<p class="note" key=${each.node}>The metrics of n${each.node} are missing: ${each.problem}</p>`)}
-    ${traffic.error && html`<p class="note">The rates of the nodes are unknown: ${traffic.error.message}</p>`}${report && html`<${Busiest} report=${report} withNode />`}
-    ${balance && html`<${Balance} balance=${balance} problems=${problems} />`}`}<//>`;
+  return html`<h1>Nodes</h1>
+    <${Loaded} of=${poll}>
+      ${({ nodes, unanswered, balance, problems }) =>
+        html`<table>
+            <thead>
+              <tr>
+                <th>Node</th>
+                <th>State</th>
+                <th class="small">Quorum</th>
+                <th class="number">CPU</th>
+                <th class="number small">Bytes in</th>
+                <th class="number small">Bytes out</th>
+                <th class="number small">Leaders</th>
+                <th class="number small">Replicas</th>
+                <th class="number small">Log size</th>
+                <th class="number">Free disk</th>
+                <th class="number small">Uptime</th>
+                <td></td>
+              </tr>
+            </thead>
+            <tbody>
+              ${nodes.map(
+                (node) =>
+                  html`<tr class="row" key=${node.node}>
+                    <td>
+                      <a class="inline" href=${link('nodes', node.node)}>n${node.node}</a>
+                      ${report && isHot(trafficOf(node), report.nodes) && html`<strong class="hot warn">hot</strong>`}
+                      <span class="soft mono small"> ${node.address} </span>
+                      ${node.rack && html`<span class="soft small">${node.rack}</span>`}
+                      ${
+                        nodes.some((other) => other !== node && node.machine && other.machine === node.machine) &&
+                        html`<span class="soft small">on ${node.machine}</span>`
+                      }
+                    </td>
+                    <td
+                      class=${
+                        node.replaced_by
+                          ? 'soft'
+                          : node.state === 'ready'
+                            ? node.drained || !node.settled
+                              ? 'warn'
+                              : 'good'
+                            : 'bad'
+                      }
+                    >
+                      ${stateOf(node)}
+                    </td>
+                    <td class="small">
+                      ${node.leads_quorum ? 'leader' : node.voter ? 'voter' : 'observer'}
+                      ${node.quorum_lag > 10 && html`<span class="warn">${whole(node.quorum_lag)} behind</span>`}
+                    </td>
+                    <td class="number">${percent(trafficOf(node).cpu_percent)}</td>
+                    <td class="number small">${rateOf(trafficOf(node).bytes_in_per_s)}</td>
+                    <td class="number small">${rateOf(trafficOf(node).bytes_out_per_s)}</td>
+                    <td class="number small">${whole(node.leads)}</td>
+                    <td class="number small">${whole(node.holds)}</td>
+                    <td class="number small">${bytes(node.log_bytes)}</td>
+                    <td class="number">
+                      ${bytes(node.free_bytes)}
+                      ${
+                        node.disk_days_left != null &&
+                        html`<span class="soft small">for ${duration(node.disk_days_left * 86400)}</span>`
+                      }
+                    </td>
+                    <td class="number small">${duration(node.uptime_s)}</td>
+                    <td class="number">
+                      <${Action}
+                        refusal=${refusal}
+                        onClick=${() => setChanging(node)}
+                        aria-label=${`${node.drained ? 'Undrain' : 'Drain'} n${node.node}`}
+                      >
+                        ${node.drained ? 'Undrain' : 'Drain'}
+                      <//>
+                    </td>
+                  </tr>`,
+              )}
+            </tbody>
+          </table>
+          ${problems
+            .filter((each) => ['OTTLA-NODE-OUTLIER', 'OTTLA-DISK-FILLING'].includes(each.code))
+            .map(
+              (each) =>
+                html`<p class="note" key=${each.code + each.about}>
+                  ${each.text} <span class="soft">${each.hint}</span>
+                </p>`,
+            )}
+          <p class="soft">To remove a node permanently: <code>ottla node decommission N</code></p>
+          ${changing && html`<${Drain} node=${changing} close=${() => setChanging(null)} done=${poll.refresh} />`}
+          ${unanswered.map(
+            (each) =>
+              html`<p class="note" key=${each.node}>The metrics of n${each.node} are missing: ${each.problem}</p>`,
+          )}
+          ${traffic.error && html`<p class="note">The rates of the nodes are unknown: ${traffic.error.message}</p>`}
+          ${report && html`<${Busiest} report=${report} withNode />`}
+          ${balance && html`<${Balance} balance=${balance} problems=${problems} />`}`}
+    <//>`;
 }
 
 export function Node({ name }) {
   const traffic = usePoll(`v1/nodes/${encodeURIComponent(name)}/traffic`);
-  return html`<h1>n${name}</h1><${Loaded} of=${traffic}>${(report) => html`<${Missing} what="rates" unanswered=${report.unanswered} />
-      <${Busiest} report=${report} />`}<//>
-    <h2>History</h2><${NodeHistory} node=${name} />`;
+  return html`<h1>n${name}</h1>
+    <${Loaded} of=${traffic}>
+      ${(report) => html`<${Missing} what="rates" unanswered=${report.unanswered} /> <${Busiest} report=${report} />`}
+    <//>
+    <h2>History</h2>
+    <${NodeHistory} node=${name} />`;
 }

@@ -31,21 +31,34 @@ export function usePoll(path, every = POLL_MS) {
           if (!cancelled) setState({ data, error: null, at: Date.now() });
         } catch (error) {
           if (!cancelled) setState((last) => ({ ...last, error }));
-          if (error.status === 401) { dispatchEvent(new Event('login')); return; }
+          if (error.status === 401) {
+            dispatchEvent(new Event('login'));
+            return;
+          }
         }
       }
-      if (!cancelled && every) timer = setTimeout(poll, Math.max(every, Math.min(PAUSE_MS_MAX, PAUSE_PER_RESPONSE_TIME * (Date.now() - began))));
+      if (!cancelled && every)
+        timer = setTimeout(
+          poll,
+          Math.max(every, Math.min(PAUSE_MS_MAX, PAUSE_PER_RESPONSE_TIME * (Date.now() - began))),
+        );
     };
     setState((last) => (last.path === path ? last : { data: null, error: null, at: 0, path }));
     refresh.current = poll;
     poll();
     document.addEventListener('visibilitychange', poll);
-    return () => { cancelled = true; clearTimeout(timer); document.removeEventListener('visibilitychange', poll); };
+    return () => {
+      cancelled = true;
+      clearTimeout(timer);
+      document.removeEventListener('visibilitychange', poll);
+    };
   }, [path, every]);
   return { ...state, refresh: () => refresh.current() };
 }
 
-const Turn = ({ previous, next }) => html`${previous && html`<button type="button" onClick=${previous}>Previous</button>`} ${next && html`<button type="button" onClick=${next}>Next</button>`}`;
+const Turn = ({ previous, next }) =>
+  html`${previous && html`<button type="button" onClick=${previous}>Previous</button>`}
+  ${next && html`<button type="button" onClick=${next}>Next</button>`}`;
 
 // As usePoll, for a list that the node returns in pages. The path has a query, and another one begins at the first page.
 // The result's buttons turn the pages, and footer(noun) has them after the total if there are several.
@@ -55,8 +68,12 @@ export function usePages(path, every = POLL_MS) {
   const poll = usePoll(after.length ? `${path}&after=${encodeURIComponent(after.at(-1))}` : path, every);
   const to = (cursors) => () => setTurned({ path, after: cursors });
   const next = poll.data?.next ?? null;
-  const buttons = html`<${Turn} previous=${after.length > 0 && to(after.slice(0, -1))} next=${next !== null && to([...after, next])} />`;
-  const footer = (noun) => (after.length > 0 || next !== null) && html`<p class="soft">${whole(poll.data.total)} ${noun} ${buttons}</p>`;
+  const buttons = html`<${Turn}
+    previous=${after.length > 0 && to(after.slice(0, -1))}
+    next=${next !== null && to([...after, next])}
+  />`;
+  const footer = (noun) =>
+    (after.length > 0 || next !== null) && html`<p class="soft">${whole(poll.data.total)} ${noun} ${buttons}</p>`;
   return { ...poll, buttons, footer };
 }
 
@@ -67,8 +84,16 @@ export function Paged({ rows, noun, size = PAGE_ROWS, children }) {
   const [wanted, setFirst] = useState(0);
   const first = wanted < rows.length ? wanted : 0;
   const end = Math.min(first + size, rows.length);
-  return html`${children(rows.slice(first, end))}${rows.length > size && html`<p class="soft">${whole(first + 1)} to ${whole(end)} of ${whole(rows.length)} ${noun}${' '}
-    <${Turn} previous=${first > 0 && (() => setFirst(first - size))} next=${end < rows.length && (() => setFirst(end))} /></p>`}`;
+  return html`${children(rows.slice(first, end))}${
+    rows.length > size &&
+    html`<p class="soft">
+      ${whole(first + 1)} to ${whole(end)} of ${whole(rows.length)} ${noun}${' '}
+      <${Turn}
+        previous=${first > 0 && (() => setFirst(first - size))}
+        next=${end < rows.length && (() => setFirst(end))}
+      />
+    </p>`
+  }`;
 }
 
 const PERMISSION_POLL_MS = 10000;
@@ -77,13 +102,17 @@ const PERMISSION_POLL_MS = 10000;
 // has responded. If this check fails, the request itself decides. A resource without a name stands for any of its type.
 export function useRefusal(operation, resource) {
   const any = resource !== 'cluster' && !resource.includes(':');
-  const { data, error } = usePoll(`v1/session?operation=${operation}&resource=${encodeURIComponent(resource)}${any ? '&any=true' : ''}`, PERMISSION_POLL_MS);
+  const { data, error } = usePoll(
+    `v1/session?operation=${operation}&resource=${encodeURIComponent(resource)}${any ? '&any=true' : ''}`,
+    PERMISSION_POLL_MS,
+  );
   if (data === null) return error ? '' : null;
   return data.mode !== 'on' || data.allowed ? '' : `You may not ${operation} ${any ? `any ${resource}` : resource}`;
 }
 
 // A button that is disabled while there is a refusal from useRefusal.
-export const Action = ({ refusal, children, disabled, ...rest }) => html`<button ...${rest} disabled=${disabled || refusal !== ''} title=${refusal || undefined}>${children}</button>`;
+export const Action = ({ refusal, children, disabled, ...rest }) =>
+  html`<button ...${rest} disabled=${disabled || refusal !== ''} title=${refusal || undefined}>${children}</button>`;
 
 export function Problem({ error }) {
   return error && html`<p class="note bad" role="alert">${error.message} <span class="soft">${error.hint}</span></p>`;
@@ -91,13 +120,21 @@ export function Problem({ error }) {
 
 // The part of a screen that depends on a response.
 export function Loaded({ of, children }) {
-  if (of.data === null) return of.error ? html`<${Problem} error=${of.error} />` : html`<p class="empty">Loading ...</p>`;
-  return html`<${Problem} error=${of.error} /><div class=${of.error ? 'stale' : ''}>${children(of.data)}</div>`;
+  if (of.data === null)
+    return of.error ? html`<${Problem} error=${of.error} />` : html`<p class="empty">Loading ...</p>`;
+  return html`<${Problem} error=${of.error} />
+    <div class=${of.error ? 'stale' : ''}>${children(of.data)}</div>`;
 }
 
 // A metric with its name, and optionally a chart of its points. Without the span, a new type of value would move the chart, and take its focus.
 export function Stat({ name, value, series, tone, show = whole, label = name, ...chart }) {
-  return html`<div><dt>${name}</dt><dd class=${tone || ''}><span>${value}</span>${series !== undefined && html`<${Chart} points=${series} label=${label} show=${show} ...${chart} />`}</dd></div>`;
+  return html`<div>
+    <dt>${name}</dt>
+    <dd class=${tone || ''}>
+      <span>${value} </span
+      >${series !== undefined && html`<${Chart} points=${series} label=${label} show=${show} ...${chart} />`}
+    </dd>
+  </div>`;
 }
 
 // A real dialog: Escape closes it, and the focus returns.
@@ -108,8 +145,15 @@ export function Dialog({ title, close, children }) {
     element.current.showModal();
     return () => before?.focus?.();
   }, []);
-  return html`<dialog ref=${element} aria-label=${title} onClose=${close} onClick=${(event) => event.target === element.current && close()}>
-    <h2>${title}</h2>${children}</dialog>`;
+  return html`<dialog
+    ref=${element}
+    aria-label=${title}
+    onClose=${close}
+    onClick=${(event) => event.target === element.current && close()}
+  >
+    <h2>${title}</h2>
+    ${children}
+  </dialog>`;
 }
 
 export const Command = ({ children }) => html`<p class="soft">Equivalent command: <code>${children}</code></p>`;
@@ -120,22 +164,46 @@ export const ClusterName = ({ id }) => html`<p>Cluster: <strong>${location.host}
 export function Confirm({ title, name, action, command, run, close, children, clusterId, ready = true }) {
   const [typed, setTyped] = useState('');
   const input = useRef(null);
-  useEffect(() => { input.current?.focus(); }, [ready]);
+  useEffect(() => {
+    input.current?.focus();
+  }, [ready]);
   const [error, setError] = useState(null);
   const submit = async (event) => {
     event.preventDefault();
-    try { await run(); close(); } catch (failed) { setError(failed); }
+    try {
+      await run();
+      close();
+    } catch (failed) {
+      setError(failed);
+    }
   };
-  return html`<${Dialog} title=${title} close=${close}><form onSubmit=${submit}>
-    <${ClusterName} id=${clusterId} />${children}<${Problem} error=${error} />
-    ${ready && html`<label>Type ${name} to confirm<input value=${typed} onInput=${(event) => setTyped(event.target.value)} autocomplete="off" ref=${input} /></label>`}
-    <${Command}>${command}<//>
-    <menu><button type="button" onClick=${close}>Cancel</button>
-    <button class="danger" disabled=${!ready || typed !== name}>${action}</button></menu></form><//>`;
+  return html`<${Dialog} title=${title} close=${close}>
+    <form onSubmit=${submit}>
+      <${ClusterName} id=${clusterId} />${children}<${Problem} error=${error} />
+      ${
+        ready &&
+        html`<label>
+          Type ${name} to confirm<input
+            value=${typed}
+            onInput=${(event) => setTyped(event.target.value)}
+            autocomplete="off"
+            ref=${input}
+          />
+        </label>`
+      }
+      <${Command}>${command}<//>
+      <menu>
+        <button type="button" onClick=${close}>Cancel</button>
+        <button class="danger" disabled=${!ready || typed !== name}>${action}</button>
+      </menu>
+    </form>
+  <//>`;
 }
 
 export const link = (...parts) => '#/' + parts.map(encodeURIComponent).join('/');
-export const go = (...parts) => { location.hash = link(...parts); };
+export const go = (...parts) => {
+  location.hash = link(...parts);
+};
 
 // A heading that sorts. The highest come first.
 export function Sort({ by, name, children, number, small }) {
@@ -143,5 +211,7 @@ export function Sort({ by, name, children, number, small }) {
   const sign = sort === `-${name}` ? ' ↓' : sort === name ? ' ↑' : '';
   const order = sort === `-${name}` ? 'descending' : sort === name ? 'ascending' : 'none';
   const next = sort === `-${name}` ? name : `-${name}`;
-  return html`<th class=${`${number ? 'number' : ''} ${small ? 'small' : ''}`} aria-sort=${order}><button onClick=${() => setSort(next)}>${children}${sign}</button></th>`;
+  return html`<th class=${`${number ? 'number' : ''} ${small ? 'small' : ''}`} aria-sort=${order}>
+    <button onClick=${() => setSort(next)}>${children}${sign}</button>
+  </th>`;
 }

@@ -4,8 +4,17 @@ import { get, send } from './api.js';
 import { Choice, Field, Form, SLOW_POLL_MS, shell } from './access_forms.js';
 
 const SINGLE = ['read', 'write', 'create', 'delete', 'alter', 'describe', 'alter-configs', 'describe-configs'];
-const BUNDLES = { produce: 'produce to topics', consume: 'consume topics, in groups', manage: 'manage topics and groups', team: 'do all work under a prefix, as a team' };
-const OPERATIONS = { ...BUNDLES, ...Object.fromEntries(SINGLE.map((each) => [each, `only ${each}`])), all: 'all operations on a resource' };
+const BUNDLES = {
+  produce: 'produce to topics',
+  consume: 'consume topics, in groups',
+  manage: 'manage topics and groups',
+  team: 'do all work under a prefix, as a team',
+};
+const OPERATIONS = {
+  ...BUNDLES,
+  ...Object.fromEntries(SINGLE.map((each) => [each, `only ${each}`])),
+  all: 'all operations on a resource',
+};
 const words = (text) => text.split(/\s+/).filter(Boolean);
 const person = (principal) => (principal === 'User:*' ? 'everybody' : principal.replace(/^User:/, ''));
 
@@ -28,28 +37,87 @@ function Grant({ first, close, done, warn }) {
   const [permission, setPermission] = useState('allow');
   const deny = permission === 'deny';
   const named = what === 'consume' || what === 'manage' ? words(groups) : [];
-  const command = ['ottla acl grant', shell(user || 'NAME'), what, ...words(resources).map(shell), ...named.map((each) => `-g ${shell(each)}`), deny ? '--deny' : ''].join(' ');
-  return html`<${Form} title="New permission" action=${deny ? 'Deny' : 'Grant'} close=${close} done=${done} command=${command}
-      run=${async () => warn((await send('POST', 'v1/acls', { user, operations: what, resources: words(resources), groups: named, deny })).warning)}>
+  const command = [
+    'ottla acl grant',
+    shell(user || 'NAME'),
+    what,
+    ...words(resources).map(shell),
+    ...named.map((each) => `-g ${shell(each)}`),
+    deny ? '--deny' : '',
+  ].join(' ');
+  return html`<${Form}
+    title="New permission"
+    action=${deny ? 'Deny' : 'Grant'}
+    close=${close}
+    done=${done}
+    command=${command}
+    run=${async () =>
+      warn(
+        (await send('POST', 'v1/acls', { user, operations: what, resources: words(resources), groups: named, deny }))
+          .warning,
+      )}
+  >
     <${Field} name="User (* is everybody)" value=${user} set=${setUser} required />
     <${Choice} name="Operations" value=${what} set=${setWhat} of=${OPERATIONS} />
-    ${what in BUNDLES ? html`<${Field} name=${what === 'team' ? 'Prefix, such as pay.*' : 'Topics (logs-* is every name that begins with logs-)'} value=${resources} set=${setResources} />
-        ${(what === 'consume' || what === 'manage') && html`<${Field} name="Groups" value=${groups} set=${setGroups} />`}`
-      : html`<${Field} name="Resource, such as topic:orders, group:billing or cluster" value=${resources} set=${setResources} required />`}
-    <${Choice} name="Permission" value=${permission} set=${setPermission} of=${{ allow: 'allow', deny: 'deny, overriding any allow' }} /><//>`;
+    ${
+      what in BUNDLES
+        ? html`<${Field}
+              name=${what === 'team' ? 'Prefix, such as pay.*' : 'Topics (logs-* is every name that begins with logs-)'}
+              value=${resources}
+              set=${setResources}
+            />
+            ${
+              (what === 'consume' || what === 'manage') &&
+              html`<${Field} name="Groups" value=${groups} set=${setGroups} />`
+            }`
+        : html`<${Field}
+            name="Resource, such as topic:orders, group:billing or cluster"
+            value=${resources}
+            set=${setResources}
+            required
+          />`
+    }
+    <${Choice}
+      name="Permission"
+      value=${permission}
+      set=${setPermission}
+      of=${{ allow: 'allow', deny: 'deny, overriding any allow' }}
+    />
+  <//>`;
 }
 
 function Remove({ row, close, done }) {
   const { principal, operations, resource, host, permission } = row;
   const deny = permission === 'deny';
   const params = new URLSearchParams({ user: principal, operations: operations.join(), resource, host, deny });
-  const command = ['ottla acl revoke', shell(person(principal) === 'everybody' ? '*' : person(principal)), operations.join(), shell(resource), host === '*' ? '' : `--host ${host}`, deny ? '--deny' : ''].filter(Boolean).join(' ');
-  return html`<${Form} title="Remove this permission?" action="Remove" danger close=${close} done=${done} command=${command} run=${() => send('DELETE', `v1/acls?${params}`)}>
-    <p>${person(principal)} ${deny ? 'may not' : 'may'} ${operations.join(', ')}: ${resource}</p><//>`;
+  const command = [
+    'ottla acl revoke',
+    shell(person(principal) === 'everybody' ? '*' : person(principal)),
+    operations.join(),
+    shell(resource),
+    host === '*' ? '' : `--host ${host}`,
+    deny ? '--deny' : '',
+  ]
+    .filter(Boolean)
+    .join(' ');
+  return html`<${Form}
+    title="Remove this permission?"
+    action="Remove"
+    danger
+    close=${close}
+    done=${done}
+    command=${command}
+    run=${() => send('DELETE', `v1/acls?${params}`)}
+  >
+    <p>${person(principal)} ${deny ? 'may not' : 'may'} ${operations.join(', ')}: ${resource}</p>
+  <//>`;
 }
 
 function reason({ allowed, entry }, user) {
-  if (entry) return `${person(entry.principal)} ${entry.permission === 'deny' ? 'may not' : 'may'} ${entry.operation}: ${entry.resource}.`;
+  if (entry)
+    return `${person(entry.principal)} ${
+      entry.permission === 'deny' ? 'may not' : 'may'
+    } ${entry.operation}: ${entry.resource}.`;
   return allowed ? `${user} is a super user.` : 'Nothing allows it.';
 }
 
@@ -57,20 +125,49 @@ function PermissionTest({ grant, refusal }) {
   const [check, setCheck] = useState({ user: '', operation: 'read', resource: '' });
   const [decision, setDecision] = useState(null);
   const [error, setError] = useState(null);
-  const change = (name) => (value) => { setCheck({ ...check, [name]: value }); setDecision(null); };
+  const change = (name) => (value) => {
+    setCheck({ ...check, [name]: value });
+    setDecision(null);
+  };
   const submit = async (event) => {
     event.preventDefault();
-    try { setDecision(await get(`v1/acls/test?${new URLSearchParams(check)}`)); setError(null); } catch (failed) { setError(failed); setDecision(null); }
+    try {
+      setDecision(await get(`v1/acls/test?${new URLSearchParams(check)}`));
+      setError(null);
+    } catch (failed) {
+      setError(failed);
+      setDecision(null);
+    }
   };
   return html`<form class="tools" onSubmit=${submit} aria-label="Test a permission">
       <${Field} name="Principal" value=${check.user} set=${change('user')} required />
-      <${Choice} name="Operation" value=${check.operation} set=${change('operation')} of=${Object.fromEntries(SINGLE.map((each) => [each, each]))} />
+      <${Choice}
+        name="Operation"
+        value=${check.operation}
+        set=${change('operation')}
+        of=${Object.fromEntries(SINGLE.map((each) => [each, each]))}
+      />
       <${Field} name="Resource" value=${check.resource} set=${change('resource')} placeholder="topic:orders" required />
-      <button>Test</button></form>
+      <button>Test</button>
+    </form>
     <${Problem} error=${error} />
-    <div role="status">${decision && html`<p class="note"><strong class=${decision.allowed ? 'good' : 'bad'}>${decision.allowed ? 'Yes.' : 'No.'}</strong> ${reason(decision, check.user)}
-      ${!decision.allowed && !decision.entry && html` <${Action} refusal=${refusal} onClick=${() => grant(check)}>Grant it<//>`}
-      <br /><code class="soft">ottla acl test ${shell(check.user)} ${check.operation} ${shell(check.resource)}</code></p>`}</div>`;
+    <div role="status">
+      ${
+        decision &&
+        html`<p class="note">
+          <strong class=${decision.allowed ? 'good' : 'bad'}>${decision.allowed ? 'Yes.' : 'No.'}</strong>
+          ${reason(decision, check.user)}
+          ${
+            !decision.allowed &&
+            !decision.entry &&
+            html`<${Action} refusal=${refusal} onClick=${() => grant(check)}>Grant it<//>`
+          }
+          <br /><code class="soft">
+            ottla acl test ${shell(check.user)} ${check.operation} ${shell(check.resource)}
+          </code>
+        </p>`
+      }
+    </div>`;
 }
 
 export function Permissions({ query, setQuery, refusal }) {
@@ -81,15 +178,61 @@ export function Permissions({ query, setQuery, refusal }) {
   const close = () => setDialog(null);
   return html`<${PermissionTest} refusal=${refusal} grant=${(first) => setDialog({ first })} />
     ${warning && html`<p class="note" role="status">Warning: ${warning}</p>`}
-    <div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => setQuery({ match: event.target.value })} /></label>
-      <${Action} refusal=${refusal} class="main" onClick=${() => setDialog({ first: {} })}>New permission<//></div>
-    <${Loaded} of=${poll}>${({ acls, total }) => total === 0
-      ? html`<p class="empty">${match ? 'No permission matches.' : 'No permissions yet. In mode on, only super users may do anything.'}</p>`
-      : html`<table class="words"><thead><tr><th>User</th><th>Operations</th><th>Resource</th><th class="small">Host</th><td></td></tr></thead><tbody>${groupAcls(acls).map((row) => html`<tr class="row" key=${row.key}>
-          <td>${person(row.principal)}</td><td>${row.permission === 'deny' && html`<span class="bad">not </span>`}${row.operations.join(', ')}</td><td>${row.resource}</td>
-          <td class="soft small">${row.host === '*' ? 'any address' : row.host}</td>
-          <td class="number"><${Action} refusal=${refusal} class="danger" onClick=${() => setDialog({ row })} aria-label=${`Remove ${person(row.principal)}: ${row.operations.join(', ')} ${row.resource}`}>Remove<//></td></tr>`)}</tbody></table>
-        ${poll.footer('entries')}`}<//>
+    <div class="tools">
+      <label class="wide">
+        Filter<input
+          id="filter"
+          type="search"
+          value=${match}
+          onInput=${(event) => setQuery({ match: event.target.value })}
+        />
+      </label>
+      <${Action} refusal=${refusal} class="main" onClick=${() => setDialog({ first: {} })}>New permission<//>
+    </div>
+    <${Loaded} of=${poll}>
+      ${({ acls, total }) =>
+        total === 0
+          ? html`<p class="empty">
+              ${match ? 'No permission matches.' : 'No permissions yet. In mode on, only super users may do anything.'}
+            </p>`
+          : html`<table class="words">
+                <thead>
+                  <tr>
+                    <th>User</th>
+                    <th>Operations</th>
+                    <th>Resource</th>
+                    <th class="small">Host</th>
+                    <td></td>
+                  </tr>
+                </thead>
+                <tbody>
+                  ${groupAcls(acls).map(
+                    (row) =>
+                      html`<tr class="row" key=${row.key}>
+                        <td>${person(row.principal)}</td>
+                        <td>
+                          ${
+                            row.permission === 'deny' && html`<span class="bad">not</span>${' '}`
+                          }${row.operations.join(', ')}
+                        </td>
+                        <td>${row.resource}</td>
+                        <td class="soft small">${row.host === '*' ? 'any address' : row.host}</td>
+                        <td class="number">
+                          <${Action}
+                            refusal=${refusal}
+                            class="danger"
+                            onClick=${() => setDialog({ row })}
+                            aria-label=${`Remove ${person(row.principal)}: ${row.operations.join(', ')} ${row.resource}`}
+                          >
+                            Remove
+                          <//>
+                        </td>
+                      </tr>`,
+                  )}
+                </tbody>
+              </table>
+              ${poll.footer('entries')}`}
+    <//>
     ${dialog?.first && html`<${Grant} first=${dialog.first} close=${close} done=${poll.refresh} warn=${setWarning} />`}
     ${dialog?.row && html`<${Remove} row=${dialog.row} close=${close} done=${poll.refresh} />`}`;
 }

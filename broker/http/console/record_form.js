@@ -11,7 +11,14 @@ const PLAIN = 'plain';
 const AUTOMATIC = 'automatic';
 const choiceOf = (schema) => JSON.stringify({ schema_id: schema.id, message: schema.message });
 
-const isJson = (text) => { try { JSON.parse(text); return true; } catch { return false; } };
+const isJson = (text) => {
+  try {
+    JSON.parse(text);
+    return true;
+  } catch {
+    return false;
+  }
+};
 const base64 = (text) => btoa(Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join(''));
 
 // The text of a key or value can be edited only if it is what is stored, or what its schema has decoded.
@@ -28,17 +35,24 @@ const withLineBreaksOf = (original, edited) => (hasOnlyCrlf(original) ? edited.r
 
 // The state of the key or of the value. `format` is that of the topic, and `stored` the bytes of the record `from`.
 function usePart(name, format, from, stored) {
-  const original = from ? shown(from[name]) ?? '' : '';
+  const original = from ? (shown(from[name]) ?? '') : '';
   const first = name === 'value' ? pretty(original) : original;
   const label = from?.[`${name}_schema`];
   const inHeader = Boolean(label?.guid);
   const own = label && !label.error ? label : null;
-  const schemas = [...new Map([...format.schemas, ...(own ? [own] : [])].map((each) => [choiceOf(each), each])).values()];
+  const schemas = [
+    ...new Map([...format.schemas, ...(own ? [own] : [])].map((each) => [choiceOf(each), each])).values(),
+  ];
   const [text, setText] = useState(first);
   const [chosen, setChoice] = useState(null);
   const isReadOnly = Boolean(stored) && (inHeader || (!own && !isStoredAsText(from[name], stored[name])));
   const asStored = own ? choiceOf(own) : PLAIN;
-  const ofTopic = !format.encoded && (format.has_plain || !schemas.length) ? PLAIN : schemas.length === 1 ? choiceOf(schemas[0]) : AUTOMATIC;
+  const ofTopic =
+    !format.encoded && (format.has_plain || !schemas.length)
+      ? PLAIN
+      : schemas.length === 1
+        ? choiceOf(schemas[0])
+        : AUTOMATIC;
   // A value that lacks the topic's schema is corrected. An unchanged key must keep its bytes to stay the same key.
   const keepsFormat = own || isReadOnly || (from && text === first && (name === 'key' || !from.value));
   const choice = chosen ?? (keepsFormat ? asStored : ofTopic);
@@ -53,23 +67,69 @@ function usePart(name, format, from, stored) {
     if (choice !== PLAIN) {
       // The node puts data of the type JSON on one line, and a JSON Schema stores its text.
       const asJson = name === 'value' && data.includes('\n') && isJson(data);
-      const head = JSON.stringify({ type: asJson ? 'JSON' : 'STRING', ...(choice === AUTOMATIC ? {} : JSON.parse(choice)) });
+      const head = JSON.stringify({
+        type: asJson ? 'JSON' : 'STRING',
+        ...(choice === AUTOMATIC ? {} : JSON.parse(choice)),
+      });
       return `${head.slice(0, -1)},"data":${asJson ? data : JSON.stringify(data)}}`;
     }
     if (hasChoice) return JSON.stringify({ type: 'BINARY', data: base64(data) });
-    return name === 'value' && isJson(data) ? `{"type":"JSON","data":${data}}` : JSON.stringify({ type: 'STRING', data });
+    return name === 'value' && isJson(data)
+      ? `{"type":"JSON","data":${data}}`
+      : JSON.stringify({ type: 'STRING', data });
   };
-  return { name, format, original, text, setText, schemas, choice, setChoice, hasChoice, isReadOnly, inHeader, isUnchanged, body };
+  return {
+    name,
+    format,
+    original,
+    text,
+    setText,
+    schemas,
+    choice,
+    setChoice,
+    hasChoice,
+    isReadOnly,
+    inHeader,
+    isUnchanged,
+    body,
+  };
 }
 
-function Format({ part: { name, format, original, text, schemas, choice, setChoice, hasChoice, isReadOnly, inHeader } }) {
-  if (isReadOnly) return html`<p class="soft">${inHeader ? `The schema of the ${name} is named in a header` : `The ${name} is binary`}, so ${inHeader ? `the ${name}` : 'it'} is sent unchanged.</p>`;
-  return html`${hasChoice && html`<label>Schema of the ${name}<select value=${choice} onChange=${(event) => setChoice(event.target.value)} style=${{ width: '100%', minWidth: 0 }}>
-      ${schemas.length !== 1 && html`<option value=${AUTOMATIC}>the one that it fits</option>`}
-      ${schemas.map((each) => html`<option key=${choiceOf(each)} value=${choiceOf(each)}>${schemaName(each)}</option>`)}
-      <option value=${PLAIN}>none: store the text as it is</option></select></label>`}
-    ${choice === PLAIN && format.encoded && text !== '' && html`<p class="warn">The ${name}s of this topic have a schema. Consumers that expect it cannot read this one.</p>`}
-    ${choice === PLAIN && losesLineBreaks(original) && html`<p class="soft">If you edit the ${name}, all its line breaks become LF, including CR and CRLF.</p>`}`;
+function Format({
+  part: { name, format, original, text, schemas, choice, setChoice, hasChoice, isReadOnly, inHeader },
+}) {
+  if (isReadOnly)
+    return html`<p class="soft">
+      ${inHeader ? `The schema of the ${name} is named in a header` : `The ${name} is binary`}, so
+      ${inHeader ? `the ${name}` : 'it'} is sent unchanged.
+    </p>`;
+  return html`${
+    hasChoice &&
+    html`<label>
+      Schema of the ${name}<select
+        value=${choice}
+        onChange=${(event) => setChoice(event.target.value)}
+        style=${{ width: '100%', minWidth: 0 }}
+      >
+        ${schemas.length !== 1 && html`<option value=${AUTOMATIC}>the one that it fits</option>`}
+        ${schemas.map(
+          (each) => html`<option key=${choiceOf(each)} value=${choiceOf(each)}>${schemaName(each)}</option>`,
+        )}
+        <option value=${PLAIN}>none: store the text as it is</option>
+      </select>
+    </label>`
+  }
+  ${
+    choice === PLAIN &&
+    format.encoded &&
+    text !== '' &&
+    html`<p class="warn">The ${name}s of this topic have a schema. Consumers that expect it cannot read this one.</p>`
+  }
+  ${
+    choice === PLAIN &&
+    losesLineBreaks(original) &&
+    html`<p class="soft">If you edit the ${name}, all its line breaks become LF, including CR and CRLF.</p>`
+  }`;
 }
 
 // With `from`, the headers and whatever is not edited are sent byte for byte as they are stored.
@@ -79,7 +139,9 @@ export function Produce({ topic, partitions, formats, from, close, done }) {
   const [error, setError] = useState(null);
   const [sent, setSent] = useState(null);
   const [stored, setStored] = useState(null);
-  useEffect(() => { if (from) readAgain(from, 'BINARY').then(setStored).catch(setError); }, [from]);
+  useEffect(() => {
+    if (from) readAgain(from, 'BINARY').then(setStored).catch(setError);
+  }, [from]);
   const [key, value] = PARTS.map((name) => usePart(name, formats?.[name] ?? NO_SCHEMA, from, stored));
   const isLoading = Boolean(from) && !stored;
   // Producers hash keys in different ways, so only the original's partition keeps the order of its key.
@@ -92,27 +154,73 @@ export function Produce({ topic, partitions, formats, from, close, done }) {
     fields.push(target === '' ? '"partitioner":"sampled"' : `"partition_id":${target}`);
     setSent(null);
     try {
-      const response = await (await request(`v1/topics/${encodeURIComponent(topic)}/records`, { method: 'POST', body: `{${fields.join(',')}}` })).text();
+      const response = await (
+        await request(`v1/topics/${encodeURIComponent(topic)}/records`, {
+          method: 'POST',
+          body: `{${fields.join(',')}}`,
+        })
+      ).text();
       setSent({ ...JSON.parse(response)[0], offset: /"offset":(\d+)/.exec(response)[1] });
       setError(null);
       done();
-    } catch (failed) { setError(failed.code === 'OTTLA-UNENCODABLE-RECORD' ? { message: `Nothing was sent: ${failed.message}` } : failed); }
+    } catch (failed) {
+      setError(
+        failed.code === 'OTTLA-UNENCODABLE-RECORD' ? { message: `Nothing was sent: ${failed.message}` } : failed,
+      );
+    }
   };
   const isPlain = value.choice === PLAIN;
   return html`<${Dialog} title=${`Produce to ${topic}`} close=${close}>
-    <form onSubmit=${submit} onKeyDown=${(event) => event.key === 'Enter' && (event.ctrlKey || event.metaKey) && submit(event)}>
-    <${Problem} error=${error} />
-    <label>Key (empty: none)<${/[\r\n]/.test(key.original) ? 'textarea' : 'input'} value=${key.text} readOnly=${isLoading || key.isReadOnly} onInput=${(event) => key.setText(event.target.value)} autocomplete="off" /></label>
-    <${Format} part=${key} />
-    <label>Value (${!isPlain || isJson(value.text) ? 'JSON' : 'text'})<textarea value=${value.text} readOnly=${isLoading || value.isReadOnly} onInput=${(event) => value.setText(event.target.value)} spellcheck=${false} /></label>
-    <${Format} part=${value} />
-    ${value.text.trim() === 'null' && !value.isUnchanged && html`<p class="soft">null is sent as a tombstone, which deletes its key in a compacted topic.</p>`}
-    ${value.isUnchanged && !stored.value && html`<p class="soft">Without a value, a tombstone is sent again.</p>`}
-    ${stored?.headers.length > 0 && html`<p class="soft">The headers are sent unchanged.</p>`}
-    <label>Partition<select value=${partition} onChange=${(event) => setPartition(event.target.value)}><option value="">${key.isUnchanged ? `${from.partition}, as the original` : 'by key'}</option>
-      ${Array.from({ length: partitions }, (_, number) => html`<option key=${number} value=${number}>${number}</option>`)}</select></label>
-    ${sent && html`<p class="good" role="status">Sent: partition ${sent.partition}, offset ${sent.offset}</p>`}
-    ${sent?.warning && html`<p class="warn">${sent.warning}</p>`}
-    <${Command}>echo '...' | ottla produce ${topic}${target !== '' ? ` -p ${target}` : sent?.warning?.includes('CRC-32') ? ' --partitioner crc32' : ''}${!value.hasChoice ? '' : isPlain ? ' --raw' : ' --schema'}<//>
-    <menu><button type="button" onClick=${close}>Close</button><button class="main" disabled=${isLoading}>Send</button></menu></form><//>`;
+    <form
+      onSubmit=${submit}
+      onKeyDown=${(event) => event.key === 'Enter' && (event.ctrlKey || event.metaKey) && submit(event)}
+    >
+      <${Problem} error=${error} />
+      <label>
+        Key (empty: none)<${/[\r\n]/.test(key.original) ? 'textarea' : 'input'}
+          value=${key.text}
+          readOnly=${isLoading || key.isReadOnly}
+          onInput=${(event) => key.setText(event.target.value)}
+          autocomplete="off"
+        />
+      </label>
+      <${Format} part=${key} />
+      <label>
+        Value (${!isPlain || isJson(value.text) ? 'JSON' : 'text'})<textarea
+          value=${value.text}
+          readonly=${isLoading || value.isReadOnly}
+          onInput=${(event) => value.setText(event.target.value)}
+          spellcheck=${false}
+        />
+      </label>
+      <${Format} part=${value} />
+      ${
+        value.text.trim() === 'null' &&
+        !value.isUnchanged &&
+        html`<p class="soft">null is sent as a tombstone, which deletes its key in a compacted topic.</p>`
+      }
+      ${value.isUnchanged && !stored.value && html`<p class="soft">Without a value, a tombstone is sent again.</p>`}
+      ${stored?.headers.length > 0 && html`<p class="soft">The headers are sent unchanged.</p>`}
+      <label>
+        Partition<select value=${partition} onChange=${(event) => setPartition(event.target.value)}>
+          <option value="">${key.isUnchanged ? `${from.partition}, as the original` : 'by key'}</option>
+          ${Array.from(
+            { length: partitions },
+            (_, number) => html`<option key=${number} value=${number}>${number}</option>`,
+          )}
+        </select>
+      </label>
+      ${sent && html`<p class="good" role="status">Sent: partition ${sent.partition}, offset ${sent.offset}</p>`}
+      ${sent?.warning && html`<p class="warn">${sent.warning}</p>`}
+      <${Command}>
+        echo '...' | ottla produce
+        ${topic}${
+          target !== '' ? ` -p ${target}` : sent?.warning?.includes('CRC-32') ? ' --partitioner crc32' : ''
+        }${!value.hasChoice ? '' : isPlain ? ' --raw' : ' --schema'}
+      <//>
+      <menu>
+        <button type="button" onClick=${close}>Close</button> <button class="main" disabled=${isLoading}>Send</button>
+      </menu>
+    </form>
+  <//>`;
 }

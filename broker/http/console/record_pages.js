@@ -9,7 +9,9 @@ const CURSOR_MAX = 7500;
 const NAMED_MAX = 20;
 
 export const recordsPath = (topic, from, partition, more = `&cut=${CUT}`, type = 'STRING') =>
-  `v1/topics/${encodeURIComponent(topic)}/records?type=${type}&from=${encodeURIComponent(from)}${partition === '' ? '' : `&partition=${partition}`}${more}`;
+  `v1/topics/${encodeURIComponent(topic)}/records?type=${type}&from=${encodeURIComponent(from)}${
+    partition === '' ? '' : `&partition=${partition}`
+  }${more}`;
 
 const read = async (path, signal) => exactOffsets(await (await request(path, { signal })).text());
 
@@ -29,11 +31,19 @@ export function useRecordPages(topic, start, partition, limit, refreshes) {
   const running = useRef(null);
   const load = async (cursor) => {
     running.current?.abort();
-    const mine = running.current = new AbortController();
+    const mine = new AbortController();
+    running.current = mine;
     setBusy(true);
     try {
-      const found = await read(recordsPath(topic, start, partition, `&cut=${CUT}&limit=${limit}&page=${cursor ?? 'first'}`), mine.signal);
-      setPage((last) => (cursor ? { ...found, records: [...last.records, ...found.records], gaps: [...last.gaps, ...found.gaps] } : found));
+      const found = await read(
+        recordsPath(topic, start, partition, `&cut=${CUT}&limit=${limit}&page=${cursor ?? 'first'}`),
+        mine.signal,
+      );
+      setPage((last) =>
+        cursor
+          ? { ...found, records: [...last.records, ...found.records], gaps: [...last.gaps, ...found.gaps] }
+          : found,
+      );
       setError(null);
     } catch (failed) {
       if (mine.signal.aborted) return;
@@ -42,21 +52,42 @@ export function useRecordPages(topic, start, partition, limit, refreshes) {
     }
     setBusy(false);
   };
-  useEffect(() => { load(null); return () => running.current.abort(); }, [topic, start, partition, limit, refreshes]);
+  useEffect(() => {
+    load(null);
+    return () => running.current.abort();
+  }, [topic, start, partition, limit, refreshes]);
   return { page, setPage, error, setError, busy, more: () => load(page.next) };
 }
 
-const named = (partitions) => `${partitions.length === 1 ? 'partition' : 'partitions'} ${partitions.slice(0, NAMED_MAX).join(', ')}${partitions.length > NAMED_MAX ? ` and ${partitions.length - NAMED_MAX} more` : ''}`;
+const named = (partitions) =>
+  `${partitions.length === 1 ? 'partition' : 'partitions'} ${partitions.slice(0, NAMED_MAX).join(', ')}${
+    partitions.length > NAMED_MAX ? ` and ${partitions.length - NAMED_MAX} more` : ''
+  }`;
 
 // What the pages lack.
 export function Missing({ page }) {
   const deleted = page.gaps.reduce((sum, gap) => sum + gap.to - gap.from, 0);
-  return html`${page.unavailable.length > 0 && html`<p class="note bad wrap" role="alert">The records of ${named(page.unavailable.map((each) => each.partition))} are missing: ${page.unavailable[0].problem}</p>`}
-    ${deleted > 0 && html`<p class="note wrap">${counted(deleted, 'offset')} of ${named([...new Set(page.gaps.map((gap) => gap.partition))])} had already been deleted.</p>`}`;
+  return html`${
+    page.unavailable.length > 0 &&
+    html`<p class="note bad wrap" role="alert">
+      The records of ${named(page.unavailable.map((each) => each.partition))} are missing:
+      ${page.unavailable[0].problem}
+    </p>`
+  }
+  ${
+    deleted > 0 &&
+    html`<p class="note wrap">
+      ${counted(deleted, 'offset')} of ${named([...new Set(page.gaps.map((gap) => gap.partition))])} had already been
+      deleted.
+    </p>`
+  }`;
 }
 
 export function NextPage({ pages: { page, busy, more }, newestFirst }) {
   if (!page.next) return null;
-  if (page.next.length > CURSOR_MAX) return 'There are more. This topic has too many partitions for further pages: choose one partition.';
-  return html`<button type="button" disabled=${busy} onClick=${more}>${newestFirst ? 'Show older records' : 'Show later records'}</button>`;
+  if (page.next.length > CURSOR_MAX)
+    return 'There are more. This topic has too many partitions for further pages: choose one partition.';
+  return html`<button type="button" disabled=${busy} onClick=${more}>
+    ${newestFirst ? 'Show older records' : 'Show later records'}
+  </button>`;
 }

@@ -10,11 +10,19 @@ function When({ ms }) {
   if (Number.isNaN(new Date(ms).getTime())) return ms;
   const [, year, day] = /^(.*-)(\d+-\d+)$/.exec(date(ms));
   const [seconds, fraction] = time(ms).split(/(?=\.\d+$)/);
-  return html`<span class=${date(Date.now()).startsWith(year) ? 'small' : ''}>${year}</span>${day} ${seconds}<span class="small">${fraction}</span>`;
+  return html`<span class=${date(Date.now()).startsWith(year) ? 'small' : ''}>${year}</span>${day} ${seconds}<span
+      class="small"
+    >
+      ${fraction}
+    </span>`;
 }
 
 // A key or value that the topic's consumers cannot decode must not look like the others.
-const Fault = ({ schema }) => (schema === null || schema?.error) && html`<span class=${schema?.guid ? 'soft' : 'bad'}>${schema?.guid ? 'schema in a header' : schema ? 'undecodable' : 'no schema'}</span>${' '}`;
+const Fault = ({ schema }) =>
+  (schema === null || schema?.error) &&
+  html`<span class=${schema?.guid ? 'soft' : 'bad'}>
+      ${schema?.guid ? 'schema in a header' : schema ? 'undecodable' : 'no schema'} </span
+    >${' '}`;
 
 export function RecordRows({ records, selected, open }) {
   const table = useRef(null);
@@ -28,7 +36,10 @@ export function RecordRows({ records, selected, open }) {
     };
     addEventListener('scroll', measure, { passive: true });
     addEventListener('resize', measure);
-    return () => { removeEventListener('scroll', measure); removeEventListener('resize', measure); };
+    return () => {
+      removeEventListener('scroll', measure);
+      removeEventListener('resize', measure);
+    };
   }, []);
   useEffect(() => {
     if (selected < 0) return;
@@ -38,11 +49,50 @@ export function RecordRows({ records, selected, open }) {
   const begin = Math.min(first, Math.max(0, records.length - BEYOND));
   const end = Math.min(records.length, begin + Math.ceil(innerHeight / row.current) + 2 * BEYOND);
   const hasSchemas = records.some((record) => record.value_schema?.id);
-  const gap = (count) => count > 0 && html`<tr aria-hidden="true" key=${`gap ${count === begin}`}><td colspan=${hasSchemas ? 6 : 5} style=${{ height: `${count * row.current}px` }}></td></tr>`;
-  return html`<table class="records" ref=${table} aria-rowcount=${records.length + 1}><thead><tr><th>Time</th><th class="number small">Partition</th><th class="number small">Offset</th>${hasSchemas && html`<th class="small">Schema</th>`}<th>Key</th><th>Value</th></tr></thead>
-    <tbody>${gap(begin)}${records.slice(begin, end).map((record, at) => html`<tr class="row" key=${`${record.partition}-${record.offset}`} aria-rowindex=${begin + at + 2} aria-selected=${begin + at === selected}>
-      <td class="mono"><button class="plain" onClick=${() => open(record)} title=${new Date(record.timestamp).toJSON()}><${When} ms=${record.timestamp} /></button></td>
-      <td class="number small">${record.partition}</td><td class="number small">${record.offset}</td>
-      ${hasSchemas && html`<td class="small soft mono" title=${record.value_schema?.id && schemaName(record.value_schema)}>${record.value_schema?.id && `id ${record.value_schema.id}`}</td>`}
-      <td class="mono key"><${Fault} schema=${record.key_schema} />${(shown(record.key) ?? '–').slice(0, 40)}</td><td class="data"><${Fault} schema=${record.value_schema} />${(shown(record.value) ?? 'tombstone').slice(0, 300)}</td></tr>`)}${gap(records.length - end)}</tbody></table>`;
+  const gap = (count) =>
+    count > 0 &&
+    html`<tr aria-hidden="true" key=${`gap ${count === begin}`}>
+      <td colspan=${hasSchemas ? 6 : 5} style=${{ height: `${count * row.current}px` }}></td>
+    </tr>`;
+  return html`<table class="records" ref=${table} aria-rowcount=${records.length + 1}>
+    <thead>
+      <tr>
+        <th>Time</th>
+        <th class="number small">Partition</th>
+        <th class="number small">Offset</th>
+        ${hasSchemas && html`<th class="small">Schema</th>`}
+        <th>Key</th>
+        <th>Value</th>
+      </tr>
+    </thead>
+    <tbody>
+      ${gap(begin)}${records.slice(begin, end).map(
+        (record, at) =>
+          html`<tr
+            class="row"
+            key=${`${record.partition}-${record.offset}`}
+            aria-rowindex=${begin + at + 2}
+            aria-selected=${begin + at === selected}
+          >
+            <td class="mono">
+              <button class="plain" onClick=${() => open(record)} title=${new Date(record.timestamp).toJSON()}>
+                <${When} ms=${record.timestamp} />
+              </button>
+            </td>
+            <td class="number small">${record.partition}</td>
+            <td class="number small">${record.offset}</td>
+            ${
+              hasSchemas &&
+              html`<td class="small soft mono" title=${record.value_schema?.id && schemaName(record.value_schema)}>
+                ${record.value_schema?.id && `id ${record.value_schema.id}`}
+              </td>`
+            }
+            <td class="mono key"><${Fault} schema=${record.key_schema} />${(shown(record.key) ?? '–').slice(0, 40)}</td>
+            <td class="data">
+              <${Fault} schema=${record.value_schema} />${(shown(record.value) ?? 'tombstone').slice(0, 300)}
+            </td>
+          </tr>`,
+      )}${gap(records.length - end)}
+    </tbody>
+  </table>`;
 }

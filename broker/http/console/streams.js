@@ -12,37 +12,149 @@ lines = app.stream("lines", value=str)
 lines.flat_map(str.split).key_by(str.lower, key=str).count("counts").map(str).to("word-counts")`;
 
 function Begin() {
-  return html`<div class="empty"><p>No streams applications yet. They process the records of topics with Python functions. Save this as <code>words.py</code>:</p>
-    <pre>${SAMPLE}</pre><p>Then write a line into its topic, and start it:</p><pre>${"echo 'To be or not to be' | ottla produce lines\nottla streams run words.py"}</pre></div>`;
+  return html`<div class="empty">
+    <p>
+      No streams applications yet. They process the records of topics with Python functions. Save this as
+      <code>words.py</code>:
+    </p>
+    <pre>${SAMPLE}</pre>
+    <p>Then write a line into its topic, and start it:</p>
+    <pre>${"echo 'To be or not to be' | ottla produce lines\nottla streams run words.py"}</pre>
+  </div>`;
 }
 
 export function Applications({ query, setQuery }) {
   const { match = '', sort = 'application' } = query;
   const poll = usePages(`v1/streams?limit=200&match=${encodeURIComponent(match)}&sort=${encodeURIComponent(sort)}`);
   const by = [sort, (name) => setQuery({ ...query, sort: name })];
-  return html`<h1>Streams</h1><${Loaded} of=${poll}>${({ applications, total }) => total === 0 && !match ? html`<${Begin} />` : html`
-    <div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => setQuery({ ...query, match: event.target.value })} /></label></div>
-    ${total === 0 ? html`<p class="empty">No application matches.</p>` : html`<table>
-      <thead><tr><${Sort} by=${by} name="application">Application<//><${Sort} by=${by} name="state">State<//><${Sort} by=${by} name="workers" number>Workers<//><th class="number small">Tasks</th><${Sort} by=${by} name="lag" number>Lag<//><th class="number small">Dead letters</th></tr></thead>
-      <tbody>${applications.map((row) => html`<tr class="row" key=${row.application}><td><a href=${link('streams', row.application)}>${row.application}</a></td>
-        <td class=${TONES[row.state]}>${row.state}</td><td class="number">${whole(row.workers)}</td><td class="number small">${whole(row.tasks)}</td><td class="number">${whole(row.lag)}</td>
-        <td class=${`number small ${row.dead_letters ? 'warn' : ''}`}>${whole(row.dead_letters)}</td></tr>`)}</tbody></table>${poll.footer('applications')}`}`}<//>`;
+  return html`<h1>Streams</h1>
+    <${Loaded} of=${poll}>
+      ${({ applications, total }) =>
+        total === 0 && !match
+          ? html`<${Begin} />`
+          : html` <div class="tools">
+                <label class="wide">
+                  Filter<input
+                    id="filter"
+                    type="search"
+                    value=${match}
+                    onInput=${(event) => setQuery({ ...query, match: event.target.value })}
+                  />
+                </label>
+              </div>
+              ${
+                total === 0
+                  ? html`<p class="empty">No application matches.</p>`
+                  : html`<table>
+                        <thead>
+                          <tr>
+                            <${Sort} by=${by} name="application">Application <//>
+                            <${Sort} by=${by} name="state">State <//>
+                            <${Sort} by=${by} name="workers" number>Workers<//>
+                            <th class="number small">Tasks</th>
+                            <${Sort} by=${by} name="lag" number>Lag<//>
+                            <th class="number small">Dead letters</th>
+                          </tr>
+                        </thead>
+                        <tbody>
+                          ${applications.map(
+                            (row) =>
+                              html`<tr class="row" key=${row.application}>
+                                <td><a href=${link('streams', row.application)}>${row.application}</a></td>
+                                <td class=${TONES[row.state]}>${row.state}</td>
+                                <td class="number">${whole(row.workers)}</td>
+                                <td class="number small">${whole(row.tasks)}</td>
+                                <td class="number">${whole(row.lag)}</td>
+                                <td class=${`number small ${row.dead_letters ? 'warn' : ''}`}>
+                                  ${whole(row.dead_letters)}
+                                </td>
+                              </tr>`,
+                          )}
+                        </tbody>
+                      </table>
+                      ${poll.footer('applications')}`
+              }`}
+    <//>`;
 }
 
 export function Application({ name }) {
   const poll = usePoll(`v1/streams/${encodeURIComponent(name)}`);
-  return html`<h1>${name}</h1><${GroupHeadline} group=${name} /><${Loaded} of=${poll}>${({ state, lag, dead_letters: dead, late_records: late, workers, parts }) => {
-    const tasks = workers.flatMap((worker) => worker.tasks.map((task) => ({ ...task, worker })));
-    return html`<dl class="facts"><div><dt>State</dt><dd class=${TONES[state]}>${state}</dd></div><div><dt>Workers</dt><dd>${whole(workers.length)}</dd></div>
-        <div><dt>Lag</dt><dd>${lag === null ? 'unknown' : html`<a href=${link('groups', name)}>${whole(lag)}</a>`}</dd></div><${Dead} count=${dead} topic=${`dlq.streams-${name}`} /></dl>
-      ${late.map((row) => html`<p class="warn" key=${row.step}>The step ${row.text}</p>`)}
-      <${DeadLetters} owner=${`v1/streams/${encodeURIComponent(name)}`} count=${dead} />
-      <h2>Topology</h2><table class="words"><thead><tr><th>Source topics</th><th>State stores</th><th>Sink topics</th></tr></thead>
-        <tbody>${parts.map((part) => html`<tr class="row" key=${part.reads.join()}><td><${Topics} names=${part.reads} /></td><td>${part.stores.join(', ') || html`<span class="soft">–</span>`}</td><td><${Topics} names=${part.writes} /></td></tr>`)}</tbody></table>
-      <h2>Tasks</h2>${tasks.length === 0 ? html`<p class="soft">No worker runs. Start one with the program's file: <code>ottla streams run FILE</code></p>` : html`<table class="words">
-        <thead><tr><th>Partition</th><th>State</th><th>Worker</th><th class="number">Lag</th></tr></thead>
-        <tbody>${tasks.map((task) => html`<tr class="row" key=${`${task.worker.worker} ${task.topic} ${task.partition}`}><td>${task.topic}-${task.partition}</td><td class=${TONES[task.state] || 'soft'}>${task.state}</td>
-          <td class="mono" title=${task.worker.worker}>${task.worker.host} <span class="soft small">${task.worker.address}</span></td><td class="number">${whole(task.lag)}</td></tr>`)}</tbody></table>`}
-      <p class="soft">To see and retry dead letters: <code>ottla streams dead FILE</code>. To delete its stores and rebuild them from what the inputs still have, stop it and run: <code>ottla streams reset FILE</code></p>`;
-  }}<//>`;
+  return html`<h1>${name}</h1>
+    <${GroupHeadline} group=${name} />
+    <${Loaded} of=${poll}>
+      ${({ state, lag, dead_letters: dead, late_records: late, workers, parts }) => {
+        const tasks = workers.flatMap((worker) => worker.tasks.map((task) => ({ ...task, worker })));
+        return html`<dl class="facts">
+            <div>
+              <dt>State</dt>
+              <dd class=${TONES[state]}>${state}</dd>
+            </div>
+            <div>
+              <dt>Workers</dt>
+              <dd>${whole(workers.length)}</dd>
+            </div>
+            <div>
+              <dt>Lag</dt>
+              <dd>${lag === null ? 'unknown' : html`<a href=${link('groups', name)}>${whole(lag)}</a>`}</dd>
+            </div>
+            <${Dead} count=${dead} topic=${`dlq.streams-${name}`} />
+          </dl>
+          ${late.map((row) => html`<p class="warn" key=${row.step}>The step ${row.text}</p>`)}
+          <${DeadLetters} owner=${`v1/streams/${encodeURIComponent(name)}`} count=${dead} />
+          <h2>Topology</h2>
+          <table class="words">
+            <thead>
+              <tr>
+                <th>Source topics</th>
+                <th>State stores</th>
+                <th>Sink topics</th>
+              </tr>
+            </thead>
+            <tbody>
+              ${parts.map(
+                (part) =>
+                  html`<tr class="row" key=${part.reads.join()}>
+                    <td><${Topics} names=${part.reads} /></td>
+                    <td>${part.stores.join(', ') || html`<span class="soft">–</span>`}</td>
+                    <td><${Topics} names=${part.writes} /></td>
+                  </tr>`,
+              )}
+            </tbody>
+          </table>
+          <h2>Tasks</h2>
+          ${
+            tasks.length === 0
+              ? html`<p class="soft">
+                  No worker runs. Start one with the program's file: <code>ottla streams run FILE</code>
+                </p>`
+              : html`<table class="words">
+                  <thead>
+                    <tr>
+                      <th>Partition</th>
+                      <th>State</th>
+                      <th>Worker</th>
+                      <th class="number">Lag</th>
+                    </tr>
+                  </thead>
+                  <tbody>
+                    ${tasks.map(
+                      (task) =>
+                        html`<tr class="row" key=${`${task.worker.worker} ${task.topic} ${task.partition}`}>
+                          <td>${task.topic}-${task.partition}</td>
+                          <td class=${TONES[task.state] || 'soft'}>${task.state}</td>
+                          <td class="mono" title=${task.worker.worker}>
+                            ${task.worker.host} <span class="soft small">${task.worker.address}</span>
+                          </td>
+                          <td class="number">${whole(task.lag)}</td>
+                        </tr>`,
+                    )}
+                  </tbody>
+                </table>`
+          }
+          <p class="soft">
+            To see and retry dead letters: <code>ottla streams dead FILE</code>. To delete its stores and rebuild them
+            from what the inputs still have, stop it and run: <code>ottla streams reset FILE</code>
+          </p>`;
+      }}
+    <//>`;
 }

@@ -7,12 +7,42 @@ const TOPICS_SHOWN = 10;
 
 export function TeamOverview() {
   const poll = usePoll(`v1/topics?sort=-records_per_s&limit=${TOPICS_SHOWN}`);
-  return html`<h1>Overview</h1><p class="soft">These are the topics and groups that you may see.</p>
-    <h2>Your groups</h2><${UrgentGroups} all />
-    <h2>Your topics</h2><${Loaded} of=${poll}>${({ topics, total }) => (total === 0
-    ? html`<p class="empty">No topics yet. An administrator gives a team its names with: <code>ottla acl grant USER team 'PREFIX*'</code></p>`
-    : html`<table><thead><tr><th>Topic</th><th class="number">Records</th><th class="number">Records in</th><th class="number small">Size</th></tr></thead>
-      <tbody>${topics.map((row) => html`<tr class="row" key=${row.topic}><td><a href=${link('topics', row.topic)}>${row.topic}</a>${row.leaderless > 0 && html`<div class="bad">${row.leaderless} offline</div>`}</td>
-        <td class="number">${whole(row.records)}</td><td class="number">${rate(row.records_per_s)}</td><td class="number small">${atLeast(row.bytes, row.has_all_bytes, bytes)}</td></tr>`)}</tbody></table>
-      ${total > topics.length && html`<p><a href=${link('topics')}>All ${counted(total, 'topic')}</a></p>`}`)}<//>`;
+  return html`<h1>Overview</h1>
+    <p class="soft">These are the topics and groups that you may see.</p>
+    <h2>Your groups</h2>
+    <${UrgentGroups} all />
+    <h2>Your topics</h2>
+    <${Loaded} of=${poll}>
+      ${({ topics, total }) =>
+        total === 0
+          ? html`<p class="empty">
+              No topics yet. An administrator gives a team its names with:
+              <code>ottla acl grant USER team 'PREFIX*'</code>
+            </p>`
+          : html`<table>
+                <thead>
+                  <tr>
+                    <th>Topic</th>
+                    <th class="number">Records</th>
+                    <th class="number">Records in</th>
+                    <th class="number small">Size</th>
+                  </tr>
+                </thead>
+                <tbody>
+                  ${topics.map(
+                    (row) =>
+                      html`<tr class="row" key=${row.topic}>
+                        <td>
+                          <a href=${link('topics', row.topic)}>${row.topic} </a
+                          >${row.leaderless > 0 && html`<div class="bad">${row.leaderless} offline</div>`}
+                        </td>
+                        <td class="number">${whole(row.records)}</td>
+                        <td class="number">${rate(row.records_per_s)}</td>
+                        <td class="number small">${atLeast(row.bytes, row.has_all_bytes, bytes)}</td>
+                      </tr>`,
+                  )}
+                </tbody>
+              </table>
+              ${total > topics.length && html`<p><a href=${link('topics')}>All ${counted(total, 'topic')}</a></p>`}`}
+    <//>`;
 }

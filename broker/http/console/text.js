@@ -1,7 +1,8 @@
 // Formats numbers, times and records.
 const units = ['B', 'KB', 'MB', 'GB', 'TB', 'PB'];
 
-export const whole = (number) => (number === null || number === undefined ? 'unknown' : Math.round(number).toLocaleString('en'));
+export const whole = (number) =>
+  number === null || number === undefined ? 'unknown' : Math.round(number).toLocaleString('en');
 
 export const counted = (count, noun = 'record') => `${whole(count)} ${noun}${Math.round(count) === 1 ? '' : 's'}`;
 
@@ -21,14 +22,23 @@ export const byteRate = (number) => rate(number, bytes);
 
 export function duration(seconds) {
   if (seconds === null) return 'unknown';
-  for (const [size, name] of [[86400, 'd'], [3600, 'h'], [60, 'min']]) if (seconds >= size) return `${Math.floor(seconds / size)} ${name}`;
+  for (const [size, name] of [
+    [86400, 'd'],
+    [3600, 'h'],
+    [60, 'min'],
+  ])
+    if (seconds >= size) return `${Math.floor(seconds / size)} ${name}`;
   return `${Math.floor(seconds)} s`;
 }
 
-export const time = (ms) => new Date(ms).toLocaleTimeString([], { hour12: false }) + '.' + String(ms % 1000).padStart(3, '0');
+export const time = (ms) =>
+  new Date(ms).toLocaleTimeString([], { hour12: false }) + '.' + String(ms % 1000).padStart(3, '0');
 
 // The local date, as in 2026-12-24.
-export const date = (ms) => { const at = new Date(ms); return [at.getFullYear(), at.getMonth() + 1, at.getDate()].map((each) => String(each).padStart(2, '0')).join('-'); };
+export const date = (ms) => {
+  const at = new Date(ms);
+  return [at.getFullYear(), at.getMonth() + 1, at.getDate()].map((each) => String(each).padStart(2, '0')).join('-');
+};
 
 const SCHEMA_TYPES = { AVRO: 'Avro', PROTOBUF: 'Protobuf', JSON: 'JSON Schema' };
 
@@ -55,8 +65,10 @@ export function pretty(text) {
     if (closes) depth--;
     if (opened !== closes) out += line(); // an empty object or array stays on one line
     opened = token === '{' || token === '[';
-    if (opened) { depth++; out += token; }
-    else if (token === ',') out += token + line();
+    if (opened) {
+      depth++;
+      out += token;
+    } else if (token === ',') out += token + line();
     else if (token === ':') out += ': ';
     else out += token;
   }
@@ -64,4 +76,5 @@ export function pretty(text) {
 }
 
 // A key, value or header as the API shows it with type=STRING: text, or base64 of what is none.
-export const shown = (part) => (part === null || part === undefined ? null : part.type === 'BINARY' ? `base64 ${part.data}` : String(part.data));
+export const shown = (part) =>
+  part === null || part === undefined ? null : part.type === 'BINARY' ? `base64 ${part.data}` : String(part.data);

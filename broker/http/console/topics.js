@@ -1,9 +1,26 @@
-import { Action, Command, Dialog, Loaded, Problem, Sort, go, html, link, usePages, useRefusal, useState } from './parts.js';
+import {
+  Action,
+  Command,
+  Dialog,
+  Loaded,
+  Problem,
+  Sort,
+  go,
+  html,
+  link,
+  usePages,
+  useRefusal,
+  useState,
+} from './parts.js';
 import { send } from './api.js';
 import { atLeast } from './readers.js';
 import { bytes, counted, rate, whole } from './text.js';
 
-const linesOf = (text) => text.split('\n').map((line) => line.trim()).filter(Boolean);
+const linesOf = (text) =>
+  text
+    .split('\n')
+    .map((line) => line.trim())
+    .filter(Boolean);
 
 // The node reads the values, so that they mean the same as in a command.
 function configsOf(text) {
@@ -27,19 +44,61 @@ function NewTopic({ close, mayCreateAll }) {
   const submit = async (event) => {
     event.preventDefault();
     try {
-      await send('POST', 'v1/topics', { topic, partitions: partitions === '' ? null : Number(partitions), replicas: replicas === '' ? null : Number(replicas), configs: configsOf(settings) });
+      await send('POST', 'v1/topics', {
+        topic,
+        partitions: partitions === '' ? null : Number(partitions),
+        replicas: replicas === '' ? null : Number(replicas),
+        configs: configsOf(settings),
+      });
       close();
       go('topics', topic);
-    } catch (failed) { setError(failed); }
+    } catch (failed) {
+      setError(failed);
+    }
   };
-  return html`<${Dialog} title="New topic" close=${close}><form onSubmit=${submit}>
-    <${Problem} error=${error} />
-    <label>Name<input value=${topic} onInput=${(event) => setTopic(event.target.value)} required autocomplete="off" /></label>
-    <label>Partitions (empty: the cluster's default)<input type="number" min="1" value=${partitions} onInput=${(event) => setPartitions(event.target.value)} /></label>
-    <label>Replicas (empty: the cluster's default)<input type="number" min="1" value=${replicas} onInput=${(event) => setReplicas(event.target.value)} /></label>
-    <label>Settings (one NAME=VALUE in each line)<textarea value=${settings} onInput=${(event) => setSettings(event.target.value)} spellcheck=${false} placeholder=${'retention.ms=30d\nretention.bytes=1GiB'} style=${{ minHeight: '88px' }} /></label>
-    <${Command}>ottla topic create ${topic || 'NAME'}${partitions && ` -p ${partitions}`}${replicas && ` -r ${replicas}`}${linesOf(settings).map((line) => ` -c ${line.replace(/\s*=\s*/, '=')}`).join('')}<//>
-    <menu><button type="button" onClick=${close}>Cancel</button><${Action} class="main" refusal=${(!mayCreateAll && ofName) || ''}>Create<//></menu></form><//>`;
+  return html`<${Dialog} title="New topic" close=${close}>
+    <form onSubmit=${submit}>
+      <${Problem} error=${error} />
+      <label>
+        Name<input value=${topic} onInput=${(event) => setTopic(event.target.value)} required autocomplete="off" />
+      </label>
+      <label>
+        Partitions (empty: the cluster's default)<input
+          type="number"
+          min="1"
+          value=${partitions}
+          onInput=${(event) => setPartitions(event.target.value)}
+        />
+      </label>
+      <label>
+        Replicas (empty: the cluster's default)<input
+          type="number"
+          min="1"
+          value=${replicas}
+          onInput=${(event) => setReplicas(event.target.value)}
+        />
+      </label>
+      <label>
+        Settings (one NAME=VALUE in each line)<textarea
+          value=${settings}
+          onInput=${(event) => setSettings(event.target.value)}
+          spellcheck=${false}
+          placeholder=${'retention.ms=30d\nretention.bytes=1GiB'}
+          style=${{ minHeight: '88px' }}
+        />
+      </label>
+      <${Command}>
+        ottla topic create
+        ${topic || 'NAME'}${partitions && ` -p ${partitions}`}${replicas && ` -r ${replicas}`}${linesOf(settings)
+          .map((line) => ` -c ${line.replace(/\s*=\s*/, '=')}`)
+          .join('')}
+      <//>
+      <menu>
+        <button type="button" onClick=${close}>Cancel</button>
+        <${Action} class="main" refusal=${(!mayCreateAll && ofName) || ''}>Create<//>
+      </menu>
+    </form>
+  <//>`;
 }
 
 export function Topics({ query, setQuery }) {
@@ -51,23 +110,81 @@ export function Topics({ query, setQuery }) {
   const change = (more) => setQuery({ ...query, ...more });
   const poll = usePages(`v1/topics?match=${encodeURIComponent(match)}&sort=${sort}&internal=${internal === '1'}`);
   const by = [sort, (name) => change({ sort: name })];
-  return html`<div class="head"><h1>Topics</h1><a href=${link('trash')}>Trash</a><${Action} refusal=${refusal} class="main" onClick=${() => setCreating(true)}>New topic<//></div>
-    <div class="tools"><label class="wide">Filter<input id="filter" type="search" value=${match} onInput=${(event) => change({ match: event.target.value })} /></label>
-      <label>Internal topics<select value=${internal} onChange=${(event) => change({ internal: event.target.value })}><option value="">hidden</option><option value="1">shown</option></select></label></div>
-    <${Loaded} of=${poll}>${({ topics, total, unanswered, has_all_groups: hasAllGroups }) => total === 0
-      ? html`<p class="empty">${match ? 'No topic matches.' : 'No topics yet.'}</p>`
-      : html`${unanswered.map((each) => html`<p class="note" key=${each.node}>The figures of n${each.node} are unknown: ${each.problem}</p>`)}<table><thead><tr><${Sort} by=${by} name="topic">Name<//><${Sort} by=${by} name="owner" small>Owner<//><${Sort} by=${by} name="partitions" number small>Partitions<//><${Sort} by=${by} name="records" number small>Records<//>
-          <${Sort} by=${by} name="records_per_s" number>Records in<//><${Sort} by=${by} name="bytes" number small>Size, all replicas<//><${Sort} by=${by} name="lag" number>Lag<//></tr></thead>
-        <tbody>${topics.map((row) => html`<tr class="row" key=${row.topic}>
-          <td><a href=${link('topics', row.topic)}>${row.topic}</a>
-            ${row.owner && html` <span class="narrow soft">${row.owner}</span>`}
-            ${row.leaderless > 0 && html`<div class="bad">${row.leaderless} offline</div>`}
-            ${row.leaderless === 0 && row.under_replicated > 0 && html`<div class="warn">${row.under_replicated} under-replicated</div>`}</td>
-          <td class="small">${row.owner && html`${row.owner} <span class="soft">${row.role}</span>`}</td>
-          <td class="number small">${row.partitions}</td><td class="number small">${whole(row.records)}</td><td class=${`number ${row.application ? 'soft' : ''}`}>${rate(row.records_per_s)}</td>
-          <td class="number small">${atLeast(row.bytes, row.has_all_bytes, bytes)}</td>
-          <td class="number">${row.groups.length === 0 && hasAllGroups ? html`<span class="soft">no group</span>`
-            : atLeast(row.groups.reduce((sum, each) => sum + each.lag, 0), hasAllGroups && row.groups.every((each) => !each.unknown))}</td></tr>`)}</tbody></table>
-        <p class="soft">${counted(total, 'topic')} ${poll.buttons}</p>`}<//>
+  return html`<div class="head">
+      <h1>Topics</h1>
+      <a href=${link('trash')}>Trash </a
+      ><${Action} refusal=${refusal} class="main" onClick=${() => setCreating(true)}>New topic<//>
+    </div>
+    <div class="tools">
+      <label class="wide">
+        Filter<input
+          id="filter"
+          type="search"
+          value=${match}
+          onInput=${(event) => change({ match: event.target.value })}
+        />
+      </label>
+      <label>
+        Internal topics<select value=${internal} onChange=${(event) => change({ internal: event.target.value })}>
+          <option value="">hidden</option>
+          <option value="1">shown</option>
+        </select>
+      </label>
+    </div>
+    <${Loaded} of=${poll}>
+      ${({ topics, total, unanswered, has_all_groups: hasAllGroups }) =>
+        total === 0
+          ? html`<p class="empty">${match ? 'No topic matches.' : 'No topics yet.'}</p>`
+          : html`${unanswered.map(
+                (each) =>
+                  html`<p class="note" key=${each.node}>The figures of n${each.node} are unknown: ${each.problem}</p>`,
+              )}
+              <table>
+                <thead>
+                  <tr>
+                    <${Sort} by=${by} name="topic">Name <//>
+                    <${Sort} by=${by} name="owner" small>Owner <//>
+                    <${Sort} by=${by} name="partitions" number small>Partitions <//>
+                    <${Sort} by=${by} name="records" number small>Records<//>
+                    <${Sort} by=${by} name="records_per_s" number>Records in <//>
+                    <${Sort} by=${by} name="bytes" number small>Size, all replicas <//>
+                    <${Sort} by=${by} name="lag" number>Lag<//>
+                  </tr>
+                </thead>
+                <tbody>
+                  ${topics.map(
+                    (row) =>
+                      html`<tr class="row" key=${row.topic}>
+                        <td>
+                          <a href=${link('topics', row.topic)}>${row.topic}</a>
+                          ${row.owner && html`<span class="narrow soft">${row.owner}</span>`}
+                          ${row.leaderless > 0 && html`<div class="bad">${row.leaderless} offline</div>`}
+                          ${
+                            row.leaderless === 0 &&
+                            row.under_replicated > 0 &&
+                            html`<div class="warn">${row.under_replicated} under-replicated</div>`
+                          }
+                        </td>
+                        <td class="small">${row.owner && html`${row.owner} <span class="soft">${row.role}</span>`}</td>
+                        <td class="number small">${row.partitions}</td>
+                        <td class="number small">${whole(row.records)}</td>
+                        <td class=${`number ${row.application ? 'soft' : ''}`}>${rate(row.records_per_s)}</td>
+                        <td class="number small">${atLeast(row.bytes, row.has_all_bytes, bytes)}</td>
+                        <td class="number">
+                          ${
+                            row.groups.length === 0 && hasAllGroups
+                              ? html`<span class="soft">no group</span>`
+                              : atLeast(
+                                  row.groups.reduce((sum, each) => sum + each.lag, 0),
+                                  hasAllGroups && row.groups.every((each) => !each.unknown),
+                                )
+                          }
+                        </td>
+                      </tr>`,
+                  )}
+                </tbody>
+              </table>
+              <p class="soft">${counted(total, 'topic')} ${poll.buttons}</p>`}
+    <//>
     ${creating && html`<${NewTopic} mayCreateAll=${ofCluster === ''} close=${() => setCreating(false)} />`}`;
 }
