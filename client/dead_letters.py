@@ -3,7 +3,8 @@
 A dead letter is a record in a dead-letter topic, whose headers say where it came from and why it failed. A retry
 deletes none. It commits offsets of a *retry group* in that topic instead: dead letters below them count as retried. A
 queue needs a retry group too, since a share partition cannot tell done jobs from dead ones below its start offset.
-A retry for one key cannot pass the dead letters of other keys, so it leaves a ``RetryMark`` in the offset's metadata.
+A retry for one key or for chosen jobs cannot pass the other dead letters, so it leaves a ``RetryMark`` in the
+offset's metadata.
 
 An application's dead letters are retried by its own steps, and a connector's by the rules of ``connect.dead_letters``.
 """
@@ -12,7 +13,7 @@ import asyncio
 import re
 import shlex
 from collections import Counter
-from collections.abc import AsyncGenerator, Callable, Iterable, Mapping, Sequence
+from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import aclosing
 from hashlib import blake2b
 from itertools import groupby
@@ -73,13 +74,16 @@ class RetryMark(NamedTuple):
     """How far one partition's dead letters were retried: all below ``offset``, and those of some ``keys`` further.
 
     ``keys`` has these further offsets, by a hash of the key. They are stored as ``HASH:OFFSET``, separated by blanks.
+    A single dead letter that was retried has its own offset in place of a hash.
     """
 
     offset: int
     keys: Mapping[str, int]
 
     def covers(self, offset: int, key: bytes | None) -> bool:
-        return offset < self.offset or (bool(self.keys) and key is not None and offset < self.keys.get(_hash(key), 0))
+        if offset < self.offset or not self.keys:
+            return offset < self.offset
+        return _single(offset) in self.keys or (key is not None and offset < self.keys.get(_hash(key), 0))
 
     def committed_at(self, offset: int) -> tuple[int, str]:
         """Return the offset and the metadata to commit if all dead letters below ``offset`` are retried."""
@@ -88,6 +92,10 @@ class RetryMark(NamedTuple):
 
 def _hash(key: bytes) -> str:
     return blake2b(key, digest_size=8).hexdigest()
+
+
+def _single(offset: int) -> str:
+    return f"{offset:016x}"
 
 
 async def retry_marks(cluster: Cluster, topic: str, group: str) -> dict[int, RetryMark]:
@@ -231,12 +239,19 @@ class QueueDeadJobs:
     """Lists and retries the dead jobs of one topic and group. The methods raise OttlaError.
 
     If ``warn`` is given, a missing permission on the retry group causes only a warning that retried jobs are listed.
-    With a ``key``, all other jobs are left out.
+    With a ``key``, or with the partitions and offsets of some ``jobs``, all other jobs are left out.
     """
 
     def __init__(
-        self, cluster: Cluster, topic: str, group: str, warn: Warn | None = None, key: str | bytes | None = None
+        self,
+        cluster: Cluster,
+        topic: str,
+        group: str,
+        warn: Warn | None = None,
+        key: str | bytes | None = None,
+        jobs: Collection[tuple[int, int]] | None = None,
     ) -> None:
+        self._jobs = jobs
         self._key = None if key is None else key_bytes(key)
         self._cluster = cluster
         self._topic = topic
@@ -273,7 +288,7 @@ class QueueDeadJobs:
             )
         found = []
         if await self._exists(stored_in):
-            found = await self._unretried(stored_in, await self._retried(stored_in), self._key, limit, bytes_max)
+            found = await self._unretried(stored_in, await self._retried(stored_in), limit, bytes_max)
         if not found:  # the topic may be mistyped. The dead letters of a deleted topic are still listed
             await self._cluster.topic(self._topic)
         return found
@@ -282,13 +297,17 @@ class QueueDeadJobs:
         self,
         stored_in: str,
         marks: Mapping[int, RetryMark],
-        key: bytes | None,
         limit: int | None,
         bytes_max: int | None,
+        *,
+        of_all_jobs: bool = False,
     ) -> list[DeadLetterDescription]:
+        key, jobs = (None, None) if of_all_jobs else (self._key, self._jobs)
+
         def describe(record: StoredDeadLetter) -> DeadLetterDescription | None:
             is_retried = record.partition in marks and marks[record.partition].covers(record.offset, record.key)
-            return None if is_retried or key not in (None, record.key) else self._describe(record)
+            found = None if is_retried or key not in (None, record.key) else self._describe(record)
+            return found if found is None or jobs is None or (found.partition, found.offset) in jobs else None
 
         records = read_from(self._cluster, stored_in, {number: mark.offset for number, mark in marks.items()})
         return await _collect(records, describe, limit, bytes_max)
@@ -370,6 +389,8 @@ class QueueDeadJobs:
         last = letters[-1].record
         offsets = {(last.topic, last.partition): "latest"}
         await GroupAdmin(self._cluster).set_offsets(self._retry_group, offsets, validate_only=True)
+        if self._jobs is not None:
+            await self._check_room_for_singles(letters)
         if self._key is None:
             return
         marks = await retry_marks(self._cluster, last.topic, self._retry_group)
@@ -381,19 +402,49 @@ class QueueDeadJobs:
                     hint="Retry the keys of the oldest dead letters first, or retry all keys together.",
                 )
 
+    async def _check_room_for_singles(self, letters: Sequence[DeadLetterDescription]) -> None:
+        commits = await self._commits_beside_others(letters[0].record.topic, _marks_of_singles(letters))
+        if any(len(metadata.split()) > MARKED_KEYS_MAX for _, metadata in commits.values()):
+            raise ConfigError(
+                f"at most {MARKED_KEYS_MAX} jobs can be retried singly while older dead letters of {self._topic} wait.",
+                hint="Retry the oldest dead letters first, or retry all together.",
+            )
+
+    async def _commits_beside_others(
+        self, stored_in: str, added: Mapping[int, Mapping[str, int]]
+    ) -> dict[TopicPartitionKey, tuple[int, str]]:
+        """Return the commits that add these marks to their partitions, and pass no dead letter that still waits."""
+        marks = dict.fromkeys(added, RetryMark(0, {})) | await retry_marks(self._cluster, stored_in, self._retry_group)
+        for number, keys in added.items():
+            marks[number] = RetryMark(marks[number].offset, {**marks[number].keys, **keys})
+        others = await self._unretried(stored_in, marks, None, 0, of_all_jobs=True)
+        firsts = {each.record.partition: each.record.offset for each in reversed(others)}
+        return {
+            (stored_in, number): marks[number].committed_at(firsts.get(number, max(marks[number].keys.values())))
+            for number in added
+        }
+
     async def _record(self, letters: Sequence[DeadLetterDescription], results: JobResults) -> None:
         if not (ends := {number: end for (_, number), end in offsets_after_retry(letters, results).items()}):
             return
         stored_in = letters[0].record.topic
-        marks = dict.fromkeys(ends, RetryMark(0, {})) | await retry_marks(self._cluster, stored_in, self._retry_group)
-        if self._key is not None:
-            for number, end in ends.items():
-                marks[number] = RetryMark(marks[number].offset, {**marks[number].keys, _hash(self._key): end})
-            others = await self._unretried(stored_in, marks, None, None, 0)
-            firsts = {each.record.partition: each.record.offset for each in reversed(others)}
-            ends = {number: firsts.get(number, max(marks[number].keys.values())) for number in ends}
-        commits = {(stored_in, number): marks[number].committed_at(end) for number, end in ends.items()}
+        if self._jobs is not None:
+            passed = [each for each in letters if each.record.offset < ends.get(each.record.partition, 0)]
+            commits = await self._commits_beside_others(stored_in, _marks_of_singles(passed))
+        elif self._key is not None:
+            added = {number: {_hash(self._key): end} for number, end in ends.items()}
+            commits = await self._commits_beside_others(stored_in, added)
+        else:
+            marks = await retry_marks(self._cluster, stored_in, self._retry_group)
+            commits = {(stored_in, it): marks.get(it, RetryMark(0, {})).committed_at(end) for it, end in ends.items()}
         await set_commits(self._cluster, self._retry_group, commits)
+
+
+def _marks_of_singles(letters: Iterable[DeadLetterDescription]) -> dict[int, dict[str, int]]:
+    marks: dict[int, dict[str, int]] = {}
+    for record in (each.record for each in letters):
+        marks.setdefault(record.partition, {})[_single(record.offset)] = record.offset + 1
+    return marks
 
 
 async def _removed_by_compaction(cluster: Cluster, topic: str, jobs: Iterable[DeadJob]) -> set[tuple[int, int]]:

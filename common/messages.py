@@ -1,7 +1,7 @@
 """Messages for the user of a command: counts, sizes and lists in words, and printing them safely."""
 
 import sys
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 
 NAMES_MAX = 3
 
@@ -49,3 +49,9 @@ def some_of(names: Sequence[str], shown: int = NAMES_MAX) -> str:
 def each_of(names: Sequence[str]) -> str:
     """Return ``a`` for one name and ``each of a, b`` for several, so that a singular verb can follow."""
     return some_of(names) if len(names) == 1 else f"each of {some_of(names)}"
+
+
+def print_warnings(warnings: Iterable[str]) -> None:
+    """Print each warning of a change to stderr."""
+    for warning in warnings:
+        eprint(f"Warning: {warning}")

@@ -69,6 +69,14 @@ def id_of_positions(topic_id: str, positions: Mapping[int, EventPosition]) -> st
     return MARK + _text(b"".join(_fields(topic_id, positions))).decode()
 
 
+def id_to_follow(topic_id: str, offsets: Mapping[int, int], only: int | None) -> str | None:
+    """Return the id after which a stream sends the records from these offsets on, or None if it would be too long."""
+    positions = {number: EventPosition(offset, waits=True) for number, offset in offsets.items()}
+    if only is not None:
+        return id_of_partition(topic_id, only, positions[only])
+    return id_of_positions(topic_id, positions) if len(positions) <= PARTITIONS_MAX else None
+
+
 def _fields(topic_id: str, positions: Mapping[int, EventPosition]) -> list[bytes]:
     """Return the head of an id of several partitions, and then the bytes of each partition."""
     count = max(positions, default=-1) + 1

@@ -35,6 +35,8 @@ from .local_logs import partition_count
 from .memory import DecodedBatches, request_memory
 from .record_json import show_record
 from .record_reads import TopicRead
+from .rest.search_decoding import matching
+from .rest.search_terms import read_terms
 
 TAILS_MAX = 200
 """For each user on a node. In the security mode open, all callers count as one user."""
@@ -64,14 +66,18 @@ class Chunk(NamedTuple):
 
 
 async def chunk_of(read: TopicRead, stretch: Stretch) -> Chunk:
-    """Encode the records of a stretch."""
-    kind, columns = read.options.kind, stretch.columns
-    records = await read.shown(stretch.records(read.topic.name)) if columns.offsets else []
+    """Encode the records of a stretch, or those that match the option ``find``."""
+    kind, offsets, name = read.options.kind, stretch.columns.offsets, read.topic.name
+    records = stretch.records(name) if offsets else []
+    if read.options.find is not None:
+        records = await matching(read.client.cluster, name, read_terms(read.options.find), records)
+        offsets = [record.offset for record in records]
+    records = await read.shown(records) if records else []
     events = [data_line(show_record(record, kind)) for record in records]
     totals = list(accumulate([len(it.key or b"") + len(it.value or b"") for it in records], initial=0))
     size = sum(map(len, events)) + EVENT_OBJECT_BYTES * len(events) + CHUNK_OBJECT_BYTES
     largest = max(map(len, events), default=0)
-    return Chunk(stretch.partition, stretch.stop, stretch.epoch, columns.offsets, events, totals, largest, size)
+    return Chunk(stretch.partition, stretch.stop, stretch.epoch, offsets, events, totals, largest, size)
 
 
 class Tail:
@@ -254,5 +260,5 @@ class Tails:
 
 
 def _key(read: TopicRead) -> Hashable:
-    options = read.options
-    return read.topic.topic_id, options.partition, options.kind, options.cut, options.isolation, options.skip_unreadable
+    it = read.options
+    return read.topic.topic_id, it.partition, it.kind, it.cut, it.isolation, it.skip_unreadable, it.find

@@ -35,7 +35,7 @@ from .local_logs import learn_new_partitions
 from .memory import FREE_BYTES, STREAM_FETCH_BYTES, DecodedBatches, request_memory
 from .middleware import count_errors, may_send
 from .read_options import LastRecords
-from .record_reads import FETCHED_BYTES, SMALL_READ_BYTES, TopicRead, gap_of
+from .record_reads import FETCHED_BYTES, SMALL_READ_BYTES, TopicRead, gap_of, size_of
 from .traffic import note_read_bytes
 
 log = structlog.get_logger(__name__)
@@ -155,7 +155,7 @@ class EventStream(EventResponse):
 
     async def _find_start(self) -> None:
         read, reader, only = self._read, self._read.reader, self._read.options.partition
-        seen = self._request.headers.get(LAST_EVENT_ID)
+        seen = self._request.headers.get(LAST_EVENT_ID) or read.options.after
         resumed = positions_of(seen, reader.topic_id, only, reader.partition_count) if seen else {}
         extents = await reader.extents(read.partitions)
         if isinstance(read.options.start, LastRecords) and not resumed:
@@ -268,6 +268,9 @@ class EventStream(EventResponse):
             with self._batches.waiting_for_client():
                 await self._write(self._id_line() + gap)
             return True
+        if self._read.options.find is not None:  # as in a search, the quota counts the records that are read
+            with self._batches.waiting_for_client():
+                await self._wait_for_quota(sum(map(size_of, stretch.records(self._read.topic.name))))
         chunk, is_complete = await chunk_of(self._read, stretch), False
         while not is_complete:
             is_complete = self._take(chunk)

@@ -21,6 +21,7 @@ from .authentication import current_caller
 from .memory import parse_body
 from .middleware import count_errors
 from .problem import document_for, invalid_request, json_response, problem, problem_for, status_for
+from .read_options import flag
 from .record_encoding import encode_records
 from .record_json import RECORDS_MAX, Outgoing, Posted, RecordBody, decode_json, posted, read_records
 from .traffic import note_written
@@ -81,9 +82,15 @@ class RecordWriter:
 
     async def produce_all(self, request: web.Request) -> web.Response:
         """Write records, and return their partitions and offsets. If any fails, return an error with all results."""
+        try:
+            may_create = flag(request.query.get("create", "true"), "create")
+        except ValueError as error:
+            return invalid_request(str(error))
         records = await read_outgoing(request)
         if isinstance(records, web.Response):
             return records
+        if not may_create:
+            await (await self._get_client()).cluster.current_topic(request.match_info["topic"])
         results, warning = await self._send(request.match_info["topic"], records)
         shown = _with_schema_warning([position(result) for result in results], results, warning)
         errors = [result for result in results if isinstance(result, OttlaError)]
@@ -112,8 +119,9 @@ async def send_records(producer: Producer, topic: str, records: Sequence[Outgoin
 
 
 def with_warning(document: dict[str, Any], *warnings: str | None) -> dict[str, Any]:
-    """Add the field ``warning`` to a JSON object, if there are any."""
-    return {**document, "warning": " ".join(filter(None, warnings))} if any(warnings) else document
+    """Add any warnings to a JSON object: as the list ``warnings``, and as one text in ``warning``."""
+    given = list(filter(None, warnings))
+    return {**document, "warning": " ".join(given), "warnings": given} if given else document
 
 
 def _with_schema_warning(shown: list[dict[str, Any]], results: Sequence[SendResult], text: str) -> list[dict[str, Any]]:

@@ -7,7 +7,7 @@ from typing import Annotated, Any, cast
 import msgspec
 from aiohttp import web
 
-from ottla.client.administration.queues import describe_unstarted_queue, queue_document
+from ottla.client.administration.queues import PAUSED, describe_unstarted_queue, queue_document
 from ottla.client.client import Client
 from ottla.client.cluster.delays import check_delay
 from ottla.client.consume.reader import Decoding, decoded
@@ -196,7 +196,8 @@ class QueueHandlers:
                 )
                 raise
             found = await describe_unstarted_queue(client.cluster, topic, group, configs[START])
-        return json_response(queue_document(found, self._clock.now_ms()))
+        is_paused = topic in self._group_configs(group).get(PAUSED, "").split(",")
+        return json_response(queue_document(found, self._clock.now_ms()) | {"paused": is_paused})
 
 
 async def _with_schemas(client: Client, topic: str, jobs: list[AcquiredJob]) -> list[AcquiredJob]:

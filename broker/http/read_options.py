@@ -18,7 +18,19 @@ DIGITS_MAX = 20
 OFFSET_MAX = 1 << 62
 CUT_MAX = 1 << 30
 PARTITION_MAX = 1 << 30
-PARAMETERS = ("cut", "from", "group", "isolation", "limit", "page", "partition", "skip_unreadable", "type")
+PARAMETERS = (
+    "after",
+    "cut",
+    "find",
+    "from",
+    "group",
+    "isolation",
+    "limit",
+    "page",
+    "partition",
+    "skip_unreadable",
+    "type",
+)
 FIRST_PAGE = "first"
 ISOLATIONS = ("read_committed", "read_uncommitted")
 
@@ -47,6 +59,8 @@ class ReadOptions(NamedTuple):
     cut: int | None = None  # the bytes of each key, value and header that are shown
     skip_unreadable: bool = False
     page: str | None = None  # FIRST_PAGE, or a cursor
+    after: str | None = None  # the event id at which a stream begins
+    find: str | None = None  # the terms that the records of a stream must match
 
 
 def read_options(request: web.Request, now_ms: int) -> ReadOptions:
@@ -67,8 +81,10 @@ def read_options(request: web.Request, now_ms: int) -> ReadOptions:
         kind=data_type(query.get("type")),
         isolation=isolation_of(query),
         cut=whole(query["cut"], "cut", CUT_MAX, smallest=1) if "cut" in query else None,
-        skip_unreadable=_flag(query.get("skip_unreadable", "false"), "skip_unreadable"),
+        skip_unreadable=flag(query.get("skip_unreadable", "false"), "skip_unreadable"),
         page=query.get("page"),
+        after=query.get("after"),
+        find=query.get("find"),
     )
 
 
@@ -83,7 +99,8 @@ def typed_query[T](request: web.Request, kind: type[T]) -> T:
         raise ValueError(str(error)) from error
 
 
-def _flag(text: str, name: str) -> bool:
+def flag(text: str, name: str) -> bool:
+    """Parse the URL parameter ``name`` as true or false. Raises ValueError."""
     if text.lower() not in ("true", "false"):
         raise ValueError(f"{name} is {text[:50]!r}, not true or false")
     return text.lower() == "true"
@@ -111,16 +128,24 @@ def _group(query: Mapping[str, str]) -> str | None:
 
 
 def _start(text: str, now_ms: int) -> str | int | StartTimestamp | LastRecords:
+    if text.startswith("-"):
+        return LastRecords(whole(text[1:], "the number of last records in from", READ_LIMIT_MAX, smallest=1))
+    return position_of(text, "from", now_ms, ", -N")
+
+
+def position_of(text: str, name: str, now_ms: int, others: str = "") -> str | int | StartTimestamp:
+    """Parse the URL parameter ``name`` as an end of the log, an offset or a time. Raises ValueError.
+
+    ``others`` names further forms that the caller accepts.
+    """
     end = with_plain_end(text)
     if end in (EARLIEST, LATEST):
         return end
     if text.startswith("@"):
         return StartTimestamp(parse_time(text, now_ms))
-    if text.startswith("-"):
-        return LastRecords(whole(text[1:], "the number of last records in from", READ_LIMIT_MAX, smallest=1))
     if not (text.isascii() and text.isdigit()):
-        raise ValueError(f"from is {text[:50]!r}, not start, end, an offset, -N or a time such as @-1h")
-    return whole(text, "from", OFFSET_MAX)
+        raise ValueError(f"{name} is {text[:50]!r}, not start, end, an offset{others} or a time such as @-1h")
+    return whole(text, name, OFFSET_MAX)
 
 
 def whole(text: str, name: str, largest: int, *, smallest: int = 0) -> int:

@@ -16,6 +16,7 @@ from ottla.client.errors import OttlaError
 from ottla.client.records import ConsumerRecord
 from ottla.protocol.offsets import AT_TIME, LATEST
 
+from .event_ids import id_to_follow
 from .read_options import FIRST_PAGE, OFFSET_MAX, LastRecords, ReadOptions, StartTimestamp
 from .record_reads import Gap, TopicRead, gap_of
 
@@ -77,12 +78,16 @@ REQUEST_TIMEOUT_S = 10.0
 
 
 class Page(NamedTuple):
-    """Records in the order of the page. ``unavailable`` has the reason for each partition that could not be read."""
+    """Records in the order of the page. ``unavailable`` has the reason for each partition that could not be read.
+
+    ``live`` is the event id after which a stream sends the records that are newer than those of the pages so far.
+    """
 
     records: list[ConsumerRecord]
     next: str | None
     unavailable: dict[int, str]
     gaps: list[Gap]
+    live: str | None
 
 
 async def read_page(read: TopicRead, limit: int) -> Page:
@@ -95,7 +100,12 @@ async def read_page(read: TopicRead, limit: int) -> Page:
     records, rest = await (read.newest if cursor.is_backward else read.oldest)(ranges, limit)
     offsets = cursor.offsets() | {number: it.stop if cursor.is_backward else it.start for number, it in rest.items()}
     following = cursor.text(offsets, read.reader.partition_count) if failures or any(rest.values()) else None
-    return Page(records, following, {number: str(failures[number].args[0]) for number in sorted(failures)}, read.gaps)
+    live = None
+    if not failures and not (cursor.is_backward and cursor.steps):
+        ends = {number: it.stop for number, it in ranges.items()} if cursor.is_backward else offsets
+        live = id_to_follow(read.reader.topic_id, ends, read.options.partition)
+    unavailable = {number: str(failures[number].args[0]) for number in sorted(failures)}
+    return Page(records, following, unavailable, read.gaps, live)
 
 
 async def _ranges(read: TopicRead, cursor: _Cursor, failures: dict[int, OttlaError]) -> dict[int, range]:

@@ -28,6 +28,7 @@ from .record_encoding import formats_of
 from .record_json import show_record
 from .record_pages import read_page
 from .record_reads import FETCHED_BYTES, SMALL_READ_BYTES, TopicRead, topic_to_read
+from .rest.search_terms import read_terms
 from .traffic import note_read
 
 # --- Downloading one value --------------------------------------------------------------------------------------------
@@ -119,6 +120,8 @@ class RecordHandlers:
         """
         try:
             options = read_options(request, self._clock.now_ms())
+            if options.find is not None:
+                read_terms(options.find)
         except ValueError as error:
             return invalid_request(str(error))
         topic = request.match_info["topic"]
@@ -129,6 +132,9 @@ class RecordHandlers:
             with DecodedBatches(is_streamed=True) as batches:
                 followed = TopicRead(client, await topic_to_read(client, topic), options, batches)
                 return await EventStream(request, followed, batches, self._tails).run()
+        if options.after is not None or options.find is not None:
+            hint = f"Send -H 'accept: {SSE}'. To search stored records, use /v1/topics/TOPIC/search."
+            return invalid_request("only a stream of events takes after and find", hint=hint)
         read = partial(_read_list if options.page is None else _read_page, client, topic, options)
         return await request_memory().read(FETCHED_BYTES + SMALL_READ_BYTES, read)
 
@@ -159,6 +165,7 @@ async def _read_page(client: Client, topic: str, options: ReadOptions) -> web.Re
             "next": page.next,
             "unavailable": [{"partition": number, "problem": reason} for number, reason in page.unavailable.items()],
             "gaps": page.gaps,
+            "live": page.live,
             "formats": {part: _show_format(found.of(part)) for part in PARTS},
         }
     )

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from ottla.client.cluster.grants import Need, to_consume
 from ottla.client.errors import RequestFailed
 from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
-from ottla.common.messages import counted, eprint, some_of, visible
+from ottla.common.messages import counted, eprint, print_warnings, some_of, visible
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import SHARE
 
@@ -100,22 +100,15 @@ def seek(
         hint="Name its topics with -t TOPIC, or use --to TOPIC:PARTITION:OFFSET.",
         needs=to_consume(topics if isinstance(target, str) else [topic for topic, _ in target], name),
     )
-    if all(change.before is None for change in plan) and not _exists(servers, name):
-        eprint(
-            f"Warning: there is no group {name}, so this creates it as a consumer group, not as a queue. "
-            "To list the groups: ottla group ls"
-        )
+    if all(change.before is None for change in plan):
+        from ottla.client.administration.change_warnings import of_reset
+
+        print_warnings(with_client(servers, lambda client: of_reset(client.admin, name, plan)))
     if not dry_run:
         confirm(f"Change the offsets of {name} for {counted(len(plan), 'partition')}?{_effect(plan)}", yes)
         exact = {(change.topic, change.partition): change.after for change in plan}
         plan = _of_group(servers, name, lambda client: client.admin.set_offsets(name, exact))
     show_rows([_change(change) for change in plan], SEEK_COLUMNS, output)
-
-
-def _exists(servers: str, name: str) -> bool:
-    from ottla.client.administration.group_admin import group_if_any
-
-    return with_client(servers, lambda client: group_if_any(client.admin, name)) is not None
 
 
 def undo_seek(servers: str, name: str, *, dry_run: bool, yes: bool, output: Output) -> None:

@@ -14,7 +14,7 @@ from ottla.client.cluster.grants import Need, to_produce
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
 from ottla.common.dead_letters import PER_TOPIC
-from ottla.common.messages import counted, eprint, some_of
+from ottla.common.messages import counted, eprint, print_warnings, some_of
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import KEY_BYTES_SHOWN
@@ -139,13 +139,15 @@ def _show_table(document: dict[str, Any]) -> None:
 
 def change(servers: str, group: str, retry: str | None, **settings: Any) -> None:
     """Change how the jobs of a group are delivered. ``settings`` are those of ``set_queue``. Raises UsageProblem."""
+    from ottla.client.administration.change_warnings import of_queue_change
+
     if all(option is None for option in (retry, *settings.values())):
         raise UsageProblem("there is nothing to change", hint="See the options: ottla queue set --help")
     pauses = None if retry is None else _pauses(retry)
 
     async def apply(client: "Client") -> None:
         await client.admin.set_queue(group, retry_s=pauses, **settings)
-        await _warn_if_unknown(client, group)
+        print_warnings(await of_queue_change(client.admin, group))
 
     needs = [Need("alter-configs", "group", group), Need("describe", "group", group, is_optional=True)]
     if (dead_letters := settings.get("dead_letters")) and dead_letters != PER_TOPIC:
@@ -157,17 +159,6 @@ def change(servers: str, group: str, retry: str | None, **settings: Any) -> None
         eprint(f"{effect}. To list or retry dead jobs in a former topic, set that again.")
 
 
-async def _warn_if_unknown(client: "Client", group: str) -> None:
-    """Warn if the group does not exist. That is no failure, since a group can be configured before it has workers."""
-    try:
-        listed = await client.admin.list_groups()
-    except OttlaError as error:
-        eprint(f"Warning: it is unknown whether the group {group} exists: {error}")
-        return
-    if not listed.unanswered and all(each.group_id != group for each in listed.groups):
-        eprint(f"Warning: found no group {group}. The change applies once it exists. {LIST_HINT}")
-
-
 def _pauses(text: str) -> tuple[float, float]:
     with suppress(typer.BadParameter):
         if len(pauses := [seconds(part) for part in text.split(",")]) <= 2:
@@ -177,12 +168,11 @@ def _pauses(text: str) -> tuple[float, float]:
 
 def pause(servers: str, topic: str, group: str, key: str | None, *, paused: bool) -> None:
     """Pause or resume the delivery of a queue's jobs, or of those with one key."""
+    from ottla.client.administration.change_warnings import of_pause
 
     async def apply(client: "Client") -> bool:
         changed = await client.admin.pause_queue(topic, group, paused=paused, key=key)
-        await _warn_if_unknown(client, group)
-        if paused and key is not None:
-            await _warn_if_no_job(client, topic, group, key)
+        print_warnings(await of_pause(client, topic, group, key, paused=paused))
         return changed
 
     needs = [Need("describe", "topic", topic), Need("alter-configs", "group", group)]
@@ -191,21 +181,6 @@ def pause(servers: str, topic: str, group: str, key: str | None, *, paused: bool
     jobs = f"The jobs of {topic}" if key is None else f"The jobs of {topic} with the key {key!r}"
     before = "paused before" if paused else "not paused" if key is None else "neither paused nor postponed"
     eprint(f"{jobs} are {state} for {group}." if changed else f"Nothing changed: they were {before}.")
-
-
-async def _warn_if_no_job(client: "Client", topic: str, group: str, key: str) -> None:
-    """Warn of a key that may be mistyped. That is no failure, since a key can be paused before it has jobs."""
-    from ottla.client.administration.queues import describe_queue
-
-    with suppress(OttlaError):  # the pause needs neither the leaders nor the permission to see keys
-        found = await describe_queue(client.cluster, topic, group, key)
-        is_known = found.keys and not any(each.error for each in found.partitions)
-        if is_known and not any(each.waiting for each in found.keys):
-            eprint(
-                f"Warning: found no waiting job with the key {key!r}. Keys are compared as bytes, so a key that was "
-                f"sent as JSON, as over HTTP without a type, has quotes. "
-                f"List the keys: ottla queue show {topic} -g {group}"
-            )
 
 
 # --- Dead letters -----------------------------------------------------------------------------------------------------

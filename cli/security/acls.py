@@ -1,15 +1,11 @@
 """`ottla acl`: grants, revokes, lists and tests permissions."""
 
 from collections.abc import Sequence
-from contextlib import suppress
 from shlex import quote
 from typing import TYPE_CHECKING, Any, NamedTuple
 
-from msgspec.structs import replace
-
-from ottla.client.errors import NotAuthorized
 from ottla.common.command_errors import NotFound
-from ottla.common.messages import eprint, some_of
+from ottla.common.messages import eprint, print_warnings
 
 from ..options import confirm
 from ..output import Output, show_document, show_rows
@@ -63,15 +59,12 @@ def grant(servers: str, who: str, wanted: Permissions, output: Output) -> None:
 
 def revoke(servers: str, who: str, wanted: Permissions, output: Output) -> None:
     """Remove the ACL entries for these permissions, and print them. Raises NotFound if there were none."""
+    from ottla.client.administration.change_warnings import of_revoke
 
     async def remove(admin: "Admin") -> "Sequence[AclEntry]":
         operations, resources, groups, host, deny = wanted
         removed = await admin.revoke(who, operations, resources, groups=groups, host=host, deny=deny)
-        with suppress(NotAuthorized):
-            gone = {replace(entry, host="") for entry in removed}
-            hosts = {entry.host for entry in await admin.list_acls(who) if replace(entry, host="") in gone}
-            if hosts:
-                eprint(f"Warning: the same entries remain for {some_of(sorted(hosts))}. Revoke each with --host.")
+        print_warnings(await of_revoke(admin, who, removed))
         return removed
 
     with_admin(servers, remove, lambda entries: _show_removed(who, entries, output))

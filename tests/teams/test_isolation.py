@@ -269,6 +269,8 @@ GET /v1/topics/@orders/losses | GET /v1/topics/@orders/losses?setting=retention.
 GET /v1/groups/@readers | POST /v1/groups/@readers/offsets {{"to": "end"}} | DELETE /v1/groups/@readers?dry_run=true
 POST /v1/transactions {{"records": [{{"topic": "@orders", {VALUE}}}]}} | GET /v1/transactions/@txn
 GET {QUEUE} | GET {QUEUE}/dead-letters | GET {QUEUE}/dead-letters/records | POST {QUEUE}/dead-letters/retry
+POST {QUEUE}/pause | POST {QUEUE}/resume
+POST {QUEUE}/dead-letters/records/retry {{"jobs": [{{"partition": 0, "offset": 0}}]}}
 POST /v1/queues/@jobs {RECORD} | POST {QUEUE}/leases {{}} | POST {QUEUE}/leases/settle {{"ack": ["0.1.1.1"]}}
 GET /subjects/@orders-value/versions/1 | GET /subjects/@Money/versions/1/schema | GET /config/@orders-value
 POST /subjects/@new-value/versions {{"schema": "\\"int\\""}} | PUT /config/@new-value {{"compatibility": "NONE"}}
@@ -278,7 +280,7 @@ POST /compatibility/subjects/@new-value/versions/1 {{"schema": "\\"int\\""}} | D
 OTHER_ROUTES = rows("""
 GET / | GET /console/v/x | GET /health/live | GET /health/ready | GET /health/settled | POST /v1/login | GET /v1/ca
 GET /v1/stream | GET /openapi.json | GET /v1/session | POST /v1/session | POST /v1/worker-certificates {}
-GET /v1/trash | GET /v1/trash?match=b.
+GET /v1/trash | GET /v1/trash?match=b. | POST /v1/trash/b.gone/undelete {}
 GET /v1/topics | GET /v1/groups | GET /v1/group-lags | GET /v1/transactions | POST /v1/transactions/b.txn/abort
 GET /v1/hanging-transactions | POST /v1/hanging-transactions/b.orders/0/1/abort | GET /v1/cluster
 GET /v1/history/series | GET /v1/history/series?node=1 | GET /v1/nodes/1/traffic | GET /v1/history/events?limit=500

@@ -244,6 +244,7 @@ class TopicState(msgspec.Struct, kw_only=True):
     settings_hidden: bool = False
     owner: str | None = None
     role: str | None = None
+    warnings: list[str] | msgspec.UnsetType = msgspec.UNSET  # of the change that has returned the topic
 
 
 class NewTopic(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
@@ -267,14 +268,20 @@ class SettingChanges(msgspec.Struct, forbid_unknown_fields=True):
     configs: dict[str, str | None]
 
 
-class Done(msgspec.Struct):
+class Warned(msgspec.Struct, kw_only=True, omit_defaults=True):
+    """The response to a change. It has ``warnings`` for a person if the change is valid, but probably a mistake."""
+
+    warnings: list[str] = []
+
+
+class Done(Warned):
     """The result of an accepted change. ``done`` is false with ``dry_run``, which only validates the change."""
 
     done: bool
 
 
-class SettingsChanged(Done, omit_defaults=True):
-    """The result of changing topic settings. Enabling the key index may add a ``warning`` about its limits."""
+class SettingsChanged(Done):
+    """The result of changing topic settings. ``warning`` has the ``warnings`` as one text."""
 
     warning: str | None = None
 
@@ -354,7 +361,7 @@ class OffsetMove(msgspec.Struct, kw_only=True):
     after: int | None
 
 
-class OffsetMoves(msgspec.Struct):
+class OffsetMoves(Warned):
     """The offset changes of a reset. With ``dry_run``, they were only computed."""
 
     changes: list[OffsetMove]

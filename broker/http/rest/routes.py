@@ -15,6 +15,7 @@ from ..read_options import typed_query
 from ..record_json import RecordBody
 from ..route_table import KEY_PATH, REST, Rest
 from . import (
+    actions,
     applications,
     clients,
     cluster,
@@ -54,6 +55,7 @@ class Route(NamedTuple):
 
 _OPENAPI = "/openapi.json"
 _MODULES = (
+    actions,
     applications,
     clients,
     cluster,

@@ -6,15 +6,11 @@ Records are read in *windows* of offsets. After the first one, a search with ``k
 """
 
 import asyncio
-import json
-import re
 import time
-from collections.abc import Callable, Iterable
 from contextlib import aclosing
 from dataclasses import dataclass, field
-from functools import partial
 from itertools import islice
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
@@ -28,146 +24,19 @@ from ottla.client.schemas.topic_formats import TopicFormat
 from ottla.log.batch.batch_format import RECORD_HEADERS_MAX
 from ottla.protocol.key_hash import key_partition
 from ottla.protocol.keys import is_indexed
+from ottla.protocol.offsets import AT_TIME, EARLIEST, LATEST
 
+from ..event_ids import id_to_follow
 from ..memory import DecodedBatches, request_memory
 from ..middleware import charge_search, may_search
-from ..read_options import ReadOptions
+from ..read_options import OFFSET_MAX, ReadOptions, StartTimestamp, position_of
 from ..record_encoding import formats_of
 from ..record_json import shorten, show_record
+from ..record_pages import LEADER_S, REQUEST_TIMEOUT_S
 from ..record_reads import TopicRead, topic_to_read
 from .context import RestContext
-from .search_decoding import SearchDecoder, Undecodable, has_schema_id, unquoted_key
-
-# --- Search terms -----------------------------------------------------------------------------------------------------
-# Parses terms such as `paid key=1042 .state="paid" header:trace=00-4b`. A record must match all of them.
-
-RecordPredicate = Callable[[ConsumerRecord], bool]
-SearchedFields = Iterable[bytes | None]
-_TERM = re.compile(r'(?:(key|header:[^=\s"]+|\.[^=\s"]+)=)?("(?:[^"\\]|\\.)*"|[^\s"]+)(?=\s|$)')
-_PLAIN_TEXT = re.compile(r"[\w .,:@-]*", re.ASCII)
-"""The characters that JSON encoders do not escape."""
-_JSON_ESCAPES = re.compile(r'(?:\\u[0-9a-fA-F]{4}|\\["\\/bfnrt])+')
-FIND_MAX = 1_000
-
-
-class TextTerm:
-    """A free-text search term. It matches as a substring, ignoring letter case and JSON escapes."""
-
-    def __init__(self, text: str) -> None:
-        self._folded = text.casefold()
-        self._plain = text.lower().encode() if _PLAIN_TEXT.fullmatch(text) else None
-
-    def is_in(self, data: bytes) -> bool:
-        if self._plain is not None:  # the fast path
-            return self._plain in data.lower()
-        text = data.decode(errors="surrogateescape")
-        if self._folded in text.casefold():
-            return True
-        return "\\" in text and self._folded in _JSON_ESCAPES.sub(_unescaped, text).casefold()
-
-
-def _unescaped(escapes: re.Match[str]) -> str:
-    return str(json.loads(f'"{escapes[0]}"'))
-
-
-class Terms:
-    """The terms of a search, all of which a record must match. ``texts`` may occur anywhere in the record.
-
-    ``names`` has the left sides of the terms with ``=``, and ``key`` the right side of a term ``key=``.
-    """
-
-    def __init__(
-        self, tests: list[RecordPredicate], texts: list[TextTerm], names: list[str], key: bytes | None
-    ) -> None:
-        self.key = key
-        self._tests = tests
-        self._texts = texts
-        self.reads_keys = bool(texts) or "key" in names
-        self.reads_values = bool(texts) or any(name.startswith(".") for name in names)
-
-    def __call__(self, record: ConsumerRecord) -> bool:
-        """Return whether a record matches all terms."""
-        return all(test(record) for test in self._tests)
-
-    def may_fit(self, keys: SearchedFields, values: SearchedFields, headers: Iterable[object]) -> bool:
-        """A fast prefilter for many records: return False only if none of them can contain all search texts."""
-        if not self._texts or any(headers):
-            return True
-        together = b"\n".join(filter(None, (*keys, *values)))
-        return all(text.is_in(together) for text in self._texts)
-
-
-def read_terms(find: str) -> Terms:
-    """Parse a search query into its terms. Raises ValueError."""
-    text, at, tests, texts = find.strip(), 0, list[RecordPredicate](), list[TextTerm]()
-    names: list[str] = []
-    key = None
-    if not text or len(text) > FIND_MAX:
-        raise ValueError(f"find has {len(text)} characters, not 1 to {FIND_MAX}")
-    while at < len(text):
-        term = _TERM.match(text, at)
-        if term is None:
-            raise ValueError(f'find cannot be read from {text[at : at + 30]!r} on; write "..." around text with spaces')
-        wanted = _unquoted(term[2])
-        tests.append(_test(term[1], wanted))
-        if term[1] is None:
-            texts.append(TextTerm(wanted))
-        else:
-            names.append(term[1])
-            key = wanted.encode() if term[1] == "key" else key
-        at = term.end() + len(text[term.end() :]) - len(text[term.end() :].lstrip())
-    return Terms(tests, texts, names, key)
-
-
-def _unquoted(text: str) -> str:
-    if not text.startswith('"'):
-        return text
-    try:
-        return str(json.loads(text))
-    except ValueError:
-        raise ValueError(f"{text[:30]} is not a JSON string") from None
-
-
-def _test(name: str | None, wanted: str) -> RecordPredicate:
-    if name is None:
-        return partial(_has_text, TextTerm(wanted))
-    if name == "key":
-        key = wanted.encode()
-        return lambda record: record.key == key
-    if name.startswith("header:"):
-        header = (name.removeprefix("header:"), wanted.encode())
-        return lambda record: header in record.headers
-    return partial(_has_field, name[1:].split("."), wanted)
-
-
-def _has_text(wanted: TextTerm, record: ConsumerRecord) -> bool:
-    value, key = record.value, record.key
-    if (value is not None and wanted.is_in(value)) or (key is not None and wanted.is_in(key)):
-        return True
-    parts = (part for name, value in record.headers for part in (name.encode(errors="surrogateescape"), value))
-    return any(part is not None and wanted.is_in(part) for part in parts)
-
-
-def _has_field(path: list[str], wanted: str, record: ConsumerRecord) -> bool:
-    """Return whether the record's JSON value has ``wanted`` at ``path``. Numbers are compared as text."""
-    value = record.value
-    if value is None or (path[0].encode() not in value and b"\\" not in value and not path[0].isdecimal()):
-        return False
-    try:
-        found: Any = json.loads(value, parse_int=str, parse_float=str)
-    except ValueError, RecursionError:
-        return False
-    for name in path:
-        if isinstance(found, list) and name.isdecimal() and int(name) < len(found):
-            found = found[int(name)]
-        elif isinstance(found, dict) and name in found:
-            found = found[name]
-        else:
-            return False
-    return (found if isinstance(found, str) else json.dumps(found)) == wanted
-
-
-# --- Scanning ---------------------------------------------------------------------------------------------------------
+from .search_decoding import SearchDecoder, has_schema_id, searched_form
+from .search_terms import Terms, read_terms
 
 TIME_S = 2.0
 SHARE = 4
@@ -185,9 +54,15 @@ KEY_PAGE_RECORDS, KEY_TIMEOUT_S = 200, 1.0
 
 
 class SearchQuery(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
-    """A search. ``find`` has text, key=TEXT, .FIELD=TEXT or header:NAME=TEXT. ``more`` is from the last response."""
+    """A search. ``find`` has text, or comparisons such as key=ann, .total>100 and header:NAME!=TEXT.
 
-    find: str
+    ``from`` and ``until`` are offsets, or times such as @-1h. With one of them, ``find`` may be empty. ``more`` is from
+    the last response.
+    """
+
+    find: str = ""
+    start: str = msgspec.field(default="", name="from")
+    until: str = ""
     partition: int | None = None
     more: str = ""
     limit: int = 50
@@ -203,12 +78,21 @@ class UndecodedRecord(msgspec.Struct):
     reason: str
 
 
+class UnavailablePartition(msgspec.Struct):
+    """A partition that was not searched, and why."""
+
+    partition: int
+    problem: str
+
+
 class Found(msgspec.Struct):
     """A search's matches, formatted like other listed records. ``back_to`` is the time of the oldest record read.
 
     ``more`` is the cursor for searching older records, or null if none are left. ``unreadable`` counts skipped records.
     ``undecoded`` counts records that were searched only as stored bytes, and ``undecoded_example`` is one of them.
     ``by_index`` means that the key index has let the search skip the records of other keys.
+    The rest of the search leaves out the partitions in ``unavailable``. In the first response, ``live`` is the
+    ``after`` of an event stream with the records that are newer than the search, or null if none is possible.
     """
 
     records: list[dict[str, Any]]
@@ -219,13 +103,44 @@ class Found(msgspec.Struct):
     undecoded: int = 0
     undecoded_example: UndecodedRecord | None = None
     by_index: bool = False
+    unavailable: list[UnavailablePartition] = []
+    live: str | None = None
+
+
+class _Range(NamedTuple):
+    """The offsets and the timestamps that are searched. The cursor has them, since a time may be relative."""
+
+    first: int = 0
+    stop: int = OFFSET_MAX
+    first_ms: int = -OFFSET_MAX
+    stop_ms: int = OFFSET_MAX
+
+
+def _range_of(query: SearchQuery, now_ms: int) -> _Range:
+    start, until = (
+        position_of(query.start or "start", "from", now_ms),
+        position_of(query.until or "end", "until", now_ms),
+    )
+    offsets: dict[object, int] = {EARLIEST: 0, LATEST: OFFSET_MAX}
+    within = _Range(
+        start if isinstance(start, int) else offsets.get(start, 0),
+        until if isinstance(until, int) else offsets.get(until, OFFSET_MAX),
+        start.timestamp_ms if isinstance(start, StartTimestamp) else -OFFSET_MAX,
+        until.timestamp_ms if isinstance(until, StartTimestamp) else OFFSET_MAX,
+    )
+    if within.first > within.stop or within.first_ms > within.stop_ms:
+        raise ValueError(f"from={query.start[:50]} is after until={query.until[:50]}")
+    return within
 
 
 async def search(context: RestContext, query: SearchQuery, *, topic: str) -> Found:
     """Search the records of a topic, the newest ones first."""
     if not 1 <= query.limit <= FOUND_MAX or query.cut < 1:
         raise ValueError(f"limit={query.limit}, cut={query.cut}: use 1 to {FOUND_MAX}, and at least 1")
-    terms = read_terms(query.find)
+    terms = read_terms(query.find, may_be_empty=bool(query.start or query.until or query.more))
+    within, ends = (
+        _read_more(query.more) if query.more else (_range_of(query, context.around.metrics.clock.now_ms()), {})
+    )
     await request_memory().reserve(WINDOW_BYTES + min(query.limit * query.cut, WINDOW_BYTES))
     client = await context.client()
     found = await formats_of(client).for_display(topic)
@@ -234,11 +149,12 @@ async def search(context: RestContext, query: SearchQuery, *, topic: str) -> Fou
         read = TopicRead(client, await topic_to_read(client, topic), options, batches)
         if len(read.partitions) > PARTITIONS_MAX:
             raise ValueError(f"{topic} has more than {PARTITIONS_MAX} partitions: search one with partition=0")
-        run = _Search(read.reader, client, topic, terms, query.cut, found)
-        for number, offsets in (await read.reader.extents(read.partitions)).items():
-            run.begins[number], run.ends[number] = offsets.start, offsets.stop
-        if query.more:
-            run.ends |= {number: min(end, run.ends[number]) for number, end in _read_more(query.more, run.ends).items()}
+        if not all(number in read.partitions for number in ends):
+            raise ValueError(_FOREIGN_CURSOR)
+        run = _Search(read.reader, client, topic, terms, within, query.cut, found)
+        failures = await run.find_offsets(ends or dict.fromkeys(read.partitions, within.stop))
+        is_followable = not (query.more or failures) and within.stop == within.stop_ms == OFFSET_MAX
+        live = id_to_follow(read.reader.topic_id, run.ends, query.partition) if is_followable else None
         clock = asyncio.get_running_loop().time
         until_s = clock() + TIME_S
         while run.is_open and len(run.total.found) < query.limit and not run.total.is_full and clock() < until_s:
@@ -248,20 +164,34 @@ async def search(context: RestContext, query: SearchQuery, *, topic: str) -> Fou
     unreadable = read.reader.unreadable_records
     total = run.total
     total.found.sort(key=lambda record: (-record.timestamp_ms, record.partition, -record.offset))
-    more = ",".join(f"{number}:{end}" for number, end in run.ends.items()) if run.is_open else None
+    more = _more(within, run.ends) if run.is_open else None
     records = [show_record(record, "STRING") for record in total.found]
     undecoded = total.undecoded, total.undecoded_example
-    return Found(records, total.searched, total.back_to, more, unreadable, *undecoded, run.has_used_index)
+    missing = [UnavailablePartition(number, str(failures[number].args[0])) for number in sorted(failures)]
+    return Found(
+        records, total.searched, total.back_to, more, unreadable, *undecoded, run.has_used_index, missing, live
+    )
 
 
-def _read_more(text: str, ends: dict[int, int]) -> dict[int, int]:
+_FOREIGN_CURSOR = "more is not from a response to this search"
+
+
+def _more(within: _Range, ends: dict[int, int]) -> str:
+    """Return the cursor: ``PARTITION:END`` of each partition, and then the numbers of a range after ``~``."""
+    text = ",".join(f"{number}:{end}" for number, end in ends.items())
+    return text if within == _Range() else "~".join([text, *map(str, within)])
+
+
+def _read_more(text: str) -> tuple[_Range, dict[int, int]]:
+    offsets, *limits = text.split("~")
     try:
-        found = {int(number): int(end) for number, _, end in (part.partition(":") for part in text.split(","))}
-    except ValueError:
-        found = {-1: 0}
-    if not found.keys() <= ends.keys():
-        raise ValueError("more is not from a response to this search")
-    return found
+        ends = {int(number): int(end) for number, _, end in (part.partition(":") for part in offsets.split(","))}
+        within = _Range(*map(int, limits))
+    except ValueError, TypeError:
+        raise ValueError(_FOREIGN_CURSOR) from None
+    if max(map(abs, within)) > OFFSET_MAX:
+        raise ValueError(_FOREIGN_CURSOR)
+    return within, ends
 
 
 @dataclass(slots=True)
@@ -299,17 +229,25 @@ class _Search:
     """A search in progress, from new to old. In each partition, the offsets from ``begins`` to ``ends`` are unread."""
 
     def __init__(
-        self, reader: RangeReader, client: Client, topic: str, terms: Terms, cut: int, found: TopicFormat
+        self,
+        reader: RangeReader,
+        client: Client,
+        topic: str,
+        terms: Terms,
+        within: _Range,
+        cut: int,
+        found: TopicFormat,
     ) -> None:
         self._reader = reader
         self._keys, self._values = SearchDecoder(client.cluster, topic), SearchDecoder(client.cluster, topic)
         self._format = found
         self._client, known = client, client.cluster.known_topic(topic)
         self._partitions = len(known.partitions) if known is not None and is_indexed(known.configs) else 0
-        self._indexed_key = terms.key if self._partitions else None
+        self._indexed_keys = terms.keys if self._partitions else frozenset()
         self._span: int | None = None  # the offsets that the next lookup covers; None before the first window
         self.has_used_index = False
         self._terms = terms
+        self._within = within
         self._cut = cut
         self._window = WINDOW_RECORDS
         self._at_once = 1
@@ -317,6 +255,26 @@ class _Search:
         self.begins: dict[int, int] = {}
         self.ends: dict[int, int] = {}
         self.total = _Result()
+
+    async def find_offsets(self, ends: dict[int, int]) -> dict[int, OttlaError]:
+        """Prepare to search these partitions below these offsets. Returns the errors of those that are left out.
+
+        No record before the first one of the range's time is in the range. Its end gives no such bound, since a later
+        record may have any timestamp.
+        """
+        reader, within, failures = self._reader, self._within, dict[int, OttlaError]()
+        reader.timeout_s = LEADER_S
+        extents = await reader.extents(ends, failures)
+        timed: dict[int, int | None] = dict.fromkeys(extents, 0)
+        if within.first_ms > 0:
+            timed = await reader.offsets(extents, AT_TIME, failures, within.first_ms)
+        reader.timeout_s = REQUEST_TIMEOUT_S
+        for number, at_time in timed.items():
+            self.ends[number] = end = min(ends[number], extents[number].stop)
+            self.begins[number] = min(
+                end, max(extents[number].start, within.first, end if at_time is None else at_time)
+            )
+        return failures
 
     @property
     def is_open(self) -> bool:
@@ -329,35 +287,40 @@ class _Search:
         The first window is always read, to see if the keys have a schema. If so, the index cannot be used: ``key=``
         matches the decoded JSON, but the index contains the encoded bytes.
         """
-        if self._indexed_key is None or self._span is None:
+        if not self._indexed_keys or self._span is None:
             await self._read_window()
             self._span = max(self.ends.values())
             return
         try:
-            await self._look_up(self._indexed_key, self._span)
+            await self._look_up(self._span)
         except OttlaError:  # such as an index that is still being built; reading everything finds the same records
-            self._indexed_key = None
+            self._indexed_keys = frozenset()
 
-    async def _look_up(self, key: bytes, span: int) -> None:
+    async def _look_up(self, span: int) -> None:
         """Use the key index to search the key's records in the next ``span`` older offsets.
 
         If the records exceed one page, search nothing, and halve the span for the next call.
         """
-        number = key_partition(key, self._partitions)
-        end = self.ends.get(number, 0)
-        start = max(self.begins.get(number, 0), end - span)
-        page = partial(self._client.key_calls.page, self._reader.topic, key, Decoding())
-        records, following = await page(start, KEY_PAGE_RECORDS, KEY_TIMEOUT_S)
-        if following is not None and following < end:
-            self._span = (end - start) // 2
-            return
+        starts, found = dict(self.begins), list[ConsumerRecord]()
+        for key in self._indexed_keys:
+            if (number := key_partition(key, self._partitions)) not in self.ends:
+                continue
+            end = self.ends[number]
+            starts[number] = start = max(self.begins[number], end - span)
+            records, following = await self._client.key_calls.page(
+                self._reader.topic, key, Decoding(), start, KEY_PAGE_RECORDS, KEY_TIMEOUT_S
+            )
+            if following is not None and following < end:
+                self._span = (end - start) // 2
+                return
+            found += [each for each in records if each.offset < end]
         window, self._resumed_s = _Result(), self._work_clock()
-        for record in (each for each in records if each.offset < end):
+        for record in found:
             await self._scan([record], window)
             await self._throttle()
         window.headers = sum(len(record.headers) for record in window.found)
         self.total.add(window)
-        self.ends = {each: start if each == number else begin for each, begin in self.begins.items()}
+        self.ends = starts
         self._span, self.has_used_index = 2 * span, True
 
     async def _read_window(self) -> None:
@@ -375,13 +338,15 @@ class _Search:
                         self._window = max(WINDOW_RECORDS, min(self._window, window.searched) // 4)
                         return
                     window.headers += sum(len(record.headers) for record in window.found[before:])
-                    if window.is_full and of_each > 1:
+                    if (window.is_full or len(window.found) > FOUND_MAX) and of_each > 1:
                         self._window = max(1, min(self._window, window.searched) // 4)
                         return
                     await self._throttle()
         self.ends = starts
         self.total.add(window)
         growth = min(8, WINDOW_BYTES / max(window.size, 1), WINDOW_DECODING_S / max(window.decoding_s, 1e-9))
+        if window.found:  # a range without terms matches every record
+            growth = min(growth, FOUND_MAX / 2 / len(window.found))
         self._window = max(1, int(self._window * growth))
 
     def _work_clock(self) -> float:
@@ -401,13 +366,18 @@ class _Search:
         window.size += size
         charge_search(size)
         window.reach(min(timestamps))
+        first_ms, stop_ms = self._within.first_ms, self._within.stop_ms
+        if min(timestamps) < first_ms or max(timestamps) >= stop_ms:
+            inside = [record for record in records if first_ms <= record.timestamp_ms < stop_ms]
+            window.searched += len(records) - len(inside)
+            records = inside
         if not has_schema_id(keys + values):
             window.searched += len(records)
             if self._terms.may_fit(keys, values, headers):
                 window.found += [await self._shown_form(record) for record in records if self._terms(record)]
             return True
         if not self.has_used_index and has_schema_id(keys):
-            self._indexed_key = None
+            self._indexed_keys = frozenset()
         for record in records:
             began_s = self._work_clock()
             if self._terms(await self._searched_form(record, window)):
@@ -421,21 +391,11 @@ class _Search:
 
     async def _searched_form(self, record: ConsumerRecord, window: _Result) -> ConsumerRecord:
         """Return the record with key and value decoded, if the search terms need them. ``window`` counts failures."""
-        key, value, reason = record.key, record.value, None
-        try:
-            if self._terms.reads_keys and (decoded := await self._keys.decode(key)) and decoded is not key:
-                key = unquoted_key(decoded)
-        except Undecodable as error:
-            reason = f"its key {error}"
-        try:
-            if self._terms.reads_values:
-                value = await self._values.decode(value, with_defaults=True)
-        except Undecodable as error:
-            reason = f"its value {error}"
+        record, reason = await searched_form(record, self._terms, self._keys, self._values)
         if reason is not None:
             window.undecoded += 1
             window.undecoded_example = UndecodedRecord(record.partition, record.offset, reason)
-        return record._replace(key=key, value=value)
+        return record
 
     async def _shown_form(self, record: ConsumerRecord) -> ConsumerRecord:
         key, value, found = record.key, record.value, self._format

@@ -11,10 +11,13 @@ import msgspec
 
 from ottla.client.cluster.metadata import Cluster
 from ottla.client.errors import OttlaError
+from ottla.client.records import ConsumerRecord
 from ottla.client.schemas.codec import KnownSchema
 from ottla.client.schemas.readable import LEARN_S, shown
 from ottla.client.schemas.topic_formats import Part, SchemaLabel, SchemaLabels, with_message
 from ottla.protocol.schemas import MAGIC, PREFIX_SIZE, id_in
+
+from .search_terms import Terms
 
 INLINE_BYTES = 8 << 10
 """Larger data is decoded in a thread, as is the first record of a schema, for which a library may have to be loaded."""
@@ -99,6 +102,32 @@ class SearchDecoder:
         self.lookup_s += time.perf_counter() - began_s
 
 
-def unquoted_key(decoded: bytes) -> bytes:
+async def searched_form(
+    record: ConsumerRecord, terms: Terms, keys: SearchDecoder, values: SearchDecoder
+) -> tuple[ConsumerRecord, str | None]:
+    """Return the record with key and value decoded, if the terms need them, and the reason if that has failed."""
+    key, value, reason = record.key, record.value, None
+    try:
+        if terms.reads_keys and (decoded := await keys.decode(key)) and decoded is not key:
+            key = _unquoted_key(decoded)
+    except Undecodable as error:
+        reason = f"its key {error}"
+    try:
+        if terms.reads_values:
+            value = await values.decode(value, with_defaults=True)
+    except Undecodable as error:
+        reason = f"its value {error}"
+    return record._replace(key=key, value=value), reason
+
+
+async def matching(cluster: Cluster, topic: str, terms: Terms, records: list[ConsumerRecord]) -> list[ConsumerRecord]:
+    """Return those of some stored records that a search would find."""
+    if not has_schema_id(part for record in records for part in (record.key, record.value)):
+        return list(filter(terms, records))
+    keys, values = SearchDecoder(cluster, topic), SearchDecoder(cluster, topic)
+    return [record for record in records if terms((await searched_form(record, terms, keys, values))[0])]
+
+
+def _unquoted_key(decoded: bytes) -> bytes:
     """Unquote a decoded key that is a JSON string, so that it can be compared with the search's ``key`` filter."""
     return msgspec.json.decode(decoded, type=str).encode() if decoded.startswith(b'"') else decoded

@@ -6,7 +6,7 @@ from itertools import starmap
 
 import msgspec
 
-from ottla.client.administration import security_modes as modes
+from ottla.client.administration import change_warnings, security_modes as modes
 from ottla.client.administration.acl_texts import resource_text
 from ottla.client.administration.security_admin import NAMES, id_of_token, unknown_user_warning
 from ottla.client.administration.security_modes import by_client, refused_row
@@ -147,7 +147,7 @@ async def grant(context: RestContext, query: Nothing, body: NewAcls) -> Entries:
         body.user, body.operations, body.resources, groups=body.groups, host=body.host, deny=body.deny
     )
     warning = await unknown_user_warning(admin, entries[0].principal)
-    return Entries(_rows(entries), warning or msgspec.UNSET)
+    return Entries(_rows(entries), warnings=[warning] if warning else [])
 
 
 async def revoke(context: RestContext, query: Revoked) -> Entries:
@@ -158,7 +158,7 @@ async def revoke(context: RestContext, query: Revoked) -> Entries:
     entries = await admin.revoke(query.user, query.operations or None, resources, host=query.host, deny=query.deny)
     if not entries:
         raise RequestFailed(ErrorCode.RESOURCE_NOT_FOUND, "there is no such ACL entry")
-    return Entries(_rows(entries))
+    return Entries(_rows(entries), warnings=await change_warnings.of_revoke(admin, query.user, entries))
 
 
 async def test_acl(context: RestContext, query: Question) -> AclDecision:

@@ -4,7 +4,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
-from .documents import Unanswered
+from .documents import Unanswered, Warned
 
 YEARS_100_S = 100 * 365 * 86_400
 PasswordText = Annotated[str, msgspec.Meta(min_length=1, max_length=1_024)]
@@ -157,11 +157,10 @@ class NewAcls(msgspec.Struct, kw_only=True, forbid_unknown_fields=True):
     deny: bool = False
 
 
-class Entries(msgspec.Struct):
-    """The entries that were added, or removed. A grant to a user who does not exist has a ``warning``."""
+class Entries(Warned):
+    """The entries that were added, or removed."""
 
     acls: list[AclRow]
-    warning: str | msgspec.UnsetType = msgspec.UNSET
 
 
 class AclDecision(msgspec.Struct):

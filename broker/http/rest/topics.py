@@ -6,6 +6,7 @@ from typing import Annotated, Any
 import msgspec
 
 from ottla.client.admin import PartitionDescription
+from ottla.client.administration.change_warnings import MOVED_KEYS, of_reset
 from ottla.client.administration.configs import new_index_warning
 from ottla.client.administration.offset_targets import SetTo
 from ottla.client.administration.progress_texts import summary, warnings_of
@@ -202,7 +203,10 @@ async def create_topic(context: RestContext, query: Nothing, body: NewTopic) -> 
     """Create a topic, and return it."""
     configs = {name: without_unit(name, value) for name, value in body.configs.items()}
     await (await context.admin()).create_topic(body.topic, body.partitions, body.replicas, configs)
-    return await show_topic(context, query, topic=body.topic)
+    created = await show_topic(context, query, topic=body.topic)
+    if warning := await new_index_warning((await context.client()).cluster, body.topic, configs):
+        created.warnings = [warning]
+    return created
 
 
 async def delete_topic(context: RestContext, query: DryRun, *, topic: str) -> Done:
@@ -216,13 +220,13 @@ async def change_settings(context: RestContext, query: DryRun, body: SettingChan
     configs = {name: value and without_unit(name, value) for name, value in body.configs.items()}
     await (await context.admin()).alter_topic_config(topic, configs, validate_only=query.dry_run)
     warning = await new_index_warning((await context.client()).cluster, topic, configs)
-    return SettingsChanged(not query.dry_run, warning)
+    return SettingsChanged(not query.dry_run, warning, warnings=[warning] if warning else [])
 
 
 async def add_partitions(context: RestContext, query: Nothing, body: MorePartitions, *, topic: str) -> TopicState:
     """Raise the number of partitions. Keys map to other partitions from then on."""
     await (await context.admin()).grow_topic(topic, body.total)
-    return await show_topic(context, query, topic=topic)
+    return msgspec.structs.replace(await show_topic(context, query, topic=topic), warnings=[MOVED_KEYS])
 
 
 # --- Resetting and deleting consumer groups ---------------------------------------------------------------------------
@@ -238,12 +242,17 @@ async def seek(context: RestContext, query: DryRun, body: SeekTo, *, group: str)
     else:
         to = body.to
     topics = None if isinstance(body.to, dict) else body.topic
-    changes = await (await context.admin()).set_offsets(group, to, topics=topics, validate_only=query.dry_run)
+    admin = await context.admin()
+    changes = await admin.set_offsets(group, to, topics=topics, validate_only=True)
+    warnings = await of_reset(admin, group, changes)
+    if not query.dry_run:
+        changes = await admin.set_offsets(group, to, topics=topics)
     return OffsetMoves(
         [
             OffsetMove(topic=each.topic, partition=each.partition, before=each.before, after=each.after)
             for each in changes
-        ]
+        ],
+        warnings=warnings,
     )
 
 

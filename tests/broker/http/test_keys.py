@@ -234,6 +234,14 @@ def test_a_search_for_a_key_reads_few_other_records(topic: Topic, monkeypatch: p
     assert sorted(counts) == [0, 0, 30]
 
 
+def test_a_search_by_the_index_finds_a_key_as_text_and_as_json(topic: Topic) -> None:
+    with topic.client.producer(key=str) as producer:
+        for key in ("ann", '"ann"', *(f"other{number}" for number in range(300))):
+            producer.send_nowait(topic.name, b"x", key=key)
+    found = topic.ask("GET", "search?find=key=ann").body
+    assert (sorted(each["key"]["data"] for each in found["records"]), found["by_index"]) == (['"ann"', "ann"], True)
+
+
 def test_a_search_reads_everything_if_the_index_cannot_be_used(topic: Topic) -> None:
     topic.client.admin.alter_topic_config(topic.name, {"key.index": None})
     with topic.client.producer(key=str) as producer:

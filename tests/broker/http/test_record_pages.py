@@ -9,6 +9,8 @@ from typing import Any
 
 import pytest
 
+from ottla.broker.http import record_pages
+from ottla.broker.http.rest import search
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.helpers.polling import wait_until
@@ -129,7 +131,7 @@ def test_later_changes_of_the_topic(servers: LocalCluster) -> None:
             assert refused.value.code == 400
 
 
-def test_a_partition_without_a_leader_is_named_and_its_records_follow_later() -> None:
+def test_a_partition_without_a_leader_is_named_and_its_records_follow_later(monkeypatch: pytest.MonkeyPatch) -> None:
     with cluster(nodes=3) as servers:
         with sync.connect(servers) as client:
             client.admin.create_topic("t", partitions=3, replication=1)
@@ -142,6 +144,12 @@ def test_a_partition_without_a_leader_is_named_and_its_records_follow_later() ->
         found = page(servers, "t", "from=-50")
         assert [each["partition"] for each in found["unavailable"]] == [lost.partition]
         assert sorted(numbers(found["records"])) == [each for each in range(30) if each % 3 != lost.partition]
+        monkeypatch.setattr(search, "LEADER_S", record_pages.LEADER_S)
+        searched = json.loads(ask(servers, "/v1/topics/t/search?find=1"))
+        assert [each["partition"] for each in searched["unavailable"]] == [lost.partition]
+        offsets = sorted(int(each["value"]["data"]) for each in searched["records"])
+        assert offsets == [each for each in range(30) if "1" in str(each) and each % 3 != lost.partition]
+        assert (found["live"], searched["live"], searched["more"]) == (None, None, None)
         servers.start(lost.leader)
         rest = all_pages(servers, "t", "from=-50", found["next"])
         assert sorted(numbers(found["records"] + rest)) == list(range(30))

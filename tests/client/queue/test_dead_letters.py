@@ -114,6 +114,31 @@ async def test_a_retry_over_http_says_if_there_are_more(client, servers, monkeyp
     assert [(each["retried"], each["more"]) for each in responses] == [(2, True), (1, False)]
 
 
+async def test_chosen_jobs_are_retried_and_the_others_still_wait(client, servers, monkeypatch):
+    await put(client, "chosen", *(b"%d" % number for number in range(5)), partitions=1)
+    await reject(client, "chosen", 5)
+
+    async def retry(*offsets):
+        body = json.dumps({"jobs": [{"partition": 0, "offset": each} for each in offsets]}).encode()
+        path = "/v1/queues/chosen/groups/chosen/dead-letters/records/retry"
+        done = json.loads(await asyncio.to_thread(ask, servers, path, body, JSON))
+        waiting = await client.admin.list_dead_letters("chosen", "chosen")
+        return done["retried"], done["not_dead"], sorted(each.offset for each in waiting)
+
+    letters = sorted(await client.admin.list_dead_letters("chosen", "chosen"), key=lambda each: each.record.offset)
+    a, b, c, d, e = (each.offset for each in letters)
+    monkeypatch.setattr(shared, "MARKED_KEYS_MAX", 2)
+    assert await retry(b, d) == (2, 0, sorted([a, c, e]))
+    assert await retry(b, 99) == (0, 2, sorted([a, c, e]))
+    jobs = shared.QueueDeadJobs(client.cluster, "chosen", "chosen", jobs={(0, e)})
+    with pytest.raises(ottla.ConfigError, match="retried singly"):
+        await jobs.retry(await jobs.read())
+    assert await retry(a) == (1, 0, sorted([c, e]))
+    async with client.queue("chosen", group="chosen") as queue:
+        assert sorted([(await queue.take()).offset for _ in range(3)]) == sorted([a, b, d])
+    assert await client.admin.retry_dead_letters("chosen", "chosen") == (2, 0, 0, {})
+
+
 @pytest.mark.parametrize("arguments", [{}, {"topic": "t"}, {"application": "a", "connector": "c"}, {"limit": 0}])
 async def test_unclear_arguments_are_refused(client, arguments):
     with pytest.raises(ottla.ConfigError):

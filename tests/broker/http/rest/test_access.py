@@ -83,7 +83,7 @@ def test_users_are_added_changed_and_removed(ask: Rest, servers: LocalCluster) -
 
 def test_permissions_are_granted_tried_and_revoked(ask: Rest) -> None:
     granted = ask("POST", "/v1/acls", {"user": "shop", "operations": "consume", "resources": ["t"], "groups": ["g"]})
-    assert granted["warning"].startswith("there is no user shop.")
+    assert granted["warnings"][0].startswith("there is no user shop.")
     assert [(row["operation"], row["resource"]) for row in granted["acls"]] == [
         ("read", "topic:t"),
         ("read", "group:g"),

@@ -1,16 +1,19 @@
 """Records are found from the newest back, by text, key, field and header."""
 
 import json
+import urllib.request
 from collections.abc import Iterator
+from typing import Any
 from urllib.parse import quote
 
 import pytest
 
 from ottla.broker.http.rest import search
-from ottla.broker.http.rest.search import read_terms
+from ottla.broker.http.rest.search_terms import read_terms
 from ottla.client import sync
 from ottla.client.consumer import ConsumerRecord
 from ottla.client.testing import LocalCluster, cluster
+from tests.broker.http.event_stream import EVENTS, parsed
 
 from .requests import ask, refused
 
@@ -43,6 +46,24 @@ RECORD = ConsumerRecord(
         (".to=1", False),
         ("header:h=v", True),
         ("header:h=w", False),
+        ("header:h!=w", True),
+        ("header:other!=w", False),
+        (".id>9007199254740992", True),
+        (".id > 9007199254740993", False),
+        (".id>=9007199254740993 .id<1e16", True),
+        (".tags.1<=1.1", True),
+        (".tags.1<1.1", False),
+        (".tags.1<x", False),
+        (".tags.0>5", False),
+        (".to.name<B", True),
+        (".to.name!=Bob", True),
+        ('.to.name!="Ada L."', False),
+        (".missing!=1", False),
+        ("key>999", True),
+        ("key!=1042", False),
+        ('"name":"Ada L."', True),
+        ('"name": "Ada L.", "id":9007199254740993', True),
+        ('"name":"Ada"', False),
     ],
 )
 def test_a_record_must_have_all_terms(find: str, fits: bool) -> None:
@@ -74,6 +95,12 @@ def test_text_is_found_in_any_letter_case_and_behind_the_escapes_of_json(find: s
 
 def test_an_element_of_an_array_is_found_by_its_index() -> None:
     assert read_terms(".0=tea")(RECORD._replace(value=b'["tea"]'))
+
+
+@pytest.mark.parametrize("key", ["änn".encode(), '"änn"'.encode(), rb'"\u00e4nn"'])
+def test_a_key_is_found_as_text_and_as_a_json_string(key: bytes) -> None:
+    finds = ("key=änn", 'key="änn"', "key>=änn", "key!=änn", "key=än")
+    assert [read_terms(find)(RECORD._replace(key=key)) for find in finds] == [True, True, True, False, False]
 
 
 def record(number: int) -> dict[str, object]:
@@ -109,11 +136,64 @@ def test_a_search_continues_where_it_stopped(servers: LocalCluster) -> None:
     assert (numbers, searched) == ([2_007, 1_007, 7], 3_000)
 
 
+def test_a_range_has_exactly_the_records_of_its_times_or_offsets(servers: LocalCluster) -> None:
+    start_ms = 1_700_000_000_000
+    times = [5_000, 1_000, 9_000, 2_000, 3_000, 500, 4_000]
+    posted = [{"value": {"data": {"number": each}}, "timestamp": start_ms + each, "partition": 0} for each in times]
+    ask(servers, "/v1/topics/unordered/records", "POST", posted)
+
+    def listed(query: str) -> list[int]:
+        records = ask(servers, f"/v1/topics/unordered/search?{query}")["records"]
+        return [json.loads(each["value"]["data"])["number"] for each in records]
+
+    assert listed("from=@2023-11-14T22:13:22Z&until=@2023-11-14T22:13:25Z") == [4_000, 3_000, 2_000]
+    assert listed("find=.number>1000&from=1&until=4") == [9_000, 2_000]
+    assert listed("find=number&from=@-1h") == []
+
+
+def test_the_cursor_keeps_the_range(servers: LocalCluster) -> None:
+    numbers, response = found(servers, "", "&from=@2023-11-14T22:13:21Z&until=@2023-11-14T22:13:22Z&limit=1")
+    assert response["more"] is not None
+    assert response["live"] is None
+    while response["more"] is not None:
+        some, response = found(servers, "", f"&more={response['more']}")
+        numbers += some
+    assert sorted(numbers) == list(range(1_000, 2_000))
+
+
+@pytest.mark.parametrize("only", ["", "&partition=1"])
+@pytest.mark.parametrize("read", ["search?find=paid", "records?page=first&from=-1", "records?page=first&from=start"])
+def test_a_stream_continues_where_a_search_or_a_page_has_ended(servers: LocalCluster, read: str, only: str) -> None:
+    name = f"live-{len(read)}-{len(only)}"
+    ask(servers, "/v1/topics", "POST", {"topic": name, "partitions": 2})
+
+    def write(*numbers: int) -> None:
+        values = [{"number": each, "state": "paid" if each % 2 else "open"} for each in numbers]
+        ask(servers, f"/v1/topics/{name}/records", "POST", [{"value": {"data": it}, "partition": 1} for it in values])
+
+    def follow(query: str) -> Any:
+        url = f"http://{next(iter(servers))}/v1/topics/{name}/records?after={live}{only}{query}"
+        return urllib.request.urlopen(urllib.request.Request(url, headers=EVENTS))
+
+    write(1, 2, 3)
+    live = ask(servers, f"/v1/topics/{name}/{read}{only}")["live"]
+    write(4, 5, 6)
+    with follow("&limit=6") as plain, follow("&limit=3&find=.state=paid") as filtered:
+        write(7, 8, 9)
+        assert [each.data["value"]["data"]["number"] for each in parsed(plain.read().decode())] == [4, 5, 6, 7, 8, 9]
+        assert [each.data["value"]["data"]["number"] for each in parsed(filtered.read().decode())] == [5, 7, 9]
+    assert refused(servers, f"/v1/topics/{name}/records?after={live}")[0] == 400
+
+
 def test_what_cannot_be_searched_is_refused(servers: LocalCluster) -> None:
     for query, output in (
         ("find=", "find has 0 characters"),
         ("find=a%20%22b", "cannot be read from"),
         ("find=a&more=9:1", "not from a response"),
+        ("find=a&more=0:1~2~3~4~5~6", "not from a response"),
+        ("find=%7B%22a%22:1%7D", "because of a quotation mark"),
+        ("find=a&until=-5", "until is '-5'"),
+        ("find=a&from=@-1h&until=@-2h", "is after until"),
         ("find=a&limit=0", "use 1 to 500"),
     ):
         status, reason = refused(servers, f"/v1/topics/orders/search?{query}")
