@@ -115,6 +115,8 @@ class NodeReporter:
         response = components.channel.last_response if components.quorum.leader_id is not None else None
         status = None if response is None else response.balance
         machine = components.machine
+        if status is None and components.quorum.leader_id is not None:  # a new controller has not reported yet
+            status = BalanceStatus(BalancePolicy.of(machine.image).mode)
         moving = Counter[str](machine.replicas.moving.values())
         return describe_balance(machine.image, machine.replicas.load.replicas, status, moving)
 
@@ -188,9 +190,8 @@ def describe_balance(
     if mode == "off" or status is None:
         status = BalanceStatus(mode, paused="" if mode == "off" else "quorum")
     replaced = tuple(_replaced_nodes(image, replicas, is_on=mode != "off"))
-    return BalanceDescription(
-        mode, status.paused, dict(moving), status.waiting, status.obstacles, replaced, status.has_more
-    )
+    paused = "" if status.is_settling else status.paused
+    return BalanceDescription(mode, paused, dict(moving), status.waiting, status.obstacles, replaced, status.has_more)
 
 
 def _replaced_nodes(image: MetadataImage, replicas: Mapping[BrokerId, int], *, is_on: bool) -> Iterator[ReplacedNode]:

@@ -171,7 +171,7 @@ class BalanceManager:
             scope = _only_replacements(facts, policy) if paused else (facts, policy)
             limit = max(PLAN_MOVES_MAX, int(2 * _moves_per_s(image) * _plan_pause_s(index)))  # it lasts until the next
             self._planning = asyncio.create_task(self._make_plan(*scope, limit), name="controller-plan")
-        if paused != "quorum" and (self._proposing is None or self._proposing.done()):
+        if paused not in ("quorum", "settling") and (self._proposing is None or self._proposing.done()):
             body = self._next_command(image, facts, policy, now) or (
                 _retirement(image, index, away_s, policy) if is_on else None
             )
@@ -286,13 +286,14 @@ class BalanceManager:
             obstacles["directory_full"] = len(blocked)
         status = BalanceStatus(
             mode=policy.mode,
-            paused=paused if policy.mode != "off" else "",
+            paused="" if policy.mode == "off" else "quorum" if paused == "settling" else paused,
+            is_settling=paused == "settling",
             waiting=dict(Counter[str](planned.move.reason for planned in self._plan.moves)),
             obstacles=dict(sorted(obstacles.items())),
             directory_moves=sum(directories.moving for directories in self._directories.values()),
             has_more=self._has_more,
         )
-        if status.paused and (self.status is None or self.status.paused != status.paused) and paused != "quorum":
+        if status.paused not in ("", "quorum") and (self.status is None or self.status.paused != status.paused):
             log.warning("balance.paused", reason=status.paused)
         self.status = status
 

@@ -90,6 +90,9 @@ _CLUSTER, _TOPICS, _RECOVERED, _DEMOTIONS = BrokerId(0), BrokerId(-1), BrokerId(
 _STAMPED_FOR_TRASH = (AlterConfigs, DeleteTopic, NoteRemovals)
 """Commands whose time decides when the trash deletes what they remove."""
 
+SETTLING_S = 60.0
+"""A change of the voters that takes longer is reported as the reason why no partition moves."""
+
 
 class Controller:
     """The controller, which manages broker sessions and proposes metadata commands on the quorum's leader.
@@ -135,6 +138,7 @@ class Controller:
             else BalanceManager(self._decide, run_blocking, settings.grown_topics, self._balanced)
         )
         self._active_since = 0.0
+        self._stable_s = 0.0  # when the voters were last seen to be stable
         self._log_elections = LogElections()
         self._streams: Counter[tuple[BrokerId, BrokerEpoch]] = Counter()
         self._active_term: int | None = None
@@ -303,10 +307,14 @@ class Controller:
         """Return why automatic partition reassignments are paused, or "" if they are not.
 
         A new controller waits for one session timeout, because until then absent brokers may not be fenced yet.
+        That wait is no problem, and neither is a change of the voters until it has taken SETTLING_S.
         """
-        is_stable = self._voter_manager is None or self._voter_manager.is_stable
-        if not is_stable or now - self._active_since < self._settings.session_s:
+        if self._voter_manager is None or self._voter_manager.is_stable:
+            self._stable_s = now
+        elif now - max(self._stable_s, self._active_since) >= SETTLING_S:
             return "quorum"
+        if self._stable_s != now or now - self._active_since < self._settings.session_s:
+            return "settling"
         return "upgrade" if image.open_level < image.feature_level or self._levels.is_upgrading(image) else ""
 
     async def _decide(self, body: Body) -> CommandResult | None:

@@ -60,8 +60,8 @@ class ClockVerdict(NamedTuple):
     is_alone: bool
 
 
-PauseReason = Literal["", "quorum", "upgrade", "nodes_away"]
-"""Why no automatic move starts."""
+PauseReason = Literal["", "settling", "quorum", "upgrade", "nodes_away"]
+"""Why no automatic move starts. "settling" is the usual short wait after an election or a change of the voters."""
 
 
 @dataclass(frozen=True, slots=True)
@@ -74,6 +74,7 @@ class BalanceStatus:
     obstacles: dict[str, int] = field(default_factory=dict)  # see balance_planner.Obstacle
     directory_moves: int = 0  # running within brokers
     has_more: bool = False  # the plan has reached its limit, so another will follow
+    is_settling: bool = False  # the pause for "quorum" is only the usual short one, of which nobody is told
 
 
 @dataclass(frozen=True, slots=True)

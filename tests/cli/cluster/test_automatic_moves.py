@@ -3,6 +3,7 @@
 import json
 import shutil
 from dataclasses import replace
+from types import SimpleNamespace
 from typing import Any, get_args
 from urllib.request import urlopen
 
@@ -21,6 +22,7 @@ from ottla.client.testing import cluster
 from ottla.protocol.balance import OBSTACLES, PAUSES, REASONS, BalanceDescription, ReplacedNode
 from ottla.raft.controller.balance_manager import BalanceManager
 from ottla.raft.controller.balance_planner import Obstacle
+from ottla.raft.controller.controller import SETTLING_S, Controller
 from ottla.raft.controller.sessions import DirectoryStatus, DiskUsage, Heartbeat, PauseReason
 from ottla.raft.metadata.commands import AutomaticMove, RetireNode
 from ottla.raft.metadata.image import MoveReason, empty_image
@@ -51,7 +53,7 @@ def replaced(replicas: int, *, is_automatic: bool) -> ClusterDescription:
 
 def test_every_reason_pause_and_obstacle_has_a_text() -> None:
     assert {*REASONS, ""} == {*get_args(MoveReason)}
-    assert {*PAUSES, ""} == {*get_args(PauseReason)}
+    assert {*PAUSES, "", "settling"} == {*get_args(PauseReason)}
     assert {*OBSTACLES} == {*get_args(Obstacle)}
 
 
@@ -255,3 +257,18 @@ async def test_status_says_if_more_moves_will_be_planned(limit: int) -> None:
     manager._set_status(known.policy, "")
     document = status.describe_all(reporting(describe_balance(known.image, {}, manager.status, {})), ())
     assert next(status._balance_lines(document["balance"], ())).endswith("more will be planned") == (limit == 2)
+
+
+def test_the_wait_of_a_new_controller_is_not_shown_until_the_voters_have_changed_for_long() -> None:
+    known, manager = Cluster(3), BalanceManager(None, None, (), None)
+    voters = SimpleNamespace(is_stable=False)
+    controller = SimpleNamespace(
+        _voter_manager=voters, _stable_s=0.0, _active_since=100.0, _settings=SimpleNamespace(session_s=3.0)
+    )
+
+    def paused(now: float) -> tuple[str, str]:
+        manager.poll(known.image, known.machine.replicas, Controller._pause_reason(controller, known.image, now), now)
+        return manager.status.paused, describe_balance(known.image, {}, manager.status, {}).paused
+
+    assert paused(100) == paused(110) == ("quorum", ""), "the nodes start no move, but nobody is alarmed"
+    assert paused(100 + SETTLING_S) == ("quorum", "quorum")

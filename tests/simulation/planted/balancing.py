@@ -29,7 +29,7 @@ def _most_copies_first(*arguments: Any) -> Any:
 
 
 def _trusts_quorum(controller: Controller, image: Any, now: float) -> str:
-    return _PAUSE_REASON(controller, image, now).replace("quorum", "")
+    return _PAUSE_REASON(controller, image, now).replace("quorum", "").replace("settling", "")
 
 
 def _blind_to_pins(image: Any, *arguments: Any) -> Any:
