@@ -67,6 +67,10 @@ class ClusterEvents:
         self._offline_changed_ms: int | None = None
         self._known_outliers: dict[BrokerId, str] = {}
 
+    @property
+    def has_quorum(self) -> bool:
+        return self._quorum.leader_id is not None
+
     def _of_node(self, kind: EventKind, node: int, text: str, time_ms: int | None = None) -> None:
         self._timeline.add(kind, f"node:{node}", f"n{node} {text}", key=f"{kind} {node}", time_ms=time_ms)
 

@@ -12,6 +12,8 @@ from .queries import HistoryQueries
 from .timeline import Timeline
 
 TIMEOUT_S = 20.0
+DEFAULT_WORKERS = "connect"
+"""The events of other worker groups have the resource ``connector:GROUP/NAME``."""
 NO_WORKER = "No worker runs."
 
 ReadProblems = Callable[[str], Awaitable[Mapping[str, str | None] | None]]
@@ -52,24 +54,30 @@ class ConnectorEvents:
                 continue
             if problems is not None:
                 if group not in self._failed:
-                    self._failed[group] = await self._reported(topics[0])
-                self._compare(self._failed[group], problems, topics)
+                    self._failed[group] = await self._reported(group, topics[0])
+                self._compare(self._failed[group], problems, group, topics)
 
-    async def _reported(self, status_topic: str) -> dict[str, str]:
+    async def _reported(self, group: str, status_topic: str) -> dict[str, str]:
         """Return the cause for each connector whose last event is a failure, which another node may have recorded."""
         kinds, end_ms = ("connector_failed", "connector_recovered"), self._queries.clock.now_ms() + 1
         page = await self._queries.events(ReadEventsRequest(0, end_ms, EVENTS_MAX, kinds, f"topic:{status_topic}"))
-        last = {event.resource.removeprefix("connector:"): event for event in reversed(page.events)}
+        last = {
+            event.resource.removeprefix("connector:").removeprefix(f"{group}/"): event
+            for event in reversed(page.events)
+        }
         return {name: event.text for name, event in last.items() if event.kind == "connector_failed"}
 
-    def _compare(self, failed: dict[str, str], problems: Mapping[str, str | None], topics: tuple[str, ...]) -> None:
+    def _compare(
+        self, failed: dict[str, str], problems: Mapping[str, str | None], group: str, topics: tuple[str, ...]
+    ) -> None:
+        prefix = "connector:" if group == DEFAULT_WORKERS else f"connector:{group}/"
         for name in failed.keys() - problems.keys():
             del failed[name]  # a removal is an audited change
         for name, problem in problems.items():
             # A connector is often added before its worker starts. That event must not hide the failure of a task.
             if problem and (name not in failed or failed[name] == NO_WORKER != problem):
                 failed[name] = problem
-                self._timeline.add("connector_failed", f"connector:{name}", problem, topics=topics)
+                self._timeline.add("connector_failed", prefix + name, problem, topics=topics)
             elif problem == "" and name in failed:
                 del failed[name]
-                self._timeline.add("connector_recovered", f"connector:{name}", "It works again.", topics=topics)
+                self._timeline.add("connector_recovered", prefix + name, "It works again.", topics=topics)

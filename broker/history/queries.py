@@ -35,7 +35,7 @@ from .copies import members_of
 from .series import MergedSeries, merge_series, read_series
 from .store import HistoryStore
 from .tiers import STEP_S
-from .timeline import SAME_MS, merge_events, read_events
+from .timeline import SAME_MS, merge_events, read_events, without_late_fencings
 
 log = structlog.get_logger(__name__)
 
@@ -149,7 +149,10 @@ class HistoryQueries:
         # Each page must see the first report of an occurrence, so that it does not show a later one too.
         wider = replace(request, start_ms=request.start_ms - SAME_MS, limit=2 * request.limit + 100)
         responses, silent = await self._ask_all(wider, ReadEventsResponse)
-        events = [it for it in merge_events(each.events for each in responses) if it.time_ms >= request.start_ms]
+        merged = merge_events(each.events for each in responses)
+        if not request.match and (not request.kinds or "node_started" in request.kinds):
+            merged = without_late_fencings(merged)
+        events = [it for it in merged if it.time_ms >= request.start_ms]
         cuts_ms = [each.events[-1].time_ms + 1 for each in responses if len(each.events) == wider.limit]
         if len(events) > request.limit:
             cuts_ms.append(events[request.limit - 1].time_ms)

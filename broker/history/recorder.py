@@ -177,6 +177,8 @@ class Recorder:
     async def _record(self, start_s: int, covered_s: float, seconds: float) -> None:
         index = self._machine.replicas
         gauges = NodeGauges(self._disk_used, index.under_replicated, len(index.leaderless))
+        if not self.events.has_quorum:  # the metadata then shows no further failures
+            gauges = NodeGauges(self._disk_used, UNKNOWN, UNKNOWN)
         samples = await self._sampler.take(seconds, gauges, self.readers())
         await self._writer.add(start_s, covered_s, len(members_of(self._manager.image)), samples)
         await self._flush()

@@ -34,8 +34,8 @@ class NodeGauges(NamedTuple):
     """The values of a node's series that are no counters. ``disk_used`` is the used share of its fullest disk."""
 
     disk_used: float
-    under_replicated: int
-    offline: int
+    under_replicated: float
+    offline: float
 
 
 class Samples(NamedTuple):

@@ -1,7 +1,7 @@
 """The events of the timeline: how a node collects and stores them, who may see them, and how reports are merged."""
 
 from collections import Counter
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from dataclasses import dataclass
 from heapq import nlargest
 from itertools import chain, islice
@@ -223,6 +223,23 @@ def merge_events(reports: Iterable[Iterable[Event]]) -> list[Event]:
     for report in reports:
         counts |= Counter(report)  # a user may make the same change twice in a millisecond
     return list(_first_reports(sorted(counts.elements(), key=_order)))[::-1]
+
+
+def without_late_fencings(events: Sequence[Event]) -> list[Event]:
+    """Leave out the fencing of a node that has itself reported an earlier end of the same run.
+
+    Without a quorum, a node is fenced long after it has ended. ``events`` has the newest first, and all starts.
+    """
+    ended, kept = set[str](), []
+    for event in reversed(events):
+        if event.kind == "node_started":
+            ended.discard(event.resource)
+        elif event.kind == "node_failed" and event.resource == f"node:{event.node}":
+            ended.add(event.resource)
+        elif event.kind == "node_failed" and event.resource in ended:
+            continue
+        kept.append(event)
+    return kept[::-1]
 
 
 def _first_reports(events: Iterable[Event]) -> Iterator[Event]:

@@ -157,3 +157,14 @@ async def test_another_node_continues_the_events_of_a_connector(tmp_path: Path, 
             await watch.check()
             await node.writer.flush(timeline.take())
     assert [event.text for event in read_events(node.store, ALL)] == texts[::-1]
+    assert {event.resource for event in read_events(node.store, ALL)} == {"connector:c/sink"}
+
+
+async def test_a_node_that_was_fenced_late_has_failed_once(tmp_path: Path) -> None:
+    node, clock = Recording(tmp_path), clock_at()
+    reports = [(0, 3, "node_failed"), (100, 1, "node_failed"), (200, 3, "node_started"), (300, 1, "node_failed")]
+    await node.writer.flush(
+        [Event(NOW_MS + 1000 * at_s, by, kind, "node:3", "", key=f"{kind} 3") for at_s, by, kind in reports]
+    )
+    page = await queries_of(node, clock).events(ReadEventsRequest(0, 2**62, 100))
+    assert [(event.time_ms - NOW_MS) // 1000 for event in page.events] == [300, 200, 0]
