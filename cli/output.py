@@ -6,6 +6,7 @@ from datetime import UTC, datetime
 from enum import StrEnum
 from typing import Any
 
+from ottla.common.figures import Figure
 from ottla.common.messages import show_bytes, visible
 
 Row = Mapping[str, Any]
@@ -95,6 +96,11 @@ def _aligned(cells: list[list[str]], numeric: list[bool], width: int) -> list[st
         f"{{:{'>' if right else '<'}{each}}}" for each, right in zip(widths, numeric, strict=True)
     )
     return [layout.format(*row).rstrip() for row in cells]
+
+
+def figure_cell(figure: Figure) -> int | str:
+    """Return a figure for a table. An exact one stays a number, so that it is aligned and scripts can read it."""
+    return figure.text() if figure.exact_value is None else figure.exact_value
 
 
 def size_cell(size: float | None) -> str | None:

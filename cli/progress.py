@@ -3,9 +3,10 @@
 import time
 from typing import TYPE_CHECKING, Any
 
+from ottla.common.figures import UNKNOWN
 from ottla.common.messages import show_duration, visible
 
-from .output import time_cell
+from .output import figure_cell, time_cell
 
 if TYPE_CHECKING:
     from ottla.protocol.progress import Progress
@@ -17,10 +18,13 @@ def now_ms() -> int:
 
 
 def lag_text(progress: "Progress | None") -> str:
-    """Return a lag, which says so if a part of it is unknown."""
-    if progress is None or not progress.unknown:
-        return "0" if progress is None else str(progress.lag)
-    return f"at least {progress.lag}" if progress.lag else "unknown"
+    """Return a lag, which says so unless it is exact. A group that reads no partition has none."""
+    return "0" if progress is None else str(figure_cell(progress.lag_figure))
+
+
+def lag_fields(progress: "Progress | None") -> dict[str, Any]:
+    """Return the JSON fields of a lag. It is null if a part of it is unknown; ``progress`` has the known part."""
+    return (UNKNOWN if progress is None else progress.whole_lag).fields("lag")
 
 
 def age_cell(progress: "Progress | None") -> str | None:

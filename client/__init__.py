@@ -11,6 +11,7 @@ from typing import TYPE_CHECKING, Any
 from ottla.common import compiled as _compiled  # noqa: F401  # installs the import hook before the codec is imported
 
 if TYPE_CHECKING:
+    from ottla.common.figures import Figure
     from ottla.protocol.error_codes import ErrorCode
     from ottla.protocol.group_admin import ListedGroup
     from ottla.protocol.progress import Progress
@@ -107,6 +108,7 @@ __all__ = [
     "Digits",
     "ErrorCode",
     "Fenced",
+    "Figure",
     "GroupConsumer",
     "GroupDescription",
     "GroupList",
@@ -186,6 +188,7 @@ _MODULES = {
     "OffsetsUndo": "ottla.protocol.saved_offsets",
     "PatternConsumer": "ottla.client.pattern_consumer",
     "GroupOptions": "ottla.client.group.options",
+    "Figure": "ottla.common.figures",
     "Progress": "ottla.protocol.progress",
     "ProgressList": "ottla.client.administration.group_descriptions",
     "ListedGroup": "ottla.protocol.group_admin",

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 
 from msgspec.structs import replace
 
+from ottla.common.figures import UNKNOWN, Figure, sum_of
 from ottla.common.owners import OWNER, recorded_owner
 from ottla.common.randomness import new_id
 from ottla.log.model import BrokerId, Offset, TopicId
@@ -77,7 +78,7 @@ from .cluster.connection import AddressUnreachable
 from .cluster.metadata import Cluster, check_topic_name
 from .cluster.moves import Moved
 from .consume.arguments import check_integer, check_producer
-from .consume.offsets import list_offsets, offsets_for_time
+from .consume.offsets import list_offsets, offsets_for_time, records_between
 from .errors import NotAuthorized, OttlaError, TopicExists, TopicNotFound, error_for
 from .produce.transactional_id import abort_abandoned
 
@@ -93,6 +94,7 @@ class PartitionDescription:
 
     ``end_offset`` is the high watermark. If the leader did not respond, offsets and size are None, and ``problem`` has
     the reason. For a tiered partition, ``size_bytes`` counts only the leader's disk, and ``remote`` is set.
+    ``records`` does not count transaction markers and aborted records, unless it is an upper bound.
     """
 
     state: PartitionMetadata
@@ -101,6 +103,7 @@ class PartitionDescription:
     size_bytes: int | None
     problem: str | None
     remote: RemoteExtent | None = None
+    records: Figure = UNKNOWN
 
 
 @dataclass(frozen=True, slots=True)
@@ -111,6 +114,11 @@ class TopicDescription:
     topic_id: TopicId
     configs: dict[str, str]
     partitions: tuple[PartitionDescription, ...]
+
+    @property
+    def records(self) -> Figure:
+        """The number of records in all partitions."""
+        return sum_of(each.records for each in self.partitions)
 
 
 @dataclass(frozen=True, slots=True)
@@ -347,7 +355,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         topic_id, numbers = topic.topic_id, [state.partition for state in topic.partitions]
         starts, ends = await asyncio.gather(
             list_offsets(self._cluster, topic_id, numbers, EARLIEST, timeout_s=OFFSETS_TIMEOUT_S),
-            list_offsets(self._cluster, topic_id, numbers, LATEST, timeout_s=OFFSETS_TIMEOUT_S),
+            list_offsets(self._cluster, topic_id, numbers, LATEST, timeout_s=OFFSETS_TIMEOUT_S, counts_records=True),
         )
         described = (_describe(state, starts[state.partition], ends[state.partition]) for state in topic.partitions)
         return TopicDescription(topic.name, topic_id, dict(topic.configs), tuple(described))
@@ -699,6 +707,7 @@ def _describe(
         size_bytes=start.size_bytes if isinstance(start, OffsetResult) else None,
         problem=problem,
         remote=start.remote if isinstance(start, OffsetResult) else None,
+        records=records_between(start, end),
     )
 
 

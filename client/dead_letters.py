@@ -37,6 +37,7 @@ from ottla.protocol.security.requests import Operation
 
 from .administration.configs import describe_configs
 from .administration.group_admin import GroupAdmin, set_commits
+from .administration.group_requests import fetch_offsets
 from .administration.permissions import Need, require_all
 from .administration.queues import (
     RETENTION_GROUPS,
@@ -51,7 +52,7 @@ from .cluster.metadata import Cluster
 from .consume.arguments import check_limit
 from .consume.options import ConsumerOptions
 from .consumer import Consumer
-from .errors import ConfigError, NotAuthorized, OttlaError, TopicNotFound
+from .errors import ConfigError, NotAuthorized, TopicNotFound
 from .group.missed_records import is_compacted
 from .produce.options import ProducerOptions
 from .producer import Producer
@@ -100,14 +101,9 @@ def _single(offset: int) -> str:
 
 async def retry_marks(cluster: Cluster, topic: str, group: str) -> dict[int, RetryMark]:
     """Return how far a retry group has retried each partition of a dead-letter topic. Raises OttlaError."""
-    try:
-        partitions = (await GroupAdmin(cluster).describe_group(group)).partitions
-    except OttlaError as error:
-        if error.code != ErrorCode.GROUP_ID_NOT_FOUND.stable_code:
-            raise
-        return {}
+    partitions = (await fetch_offsets(cluster, group)).partitions
     return {
-        each.partition: RetryMark(each.committed or 0, {name: int(end) for name, end in _MARK.findall(each.metadata)})
+        each.partition: RetryMark(each.offset or 0, {name: int(end) for name, end in _MARK.findall(each.metadata)})
         for each in partitions
         if each.topic == topic
     }

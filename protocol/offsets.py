@@ -27,6 +27,7 @@ class OffsetQuery(Message):
     position: str
     current_leader_epoch: LeaderEpoch | None = None
     timestamp_ms: int | None = None
+    counts_records: bool = False  # see ``OffsetResult.records``
 
 
 class ListOffsetsRequest(Message, tag="list_offsets"):
@@ -59,6 +60,7 @@ class OffsetResult(Message):
     remote: RemoteExtent | None = None
     removed_below: int = 0  # compaction may have removed tombstones below this offset
     removed_ms: int = 0  # when it has removed the last of them
+    records: int | None = None  # below ``offset``, if the query asks for them and their exact number is known
 
 
 class ListOffsetsResponse(Message, tag="list_offsets"):

@@ -8,7 +8,9 @@ from collections.abc import Sequence
 from operator import attrgetter
 from typing import Literal, get_args
 
-from ottla.common.figures import Bound, Figure, at_least, figure_of, sum_of
+from msgspec.structs import replace
+
+from ottla.common.figures import Bound, Figure, at_least, at_most, figure_of, sum_of
 from ottla.log.model import Offset
 
 from .message import GroupId, Message, Name
@@ -33,7 +35,7 @@ Kind = Literal["group", "queue", "streams", "connector", "retries"]
 _URGENCY = {status: rank for rank, status in enumerate(get_args(Status))}
 STALLED = frozenset({"stuck", "blocked", "stopped"})
 NAMED_MAX = 4
-_COUNTS = attrgetter("partitions", "unknown", "lag", "expired", "given_up")
+_COUNTS = attrgetter("partitions", "unknown", "lag", "expired", "given_up", "dropped")
 
 
 class Progress(Message, gc=False):
@@ -47,7 +49,8 @@ class Progress(Message, gc=False):
     * ``lag``: the unread records, or a queue's unfinished jobs. ``expired``: those that were deleted unread.
       ``lag_bound`` is "at-most" if transaction markers or the gaps of compaction may count in ``lag``.
     * ``dead``: a queue's dead letters that still wait. ``dead_bound`` says whether that is exact. ``given_up``: the
-      jobs that it has given up lately, whether they were retried since or not.
+      jobs that it has given up lately, whether they were retried since or not. ``dropped``: the same, if it
+      has no dead-letter topic.
     * ``behind_s``: the age of the oldest unread record; 0 if there is none.
     * ``progress_ms``: when the group last advanced. ``since_ms``: since when records have waited without any progress.
     * ``read_per_s``, ``written_per_s``: how fast the group's position and the end of the log advance.
@@ -55,7 +58,8 @@ class Progress(Message, gc=False):
       expire first. ``expires_ms``: the time for it.
     * ``member``, ``client``, ``host``: who has the partition, or the first of the ``named`` ones.
     * ``committed``, ``first``, ``end``: a partition's position, its first unread record, and its high watermark.
-    * ``waits_for_member``: the partition makes no progress because its member is stuck on another one.
+    * ``waits_for_member``: the partition makes no progress because its member is stuck on another one. In a
+      sum, that is so for some partition.
     """
 
     group: str
@@ -86,6 +90,7 @@ class Progress(Message, gc=False):
     dead: int = 0
     dead_bound: Bound = "exact"
     given_up: int = 0
+    dropped: int = 0
     lag_bound: Bound = "exact"
     waits_for_member: bool = False
 
@@ -93,8 +98,13 @@ class Progress(Message, gc=False):
     def lag_figure(self) -> Figure:
         """The lag, which is a lower bound if a part of it is unknown."""
         if self.unknown:
-            return at_least(0 if self.lag_bound == "at-most" else self.lag)
+            return at_least(self.lag if self.lag_bound in ("exact", "at-least") else 0)
         return figure_of(self.lag, self.lag_bound)
+
+    @property
+    def whole_lag(self) -> Figure:
+        """The lag, which is unknown if a part of it is."""
+        return figure_of(self.known_lag, self.lag_bound)
 
     @property
     def dead_letters(self) -> Figure:
@@ -144,15 +154,25 @@ def is_complete(coverages: Sequence[ProgressCoverage]) -> bool:
 def unknown_of(progress: Progress) -> Progress:
     """Return the record without its figures, for when they are out of date."""
     group, topic, partition, count = progress.group, progress.topic, progress.partition, progress.partitions
-    return Progress(group, topic, partition, progress.kind, "unknown", progress.members, count, count)
+    dead_bound: Bound = "unknown" if progress.kind == "queue" else "exact"
+    about = group, topic, partition, progress.kind
+    return Progress(*about, "unknown", progress.members, count, count, dead_bound=dead_bound)
 
 
 def of_lag(group: str, topic: str, partition: int | None, kind: Kind, lag: int | None, expired: int = 0) -> Progress:
     """Return the record for a lag that follows from offsets alone."""
+    unknown = unknown_of(Progress(group, topic, partition, kind, "unknown"))
     if lag is None:
-        return Progress(group, topic, partition, kind, "unknown", unknown=1)
-    status: Status = "behind" if lag or expired else "caught-up"
-    return Progress(group, topic, partition, kind, status, lag=lag, expired=expired, behind_s=None if lag else 0.0)
+        return unknown
+    return replace(
+        unknown,
+        status="behind" if lag or expired else "caught-up",
+        unknown=0,
+        lag=lag,
+        lag_bound=at_most(lag).bound,
+        expired=expired,
+        behind_s=None if lag else 0.0,
+    )
 
 
 def total(parts: Sequence[Progress]) -> Progress:
@@ -160,7 +180,7 @@ def total(parts: Sequence[Progress]) -> Progress:
     worst = max(parts, key=lambda each: _URGENCY[each.status])
     alike = sorted((each for each in parts if each.status == worst.status), key=_longest_first)
     at_risk = min((each for each in parts if each.risk), key=lambda each: each.expires_ms or 0, default=worst)
-    partitions, unknown, lag, expired, given_up = map(sum, zip(*map(_COUNTS, parts), strict=True))
+    partitions, unknown, lag, expired, given_up, dropped = map(sum, zip(*map(_COUNTS, parts), strict=True))
     dead = sum_of(each.dead_letters for each in parts if each.kind == "queue")
     return Progress(
         group=worst.group,
@@ -176,6 +196,7 @@ def total(parts: Sequence[Progress]) -> Progress:
         dead=dead.value or 0,
         dead_bound=dead.bound,
         given_up=given_up,
+        dropped=dropped,
         lag_bound="at-most" if any(each.lag_bound == "at-most" for each in parts) else "exact",
         behind_s=_behind_s(parts),
         progress_ms=max((each.progress_ms for each in parts if each.progress_ms is not None), default=None),
@@ -187,6 +208,7 @@ def total(parts: Sequence[Progress]) -> Progress:
         member=alike[0].member,
         client=alike[0].client,
         host=alike[0].host,
+        waits_for_member=any(each.waits_for_member for each in parts),
         affected=sum(each.affected for each in alike),
         named=tuple(key for each in alike[:NAMED_MAX] for key in named_partitions(each))[:NAMED_MAX],
     )
@@ -210,7 +232,7 @@ def totals_by_group(parts: Sequence[Progress]) -> list[Progress]:
 def most_urgent_first(progress: Progress) -> tuple[bool, bool, bool, float, int, str]:
     """Return a sort key: losses, then stuck groups, then by the age of the oldest unread record."""
     is_stuck = progress.status in ("stuck", "blocked", "out-of-range")
-    has_loss = bool(progress.expired or progress.risk or progress.dead)
+    has_loss = bool(progress.expired or progress.risk or progress.dead or progress.dropped)
     return not has_loss, not is_stuck, not progress.unknown, -(progress.behind_s or 0), -progress.lag, progress.group
 
 

@@ -3,6 +3,7 @@
 from collections.abc import Mapping
 from typing import Annotated, Literal, NamedTuple
 
+from ottla.common.figures import Figure, at_least, at_most, exact
 from ottla.log.model import BrokerId, TopicId
 
 from .admin import ChangeId
@@ -50,6 +51,8 @@ class TrashItem(Message):
     """A deleted topic, or the records that trims or a lowered retention have removed from a topic.
 
     ``records`` counts offsets, so it is an upper bound. ``problem`` says what an undelete would lack now.
+    The copies of the ``silent_nodes`` are missing from ``size_bytes``. With ``lacks_records``, only they know the
+    offsets of some partitions.
     """
 
     name: str
@@ -61,6 +64,18 @@ class TrashItem(Message):
     records: int
     size_bytes: int  # on the disks of all nodes
     problem: str = ""
+    silent_nodes: tuple[BrokerId, ...] = ()
+    lacks_records: bool = False
+
+    @property
+    def records_figure(self) -> Figure:
+        """The number of records, which is a lower bound if it lacks partitions."""
+        return at_least(self.records) if self.lacks_records else at_most(self.records)
+
+    @property
+    def size_figure(self) -> Figure:
+        """The size in bytes, which is a lower bound while a node with copies is silent."""
+        return at_least(self.size_bytes) if self.silent_nodes else exact(self.size_bytes)
 
 
 class TrashListed(Message, tag="trash_listed"):

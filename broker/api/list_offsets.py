@@ -176,13 +176,15 @@ async def _search(
 # --- request handler --------------------------------------------------------------------------------------------------
 
 TURN = 256
+COUNT_S = 0.5
+"""How long a request may read logs to count their records."""
 
 
 async def list_offsets(manager: ReplicaManager, request: ListOffsetsRequest) -> ListOffsetsResponse:
     """Handle ListOffsets without waiting for logs to be opened. Returns one result per query, in order."""
-    results = []
+    results, until_s = [], asyncio.get_running_loop().time() + COUNT_S
     for number, query in enumerate(request.partitions, 1):
-        results.append(await _handle(manager, query, request.committed))
+        results.append(await _handle(manager, query, request.committed, until_s=until_s))
         if number % TURN == 0:
             await asyncio.sleep(0)  # let other tasks run
     return ListOffsetsResponse(tuple(results))
@@ -217,7 +219,7 @@ async def list_offsets_when_open(
 
 
 async def _handle(
-    manager: ReplicaManager, query: OffsetQuery, committed: bool, *, has_waited: bool = False
+    manager: ReplicaManager, query: OffsetQuery, committed: bool, *, has_waited: bool = False, until_s: float = 0.0
 ) -> OffsetResult:
     try:
         replica = manager.require(query.topic_id, query.partition)
@@ -228,6 +230,7 @@ async def _handle(
         if has_waited and query.position == LATEST:
             end = min(end, max(leader.epoch_start, replica.log.log_start_offset))
         found = await _find(manager, replica, leader, query, end)
+        records = await _count_records(manager, replica, end, until_s) if query.counts_records else None
         if replica.leader is not leader:  # as a follower, it may have truncated its log meanwhile
             raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{replica.name} has a new leader epoch")
     except ApiError as refused:
@@ -248,7 +251,14 @@ async def _handle(
         remote=_remote_extent(replica) if query.position == EARLIEST else None,
         removed_below=replica.log.removals.tombstones.below,
         removed_ms=replica.log.removals.tombstones.removed_ms,
+        records=records,
     )
+
+
+async def _count_records(manager: ReplicaManager, replica: Replica, end: Offset, until_s: float) -> int | None:
+    start = replica.log.log_start_offset
+    skipped = await manager.totals.counts.count(replica, start, end, until_s)
+    return None if skipped is None else max(0, end - start - skipped)
 
 
 def _remote_extent(replica: Replica) -> RemoteExtent | None:

@@ -12,7 +12,7 @@ from ottla.common.messages import some_of
 from ottla.common.scheduling import in_turns
 from ottla.common.tasks import cancel_and_wait
 from ottla.log.directory.trash import Kind
-from ottla.log.model import Offset
+from ottla.log.model import BrokerId, Offset
 from ottla.protocol.backups import DeletionsListed, ListDeletionsRequest, Purged, PurgeRequest
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import INTERNAL_TOPICS, PIECE, pieces
@@ -36,7 +36,8 @@ from ..errors import ApiError
 from ..replication.replica import Replica
 from ..security.audit import Audit
 from ..trash.keeper import TrashManager
-from ..trash.undelete import Survey, TrashCluster, Undelete, problems_of
+from ..trash.plan import LogPlan
+from ..trash.undelete import Survey, TrashCluster, Undelete
 from .controller_client import ControllerClient
 
 log = structlog.get_logger(__name__)
@@ -190,8 +191,24 @@ def _items(survey: Survey, entry: TrashEntry) -> Iterator[TrashItem]:
             plans = survey.plans(entry, is_trimmed=reason != "deleted")
             copies = (it for number in range(len(plans)) for _, it in survey.copies.get((topic_id, number), ()))
             size = sum(it.size_bytes for it in copies if (it.kind == Kind.PART) == (reason != "deleted"))
-            records, problems = sum(it.end - it.start for it in plans), problems_of(name, plans)
-            problem = some_of(problems) if problems else ""
-            yield TrashItem(
-                name, topic_id, reason, max(times), min(times) + retention_ms, len(plans), records, size, problem
-            )
+            silent = [[it for it in state.replicas if it in survey.absent] for state in survey.topic(entry).partitions]
+            nodes = tuple(sorted({node for some in silent for node in some}))
+            problem = _problem(name, plans, silent)
+            lacks_records = any(plan.doubt and some for plan, some in zip(plans, silent, strict=True))
+            about = name, topic_id, reason, max(times), min(times) + retention_ms, len(plans)
+            yield TrashItem(*about, sum(it.end - it.start for it in plans), size, problem, nodes, lacks_records)
+
+
+def _problem(name: str, plans: Sequence[LogPlan], silent: Sequence[Sequence[BrokerId]]) -> str:
+    """Say what an undelete would lack now. Records are not lost while a silent node may have them."""
+    lost, unknown, nodes = list[str](), list[str](), set[BrokerId]()
+    for number, plan in enumerate(plans):
+        if (problems := plan.problems(f"{name}-{number}")) and silent[number]:
+            unknown.append(f"{name}-{number}")
+            nodes.update(silent[number])
+        else:
+            lost += problems
+    if unknown:
+        who = f"{some_of([f'n{node}' for node in sorted(nodes)])} {'does' if len(nodes) == 1 else 'do'} not respond"
+        lost.insert(0, f"{who}, so the records of {some_of(unknown)} are unknown")
+    return some_of(lost) if lost else ""

@@ -4,12 +4,12 @@ from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from ottla.client.client import Client
+from ottla.client.followed_topics import FollowedTopics
 from ottla.common.errors import OttlaError
 from ottla.connect import management
 from ottla.connect.management import ConnectorOverview
 
 from ..history.connector_events import NO_WORKER
-from .rest.context import FollowedTopics
 
 
 def _problem(connector: ConnectorOverview, workers: int) -> str | None:

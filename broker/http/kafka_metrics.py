@@ -73,6 +73,7 @@ class KafkaMetrics:
         await self._groups.renew()
         progress, coverage = await self._groups.sums()
         await self._manager.totals.renew()
+        await self._manager.totals.count_records()
         families: dict[str, dict[str, int]] = {}
         await _do(self._manager.totals.by_topic.copy_to(families, self._manager.traffic))
         return KafkaMetricsResponse(families, progress, coverage)

@@ -38,6 +38,7 @@ if TYPE_CHECKING:
     from .groups import GroupHandlers
     from .keys import KeyHandlers
     from .queues import QueueHandlers
+    from .reader_facts import ClientFacts
     from .records import RecordHandlers
     from .rest.context import NodeContext, RestContext
     from .schemas import SchemaHandlers
@@ -112,6 +113,7 @@ class SdkHandlers:
         self._loading = asyncio.Lock()
         self._open: OrderedDict[Principal, UserHandlers] = OrderedDict()  # those that were used last are at the end
         self._addresses_are_old = False
+        self._reader_facts: ClientFacts | None = None
         self._preparing: asyncio.Task[None] | None = None
         self.surroundings: Callable[[], NodeContext]  # of the REST API; set once all parts exist
         self.known_schema: Callable[[SchemasRequest], SchemasResponse | None]  # the same
@@ -172,6 +174,14 @@ class SdkHandlers:
         from .topic_growth import check_compaction
 
         await check_compaction(client, topic)
+
+    async def reader_facts(self) -> "ClientFacts":
+        """Return what reads the dead letters of queues and the inputs of applications, for their progress."""
+        await self.client()
+        from .reader_facts import ClientFacts
+
+        self._reader_facts = self._reader_facts or ClientFacts(self.client)
+        return self._reader_facts
 
     async def client(self) -> "Client":
         return await (await self._opened(NODE)).records.client()
@@ -279,6 +289,7 @@ def _load() -> None:
         groups,  # noqa: F401
         keys,  # noqa: F401
         queues,  # noqa: F401
+        reader_facts,  # noqa: F401
         records,  # noqa: F401
         schemas,  # noqa: F401
         transactions,  # noqa: F401

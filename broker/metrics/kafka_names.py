@@ -221,12 +221,17 @@ def add_partitions(
 
 
 class LogSums(NamedTuple):
-    """Sums over replicas: their bytes, and the high watermarks, log start offsets and number of the leaders."""
+    """Sums over replicas: their bytes, and the high watermarks, log start offsets and number of the leaders.
+
+    ``skipped`` offsets of the leaders are no records. For ``uncounted`` leaders, that number is unknown.
+    """
 
     size_bytes: int
     end: int
     start: int
     leaders: int
+    skipped: int = 0
+    uncounted: int = 0
 
 
 _LOG_SUMS = (
@@ -235,7 +240,8 @@ _LOG_SUMS = (
     "kafka_topic_partition_oldest_offset",
     "kafka_server_replicamanager_leadercount",
 )
-"""The family of each field of LogSums."""
+RARE_SUMS = ("ottla_topic_skipped_offsets", "ottla_topic_uncounted_partitions")
+"""The family of each field of LogSums. The rare ones have no line for a sum of 0."""
 _TRAFFIC_SUMS = tuple(_TRAFFIC)[:3]
 TOPICS_AT_ONCE = 200
 
@@ -247,13 +253,17 @@ class TopicSums:
         self._suffix = f'",node="{node}"'
         self._replicas: dict[str, int] = {}  # by labels
         self._lines: tuple[dict[str, int], ...] = tuple({} for _ in _LOG_SUMS)
+        self._rare: tuple[dict[str, int], ...] = tuple({} for _ in RARE_SUMS)
 
     def add(self, topic: str, sums: LogSums, sign: int) -> None:
         """Add a replica, or with the sign -1 remove it. A topic without replicas has no lines."""
         labels = f'topic="{topic}{self._suffix}'
         self._replicas[labels] = self._replicas.get(labels, 0) + sign
-        for lines, value in zip(self._lines, sums, strict=True):
+        for lines, value in zip(self._lines, sums, strict=False):
             lines[labels] = lines.get(labels, 0) + sign * value
+        for lines, value in zip(self._rare, sums[len(_LOG_SUMS) :], strict=True):
+            if total := lines.pop(labels, 0) + sign * value:
+                lines[labels] = total
         if not self._replicas[labels]:
             for lines in (self._replicas, *self._lines):
                 del lines[labels]
@@ -263,6 +273,7 @@ class TopicSums:
         count = min(len(self._replicas), SERIES_MAX // len(_LOG_SUMS))
         for family, lines in zip(_LOG_SUMS, self._lines, strict=True):
             families[family] = lines.copy() if count == len(lines) else dict(islice(lines.items(), count))
+        families.update((family, lines.copy()) for family, lines in zip(RARE_SUMS, self._rare, strict=True) if lines)
         left = (SERIES_MAX - count * len(_LOG_SUMS)) // len(_TRAFFIC_SUMS)
         busy = [(topic, counted) for topic, counted in traffic.items() if counted.bytes_in or counted.bytes_out]
         for some in batched(busy[:left], TOPICS_AT_ONCE, strict=False):

@@ -398,9 +398,14 @@ class BacklogsRequest(msgspec.Struct, frozen=True, tag="find_backlogs"):
 
 
 class BacklogsResponse(msgspec.Struct, frozen=True, tag="backlogs_found"):
-    """The backlog for each query, or None if this broker cannot tell."""
+    """The backlog for each query, or None if this broker cannot tell.
+
+    ``skipped`` has how many offsets of each backlog are no records, or None if that is unknown. A queue's backlog
+    begins at the offset of its query. Nodes of 0.5.0 send none.
+    """
 
     backlogs: tuple[Backlog | None, ...]
+    skipped: tuple[int | None, ...] = ()
 
 
 # --- readers of compacted topics --------------------------------------------------------------------------------------

@@ -16,7 +16,7 @@ from ottla.log.batch.batch_format import LOG_APPEND_TIME_BIT
 from ottla.log.batch.rebuilding import each_span
 from ottla.log.batch.records import RecordBatch, whole_batches_in
 from ottla.log.errors import LogError
-from ottla.log.model import Offset
+from ottla.log.model import Offset, TopicIdPartition
 from ottla.log.partition.partition_log import PartitionLog
 
 from ..errors import ApiError
@@ -28,6 +28,7 @@ from ..peers.coordinator_messages import (
     JobCounts,
     SharePartitionKey,
 )
+from ..replication.record_counts import aborted_batches
 from ..replication.replica import Replica
 from ..replication.replica_manager import ReplicaManager
 from ..share.in_flight_state import InFlightRecords
@@ -37,6 +38,8 @@ AT_ONCE = 100
 READ_BYTES, READS_MAX = 8 << 10, 8
 READS_S = 1.5
 """After this time, a request reads no further records, so that a slow disk or remote store makes only ages unknown."""
+COUNTS_S = 0.25
+"""How long a request reads logs to count their records. The next request continues."""
 PRECISE_MS = 1_000
 """A batch whose timestamps are closer together is not decoded."""
 DECODE_INLINE_BYTES = 16 << 10
@@ -63,7 +66,17 @@ class Backlogs:
                     found.append(await self._backlog(query, until_s))
                 except ApiError, LogError, OSError, TimeoutError:  # the coordinator reports it as unknown
                     found.append(None)
-        return BacklogsResponse(tuple(found))
+        until_s, skipped = min(until_s, asyncio.get_running_loop().time() + COUNTS_S), list[int | None]()
+        async for pairs in in_turns(zip(request.queries, found, strict=True), AT_ONCE):
+            skipped += [await self._skipped(query, backlog, until_s) for query, backlog in pairs]
+        return BacklogsResponse(tuple(found), tuple(skipped))
+
+    async def _skipped(self, query: BacklogQuery, backlog: Backlog | None, until_s: float) -> int | None:
+        replica = self._manager.replicas.get(TopicIdPartition(query.topic_id, query.partition))
+        if backlog is None or replica is None:
+            return None
+        start = max(backlog.start, query.offset) if query.queue else backlog.first
+        return await self._manager.totals.counts.count(replica, start, backlog.end, until_s)
 
     async def _backlog(self, query: BacklogQuery, until_s: float) -> Backlog | None:
         replica = self._manager.require(query.topic_id, query.partition)
@@ -145,7 +158,7 @@ async def first_record(
 
     def read() -> tuple[bytes, set[Offset]]:
         data = log.read(max(offset, log.log_start_offset), READ_BYTES, end)
-        return data, _aborted_batches(log, data)
+        return data, aborted_batches(log, data)
 
     for _ in range(READS_MAX):
         data, aborted = await replica.loader.read(read)
@@ -162,20 +175,6 @@ async def first_record(
         if offset >= end:
             return end, None
     return offset, time_ms if time_ms is not None and time_ms >= 0 else None
-
-
-def _aborted_batches(log: PartitionLog, data: bytes) -> set[Offset]:
-    """Return the base offsets of the batches in ``data`` whose transactions were aborted."""
-    batches = [batch for batch in whole_batches_in(data) if batch.is_transactional and not batch.is_control]
-    if not batches:
-        return set()
-    aborted = log.aborted_transactions(batches[0].base_offset, batches[-1].next_offset)
-    return {
-        batch.base_offset
-        for batch in batches
-        for each in aborted
-        if each.producer_id == batch.producer_id and each.first_offset <= batch.base_offset <= each.last_offset
-    }
 
 
 def _by_header(batch: RecordBatch, offset: Offset) -> Found | None:

@@ -3,7 +3,7 @@
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping
 from typing import NamedTuple
 
-from ottla.client.administration.progress_texts import cause, dead_warning, loss_warning
+from ottla.client.administration.progress_texts import cause, given_up_text, loss_warning
 from ottla.common.clock import Clock
 from ottla.common.messages import counted
 from ottla.common.scheduling import in_turns
@@ -84,10 +84,10 @@ class ProgressEvents:
                     measured.add(key)
                 elif not progress.unknown:
                     measured.add(key)
-                    if progress.expired or progress.dead:
+                    if progress.expired or progress.given_up:
                         recorded = await self._recorded_losses() if recorded is None else recorded
                         last = _recalled(groups[progress.group], progress, recorded, now_ms)
-                is_notable = progress.expired or progress.dead or progress.status in STALLED
+                is_notable = progress.expired or progress.given_up or progress.status in STALLED
                 if not progress.unknown and (is_notable or last is not _NOTHING):
                     last = self._report(groups[progress.group], progress, last, now_ms)
                 if last != _NOTHING:
@@ -100,7 +100,7 @@ class ProgressEvents:
         return _Reported(
             *self._stall(progress, last, now_ms),
             self._count("group_expired", group, progress, progress.expired, last.expired),
-            self._count("jobs_dead", group, progress, progress.dead, last.dead),
+            self._count("jobs_dead", group, progress, progress.given_up, last.dead),
             progress if expire_ms else None,
             expire_ms,
         )
@@ -149,7 +149,7 @@ class ProgressEvents:
         is_due = now_ms - last.at_ms >= LOSS_AGAIN_MS or now_ms - last.grown_ms >= LOSS_ENDED_MS
         if count <= last.total or not (is_due or count >= GROWTH * last.total):
             return last
-        text = f"In {progress.topic}, {dead_warning(progress) if kind == 'jobs_dead' else loss_warning(progress)}"
+        text = f"In {progress.topic}, {given_up_text(progress) if kind == 'jobs_dead' else loss_warning(progress)}"
         key = _loss_key(kind, group, progress)
         self._timeline.add(kind, f"group:{progress.group}", text, topics=(progress.topic,), key=key)
         return last._replace(total=count, at_ms=now_ms)
@@ -157,7 +157,7 @@ class ProgressEvents:
 
 def _loss_key(kind: EventKind, group: MeasuredGroup, progress: Progress) -> str:
     """Identify a loss in the same way on each coordinator. Expired records count until the group passes them."""
-    count, position = progress.dead, 0
+    count, position = progress.given_up, 0
     if kind == "group_expired":
         behind = (each for each in group.partitions if each.topic == progress.topic and each.expired)
         count, position = progress.expired, sum(each.committed or 0 for each in behind)
@@ -170,4 +170,4 @@ def _recalled(group: MeasuredGroup, progress: Progress, recorded: Collection[str
     def count(kind: EventKind, total: int) -> _Count:
         return _Count(total, now_ms, total, now_ms) if _loss_key(kind, group, progress) in recorded else _Count()
 
-    return _Reported(expired=count("group_expired", progress.expired), dead=count("jobs_dead", progress.dead))
+    return _Reported(expired=count("group_expired", progress.expired), dead=count("jobs_dead", progress.given_up))

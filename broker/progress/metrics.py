@@ -22,6 +22,7 @@ FAMILIES = {
     "ottla_group_stuck_seconds": "How long a group with members has been stuck on a partition; missing if 0",
     "ottla_group_expired_records": "Records that were deleted before the group read them; missing if 0",
     "ottla_group_retention_risk": "1 if retention will soon delete unread records, or the offsets; missing if 0",
+    "ottla_queue_dead_letters": "Dead letters of a queue that wait for a retry; missing if unknown",
     "ottla_group_unknown_partitions": "Partitions in which the group's lag is unknown; missing if 0",
 }
 
@@ -38,6 +39,8 @@ def _values(progress: Progress, now_ms: int) -> Iterator[tuple[str, float]]:
         yield "ottla_group_expired_records", progress.expired
     if progress.risk:
         yield "ottla_group_retention_risk", 1
+    if progress.kind == "queue" and (dead := progress.dead_letters.value) is not None:
+        yield "ottla_queue_dead_letters", dead
     if progress.unknown:
         yield "ottla_group_unknown_partitions", progress.unknown
 

@@ -8,13 +8,15 @@ import asyncio
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from heapq import nsmallest
-from itertools import groupby
+from itertools import chain, groupby
 from types import MappingProxyType
 from typing import NamedTuple
 
 import structlog
+from msgspec.structs import replace
 
 from ottla.common.clock import Clock
+from ottla.common.figures import Figure
 from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
@@ -40,8 +42,9 @@ from ..peers.coordinator_messages import (
 from ..replication.replica_manager import ReplicaManager
 from .backlog import Backlogs
 from .crash_loops import CrashLoops
+from .facts import ReaderFacts
 from .positions import Position, Reader, reader_of
-from .tracker import GroupTracker
+from .tracker import GroupTracker, judged_by_member, without_markers
 
 log = structlog.get_logger(__name__)
 
@@ -64,8 +67,8 @@ LATE_S = 15.0
 STATE_S = 3.0
 STEPS_AT_ONCE, RECORDS_AT_ONCE, STATES_AT_ONCE = 2_000, 250, 200
 
-AskLeader = Callable[[BrokerId, Sequence[BacklogQuery]], Awaitable[Sequence[Backlog | None] | None]]
-"""Returns a leader's backlog for each query, or None if the leader does not respond."""
+AskLeader = Callable[[BrokerId, Sequence[BacklogQuery]], Awaitable[BacklogsResponse | None]]
+"""Returns a leader's backlogs, or None if the leader does not respond."""
 
 
 class MeasuredGroup(NamedTuple):
@@ -97,6 +100,7 @@ class ProgressMonitor:
         image: Callable[[], MetadataImage],
         confirm: Callable[[], Awaitable[None]],
         ask_leader: AskLeader,
+        facts: ReaderFacts,
         clock: Clock,
     ) -> None:
         self._coordinator = coordinator
@@ -104,6 +108,7 @@ class ProgressMonitor:
         self._image = image
         self._confirm = confirm
         self._ask_leader = ask_leader
+        self._facts = facts
         self._clock = clock
         self.on_measured: Callable[[Mapping[str, MeasuredGroup]], Awaitable[None]] = lambda _: asyncio.sleep(0)
         self._trackers: dict[str, GroupTracker] = {}
@@ -156,6 +161,7 @@ class ProgressMonitor:
     async def _renew(self) -> None:
         try:
             self._crash_loops.expire(self._clock.now_ms())
+            self._facts.expire()
             self._last = await self._measure_all()
             took_s = self._clock.monotonic() - self._began_s
             self._until_s = self._clock.monotonic() + self._period_s + took_s + LATE_S
@@ -171,6 +177,7 @@ class ProgressMonitor:
         if self._measuring is not None:
             self._measuring.cancel()
             await asyncio.wait({self._measuring})
+        await self._facts.stop()
 
     # --- what views get ----------------------------------------------------------------------------------------------
 
@@ -228,7 +235,8 @@ class ProgressMonitor:
         table = self._coordinator.shard_of(group_id, may_be_empty=True).state
         if not table.remembers(group_id):
             raise ApiError(ErrorCode.GROUP_ID_NOT_FOUND, f"there is no group {group_id}")
-        (measured,) = await self._measure([await self._reader(table, group_id)], set(), reads_again=True)
+        inputs = await self._facts.inputs([group_id] * _is_stopped_application(table, group_id))
+        (measured,) = await self._measure([await self._reader(table, group_id, inputs)], set(), reads_again=True)
         return measured.partitions
 
     async def _measure_all(self) -> _Measurement:
@@ -237,6 +245,8 @@ class ProgressMonitor:
         tables, shard_of = self._loaded(), dict[str, int]()
         async for ((number, table),) in in_turns([each for each in tables.items() if each[1].ids()], 1):
             shard_of.update(dict.fromkeys(table.ids(), number))
+        stopped = await map_in_turns(lambda it: it * _is_stopped_application(tables[shard_of[it]], it), shard_of)
+        inputs = await self._facts.inputs([*filter(None, stopped)])
         groups: dict[str, MeasuredGroup] = {}
         readers: list[Reader] = []
         silent: set[BrokerId] = set()
@@ -249,7 +259,7 @@ class ProgressMonitor:
             await asyncio.sleep(0)
 
         for group_id in nsmallest(GROUPS_MAX, shard_of):
-            reader = await self._reader(tables[shard_of[group_id]], group_id)
+            reader = await self._reader(tables[shard_of[group_id]], group_id, inputs)
             if len(reader.positions) > GROUP_OFFSETS_MAX:
                 continue
             if (offsets := offsets + len(reader.positions)) > OFFSETS_MAX:
@@ -264,8 +274,9 @@ class ProgressMonitor:
         incomplete = {shard_of[group_id] for group_id in shard_of.keys() - groups.keys()}
         return _Measurement(groups, frozenset(tables.keys() - incomplete), offsets + len(groups))
 
-    async def _reader(self, table: GroupTable, group_id: str) -> Reader:
-        steps = reader_of(table, group_id, self._image().topic_names.get, self._crash_loops.of(group_id))
+    async def _reader(self, table: GroupTable, group_id: str, inputs: Mapping[str, frozenset[str] | None]) -> Reader:
+        loop = self._crash_loops.of(group_id)
+        steps = reader_of(table, group_id, self._image().topic_names.get, loop, inputs.get(group_id) or ())
         for number, reader in enumerate(steps, 1):
             if reader is not None:
                 return reader
@@ -288,7 +299,9 @@ class ProgressMonitor:
                 return None if is_unknown else tracker.query(reader, position, reads_again=reads_again)
 
             queries.append(await map_in_turns(query, reader.positions))
-        backlogs = await self._backlogs((query for some in queries for query in some if query is not None), silent)
+        backlogs, skipped = await self._backlogs((it for some in queries for it in some if it is not None), silent)
+        queues = {(it.topic, each.group) for each in readers if each.kind == "queue" for it in each.positions}
+        dead_letters = await self._facts.dead_letters(sorted(queues))
         measured, steps = [], 0
         for reader, tracker, asked in zip(readers, trackers, queries, strict=True):
             found = [
@@ -297,10 +310,15 @@ class ProgressMonitor:
             ]
             partitions: list[Progress] = []
             for progress in tracker.measure(reader, found, self._clock.monotonic(), self._clock.now_ms()):
-                partitions.append(progress)
+                query_ = asked[len(partitions)]
+                partitions.append(without_markers(progress, None if query_ is None else skipped.get(query_)))
                 if not (steps := steps + 1) % RECORDS_AT_ONCE:
                     await asyncio.sleep(0)
+            partitions = judged_by_member(reader, partitions, self._clock.now_ms())
             by_topic = [list(some) for _, some in groupby(partitions, lambda each: each.topic)]
+            if reader.kind == "queue":
+                by_topic = [_with_dead_letters(some, dead_letters[some[0].topic, reader.group]) for some in by_topic]
+                partitions = list(chain.from_iterable(by_topic))
             sums = await map_in_turns(total, by_topic, 100)
             measured.append(MeasuredGroup(reader.members, partitions, sums, reader.offsets_expire_ms))
         return measured
@@ -337,8 +355,11 @@ class ProgressMonitor:
 
     async def _backlogs(
         self, queries: Iterable[BacklogQuery], silent: set[BrokerId]
-    ) -> dict[BacklogQuery, Backlog | None]:
-        """Ask the leaders. Groups at the same position share a query, and a silent leader is asked only once."""
+    ) -> tuple[dict[BacklogQuery, Backlog | None], dict[BacklogQuery, int | None]]:
+        """Return the backlogs, and their offsets that are no records. See BacklogsResponse.
+
+        Groups at the same position share a query, and a silent leader is asked only once.
+        """
         image, by_leader = self._image(), dict[BrokerId, list[BacklogQuery]]()
         async for some in in_turns(dict.fromkeys(queries)):
             for query in some:
@@ -346,16 +367,30 @@ class ProgressMonitor:
                 if topic is not None and (leader := topic.partitions[query.partition].leader) is not None:
                     by_leader.setdefault(leader, []).append(query)
         found: dict[BacklogQuery, Backlog | None] = {}
+        skipped: dict[BacklogQuery, int | None] = {}
 
         async def ask(leader: BrokerId, led: list[BacklogQuery]) -> None:
             for some in pieces(led, PIECE // 2):  # ListOffsets needs two queries for each
-                if leader in silent or (backlogs := await self._ask_leader(leader, some)) is None:
+                if leader in silent or (response := await self._ask_leader(leader, some)) is None:
                     silent.add(leader)
                     return
-                found.update(zip(some, backlogs, strict=True))
+                found.update(zip(some, response.backlogs, strict=True))
+                skipped.update(zip(some, response.skipped, strict=False))
 
         await asyncio.gather(*(ask(*each) for each in by_leader.items()))
-        return found
+        return found, skipped
+
+
+def _is_stopped_application(table: GroupTable, group_id: str) -> bool:
+    group = table.groups.get(group_id)
+    return (group is None or not group.members) and table.is_application(group_id)
+
+
+def _with_dead_letters(partitions: list[Progress], waiting: Figure | None) -> list[Progress]:
+    """Add a queue's dead letters to its first partition in a topic, so that each sum has them once."""
+    if waiting is None:
+        return [replace(each, dropped=each.given_up) if each.given_up else each for each in partitions]
+    return [replace(partitions[0], dead=waiting.value or 0, dead_bound=waiting.bound), *partitions[1:]]
 
 
 def _as_of(reader: Reader, position: Position, backlog: Backlog | None) -> Backlog | None:
@@ -377,12 +412,12 @@ class LeaderBacklogs(NamedTuple):
     local: Backlogs
     send: Callable[[BrokerId, CoordinatorRequest], Awaitable[CoordinatorResponse]]
 
-    async def ask(self, leader: BrokerId, queries: Sequence[BacklogQuery]) -> Sequence[Backlog | None] | None:
+    async def ask(self, leader: BrokerId, queries: Sequence[BacklogQuery]) -> BacklogsResponse | None:
         if leader == self.manager.local:
-            return (await self.local.handle(BacklogsRequest(tuple(queries)))).backlogs
+            return await self.local.handle(BacklogsRequest(tuple(queries)))
         try:
             async with asyncio.timeout(REQUEST_TIMEOUT_S):
                 response = await self.send(leader, BacklogsRequest(tuple(queries)))
         except LinkLost, TimeoutError:
             return None
-        return response.backlogs if isinstance(response, BacklogsResponse) else None
+        return response if isinstance(response, BacklogsResponse) else None

@@ -72,12 +72,13 @@ class Reader(NamedTuple):
 
 
 def reader_of(
-    table: GroupTable, group_id: str, name_of: TopicName, loop: CrashLoop | None = None
+    table: GroupTable, group_id: str, name_of: TopicName, loop: CrashLoop | None = None, inputs: Iterable[str] = ()
 ) -> Iterator[Reader | None]:
     """Yield None after each short step, and then the group. The table may change between the steps.
 
     A group that subscribes reads all partitions of its topics. So those without a commit count even while nobody has
-    them, or its lag would fall when its consumer stops.
+    them, or its lag would fall when its consumer stops. So do all partitions of ``inputs``, the topics of an
+    application without workers.
     """
     group = table.groups.get(group_id)
     members = 0 if group is None else len(group.members)
@@ -96,7 +97,7 @@ def reader_of(
             committed[key] = value
         yield None
     crashing_ms = _before_first_commit(loop, committed)
-    numbers_of = _by_topic(crashing_ms, (*committed, *owners))
+    numbers_of = _by_topic((*crashing_ms, *inputs), (*committed, *owners))
     positions = []
     for topic in sorted(numbers_of):
         topic_id, count = table.find_topic(topic) or (TopicId(""), 0)

@@ -12,6 +12,9 @@ from dataclasses import dataclass, field
 from itertools import groupby
 from typing import NamedTuple
 
+from msgspec.structs import replace
+
+from ottla.common.figures import at_most, exact
 from ottla.log.model import Offset, TopicId
 from ottla.protocol.progress import STALLED, Progress, Risk, Status
 
@@ -139,6 +142,47 @@ class GroupTracker:
                 track.is_stuck = status == "stuck" or (track.is_stuck and status in STALLED)
                 yield _progress(reader, position, backlog, lag, track, status, now_s, now_ms)
         self._tracks = tracks
+
+
+def without_markers(progress: Progress, skipped: int | None) -> Progress:
+    """Turn a lag in offsets into one in records. ``skipped`` offsets of the backlog are no records; None is unknown."""
+    if not progress.lag or (skipped == 0 and progress.kind != "retries"):
+        return progress
+    if progress.kind == "retries" or skipped is None:  # queues may share the dead letters, or have retried single keys
+        lag = at_most(max(0, progress.lag - (skipped or 0)))
+    elif progress.kind == "queue":
+        # A queue finishes its offsets in any order, so it is unknown how many of the skipped ones it has passed.
+        offsets = (progress.end or 0) - (progress.committed or 0)
+        lag = exact(offsets - skipped) if progress.lag == offsets else at_most(min(progress.lag, offsets - skipped))
+    else:
+        lag = exact(progress.lag - skipped)
+    if lag.value or progress.expired:
+        return replace(progress, lag=lag.value, lag_bound=lag.bound)
+    return replace(progress, lag=0, status="caught-up", behind_s=0.0, since_ms=None, risk="", expires_ms=None)
+
+
+def judged_by_member(reader: Reader, partitions: list[Progress], now_ms: int) -> list[Progress]:
+    """Leave one stuck partition to each member that makes no progress at all.
+
+    A consumer that hangs on one record reads none of its partitions. That record is probably the one that has waited
+    longest. The other partitions only wait for their member, and skipping their records would lose good ones.
+    """
+    stuck = [it for it in partitions if it.status == "stuck" and it.member and it.topic not in reader.crashing_ms]
+    if len(stuck) < 2:
+        return partitions
+    advancing = {it.member for it in partitions if now_ms - (it.progress_ms or 0) < 1000 * STUCK_S}
+    blamed: dict[str | None, Progress] = {}
+    waiting = {
+        (it.topic, it.partition)
+        for it in sorted(stuck, key=lambda it: (it.since_ms or 0, -(it.behind_s or 0)))
+        if it.member not in advancing and blamed.setdefault(it.member, it) is not it
+    }
+    return [
+        replace(it, status="behind", since_ms=None, waits_for_member=True)
+        if (it.topic, it.partition) in waiting
+        else it
+        for it in partitions
+    ]
 
 
 def _is_late(position: Position, backlog: Backlog | None, now_ms: int) -> bool:
@@ -275,7 +319,6 @@ def _progress(
         *(reader.group, position.topic, position.partition, reader.kind, status, reader.members),
         lag=lag.unread,
         expired=lag.expired + track.lost.count if is_wanted else 0,
-        dead=track.dead.count,
         given_up=track.dead.count,
         behind_s=0.0 if backlog.first >= backlog.end else behind_s,
         progress_ms=track.progress_ms,

@@ -78,6 +78,7 @@ from .group_sync import GroupSync
 from .log_configs import default_setting, log_config, role_configs
 from .log_tasks import DeletionWriter, LogOpener, LogRemover
 from .mirror_truncations import MirrorTruncations
+from .record_counts import RecordCounts
 from .replica import Replica
 from .replica_roles import FollowerStep, PartitionLeader, ReplicationHealth
 from .replica_totals import ReplicaTotals
@@ -214,7 +215,7 @@ class ReplicaManager:
         self._confirmed: set[PartitionLeader] = set()  # by this image; see ``is_current``
         self.replicas: dict[TopicIdPartition, Replica] = {}
         self.traffic: dict[str, TopicStats] = {}  # by topic
-        self.totals = ReplicaTotals(TopicSums(local))
+        self.totals = ReplicaTotals(TopicSums(local), RecordCounts(lambda: self.image))
         self.meters = TrafficMeters(clock.monotonic, lambda name: name in self.image.topics)
         self.offline: dict[TopicIdPartition, LogError] = {}  # replicas whose logs could not be opened, or failed later
         self.incomplete: dict[Replica, None] = {}  # their first segments were missing; see damaged_replicas.py

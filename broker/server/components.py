@@ -51,6 +51,7 @@ from ..peers.coordinator_messages import (
 )
 from ..progress.backlog import Backlogs
 from ..progress.events import ProgressEvents, history_samples
+from ..progress.facts import ReaderFacts
 from ..progress.metrics import GroupMetrics
 from ..progress.monitor import LeaderBacklogs, ProgressMonitor
 from ..replication.damaged_replicas import log_ends
@@ -207,6 +208,7 @@ class Components(QuorumComponents):
             lambda: self.manager.image,
             self.apis.groups_api.confirm_coordinator,
             leaders.ask,
+            ReaderFacts(self.sdk_handlers.reader_facts, lambda: self.manager.image, self.manager.clock),
             self.manager.clock,
         )
         self.apis.groups_api.progress = self.progress.report

@@ -51,7 +51,7 @@ from ottla.protocol.progress import Progress
 from ..cluster.status import updates
 from ..options import confirm
 from ..output import Output, show_document, show_rows, show_table
-from ..progress import lag_text, print_progress, progress_json
+from ..progress import lag_fields, lag_text, print_progress, progress_json
 from ..sdk import advised, run_async, with_client
 from .hints import in_group
 
@@ -179,7 +179,7 @@ def _print(each: ConnectorOverview, progress: Progress | None, output: Output) -
         about = {
             **_row(each),
             "topics": each.topics,
-            "lag": None if progress is None else progress.known_lag,
+            **lag_fields(progress),
             "progress": progress_json(progress),
             "config": shown_settings(each.properties),
             "tasks": traces,

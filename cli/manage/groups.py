@@ -8,6 +8,7 @@ from typing import TYPE_CHECKING, Any, TypeVar
 from ottla.client.cluster.grants import Need, to_consume
 from ottla.client.errors import RequestFailed
 from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
+from ottla.common.figures import Figure
 from ottla.common.messages import counted, eprint, print_warnings, some_of, visible
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import SHARE
@@ -15,11 +16,11 @@ from ottla.protocol.message import SHARE
 from ..cluster.status import updates
 from ..incomplete import leaderless_partitions
 from ..options import confirm
-from ..output import Output, show_document, show_rows, show_table, time_cell
-from ..progress import age_cell, lag_text, now_ms, print_progress, progress_json
+from ..output import Output, figure_cell, show_document, show_rows, show_table, time_cell
+from ..progress import age_cell, lag_fields, lag_text, now_ms, print_progress, progress_json
 from ..records.positions import parse_targets
 from ..sdk import with_client
-from .queues import count_dead_letters, dead_letters_text
+from .queues import count_dead_letters
 
 if TYPE_CHECKING:
     from ottla.client.administration.group_descriptions import GroupDescription, GroupList, OffsetChange, ProgressList
@@ -54,11 +55,10 @@ def list_all(servers: str, output: Output) -> None:
     def row(group: "ListedGroup") -> dict[str, Any]:
         progress = totals.get(group.group_id)
         if output is not Output.table:
-            lag = None if progress is None else progress.known_lag
-            return {**listed_document(group), "lag": lag, "progress": progress_json(progress)}
+            return {**listed_document(group), **lag_fields(progress), "progress": progress_json(progress)}
         if progress is None:
             return {**listed_document(group), "lag": None if measured.has_all_groups else "unknown", "behind": None}
-        lag_cell = lag_text(progress) if progress.unknown else progress.lag
+        lag_cell = figure_cell(progress.lag_figure)
         return {**listed_document(group), "lag": lag_cell, "behind": age_cell(progress)}
 
     found, measured, leaderless = with_client(servers, find)
@@ -72,12 +72,12 @@ def list_all(servers: str, output: Output) -> None:
 def show(servers: str, name: str, watch: bool, output: Output) -> None:
     """Print a group's total lag, and a row for each partition. With ``watch``, repeat this every second."""
 
-    async def describe(client: "Client") -> "tuple[GroupDescription, dict[str, int | None] | None]":
+    async def describe(client: "Client") -> "tuple[GroupDescription, dict[str, Figure] | None]":
         group = await client.admin.describe_group(name)
         if group.group_type != SHARE:
             return group, None
         topics = dict.fromkeys(each.topic for each in group.partitions)
-        return group, {topic: await count_dead_letters(client, topic, name) for topic in topics}
+        return group, {topic: (await count_dead_letters(client, topic, name)).figure for topic in topics}
 
     for described, dead_letters in updates(lambda: _of_group(servers, name, describe), watch):
         show_description(described, output, dead_letters)
@@ -205,15 +205,16 @@ def _change(change: "OffsetChange") -> dict[str, Any]:
     }
 
 
-def show_description(
-    group: "GroupDescription", output: Output, dead_letters: "dict[str, int | None] | None" = None
-) -> None:
+def show_description(group: "GroupDescription", output: Output, dead_letters: dict[str, Figure] | None = None) -> None:
     """Print a group's total lag, its partitions and its members. ``dead_letters`` has a queue's counts by topic."""
     from ottla.client.administration.group_descriptions import classic_members, group_document
 
     document = group_document(group, now_ms())
     if output is not Output.table:
-        show_document(document if dead_letters is None else {**document, "dead_letters": dead_letters}, output)
+        if dead_letters is not None:
+            document["dead_letters"] = {topic: count.value for topic, count in dead_letters.items()}
+            document["dead_letters_bound"] = {topic: count.bound for topic, count in dead_letters.items()}
+        show_document(document, output)
         return
     mixed = classic_members(group)
     print(
@@ -231,7 +232,7 @@ def show_description(
         show_table(rows, (*PARTITION_COLUMNS, *optional), SPARE_COLUMNS)
     if dead_letters:
         print()
-        rows = [{"topic": topic, "dead_letters": dead_letters_text(count)} for topic, count in dead_letters.items()]
+        rows = [{"topic": topic, "dead_letters": figure_cell(count)} for topic, count in dead_letters.items()]
         show_table(rows, ("topic", "dead_letters"))
     if group.members:
         print()

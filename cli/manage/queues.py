@@ -2,7 +2,6 @@
 
 import asyncio
 import time
-from collections import Counter
 from collections.abc import Mapping
 from contextlib import suppress
 from datetime import UTC, datetime
@@ -13,17 +12,17 @@ import typer
 from ottla.client.cluster.grants import Need, to_produce
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
-from ottla.common.dead_letters import PER_TOPIC
+from ottla.common.dead_letters import PER_TOPIC, configured_topic
+from ottla.common.figures import UNKNOWN, at_most, figure_of
 from ottla.common.messages import counted, eprint, print_warnings, some_of
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.jobs import KEY_BYTES_SHOWN
 from ottla.protocol.message import SHARE, pieces
 
 from ..cluster.status import updates
 from ..incomplete import check_partitions, leaderless_partitions
 from ..options import confirm, seconds
-from ..output import Output, plain, show_document, show_rows, show_table
+from ..output import Output, figure_cell, plain, show_document, show_rows, show_table
 from ..problems import as_not_found
 from ..progress import progress_json
 from ..sdk import with_client
@@ -31,6 +30,7 @@ from ..sdk import with_client
 if TYPE_CHECKING:
     from ottla.client.administration.queues import DeadLetterDescription
     from ottla.client.client import Client
+    from ottla.client.reports.dead_letter_counts import WaitingLetters
 
 
 LIST_COLUMNS = ("topic", "group", "unfinished", "members", "dead_letters")
@@ -49,6 +49,7 @@ def list_all(servers: str, output: Output) -> None:
     async def find(client: "Client") -> tuple[list[dict[str, Any]], Mapping[BrokerId, str], list[str]]:
         listed = await client.admin.list_groups()
         groups = [group.group_id for group in listed.groups if group.group_type == SHARE]
+        measured = {(it.topic, it.group): it for it in (await client.admin.list_progress()).progress}
         rows: list[dict[str, Any]] = []
         for found in await describe_share_groups(client.cluster, groups):
             by_topic: dict[str, list[int | None]] = {}
@@ -56,20 +57,27 @@ def list_all(servers: str, output: Output) -> None:
                 by_topic.setdefault(partition.topic, []).append(partition.lag)
             for topic, lags in by_topic.items():
                 known = [lag for lag in lags if lag is not None]
-                jobs = sum(known) if len(known) == len(lags) else None
+                jobs = at_most(sum(known)) if len(known) == len(lags) else UNKNOWN
+                if (progress := measured.get((topic, found.group_id))) is not None and not progress.unknown:
+                    jobs = progress.whole_lag  # it leaves out transaction markers
                 rows.append(
-                    {"topic": topic, "group": found.group_id, "unfinished": jobs, "members": len(found.members)}
+                    {
+                        "topic": topic,
+                        "group": found.group_id,
+                        **jobs.fields("unfinished"),
+                        "members": len(found.members),
+                    }
                 )
         rows.sort(key=lambda row: (row["topic"], row["group"]))
         for some in pieces(rows, AT_ONCE):
             counts = await asyncio.gather(*(count_dead_letters(client, row["topic"], row["group"]) for row in some))
-            for row, count in zip(some, counts, strict=True):
-                row["dead_letters"] = count
+            for row, waiting in zip(some, counts, strict=True):
+                row |= waiting.figure.fields("dead_letters")
         return rows, listed.unanswered, await leaderless_partitions(client, "__consumer_offsets")
 
     rows, unanswered, leaderless = with_client(servers, find)
     if output is Output.table:
-        rows = [{**row, "dead_letters": dead_letters_text(row["dead_letters"])} for row in rows]
+        rows = [{**row, **{name: _cell(row, name) for name in ("unfinished", "dead_letters")}} for row in rows]
     show_rows(rows, LIST_COLUMNS, output)
     check_complete(unanswered, "queues", leaderless)
 
@@ -93,7 +101,7 @@ def show(servers: str, topic: str, group: str, watch: bool, output: Output) -> N
 
 async def _describe(client: "Client", topic: str, group: str) -> dict[str, Any]:
     from ottla.client.administration.group_requests import measured_progress
-    from ottla.client.administration.queues import key_text, queue_document
+    from ottla.client.administration.queues import queue_document
     from ottla.protocol.progress import total
 
     document = queue_document(await client.admin.describe_queue(topic, group), int(time.time() * 1000))
@@ -102,18 +110,18 @@ async def _describe(client: "Client", topic: str, group: str) -> dict[str, Any]:
         async with asyncio.timeout(PROGRESS_TIMEOUT_S):
             parts = [each for key, each in (await measured_progress(client.cluster, group)).items() if key[0] == topic]
         progress = total(parts) if parts else None
-    letters = await _first_dead_letters(client, topic, group, KEY_BYTES_SHOWN)
-    of_keys = Counter(key_text(each.key) for each in letters or () if each.key is not None)
+    waiting = await count_dead_letters(client, topic, group)
     for row in document["keys"]:
-        row["dead_letters"] = None if letters is None else of_keys[row["key"]]
-    return {**document, "progress": progress_json(progress), "dead_letters": None if letters is None else len(letters)}
+        row["dead_letters"] = None if waiting.keys is None else waiting.keys.get(row["key"], 0)
+    return {**document, "progress": progress_json(progress), **waiting.figure.fields("dead_letters")}
 
 
 def _show_table(document: dict[str, Any]) -> None:
-    for field in ("waiting", "held", "delayed", "oldest_s"):
-        is_partial, value = document["unknown"] > 0, document[field]
-        print(f"{field:<8} {(f'at least {value}' if value else 'unknown') if is_partial else plain(value)}")
-    print(f"{'dead':<8} {dead_letters_text(document['dead_letters'])}")
+    for field in ("waiting", "held", "delayed"):
+        print(f"{field:<8} {_cell(document, field)}")
+    age_s = document["oldest_s"]
+    print(f"oldest_s {(f'at least {age_s}' if age_s else 'unknown') if document['unknown'] else plain(age_s)}")
+    print(f"{'dead':<8} {_cell(document, 'dead_letters')}")
     print(f"{'workers':<8} {plain(None if document['workers'] is None else len(document['workers']))}")
     for warning in (document["progress"] or {}).get("warnings", ()):
         print(f"Warning: {warning}")
@@ -125,8 +133,6 @@ def _show_table(document: dict[str, Any]) -> None:
     ]
     show_table(document["partitions"], columns)
     for row in document["keys"]:
-        if document["dead_letters"] == COUNTED_MAX:
-            row["dead_letters"] = f"{row['dead_letters']}+"
         if row["reason"] == "postponed":
             row["reason"] = f"postponed until {_time_text(row['postponed_ms'])}"
     for name, own_columns in (("workers", WORKER_COLUMNS), ("jobs", JOB_COLUMNS), ("keys", KEY_COLUMNS)):
@@ -187,31 +193,21 @@ def pause(servers: str, topic: str, group: str, key: str | None, *, paused: bool
 
 DEAD_LETTER_COLUMNS = ("partition", "offset", "attempts", "died", "reason", "key", "value")
 VALUE_MAX = 60
-COUNTED_MAX = 1_000
-"""The most dead letters that are counted, since counting has to read them."""
 
 
-async def count_dead_letters(client: "Client", topic: str, group: str) -> int | None:
-    """Count a queue's dead letters, up to COUNTED_MAX. Returns None if they cannot be read."""
-    letters = await _first_dead_letters(client, topic, group, 0)
-    return None if letters is None else len(letters)
-
-
-async def _first_dead_letters(
-    client: "Client", topic: str, group: str, bytes_max: int
-) -> "list[DeadLetterDescription] | None":
-    from ottla.client.dead_letters import QueueDeadJobs, newest_of_each_job
+async def count_dead_letters(client: "Client", topic: str, group: str) -> "WaitingLetters":
+    """Count the dead letters of a queue that still wait."""
+    from ottla.client.reports.dead_letter_counts import DeadLetterCounter, WaitingLetters
 
     try:
-        found = await QueueDeadJobs(client.cluster, topic, group).read(COUNTED_MAX, bytes_max)
+        configs = {entry.name: entry.value for entry in await client.admin.group_config(group)}
     except OttlaError:
-        return None
-    return found if len(found) == COUNTED_MAX else newest_of_each_job(found)
+        return WaitingLetters(UNKNOWN)
+    return await DeadLetterCounter().of_queue(client.cluster, topic, group, configured_topic(configs, topic))
 
 
-def dead_letters_text(count: int | None) -> str:
-    """Format a result of ``count_dead_letters`` as a table's cell: ``1000+`` if the count has reached its limit."""
-    return f"{count}+" if count == COUNTED_MAX else plain(count)
+def _cell(row: Mapping[str, Any], name: str) -> int | str:
+    return figure_cell(figure_of(row[name], row[f"{name}_bound"]))
 
 
 def _read_dead_letters(

@@ -9,6 +9,7 @@ import msgspec
 from ottla.client.cluster.grants import Need
 from ottla.client.errors import OttlaError
 from ottla.common.command_errors import incomplete
+from ottla.common.figures import figure_of
 from ottla.common.messages import counted, eprint, visible
 
 from ..cluster.traffic import (
@@ -180,7 +181,7 @@ def _flow_lines(flow: Row) -> Iterator[str]:
     for row in flow["sources"]:
         yield f"source connector {row['connector']}: {row['state'].lower()}"
     for row in flow["upstream"]:
-        yield f"application {row['application']}: {row['state']}, lag {'unknown' if row['lag'] is None else row['lag']}"
+        yield f"application {row['application']}: {row['state']}, lag {_lag_text(row)}"
         yield from (f"  <- {_topic_line(each)}" for each in row["topics"])
     yield f"-> {_topic_line(flow)}"
     for row in flow["groups"]:
@@ -198,8 +199,12 @@ def _topic_line(row: Row) -> str:
     return f"topic {row['topic']}: {'rates unknown' if row['bytes_in_per_s'] is None else rates}"
 
 
+def _lag_text(row: Row) -> str:
+    return figure_of(row["lag"], row.get("lag_bound", "at-least" if row.get("unknown") else "exact")).text()
+
+
 def _progress(progress: Row | None) -> str:
     if progress is None or progress["status"] == "unknown":
         return "lag unknown"
     since = "" if progress["since_ms"] is None else f" since {time_cell(progress['since_ms'])}"
-    return f"lag {'at least ' * bool(progress['unknown'])}{progress['lag']:,}, {progress['summary']}{since}"
+    return f"lag {_lag_text(progress)}, {progress['summary']}{since}"

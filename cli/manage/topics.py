@@ -6,6 +6,7 @@ from typing import TYPE_CHECKING, Any
 
 from ottla.client.cluster.grants import Need
 from ottla.client.errors import NotAuthorized, OttlaError, TopicExists, TopicNotFound
+from ottla.common.figures import figure_of
 from ottla.common.messages import counted, eprint, show_bytes, show_duration
 from ottla.common.owners import Owner, owner_of
 from ottla.protocol.message import INTERNAL_TOPICS
@@ -14,7 +15,7 @@ from ..cluster.start import parse_pairs
 from ..cluster.status import summarize
 from ..incomplete import check_partitions
 from ..options import confirm, without_units
-from ..output import Output, show_document, show_rows, show_table, size_cell
+from ..output import Output, figure_cell, show_document, show_rows, show_table, size_cell
 from ..sdk import with_client
 from ..target import SERVERS_OPTION
 from .configs import COLUMNS as CONFIG_COLUMNS, config_row
@@ -184,7 +185,10 @@ def show(servers: str, name: str, everything: bool, output: Output) -> None:
         )
         print(f"This topic {what} the mirror {mirror}, and is read-only. See: ottla mirror show")
     is_tiered = any(each.remote is not None for each in topic.partitions)
-    show_table([_table_row(row) for row in document["partitions"]], SHOW_COLUMNS + REMOTE_COLUMNS * is_tiered)
+    known = [each for each in topic.partitions if not each.problem]
+    offsets_mislead = any(it.records.exact_value != (it.end_offset or 0) - (it.start_offset or 0) for it in known)
+    columns = SHOW_COLUMNS + ("records",) * offsets_mislead + REMOTE_COLUMNS * is_tiered
+    show_table([_table_row(row) for row in document["partitions"]], columns)
     for row in document["partitions"]:
         if row["problem"]:
             eprint(f"partition {row['partition']}: {row['problem']}")
@@ -196,8 +200,9 @@ def show(servers: str, name: str, everything: bool, output: Output) -> None:
 
 
 def _table_row(row: dict[str, Any]) -> dict[str, Any]:
+    records = figure_cell(figure_of(row["records"], row["records_bound"]))
     sizes = {"size": size_cell(row["size_bytes"]), "remote_size": size_cell(row.get("remote_bytes"))}
-    return {**dict.fromkeys(REMOTE_COLUMNS), **row, **sizes}
+    return {**dict.fromkeys(REMOTE_COLUMNS), **row, **sizes, "records": records}
 
 
 def _check_offsets(topic: "TopicDescription") -> None:
@@ -209,6 +214,7 @@ def describe(topic: "TopicDescription", configs: "Sequence[ConfigEntry]") -> dic
     return {
         "name": topic.name,
         "topic_id": topic.topic_id,
+        **topic.records.fields("records"),
         "configs": dict(topic.configs),
         "effective": {entry.name: _typed(entry) for entry in configs},
         "partitions": [_partition(partition) for partition in topic.partitions],
@@ -232,6 +238,7 @@ def _partition(described: "PartitionDescription") -> dict[str, Any]:
         "elr": list(state.elr),
         "start": described.start_offset,
         "end": described.end_offset,
+        **described.records.fields("records"),
         "size_bytes": described.size_bytes,
         "problem": described.problem,
         **_remote(described),

@@ -11,12 +11,12 @@ from ottla.client.administration.trash import chosen, list_trash
 from ottla.client.cluster.grants import Need
 from ottla.client.errors import TopicExists
 from ottla.common.command_errors import NotFound, UsageProblem, incomplete
-from ottla.common.messages import counted, eprint
+from ottla.common.messages import counted, eprint, some_of
 from ottla.common.progress import progress
 from ottla.protocol.trash import TrashItem, UndeleteProgress
 
 from ..options import confirm
-from ..output import Output, show_rows, size_cell, time_cell
+from ..output import Output, figure_cell, show_rows, size_cell, time_cell
 from ..sdk import with_client
 from ..target import SERVERS_OPTION
 
@@ -28,11 +28,16 @@ REPORT_S = 5.0
 
 
 def _show(items: list[TrashItem], output: Output) -> None:
-    rows = [asdict(each) for each in items]
+    rows = [asdict(it) | {"records_bound": it.records_figure.bound, "size_bound": it.size_figure.bound} for it in items]
     for row, each in zip(rows, items, strict=True) if output is Output.table else ():
         row |= {"id": each.topic_id, "size": size_cell(each.size_bytes), "problem": each.problem or None}
+        if each.silent_nodes:
+            row["size"] = f"at least {row['size']}" if each.size_bytes else "unknown"
+        row |= {"records": figure_cell(each.records_figure)}
         row |= {"since": time_cell(each.time_ms), "until": time_cell(each.expires_ms)}
     show_rows(rows, COLUMNS + ("problem",) * any(each.problem for each in items), output)
+    if silent := sorted({node for each in items for node in each.silent_nodes}):
+        eprint(f"The figures lack the copies on nodes that do not respond: {some_of([f'n{it}' for it in silent])}.")
 
 
 def list_deleted(servers: str, output: Output) -> None:
@@ -54,7 +59,7 @@ async def undelete(client: "Client", topic: str, new_name: str | None, *, trimme
     for other in [each for each in listed.items if each is not item and each.records][:3]:
         flag = "" if other.reason == "deleted" else " --trimmed"
         command = f"ottla topic undelete --as NEW{flag}{option} -- {other.topic_id}"
-        what = f"up to {counted(other.records, 'record')} of {other.name} ({other.reason}, {time_cell(other.time_ms)})"
+        what = f"{other.records_figure.text('record')} of {other.name} ({other.reason}, {time_cell(other.time_ms)})"
         eprint(f"The trash also has {what}: {command}")
     if trimmed and new_name is None:
         raise UsageProblem(

@@ -15,9 +15,9 @@ from ottla.streams.tools.dead_letters import StepDeadLetter, dismiss, retry, wai
 from ..cluster.status import updates
 from ..incomplete import leaderless_partitions
 from ..options import confirm
-from ..output import Output, show_document, show_rows, show_table
+from ..output import Output, figure_cell, show_document, show_rows, show_table, time_cell
 from ..problems import EXIT_DONE, EXIT_FAILED
-from ..progress import lag_text, print_progress, progress_json
+from ..progress import lag_fields, print_progress, progress_json
 from ..sdk import with_client
 from .run import load_app
 
@@ -27,7 +27,7 @@ if TYPE_CHECKING:
     from ottla.streams import App
 
 
-LIST_COLUMNS = ("application", "workers", "tasks", "lag")
+LIST_COLUMNS = ("application", "workers", "tasks", "lag", "state")
 TASK_COLUMNS = ("worker", "host", "topic", "partition", "state", "lag")
 SPARE_COLUMNS = ("host",)
 
@@ -40,17 +40,21 @@ def list_all(servers: str, output: Output) -> None:
         return found, await client.admin.list_groups(), await leaderless_partitions(client, "__consumer_offsets")
 
     found, groups, leaderless = with_client(servers, find)
-    show_rows([*map(_row, found)], LIST_COLUMNS, output)
+    show_rows([_row(each, output) for each in found], LIST_COLUMNS, output)
+    for each in found:
+        if each.failure is not None and output is Output.table:
+            eprint(f"{each.name} has failed: {each.failure.error}")
     check_complete(groups.unanswered, "applications", leaderless)
 
 
-def _row(found: Application) -> dict[str, Any]:
+def _row(found: Application, output: Output) -> dict[str, Any]:
     tasks = sum(task.state != STANDBY for worker in found.workers for task in worker.tasks)
-    return {"application": found.name, "workers": len(found.workers), "tasks": tasks, "lag": _known_lag(found)}
+    row = {"application": found.name, "workers": len(found.workers), "tasks": tasks, **_state(found)}
+    return row | {"lag": figure_cell(found.lag)} if output is Output.table else row
 
 
-def _known_lag(found: Application) -> int | None:
-    return found.lag if found.progress is None else found.progress.known_lag
+def _state(found: Application) -> dict[str, Any]:
+    return {**lag_fields(found.progress), "state": found.state, "failure": msgspec.to_builtins(found.failure)}
 
 
 def top(servers: str, name: str, watch: bool, output: Output) -> None:
@@ -74,7 +78,7 @@ def _show(found: Application, late: list[LateRecords], output: Output) -> None:
         show_document(
             {
                 "application": found.name,
-                "lag": _known_lag(found),
+                **_state(found),
                 "progress": progress_json(found.progress),
                 "workers": workers,
                 "late_records": [each._asdict() for each in late],
@@ -82,7 +86,9 @@ def _show(found: Application, late: list[LateRecords], output: Output) -> None:
             output,
         )
         return
-    print(f"{visible(found.name)}  lag {lag_text(found.progress)}  {counted(len(found.workers), 'worker')}")
+    print(f"{visible(found.name)}  lag {figure_cell(found.lag)}  {counted(len(found.workers), 'worker')}")
+    if found.failure is not None:
+        print(visible(f"It failed at {time_cell(found.failure.time_ms)}: {found.failure.error}"))
     print_progress(found.progress)
     for each in late:
         print(visible(each.describe()))

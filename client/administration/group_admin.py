@@ -17,8 +17,6 @@ from ottla.protocol.committed_offsets import (
     OffsetCommitResponse,
     OffsetDeleteRequest,
     OffsetDeleteResponse,
-    OffsetFetchRequest,
-    OffsetFetchResponse,
     OffsetPartition,
 )
 from ottla.protocol.error_codes import ErrorCode
@@ -57,7 +55,7 @@ from .group_descriptions import (
     with_progress,
     without_coordinator,
 )
-from .group_requests import check_group, check_response, measured_progress, send_to_coordinator
+from .group_requests import check_group, check_response, fetch_offsets, measured_progress, send_to_coordinator
 from .offset_targets import OffsetTarget, SetTo, changes, check_to, check_topic_partition, partitions_of
 from .requests import ask_broker, on_live_brokers
 from .share_groups import describe_share_group, remove_progress, reset_share_offsets, share_progress
@@ -148,7 +146,7 @@ class GroupAdmin:
 
     async def _committed_partitions(self, described: GroupDescription) -> dict[TopicPartitionKey, GroupPartition]:
         owners = {key: member.member_id for member in described.members for key in member.partitions or ()}
-        fetched = await self._fetched(described.group_id, with_pending=True)
+        fetched = await fetch_offsets(self._cluster, described.group_id, with_pending=True)
         committed = {(found.topic, found.partition): found for found in fetched.partitions}
 
         def describe(key: TopicPartitionKey) -> GroupPartition:
@@ -257,7 +255,7 @@ class GroupAdmin:
         return await (describe_share_group(self._cluster, group) if kind == SHARE else self._describe_streams(group))
 
     async def _describe_dormant(self, group: str) -> GroupDescription | None:
-        if all(each.expired is None for each in (await self._fetched(group)).partitions):
+        if all(each.expired is None for each in (await fetch_offsets(self._cluster, group)).partitions):
             return None
         return GroupDescription(group, "classic", DORMANT_STATE, 0, "", (), ())
 
@@ -287,14 +285,8 @@ class GroupAdmin:
         assert isinstance(response, MetadataResponse)
         return response.topics
 
-    async def _fetched(self, group: str, *, with_pending: bool = False) -> OffsetFetchResponse:
-        request = OffsetFetchRequest(group, None, with_pending=with_pending)
-        response = await send_to_coordinator(self._cluster, group, request, OffsetFetchResponse)
-        check_response(response.error, response.message)
-        return response
-
     async def _committed(self, group: str) -> dict[TopicPartitionKey, Offset]:
-        fetched = await self._fetched(group)
+        fetched = await fetch_offsets(self._cluster, group)
         return {
             (found.topic, found.partition): found.offset for found in fetched.partitions if found.offset is not None
         }

@@ -4,6 +4,7 @@ from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
+from ottla.common.figures import exact
 from ottla.log.model import BrokerId, Offset, TopicPartitionKey
 from ottla.protocol.group_admin import ListedGroup
 from ottla.protocol.message import CONSUMER
@@ -30,9 +31,9 @@ class GroupPartition:
     * ``committed``: the offset of the next record to read, or None without a commit. In a share group, it is the first
       unfinished record.
     * ``end``: the high watermark, or None if the leader did not respond.
-    * ``lag``: the number of retained offsets from ``committed`` to ``end``; without a commit, all retained offsets.
-      None if the leader did not respond. In a share group, finished records do not count. The count begins at the
-      first record that a consumer would get, so not at a transaction marker or a watermark of Streams.
+    * ``lag``: the number of retained records from ``committed`` to ``end``; without a commit, all retained records.
+      None if the leader did not respond. In a share group, finished records do not count. Transaction markers and
+      aborted records do not count either, unless ``progress.lag_bound`` is "at-most".
     * ``member``: the id of the member that the partition is assigned to, or None. Always None in a share group.
     * ``pending``: a newer offset that counts once its transaction is committed, or None.
     * ``progress``: how old the backlog is, how fast it is read, and what has expired.
@@ -155,6 +156,7 @@ def listed_document(group: ListedGroup) -> dict[str, Any]:
 
 def group_document(group: GroupDescription, now_ms: int) -> dict[str, Any]:
     """Return a group's full description as a JSON document."""
+    progress = group.progress
     return {
         "group": group.group_id,
         "type": group.group_type,
@@ -162,7 +164,8 @@ def group_document(group: GroupDescription, now_ms: int) -> dict[str, Any]:
         "epoch": group.epoch,
         "assignor": group.assignor,
         "lag": group.lag,
-        "progress": json_of(group.progress, now_ms),
+        "lag_bound": "exact" if progress is None else progress.lag_figure.bound,
+        "progress": json_of(progress, now_ms),
         "members": [_member_document(member) for member in group.members],
         "partitions": [_partition_document(partition, now_ms) for partition in group.partitions],
     }
@@ -192,7 +195,7 @@ def _partition_document(partition: GroupPartition, now_ms: int) -> dict[str, Any
         "partition": partition.partition,
         "committed": partition.committed,
         "end": partition.end,
-        "lag": partition.lag,
+        **(exact(partition.lag) if partition.progress is None else partition.progress.whole_lag).fields("lag"),
         "member": partition.member,
         "metadata": partition.metadata,
         "pending": partition.pending,

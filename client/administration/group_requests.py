@@ -4,6 +4,7 @@ import asyncio
 
 from ottla.log.model import TopicPartitionKey
 from ottla.protocol.backups import QueueRestored
+from ottla.protocol.committed_offsets import OffsetFetchRequest, OffsetFetchResponse
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import (
     FindCoordinatorRequest,
@@ -74,6 +75,14 @@ async def measured_progress(cluster: Cluster, group: str) -> dict[TopicPartition
     request = ListGroupsRequest(types=(SHARE,), progress=ProgressQuery(group))  # an older one then lists few groups
     response = await send_to_coordinator(cluster, group, request, ListGroupsResponse)
     return {(each.topic, each.partition or 0): each for each in response.progress}
+
+
+async def fetch_offsets(cluster: Cluster, group: str, *, with_pending: bool = False) -> OffsetFetchResponse:
+    """Return all committed offsets of a group. A group that does not exist has none. Raises OttlaError."""
+    request = OffsetFetchRequest(group, None, with_pending=with_pending)
+    response = await send_to_coordinator(cluster, group, request, OffsetFetchResponse)
+    check_response(response.error, response.message)
+    return response
 
 
 async def _send_once(cluster: Cluster, group: str, request: CoordinatorRequest) -> GroupResponse:

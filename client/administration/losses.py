@@ -10,6 +10,7 @@ from contextlib import suppress
 from math import inf
 from typing import NamedTuple
 
+from ottla.common.figures import Figure, at_least, at_most, sum_of
 from ottla.common.messages import counted, show_bytes, show_duration, some_of
 from ottla.log.model import TopicIdPartition, TopicPartitionKey
 from ottla.protocol.message import SHARE, pieces
@@ -18,7 +19,7 @@ from ottla.protocol.offsets import AT_TIME, EARLIEST, LATEST, OffsetResult
 from ottla.protocol.trash import TrashItem, UndeleteMark
 
 from ..cluster.metadata import Cluster
-from ..consume.offsets import list_offsets_of
+from ..consume.offsets import list_offsets_of, records_between
 from ..errors import OttlaError
 from .group_admin import GroupAdmin, group_if_any
 from .group_descriptions import GroupDescription
@@ -43,7 +44,12 @@ class Limits(NamedTuple):
 
 
 async def _offsets(
-    cluster: Cluster, topics: Iterable[TopicMetadata], position: str, timestamp_ms: int | None = None
+    cluster: Cluster,
+    topics: Iterable[TopicMetadata],
+    position: str,
+    timestamp_ms: int | None = None,
+    *,
+    counts: bool = False,
 ) -> dict[TopicPartitionKey, OffsetResult]:
     names = {
         TopicIdPartition(topic.topic_id, each.partition): (topic.name, each.partition)
@@ -52,7 +58,9 @@ async def _offsets(
         if topic.topic_id is not None and each.leader is not None
     }
     with suppress(OttlaError):
-        found = await list_offsets_of(cluster, names, position, timeout_s=OFFSETS_TIMEOUT_S, timestamp_ms=timestamp_ms)
+        found = await list_offsets_of(
+            cluster, names, position, timeout_s=OFFSETS_TIMEOUT_S, timestamp_ms=timestamp_ms, counts_records=counts
+        )
         return {names[key]: each for key, each in found.items() if isinstance(each, OffsetResult)}
     return {}
 
@@ -100,11 +108,40 @@ async def describe_loss(cluster: Cluster, ranges: Ranges, bound: str = "Up to") 
     """Say how many records these are, and which groups and queues have not read them."""
     known = {key: each for key, each in ranges.items() if each}
     names = some_of(sorted({topic for topic, _ in known or ranges}))
-    total = f"{bound} {counted(sum(map(len, known.values())), 'record')} of {names} would go."
-    lines = [total, *await _readers(cluster, known), *await _full_disks(cluster)] if known else []
+    lines = []
+    if known:
+        total = _total_text(await _records_in(cluster, known), bound, names, is_whole=None not in ranges.values())
+        lines = [total, *await _readers(cluster, known), *await _full_disks(cluster)]
     if unknown := [f"{topic}-{number}" for (topic, number), each in ranges.items() if each is None]:
         lines.append(f"The records and readers of {some_of(unknown)} are unknown, since no leader responds.")
     return lines or [f"No record of {names} would go now."]
+
+
+async def _records_in(cluster: Cluster, ranges: Mapping[TopicPartitionKey, range]) -> Figure:
+    """Count the records at these offsets. A leader tells the exact number only for a whole partition."""
+    topics: list[TopicMetadata] = []
+    for name in sorted({topic for topic, _ in ranges}):
+        with suppress(OttlaError):
+            topics.append(await cluster.topic(name))
+    starts, ends = await asyncio.gather(
+        _offsets(cluster, topics, EARLIEST), _offsets(cluster, topics, LATEST, counts=True)
+    )
+
+    def count(key: TopicPartitionKey, offsets: range) -> Figure:
+        if key not in starts or key not in ends or offsets != range(starts[key].offset or 0, ends[key].offset or 0):
+            return at_most(len(offsets))
+        return records_between(starts[key], ends[key])
+
+    return sum_of(count(*each) for each in ranges.items())
+
+
+def _total_text(records: Figure, bound: str, names: str, *, is_whole: bool) -> str:
+    amount = counted(records.value or 0, "record")
+    if is_whole:
+        return f"{bound} {amount} of {names} would go."
+    if records.exact_value:
+        return f"{at_least(records.exact_value).text('record').capitalize()} of {names} would go."
+    return f"{bound} {amount} of {names} would go in the partitions that respond, and an unknown number in the others."
 
 
 async def _full_disks(cluster: Cluster) -> list[str]:
@@ -185,7 +222,7 @@ async def left_in_trash(cluster: Cluster, name: str = "") -> list[TrashItem]:
     """Return the items of the trash that have records, or none if that is unknown."""
     with suppress(OttlaError, TimeoutError):
         async with asyncio.timeout(TIMEOUT_S):
-            return [each for each in (await list_trash(cluster, name)).items if each.records]
+            return [each for each in (await list_trash(cluster, name)).items if each.records or each.lacks_records]
     return []
 
 

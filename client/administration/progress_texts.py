@@ -15,17 +15,17 @@ def summary(progress: Progress) -> str:
     if progress.status in ("caught-up", "unknown"):
         return progress.status.replace("-", " ")
     if progress.kind == "retries":
-        return f"{counted(progress.lag, 'dead letter')} not retried"
-    lag = counted(progress.lag, noun)
+        return f"{progress.lag_figure.text('dead letter')} not retried"
+    lag = progress.lag_figure.text(noun)
     without_age = {
-        "delayed": f"caught up, with {counted(progress.lag, 'delayed job')}",
+        "delayed": f"caught up, with {progress.lag_figure.text('delayed job')}",
         "uncommitted": f"no commit yet in {_where(progress)}, so {lag} may be unread",
         "out-of-range": f"its offset is beyond the end of {_where(progress)}, so it will skip or repeat records",
     }
     if progress.status in without_age:
         return without_age[progress.status]
-    amount = lag if progress.behind_s is None else show_duration(progress.behind_s)
-    behind = f"{'at least ' if progress.unknown else ''}{amount} behind"
+    least = "at least " * bool(progress.unknown)
+    behind = f"{lag if progress.behind_s is None else least + show_duration(progress.behind_s)} behind"
     if progress.expired and not progress.lag:
         behind = f"its backlog of {counted(progress.expired, noun)} has expired"
     if (reason := cause(progress)) is None:
@@ -38,7 +38,8 @@ def cause(progress: Progress) -> str | None:
     topics = ", ".join(dict.fromkeys(topic for topic, _ in named_partitions(progress)))
     return {
         "unsubscribed": f"no member subscribes to {topics}",
-        "stuck": f"stuck on {_where(progress)}",
+        "stuck": f"{'a consumer is stuck, probably' if progress.waits_for_member else 'stuck'} on {_where(progress)}",
+        "behind": "waiting for a consumer that is stuck on another partition" if progress.waits_for_member else None,
         "blocked": f"waiting for an open transaction in {_where(progress)}",
         "stopped": "no worker" if progress.kind == "queue" else "no consumer",
         "paused": "paused",
@@ -88,9 +89,15 @@ def risk_warning(progress: Progress, now_ms: int) -> str | None:
 
 
 def dead_warning(progress: Progress) -> str | None:
-    """Return a sentence about the jobs that were given up lately, if there are any."""
-    verb = "was" if progress.dead == 1 else "were"
-    return f"{counted(progress.dead, 'job')} {verb} given up lately." if progress.dead else None
+    """Return a sentence about a queue's dead letters that still wait, or the jobs that it has dropped lately."""
+    if progress.dead:
+        return f"{progress.dead_letters.text('dead letter').capitalize()} wait{'s' * (progress.dead == 1)} for a retry."
+    return f"{given_up_text(progress)} The queue keeps no dead letters." if progress.dropped else None
+
+
+def given_up_text(progress: Progress) -> str:
+    """Return a sentence about the jobs that were given up lately."""
+    return f"{counted(progress.given_up, 'job')} {'was' if progress.given_up == 1 else 'were'} given up lately."
 
 
 def _words(progress: Progress) -> tuple[str, str]:
@@ -117,7 +124,7 @@ class ProgressDocument(Progress, array_like=False):
 
 def document_of(progress: Progress, now_ms: int) -> ProgressDocument:
     """Return a record with its wording, as HTTP and the commands show it."""
-    fields = msgspec.structs.astuple(progress)
+    fields = msgspec.structs.astuple(msgspec.structs.replace(progress, lag_bound=progress.lag_figure.bound))
     return ProgressDocument(*fields, progress.time_to_catch_up_s(), summary(progress), warnings_of(progress, now_ms))  # type: ignore[call-arg]
 
 

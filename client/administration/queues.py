@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 
 from ottla.common.dead_letters import PER_TOPIC, PER_TOPIC_CONFIG, TOPIC_CONFIG
 from ottla.common.durations import Duration, seconds_from_zero
+from ottla.common.figures import at_least, exact
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.jobs import (
@@ -401,16 +402,15 @@ def _ms(name: str, given: Duration) -> int:
 
 def queue_document(found: QueueDescription, now_ms: int) -> dict[str, Any]:
     """Return a queue's description as a JSON document, with ages in seconds as of the Unix time ``now_ms``."""
+    unknown = sum(each.error is not None for each in found.partitions)  # partitions that the sums lack
+    sums = {name: getattr(found, name) for name in ("waiting", "held", "delayed", "dying", "blocked")}
     return {
         "topic": found.topic,
         "group": found.group,
-        "waiting": found.waiting,
-        "held": found.held,
-        "delayed": found.delayed,
-        "dying": found.dying,
-        "blocked": found.blocked,
+        **sums,
+        **{f"{name}_bound": (at_least if unknown else exact)(count).bound for name, count in sums.items()},
         "oldest_s": _age_s(found.oldest_ms, now_ms),
-        "unknown": sum(each.error is not None for each in found.partitions),  # partitions that the sums lack
+        "unknown": unknown,
         "workers": None if found.workers is None else [_worker_document(each) for each in found.workers],
         "partitions": [
             {

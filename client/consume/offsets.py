@@ -5,6 +5,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, TypeVar
 
+from ottla.common.figures import UNKNOWN, Figure, at_most, exact
 from ottla.log.model import BrokerId, LeaderEpoch, TopicId, TopicIdPartition, TopicPartition
 from ottla.protocol.message import PIECE, pieces
 from ottla.protocol.offsets import (
@@ -43,6 +44,7 @@ async def list_offsets(
     timeout_s: float,
     timestamp_ms: int | None = None,
     committed: bool = False,
+    counts_records: bool = False,
 ) -> OffsetResults:
     """Look up the offset of each partition at ``position``, with retries for ``timeout_s``.
 
@@ -52,9 +54,22 @@ async def list_offsets(
     """
     targets = (TopicIdPartition(topic_id, number) for number in partitions)
     found = await list_offsets_of(
-        cluster, targets, position, timeout_s=timeout_s, timestamp_ms=timestamp_ms, committed=committed
+        cluster,
+        targets,
+        position,
+        timeout_s=timeout_s,
+        timestamp_ms=timestamp_ms,
+        committed=committed,
+        counts_records=counts_records,
     )
     return {target.partition: result for target, result in found.items()}
+
+
+def records_between(start: OffsetResult | OttlaError | None, end: OffsetResult | OttlaError | None) -> Figure:
+    """Return a partition's number of records, from its earliest offset and its latest one with ``counts_records``."""
+    if not isinstance(start, OffsetResult) or not isinstance(end, OffsetResult):
+        return UNKNOWN
+    return at_most(max(0, (end.offset or 0) - (start.offset or 0))) if end.records is None else exact(end.records)
 
 
 async def partition_offset(
@@ -107,13 +122,16 @@ async def list_offsets_of(
     timeout_s: float,
     timestamp_ms: int | None = None,
     committed: bool = False,
+    counts_records: bool = False,
 ) -> dict[TopicIdPartition, OffsetResult | OttlaError]:
     """Look up offsets as ``list_offsets`` does, but for partitions of several topics, batched by leader."""
     hidden: Results[OffsetResult] = {}
     if committed and position != EARLIEST and timeout_s and cluster.unstable_commits:
         hidden = await _wait_for_own_commits(cluster, targets := list(targets), timeout_s)
         targets = [target for target in targets if target not in hidden]
-    return hidden | await _list_offsets(cluster, targets, position, timeout_s, timestamp_ms, committed)
+    return hidden | await _list_offsets(
+        cluster, targets, position, timeout_s, timestamp_ms, committed, counts_records=counts_records
+    )
 
 
 async def _wait_for_own_commits(
@@ -164,11 +182,13 @@ async def _list_offsets(
     timeout_s: float,
     timestamp_ms: int | None,
     committed: bool,
+    *,
+    counts_records: bool = False,
 ) -> Results[OffsetResult]:
     async def send(broker: BrokerId, some: Sequence[TopicIdPartition]) -> Results[OffsetResult]:
         epochs = ((target, cluster.leader(*target)) for target in some)
         queries = [
-            OffsetQuery(*target, position, None if leader is None else leader.epoch, timestamp_ms)
+            OffsetQuery(*target, position, None if leader is None else leader.epoch, timestamp_ms, counts_records)
             for target, leader in epochs
         ]
         return await _send(cluster, broker, ListOffsetsRequest(tuple(queries), committed))
@@ -336,6 +356,7 @@ async def look_up(
     timeout_s: float,
     timestamp_ms: int | None = None,
     committed: bool = False,
+    counts_records: bool = False,
 ) -> dict[TopicPartition, int | None]:
     """Look up an offset of each partition, as ``list_offsets`` does. None means that no record matches.
 

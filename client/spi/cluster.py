@@ -39,6 +39,7 @@ from ..group_consumer import (
 from .heartbeats import send_heartbeat
 
 __all__ = [
+    "group_if_any",
     "DEFAULT_SERVERS",
     "default_servers",
     "Address",
@@ -64,7 +65,6 @@ __all__ = [
     "fetch_group_commits",
     "fetch_topic_commits",
     "finished_offsets",
-    "group_if_any",
     "grow_copy",
     "hand_records_on",
     "has_backlog",

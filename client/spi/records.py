@@ -1,6 +1,7 @@
 """Exports what is needed to encode records as a producer does: codecs, size limits, timestamps and partitioners."""
 
 from ..consume.times import parse_time
+from ..followed_topics import FollowedTopics
 from ..produce.appender import content_size, header_list, header_size, smallest_batch_bytes
 from ..produce.encoding import OutgoingColumns, encode_columns
 from ..produce.partitioner import Partitioner, partition_for_key
@@ -11,6 +12,7 @@ from ..tables import require_arrow
 from ..typed.annotations import TypeExpression, union_classes
 
 __all__ = [
+    "FollowedTopics",
     "ClusterCodec",
     "FunctionCodec",
     "JsonCodec",

@@ -22,7 +22,7 @@ cdef class AppendResult:
 
 @cython.final
 cdef class PartitionLog:
-    cdef public i64 log_start_offset, log_end_offset, written_log_start, empty_batches_end
+    cdef public i64 log_start_offset, log_end_offset, written_log_start, empty_batches_end, markers_end
     cdef public bint may_need_syncs, refuses_producers, has_aborted, _is_clean, counts_once_durable, awaits_last_sync
     cdef public SegmentList _segments
     cdef public ProducerStateManager _producers

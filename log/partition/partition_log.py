@@ -42,7 +42,7 @@ from ottla.common.clock import Clock
 from ottla.common.cluster_clock import producer_expiry_ms
 from ottla.common.failpoints import failpoint
 
-from ..batch.batch_format import HEADER_SIZE
+from ..batch.batch_format import CONTROL_BIT, HEADER_SIZE
 from ..batch.markers import Marker, build_marker, ending_with_marker
 from ..batch.records import RecordBatch
 from ..batch.validation import validated, validated_from_leader
@@ -141,7 +141,8 @@ class PartitionLog:
         self.log_end_offset = segments.active.next_offset
         self.remote: RemoteRecords | None = None  # set while the store has records from the log start offset on
         self._has_remote_epochs = False
-        self.empty_batches_end = Offset(0)  # all batches from this offset on have records
+        self.empty_batches_end = Offset(0)  # from this offset on, each offset has its record
+        self.markers_end = self.log_end_offset  # no batch from this offset on is a transaction marker
         self._epochs = recovered.epochs
         self.latest_epoch = self._epochs.cache.latest
         self._saved_epoch: int | None = -1  # the latest epoch, once an append has found it in its file
@@ -795,7 +796,7 @@ class PartitionLog:
             self._epochs_changed()
             self._durability.write_start(offset, producers)
             self._segments.reset_at(offset)  # it syncs the directory before it creates the segment
-            self.log_end_offset = self.first_dirty_offset = offset
+            self.log_end_offset = self.first_dirty_offset = self.markers_end = offset
             self.log_start_offset = start
             self._storage.sync_directory(self.directory)
             self._sync_point.set(offset)
@@ -879,10 +880,12 @@ class PartitionLog:
         This costs one small sync in the life of a log.
         """
         for batch in batches:
-            if batch.base_offset != end and not is_compacted(self._storage, self.directory):
-                with self._shared.guarded():
-                    mark_compacted(self._storage, self.directory)
-                    self._storage.sync_directory(self.directory)
+            if batch.base_offset != end:
+                self.empty_batches_end = batches[-1].base_offset
+                if not is_compacted(self._storage, self.directory):
+                    with self._shared.guarded():
+                        mark_compacted(self._storage, self.directory)
+                        self._storage.sync_directory(self.directory)
                 return
             end = batch.next_offset
 
@@ -918,8 +921,10 @@ class PartitionLog:
         if active.first_append_ms is None:
             active.first_append_ms = now_ms
         for batch in run:
-            if not batch.record_count:
+            if batch.record_count <= batch.last_offset_delta:  # compaction has removed some or all of them
                 self.empty_batches_end = batch.next_offset
+            if batch.attributes & CONTROL_BIT:
+                self.markers_end = batch.next_offset
             if batch.producer_id is not None and (aborted := self._producers.update(batch, now_ms)) is not None:
                 active.aborted.append(aborted)
                 self.has_aborted = True

@@ -18,6 +18,7 @@ from ottla.common.tasks import wait_at_most
 from ..dsl.topology import Topology
 from ..runtime.transactional_engine import TransactionalEngine
 from .entries import (
+    FAILURE,
     FORMAT,
     LOADING,
     PROGRAM,
@@ -81,6 +82,7 @@ class Announcer:
                 for name, meaning in self._stores.items():
                     await producer.send(topic, msgspec.json.encode(meaning), key=STORE + name.encode())
                 await producer.send(topic, msgspec.json.encode(entry.program), key=PROGRAM)
+                await producer.send(topic, None, key=FAILURE)
                 try:
                     await self._write_forever(topic, producer)
                 finally:

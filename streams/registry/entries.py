@@ -13,6 +13,8 @@ LINEAGE = b"lineage "
 """The key prefix of a record with the StoreEntry of a store or repartition topic."""
 PROGRAM = b"program"
 """The key of the record with the newest topology, as in WorkerEntry. It outlives the workers, too."""
+FAILURE = b"failure"
+"""The key of the record with the WorkerFailure that has stopped the application. A start or a reset removes it."""
 NEWEST = b"time "
 """The key prefix of a record with the largest event time of an input topic, as JSON."""
 OUTPUT_FORMAT = b"format "
@@ -78,6 +80,15 @@ class WorkerEntry(msgspec.Struct, frozen=True):
     program: tuple[SubtopologyEntry, ...] = ()
     has_tls: bool = False  # its port accepts TLS
     format: int = 2  # of the records that it writes to repartition topics
+
+
+class WorkerFailure(msgspec.Struct, frozen=True):
+    """The error with which an application's last worker has stopped. ``code`` is "" unless the error is Ottla's."""
+
+    error: str
+    code: str
+    worker: str
+    time_ms: int
 
 
 def reachable(address: str) -> str:

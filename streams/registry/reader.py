@@ -3,28 +3,35 @@
 import asyncio
 import logging
 from collections.abc import Container
+from contextlib import suppress
 from typing import NamedTuple
 
 import msgspec
 
-from ottla.client import Client, ConsumerRecord, GroupDescription, OttlaError, Progress
-from ottla.client.spi.cluster import check_permission
+from ottla.client import Client, ConsumerRecord, GroupDescription, NotAuthorized, OttlaError, Progress
+from ottla.client.spi.cluster import check_permission, group_if_any
+from ottla.common import owners
+from ottla.common.figures import UNKNOWN, Figure
 from ottla.common.legacy import is_compacted
 from ottla.common.owners import OWNER, has_registry
 
 from ..runtime.watermarks import NEVER, InputProgress
 from ..steps.output_formats import combined
 from .entries import (
+    FAILURE,
     LINEAGE,
+    LOADING,
     NEWEST,
     OUTPUT_FORMAT,
     PROGRAM,
+    RUNNING,
     STANDBY,
     STORE,
     SUFFIX,
     StoreEntry,
     SubtopologyEntry,
     WorkerEntry,
+    WorkerFailure,
 )
 
 log = logging.getLogger("ottla.streams")
@@ -40,6 +47,7 @@ class WorkerRegistry:
         self.stores: dict[str, str] = {}
         self.lineage: dict[str, StoreEntry] = {}
         self.program: tuple[SubtopologyEntry, ...] = ()
+        self.failure: WorkerFailure | None = None
         self.newest: dict[str, int] = {}  # as it was written last
         self.output_formats: dict[str, str] = {}  # the first entry of each counts
         self.progress = InputProgress()  # also with what this worker has seen
@@ -65,12 +73,19 @@ class WorkerRegistry:
                 name, proposed = record.key.removeprefix(OUTPUT_FORMAT).decode(), record.value.decode()
                 known = self.output_formats.get(name, proposed)
                 self.output_formats[name] = combined(known, proposed) or known
+            elif record.key == FAILURE:
+                self.failure = msgspec.json.decode(record.value or b"null", type=WorkerFailure | None)
             elif record.key == PROGRAM:
                 self.program = msgspec.json.decode(record.value or b"", type=tuple[SubtopologyEntry, ...])
             else:
                 self.entries[record.key] = msgspec.json.decode(record.value or b"", type=WorkerEntry)
         except msgspec.MsgspecError:  # removed, or not of a worker
             return
+
+    def running(self, group: GroupDescription | None) -> tuple[WorkerEntry, ...]:
+        """Return the workers that are members of the application's group. A killed worker has left its entry."""
+        members = set() if group is None else {member.member_id for member in group.members}
+        return tuple(entry for entry in self.entries.values() if entry.member in members)
 
     def owner(self, topic: str, partition: int) -> WorkerEntry | None:
         """Return the worker that owns a task, or None. If several list it, as after a crash, the newest entry wins."""
@@ -123,19 +138,44 @@ async def read_snapshot(client: Client, app: str) -> WorkerRegistry:
 
 
 class Application(NamedTuple):
-    """An application, its running workers, and how many records it has still to read."""
+    """An application with its running workers. It has a ``failure`` only while no worker runs."""
 
     name: str
     workers: tuple[WorkerEntry, ...]
-    lag: int
     progress: Progress | None = None
+    failure: WorkerFailure | None = None
+
+    @property
+    def lag(self) -> Figure:
+        """The records that it has still to read."""
+        return UNKNOWN if self.progress is None else self.progress.lag_figure
+
+    @property
+    def state(self) -> str:
+        """One of running, loading (a task is restoring its stores), failed and stopped."""
+        if not self.workers:
+            return "stopped" if self.failure is None else "failed"
+        return LOADING if any(task.state == LOADING for worker in self.workers for task in worker.tasks) else RUNNING
+
+
+def application_of(name: str, registry: WorkerRegistry, group: GroupDescription | None) -> Application:
+    """Combine an application's worker registry with its group."""
+    workers = registry.running(group)
+    return Application(name, workers, None if group is None else group.progress, None if workers else registry.failure)
 
 
 async def applications(client: Client) -> list[Application]:
-    """Return the streams applications that are registered in a cluster, sorted by name. Raises OttlaError."""
-    topics = {topic.name: topic for topic in await client.admin.list_topics()}
-    groups = [group.group_id for group in (await client.admin.list_groups()).groups]
-    return [await _application(client, name) for name in sorted(groups) if has_registry(name, topics)]
+    """Return the streams applications that have a group or have failed, sorted by name. Raises OttlaError."""
+    names = owners.applications({topic.name: topic for topic in await client.admin.list_topics()})
+    listed, found = await client.admin.list_groups(), []
+    groups = {group.group_id for group in listed.groups}
+    for name in names:
+        if name in groups:
+            found.append(await _application(client, name))
+        elif not listed.unanswered:  # its worker may have failed before it joined
+            with suppress(NotAuthorized):
+                found += filter(lambda it: it.failure, [await _application(client, name)])
+    return found
 
 
 async def application(client: Client, name: str) -> Application:
@@ -147,7 +187,4 @@ async def application(client: Client, name: str) -> Application:
 
 
 async def _application(client: Client, name: str) -> Application:
-    entries = await read_registry(client, name)
-    group: GroupDescription = await client.admin.describe_group(name)
-    members = {member.member_id for member in group.members}  # a killed worker has left its entry
-    return Application(name, tuple(entry for entry in entries if entry.member in members), group.lag, group.progress)
+    return application_of(name, await read_snapshot(client, name), await group_if_any(client.admin, name))

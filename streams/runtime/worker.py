@@ -43,6 +43,7 @@ from ..queries.events import Events
 from ..queries.routes import store_routes
 from ..queries.service import OtherWorkers, QueryService
 from ..registry.announcer import Announcer, Description, task_lags
+from ..registry.failures import failure_recorded
 from ..registry.formats import FormatRecorder, FormatTaken
 from ..registry.reader import WorkerRegistry
 from ..registry.times import RegistryPeriods
@@ -199,6 +200,9 @@ class ApplicationWorker:
             client.cluster.use_cluster_time()
             client.cluster.never_created = frozenset(internal_configs(app.graph))  # they would lack state and settings
             self._registry.progress.reached_ms = client.cluster.time.reached_ms
+            await opened.enter_async_context(
+                failure_recorded(client, app.graph, lambda: self._name, lambda: self._announcer is not None)
+            )
             while True:
                 try:
                     await self._run_until_moved(client)

@@ -18,6 +18,7 @@ from ottla.common.command_errors import NotFound
 
 from ..app import App
 from ..registry.entries import SUFFIX
+from ..registry.failures import clear_failure
 from ..registry.reader import WorkerRegistry, read_snapshot
 from ..releases.deployment import Deployment, pending_changelog, times_of
 from ..releases.lineage import Lineage
@@ -72,6 +73,9 @@ async def reset(
     obsolete = _processed_again(lineage, waiting, offsets)
     if not validate_only:
         await _apply(deployment, deleted, offsets)
+        if deployment.registry.failure is not None and app.name + SUFFIX not in deleted:
+            with suppress(NotAuthorized):  # the next start removes it
+                await clear_failure(client, app.name)
         if obsolete:
             await dismiss(client, app, obsolete)
     return ResetResult(deleted, whole, kept, lost, len(obsolete), len(waiting) - len(obsolete))

@@ -222,7 +222,9 @@ class GroupTable:
             unread = [each for each in among if each[0] not in read and each in committed and each not in orphaned]
             records += self._expired(group_id, unread, now_ms)
         # There is one record for each removed offset, so equal numbers mean that no offset is left.
-        if group is not None and _is_unused(group) and len(records) == len(self.offsets.partitions_of(group_id)):
+        is_empty = len(records) == len(self.offsets.partitions_of(group_id))
+        # An application that has never committed keeps its group, in which its lag is measured.
+        if group is not None and _is_unused(group) and is_empty and not self.is_application(group_id):
             records += self.forget_group(group)
         return records
 

@@ -5,11 +5,11 @@ import asyncio
 import msgspec
 
 from ottla.client.administration.group_admin import group_if_any
-from ottla.client.administration.group_descriptions import GroupDescription
 from ottla.client.late_records import late_records
 from ottla.common import owners
 from ottla.common.dead_letters import application_topic, retry_group
-from ottla.streams.management import WorkerEntry, WorkerRegistry, is_restoring, registry_topic
+from ottla.common.figures import UNKNOWN, Bound
+from ottla.streams.management import WorkerEntry, WorkerFailure, WorkerRegistry, application_of, registry_topic
 
 from .cluster import Nothing
 from .context import PartQuery, RestContext, not_found, part_of
@@ -17,17 +17,21 @@ from .dead_letters import waiting_dead_letters
 
 
 class ApplicationRow(msgspec.Struct, kw_only=True):
-    """A streams application in the list. ``state`` is running, loading (a task is restoring its stores) or stopped.
+    """A streams application in the list. ``state`` is running, loading (a task is restoring), failed or stopped.
 
-    ``lag`` is the number of records that it has yet to read. ``dead_letters`` counts the failed records.
+    ``failure`` has the error of a failed one. ``lag`` is the number of records that it has yet to read.
+    ``dead_letters`` counts the failed records that were not retried.
     """
 
     application: str
     state: str
     workers: int
     tasks: int
+    failure: WorkerFailure | None
     lag: int | None
-    dead_letters: int
+    lag_bound: Bound
+    dead_letters: int | None
+    dead_letters_bound: Bound
 
 
 class ApplicationList(msgspec.Struct):
@@ -85,8 +89,11 @@ class ApplicationState(msgspec.Struct, kw_only=True):
 
     application: str
     state: str
+    failure: WorkerFailure | None
     lag: int | None
-    dead_letters: int
+    lag_bound: Bound
+    dead_letters: int | None
+    dead_letters_bound: Bound
     workers: list[StreamsWorker]
     parts: list[StreamsPart]
     late_records: list[LateStep] = []
@@ -100,12 +107,16 @@ async def list_applications(context: RestContext, query: PartQuery) -> Applicati
             state=each.state,
             workers=len(each.workers),
             tasks=sum(task.state != "standby" for worker in each.workers for task in worker.tasks),
+            failure=each.failure,
             lag=each.lag,
+            lag_bound=each.lag_bound,
             dead_letters=each.dead_letters,
+            dead_letters_bound=each.dead_letters_bound,
         )
         for each in await all_applications(context)
     ]
-    return ApplicationList(*part_of(rows, query, lambda row: row.application, ApplicationRow.__struct_fields__))
+    fields = [name for name in ApplicationRow.__struct_fields__ if name != "failure"]
+    return ApplicationList(*part_of(rows, query, lambda row: row.application, fields))
 
 
 async def show_application(context: RestContext, query: Nothing, *, application: str) -> ApplicationState:
@@ -158,26 +169,20 @@ async def _describe(context: RestContext, name: str, topic: str | None = None) -
         return None
     if topic is not None and not any(topic in (*part.topics, *part.outputs) for part in registry.program):
         return None
-    group, now = await _group(context, name), await context.around.metrics.now()
-    members = set() if group is None else {member.member_id for member in group.members}
-    # A worker that was killed leaves its entry behind.
-    running = [entry for entry in registry.entries.values() if entry.member in members]
-    is_loading = any(map(is_restoring, running))
+    found = application_of(name, registry, await group_if_any(await context.admin(), name))
+    dead_letters = await waiting_dead_letters(context, application_topic(name), retry_group(name))
     return ApplicationState(
         application=name,
-        state="stopped" if not running else "loading" if is_loading else "running",
-        lag=None if group is None else group.known_lag,
-        dead_letters=await waiting_dead_letters(context, now, application_topic(name), retry_group(name)),
-        workers=[_worker(entry) for entry in running],
+        state=found.state,
+        failure=found.failure,
+        **(UNKNOWN if found.progress is None else found.progress.whole_lag).fields("lag"),
+        **dead_letters.fields("dead_letters"),
+        workers=[_worker(entry) for entry in found.workers],
         parts=[
             StreamsPart(reads=list(part.topics), stores=list(part.stores), writes=list(part.outputs))
             for part in registry.program
         ],
     )
-
-
-async def _group(context: RestContext, name: str) -> GroupDescription | None:
-    return await group_if_any(await context.admin(), name)
 
 
 def _worker(entry: WorkerEntry) -> StreamsWorker:

@@ -14,6 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from ottla.common.clock import Clock
+from ottla.common.figures import UNKNOWN, Figure, at_least, at_most, exact
 from ottla.common.scheduling import in_turns
 from ottla.protocol.nodes import KafkaMetricsResponse
 from ottla.protocol.progress import Progress, is_complete
@@ -41,6 +42,7 @@ class TopicSample(msgspec.Struct):
     leaders: int = 0
     lines: int = 0
     groups: Mapping[str, Progress] = {}
+    uncounted: int = 0  # partitions in which ``records`` is only a difference of offsets
 
 
 class ClusterSample(NamedTuple):
@@ -62,11 +64,17 @@ class ClusterSample(NamedTuple):
     changed: Sequence[str]
     families: Mapping[int, Mapping[str, Mapping[str, int]]]  # as each node has sent them
 
-    def records_of(self, topic: Topic) -> int | None:
-        """Return the number of a topic's records, or None unless each partition was counted once."""
-        if (found := self.topics.get(topic.name)) is None:
-            return None
-        return found.records if found.leaders == len(topic.partitions) else None
+    def records_of(self, topic: Topic) -> Figure:
+        """Return the number of a topic's records, which is unknown unless each partition was counted once."""
+        if (found := self.topics.get(topic.name)) is None or found.leaders != len(topic.partitions):
+            return UNKNOWN
+        return at_most(found.records) if found.uncounted else exact(found.records)
+
+    def bytes_of(self, topic: Topic) -> Figure:
+        """Return the size of all replicas of a topic."""
+        if (found := self.topics.get(topic.name)) is None or not found.lines:
+            return UNKNOWN
+        return exact(found.bytes) if self.has_all_replicas(topic) else at_least(found.bytes)
 
     def has_all_replicas(self, topic: Topic) -> bool:
         return all(self.answered.issuperset(state.replicas) for state in topic.partitions)
@@ -76,6 +84,8 @@ _SUMS = (
     ("kafka_server_replicamanager_leadercount", "leaders", 1),
     ("kafka_topic_partition_current_offset", "records", 1),
     ("kafka_topic_partition_oldest_offset", "records", -1),
+    ("ottla_topic_skipped_offsets", "records", -1),
+    ("ottla_topic_uncounted_partitions", "uncounted", 1),
     ("kafka_log_log_size", "bytes", 1),
     ("kafka_server_brokertopicmetrics_messagesin_total", "records_in", 1),
     ("kafka_server_brokertopicmetrics_bytesin_total", "bytes_in", 1),

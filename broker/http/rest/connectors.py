@@ -7,6 +7,7 @@ import msgspec
 
 from ottla.client.errors import RequestFailed
 from ottla.common.dead_letters import retry_group
+from ottla.common.figures import UNKNOWN, Bound, Figure
 from ottla.common.owners import worker_groups
 from ottla.connect import management
 from ottla.connect.management import ConnectorOverview, Overview
@@ -45,7 +46,9 @@ class ConnectorRow(msgspec.Struct, kw_only=True):
     tasks: int
     workers: list[str]
     lag: int | None
-    dead_letters: int
+    lag_bound: Bound
+    dead_letters: int | None
+    dead_letters_bound: Bound
     error: str
 
 
@@ -82,7 +85,9 @@ class ConnectorState(msgspec.Struct, kw_only=True):
     state: str
     workers: list[str]
     lag: int | None
-    dead_letters: int
+    lag_bound: Bound
+    dead_letters: int | None
+    dead_letters_bound: Bound
     topics: list[str]
     config: dict[str, str]
     tasks: list[ConnectorTask]
@@ -168,8 +173,8 @@ async def rows_of(context: RestContext, group: str) -> tuple[list[ConnectorRow],
             state=str(each.state),
             tasks=len(each.tasks),
             workers=_workers(each),
-            lag=_lag(context, now, each),
-            dead_letters=await _dead_letters(context, now, each.name),
+            **_lag(context, now, each).fields("lag"),
+            **(await _dead_letters(context, each.name)).fields("dead_letters"),
             error=next((task.summary for task in each.tasks.values() if task.summary), ""),
         )
         for each in found.connectors.values()
@@ -213,8 +218,8 @@ async def state_of(context: RestContext, group: str, name: str) -> ConnectorStat
         use=management.class_of(overview),
         state=str(overview.state),
         workers=_workers(overview),
-        lag=_lag(context, now, overview),
-        dead_letters=await _dead_letters(context, now, name),
+        **_lag(context, now, overview).fields("lag"),
+        **(await _dead_letters(context, name)).fields("dead_letters"),
         topics=list(overview.topics),
         config=management.shown_config(overview),
         tasks=[
@@ -235,13 +240,13 @@ def _workers(each: ConnectorOverview) -> list[str]:
     return sorted({task.worker_id for task in each.tasks.values() if task.worker_id})
 
 
-def _lag(context: RestContext, now: ClusterSample, each: ConnectorOverview) -> int | None:
+def _lag(context: RestContext, now: ClusterSample, each: ConnectorOverview) -> Figure:
     progress = (
         progress_of(context, now, f"connect-{each.name}") if management.type_of(each.properties) == "sink" else None
     )
-    return None if progress is None else progress.known_lag
+    return UNKNOWN if progress is None else progress.whole_lag
 
 
-async def _dead_letters(context: RestContext, now: ClusterSample, name: str) -> int:
+async def _dead_letters(context: RestContext, name: str) -> Figure:
     topic = management.dead_letter_topic(name)
-    return await waiting_dead_letters(context, now, topic, retry_group(topic))
+    return await waiting_dead_letters(context, topic, retry_group(topic))

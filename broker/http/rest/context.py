@@ -2,22 +2,23 @@
 
 import asyncio
 from bisect import bisect_right
-from collections import OrderedDict
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import repeat
 from operator import itemgetter
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import msgspec
 
 from ottla.client.admin import Admin
 from ottla.client.client import Client
 from ottla.client.cluster.metadata import Cluster
-from ottla.client.errors import NotAuthorized, RequestFailed, TopicNotFound, error_for
+from ottla.client.errors import NotAuthorized, RequestFailed, error_for
+from ottla.client.followed_topics import FollowedTopics
 from ottla.client.records import ConsumerRecord
+from ottla.client.reports.dead_letter_counts import DeadLetterCounter
 from ottla.common.errors import OttlaError
-from ottla.log.model import BrokerId, TopicId
+from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.raft.metadata.image import MetadataImage, Operation, ResourceType
@@ -27,71 +28,6 @@ from ...history.queries import HistoryQueries
 from ..authentication import current_caller
 from .cluster_metrics import ClusterMetrics, TrafficSamples
 from .documents import Unanswered
-
-# --- Followed topics --------------------------------------------------------------------------------------------------
-# Small compacted topics with state. Each read fetches only the new records.
-
-KEPT_MAX = 200
-KEPT_S = 600.0
-"""A topic that was not read for this long is read from its beginning again."""
-READING: dict[str, Any] = {"max_wait_ms": 20}
-
-StateT = TypeVar("StateT")
-
-
-class _Seen[StateT]:
-    """The state built from a topic's records so far. ``ends`` has the next offset to read in each partition."""
-
-    def __init__(self, topic_id: TopicId | None, state: StateT) -> None:
-        self.topic_id = topic_id
-        self.state = state
-        self.ends: dict[int, int] = {}
-        self.at_s = 0.0
-        self.reading = asyncio.Lock()
-
-
-class FollowedTopics:
-    """Caches the state built from each recently read topic, so that the next request reads only new records."""
-
-    def __init__(self) -> None:
-        self._seen: OrderedDict[str, _Seen[Any]] = OrderedDict()
-
-    async def read(
-        self,
-        client: Client,
-        topic: str,
-        begin: Callable[[], StateT],
-        take: Callable[[StateT, ConsumerRecord[bytes, bytes]], None],
-    ) -> StateT:
-        """Read a topic's new records into its cached state, and return that state. Raises OttlaError.
-
-        ``begin`` creates the empty state, and ``take`` applies one record to it. A missing topic counts as empty.
-        """
-        try:
-            topic_id = (await client.cluster.current_topic(topic)).topic_id
-        except TopicNotFound:
-            self.forget(topic)
-            return begin()
-        seen, now_s = self._seen.get(topic), asyncio.get_running_loop().time()
-        if seen is None or seen.topic_id != topic_id or now_s - seen.at_s > KEPT_S:
-            seen = self._seen[topic] = _Seen(topic_id, begin())
-        seen.at_s = now_s
-        self._seen.move_to_end(topic)
-        if len(self._seen) > KEPT_MAX:
-            self._seen.popitem(last=False)
-        async with seen.reading, client.consumer(topic, **READING) as consumer:
-            for partition, offset in seen.ends.items():
-                await consumer.seek(topic, partition, offset)
-            async for record in consumer.read_to_end():
-                take(seen.state, record)
-                seen.ends[record.partition] = record.offset + 1
-        state: StateT = seen.state
-        return state
-
-    def forget(self, topic: str) -> None:
-        """Drop a topic's cached state, so that the next read starts from its beginning."""
-        self._seen.pop(topic, None)
-
 
 # --- The context of a request -----------------------------------------------------------------------------------------
 
@@ -126,12 +62,13 @@ class RestContext:
         self.new_client = new_client
         self.around = surroundings
         self.traffic = TrafficSamples()
+        self.dead_letters = DeadLetterCounter()
         self._followed = FollowedTopics()
 
     async def admin(self) -> Admin:
         return (await self.client()).admin
 
-    async def follow(
+    async def follow[StateT](
         self,
         topic: str,
         begin: Callable[[], StateT],

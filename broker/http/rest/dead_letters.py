@@ -1,95 +1,57 @@
 """Counts and lists the waiting dead letters of connectors, applications and queues, and retries those of queues."""
 
-from collections import Counter
-from typing import Annotated, NamedTuple
+from typing import Annotated
 
 import msgspec
 
-from ottla.client.administration.queues import key_text
-from ottla.client.dead_letters import QueueDeadJobs, list_dead_letters, retry_marks
-from ottla.client.records import ConsumerRecord
-from ottla.common.dead_letters import configured_topic, queue_retry_group
-from ottla.protocol.jobs import DEAD_LETTER_HEADER
+from ottla.client.dead_letters import QueueDeadJobs, list_dead_letters
+from ottla.client.reports.dead_letter_counts import DeadLetterCounter
+from ottla.common.dead_letters import configured_topic
+from ottla.common.figures import UNKNOWN, Bound, Figure, exact
 
 from .cluster import Nothing
-from .cluster_metrics import ClusterSample
 from .context import RestContext
-
-EXACT_MAX = 1_000
-EXACT_BYTES_MAX = 20 << 20
-"""Above this size, dead letters are not read to be counted. Their offsets give an upper bound."""
-
-
-class _DeadLetter(NamedTuple):
-    """Where a dead letter is stored. ``job`` has the topic, group, partition and offset of a queue's dead job."""
-
-    partition: int
-    offset: int
-    job: tuple[bytes | None, ...]
-    key: bytes | None
 
 
 class QueueDeadLetters(msgspec.Struct, kw_only=True):
     """How many of a queue's dead jobs were not retried. ``topic`` is its dead-letter topic, or null if it has none.
 
-    Unless ``exact``, ``count`` is an upper bound, because the topic is large or the caller lacks a permission.
-    ``keys`` has the count for each key, by its first 100 bytes, and is null unless the count is exact.
+    Unless ``exact``, ``count_bound`` says whether ``count`` is an upper bound or unknown. ``keys`` has the count for
+    each key, by its first 100 bytes, and ``newest_ms`` the time of the last dead letter. Both need an exact count.
     """
 
     topic: str | None
-    count: int
-    exact: bool = True
-    keys: dict[str, int] | None = None
+    count: int | None
+    count_bound: Bound
+    exact: bool
+    keys: dict[str, int] | None
+    newest_ms: int | None
 
 
 async def count_dead_jobs(context: RestContext, query: Nothing, *, topic: str, group: str) -> QueueDeadLetters:
     """Count the dead letters of a queue."""
-    configs = {entry.name: entry.value for entry in await (await context.admin()).group_config(group)}
-    stored_in, retried = configured_topic(configs, topic), queue_retry_group(topic, group)
-    if not stored_in:
-        return QueueDeadLetters(topic=None, count=0)
-    found = (await context.around.metrics.now()).topics.get(stored_in)
-    if found is not None and context.may_see("topic", stored_in):
-        is_large = found.records > EXACT_MAX or found.bytes > EXACT_BYTES_MAX
-        if is_large or not context.may_see("topic", stored_in, "read"):
-            return QueueDeadLetters(topic=stored_in, count=found.records, exact=False)
-    knows_retries = context.may_see("group", retried)
-    waiting = await _not_retried(context, stored_in, retried if knows_retries else None)
-    jobs = {each.job: each.key for each in waiting if each.job[:2] == (topic.encode(), group.encode())}
-    is_exact, keys = knows_retries or not jobs, Counter(key_text(key) for key in jobs.values() if key is not None)
-    return QueueDeadLetters(topic=stored_in, count=len(jobs), exact=is_exact, keys=dict(keys) if is_exact else None)
+    client = await context.client()
+    stored_in = configured_topic({it.name: it.value for it in await client.admin.group_config(group)}, topic)
+    found = await _counter(context, stored_in).of_queue(client.cluster, topic, group, stored_in)
+    return QueueDeadLetters(
+        topic=stored_in or None,
+        **found.figure.fields("count"),
+        exact=found.figure.bound == "exact",
+        keys=dict(found.keys) if stored_in and found.keys is not None else None,
+        newest_ms=found.newest_ms,
+    )
 
 
-async def waiting_dead_letters(context: RestContext, now: ClusterSample, topic: str, retried: str) -> int:
-    """Count the dead letters in ``topic`` that are not retried yet: those beyond the group ``retried``'s offsets.
-
-    For a large or unreadable topic this is an upper bound: a difference of offsets, which includes transaction markers.
-    """
-    found = now.topics.get(topic)
-    most = 0 if found is None else found.records
-    if found is not None and retried in found.groups and not found.groups[retried].unknown:
-        most = found.groups[retried].lag
-    if found is None or not most or not context.may_see("topic", topic):
-        return 0
-    if most > EXACT_MAX or found.bytes > EXACT_BYTES_MAX or not context.may_see("topic", topic, "read"):
-        return most
-    return len(await _not_retried(context, topic, retried if retried in found.groups else None))
+async def waiting_dead_letters(context: RestContext, topic: str, retry_group: str) -> Figure:
+    """Count the dead letters of an application or a connector that are not retried yet."""
+    if topic not in context.around.image().topics:  # most have none, and a list must not ask for each
+        return exact(0) if context.may_see("topic", topic) else UNKNOWN
+    return (await _counter(context, topic).count((await context.client()).cluster, topic, retry_group)).figure
 
 
-async def _not_retried(context: RestContext, topic: str, retried: str | None) -> list[_DeadLetter]:
-    dead_letters: list[_DeadLetter] = await context.follow(topic, list, _note)
-    done = await retry_marks((await context.client()).cluster, topic, retried) if dead_letters and retried else {}
-    return [
-        each
-        for each in dead_letters
-        if each.partition not in done or not done[each.partition].covers(each.offset, each.key)
-    ]
-
-
-def _note(dead_letters: list[_DeadLetter], record: ConsumerRecord[bytes, bytes]) -> None:
-    headers = dict(record.headers)
-    job = tuple(headers.get(DEAD_LETTER_HEADER + name) for name in ("topic", "group", "partition", "offset"))
-    dead_letters.append(_DeadLetter(record.partition, record.offset, job, record.key))
+def _counter(context: RestContext, topic: str) -> DeadLetterCounter:
+    """A caller who has lost the permission to read a topic must not get what was read before."""
+    return context.dead_letters if context.may_see("topic", topic, "read") else DeadLetterCounter()
 
 
 # --- lists and retries ------------------------------------------------------------------------------------------------

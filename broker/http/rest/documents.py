@@ -4,6 +4,7 @@ from typing import Any
 
 import msgspec
 
+from ottla.common.figures import Bound
 from ottla.protocol.progress import Kind, Status
 
 
@@ -132,7 +133,10 @@ class ClusterState(msgspec.Struct, kw_only=True):
 
 
 class GroupLag(msgspec.Struct):
-    """A group's progress in a topic, or in all of them, for lists. ``lag`` lacks that of ``unknown`` partitions."""
+    """A group's progress in a topic, or in all of them, for lists. ``lag`` lacks that of ``unknown`` partitions.
+
+    ``dead`` counts a queue's dead letters that still wait.
+    """
 
     group: str
     lag: int
@@ -144,6 +148,9 @@ class GroupLag(msgspec.Struct):
     summary: str
     since_ms: int | None
     warnings: list[str]
+    lag_bound: Bound
+    dead: int
+    dead_bound: Bound
 
 
 class GroupLags(msgspec.Struct):
@@ -160,7 +167,8 @@ class GroupLags(msgspec.Struct):
 
 class TopicRow(msgspec.Struct, kw_only=True):
     """A topic in the list. ``bytes`` is the size of all its replicas together, or at least that much without
-    ``has_all_bytes``. ``records`` is null while a partition's leader does not respond.
+    ``has_all_bytes``. ``records`` is null while a partition's leader does not respond. ``under_replicated`` and
+    ``leaderless`` are null without a quorum.
 
     ``owner`` is the program that has created the topic for its own use, such as ``streams:shop``, and ``role`` that
     use. Both are null for a user's topic. ``application`` is the owner's name if that is a Streams application.
@@ -170,11 +178,13 @@ class TopicRow(msgspec.Struct, kw_only=True):
     partitions: int
     replicas: int
     records: int | None
+    records_bound: Bound
     bytes: int | None
+    bytes_bound: Bound
     records_per_s: float | None
     bytes_per_s: float | None
-    under_replicated: int
-    leaderless: int
+    under_replicated: int | None
+    leaderless: int | None
     groups: list[GroupLag]
     application: str | None = None
     has_all_bytes: bool = True
@@ -212,6 +222,8 @@ class PartitionRow(msgspec.Struct, kw_only=True):
     removing: list[int]
     start: int | None
     end: int | None
+    records: int | None
+    records_bound: Bound
     bytes: int | None
     problem: str | None
     pinned: bool = False
@@ -237,6 +249,8 @@ class TopicState(msgspec.Struct, kw_only=True):
 
     topic: str
     topic_id: str
+    records: int | None
+    records_bound: Bound
     partitions: list[PartitionRow]
     settings: list[Setting]
     groups: list[GroupLag]
@@ -296,7 +310,8 @@ class Losses(msgspec.Struct):
 class TrashRow(msgspec.Struct, kw_only=True):
     """An item of the trash. ``reason`` is deleted, trimmed or retention, and ``undo`` the command that undeletes it.
 
-    ``records`` is an upper bound, ``bytes`` counts all replicas, and ``problem`` says what an undelete would lack.
+    ``records`` counts offsets, ``bytes`` counts all replicas, and ``problem`` says what an undelete would lack. Both
+    figures lack the copies of the ``silent_nodes``.
     """
 
     topic: str
@@ -306,7 +321,10 @@ class TrashRow(msgspec.Struct, kw_only=True):
     expires_ms: int
     partitions: int
     records: int
+    records_bound: Bound
     bytes: int
+    bytes_bound: Bound
+    silent_nodes: list[int]
     problem: str | None
     undo: str
 

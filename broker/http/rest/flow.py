@@ -14,6 +14,7 @@ from ottla.client.administration import traffic
 from ottla.client.administration.traffic import ClientTraffic, TrafficRates
 from ottla.client.errors import NotAuthorized, TopicNotFound
 from ottla.common.errors import OttlaError
+from ottla.common.figures import Bound
 from ottla.common.owners import STREAMS, has_role
 from ottla.log.model import BrokerId
 from ottla.protocol.metadata import TopicMetadata
@@ -43,6 +44,7 @@ class FlowApplication(msgspec.Struct, kw_only=True):
     application: str
     state: str
     lag: int | None
+    lag_bound: Bound
     progress: GroupLag | None
     topics: list[FlowTopic]
 
@@ -133,7 +135,12 @@ def _application(
 ) -> FlowApplication:
     with_rates = [_with_rates(report, name) for name in topics]
     return FlowApplication(
-        application=each.application, state=each.state, lag=each.lag, progress=progress, topics=with_rates
+        application=each.application,
+        state=each.state,
+        lag=each.lag,
+        lag_bound=each.lag_bound,
+        progress=progress,
+        topics=with_rates,
     )
 
 

@@ -1,6 +1,6 @@
 """REST handlers that list, show and change topics, and that list group lags, reset offsets and delete groups."""
 
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Annotated, Any
 
 import msgspec
@@ -47,18 +47,25 @@ _FIELDS: dict[str, Callable[[RestContext, SamplePair, Topic], Any]] = {
     "topic": lambda context, samples, topic: topic.name,
     "partitions": lambda context, samples, topic: len(topic.partitions),
     "replicas": lambda context, samples, topic: topic.replication_factor,
-    "records": lambda context, samples, topic: samples.now.records_of(topic),
-    "bytes": lambda context, samples, topic: getattr(samples.now.topics.get(topic.name), "bytes", None),
+    "records": lambda context, samples, topic: samples.now.records_of(topic).value,
+    "bytes": lambda context, samples, topic: samples.now.bytes_of(topic).value,
     "records_per_s": lambda context, samples, topic: samples.topic_rate(topic.name, "records_in"),
     "bytes_per_s": lambda context, samples, topic: samples.topic_rate(topic.name, "bytes_in"),
-    "under_replicated": lambda context, samples, topic: sum(state.under_replicated for state in topic.partitions),
-    "leaderless": lambda context, samples, topic: sum(state.leader is None for state in topic.partitions),
+    "under_replicated": lambda context, samples, topic: _count(
+        context, (it.under_replicated for it in topic.partitions)
+    ),
+    "leaderless": lambda context, samples, topic: _count(context, (it.leader is None for it in topic.partitions)),
     "owner": lambda context, samples, topic: (it := owner_of(topic.name, context.around.image().topics)) and it.label,
     "lag": lambda context, samples, topic: sum(
         each.lag for each in _readers(context, samples.now.topics.get(topic.name))
     ),
 }
 """The sort keys of the list of topics. All but ``lag``, which is summed over the groups, are also fields of a row."""
+
+
+def _count(context: RestContext, partitions: Iterable[bool]) -> int | None:
+    """Count the partitions in a state. Without a quorum that is unknown, since the metadata shows no failure."""
+    return sum(partitions) if context.around.has_quorum() else None
 
 
 class DryRun(msgspec.Struct, forbid_unknown_fields=True):
@@ -112,6 +119,7 @@ def _lag_row(context: RestContext, progress: Progress) -> GroupLag:
         *(progress.group, progress.lag, progress.unknown, progress.kind, progress.status),
         *(progress.behind_s, progress.read_per_s, summary(progress), progress.since_ms),
         warnings_of(progress, context.around.metrics.clock.now_ms()),
+        *(progress.lag_figure.bound, progress.dead, progress.dead_bound),
     )
 
 
@@ -126,6 +134,8 @@ def _row(context: RestContext, samples: SamplePair, topic: Topic) -> TopicRow:
         groups=group_lags(context, samples.now.topics.get(topic.name)),
         application=owner.name if owner and owner.kind == STREAMS else None,
         role=owner.role if owner else None,
+        records_bound=samples.now.records_of(topic).bound,
+        bytes_bound=samples.now.bytes_of(topic).bound,
         has_all_bytes=samples.now.has_all_replicas(topic),
     )
 
@@ -150,6 +160,7 @@ async def show_topic(context: RestContext, query: Nothing, *, topic: str) -> Top
     return TopicState(
         topic=described.name,
         topic_id=described.topic_id,
+        **described.records.fields("records"),
         partitions=await map_in_turns(_partition, described.partitions),
         settings=[
             Setting(
@@ -183,6 +194,7 @@ def _partition(described: PartitionDescription) -> PartitionRow:
         removing=list(state.removing),
         start=described.start_offset,
         end=described.end_offset,
+        **described.records.fields("records"),
         bytes=described.size_bytes,
         problem=described.problem,
         pinned=state.pinned,

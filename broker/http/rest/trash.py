@@ -43,7 +43,10 @@ def _row(item: TrashItem, is_name_taken: bool) -> TrashRow:
         expires_ms=item.expires_ms,
         partitions=item.partitions,
         records=item.records,
+        records_bound=item.records_figure.bound,
         bytes=item.size_bytes,
+        bytes_bound=item.size_figure.bound,
+        silent_nodes=list(item.silent_nodes),
         problem=item.problem or None,
         undo=f"ottla topic undelete{options} -- {item.topic_id}",  # several items may have the name
     )

@@ -76,7 +76,7 @@ async def test_offsets_that_expire_with_lag_leave_an_event_and_those_that_move_t
     [
         ({"expired": 5, "committed": 3}, {"expired": 5, "committed": 9}, 86_400),
         ({"expired": 5, "committed": 3}, {"expired": 6, "committed": 3}, 60),
-        ({"dead": 2}, {"dead": 3}, 600),
+        ({"given_up": 2}, {"given_up": 3}, 600),
     ],
 )
 async def test_a_new_coordinator_records_only_the_losses_that_the_timeline_lacks(loss, other, later_s):

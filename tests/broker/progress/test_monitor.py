@@ -16,8 +16,9 @@ from ottla.broker.coordinator.group.group_table import GroupTable
 from ottla.broker.coordinator.group.records import CommittedOffset, GroupRecord, OffsetCommitKey
 from ottla.broker.errors import ApiError
 from ottla.broker.metrics.node_metrics import Metrics
-from ottla.broker.peers.coordinator_messages import Backlog
+from ottla.broker.peers.coordinator_messages import Backlog, BacklogsResponse
 from ottla.broker.progress import monitor
+from ottla.broker.progress.facts import ReaderFacts
 from ottla.broker.progress.metrics import GroupMetrics
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
@@ -149,7 +150,10 @@ class Node:
             shard_of=lambda *_, **__: shard,
             coordinates=lambda _: bool(self.shards),
         )
-        self.monitor = monitor.ProgressMonitor(coordinator, None, lambda: image, self._confirm, self._ask, self.clock)
+        facts = ReaderFacts(None, lambda: image, self.clock)
+        self.monitor = monitor.ProgressMonitor(
+            coordinator, None, lambda: image, self._confirm, self._ask, facts, self.clock
+        )
         self.metrics, self._all = GroupMetrics(self.monitor, self.clock), Metrics()
         self._all.registry.register(self.metrics)
 
@@ -164,7 +168,8 @@ class Node:
     async def _ask(self, leader, queries):
         self.asked.append((leader, len(queries)))
         await self.may_respond.wait()
-        return None if leader in self.silent else [Backlog(5, 10, min(10, max(5, each.offset))) for each in queries]
+        backlogs = [Backlog(5, 10, min(10, max(5, each.offset))) for each in queries]
+        return None if leader in self.silent else BacklogsResponse(backlogs, [0] * len(backlogs))
 
     async def scraped(self, name=LAG):
         await self.metrics.renew()

@@ -4,7 +4,7 @@ import pytest
 
 from ottla.broker.peers.coordinator_messages import Backlog, JobCounts
 from ottla.broker.progress.positions import Owner, Position, Reader
-from ottla.broker.progress.tracker import GroupTracker
+from ottla.broker.progress.tracker import GroupTracker, judged_by_member
 from ottla.client.administration.progress_texts import summary, warnings_of
 from ottla.protocol.progress import total, totals_by_group
 
@@ -20,7 +20,7 @@ class Story:
         self.kind, self.owner, self.subscribes = kind, owner, subscribes
         self.now_s, self.commits, self.starts, self.silent = START_S, {}, {}, set()
         self.retention_s = self.open_from = self.jobs = None
-        self.more = {}
+        self.more, self.judge = {}, judged_by_member
         self.tracker = GroupTracker()
 
     def commit(self, partition, offset, ago_s=0):
@@ -48,7 +48,8 @@ class Story:
         reader = Reader("g", self.kind, int(self.owner is not None), self.subscribes, positions, **self.more)
         queries = [self.tracker.query(reader, each, reads_again=False) for each in positions]
         backlogs = [None if each.partition in self.silent else self._backlog(each) for each in queries]
-        self.partitions = list(self.tracker.measure(reader, backlogs, self.now_s, 1000 * self.now_s))
+        measured = list(self.tracker.measure(reader, backlogs, self.now_s, 1000 * self.now_s))
+        self.partitions = self.judge(reader, measured, 1000 * self.now_s)
         return total(self.partitions)
 
     def warnings(self):
@@ -188,6 +189,7 @@ def test_a_sum_with_an_unknown_part_says_so():
 
 def test_a_sum_of_sums_equals_the_sum_of_the_partitions():
     story = Story(*([-n * HOUR_S] * n for n in range(1, 8)))
+    story.judge = lambda reader, partitions, now_ms: partitions  # as if each partition had a member of its own
     for number in range(7):
         story.commit(number, number % 2, ago_s=100 + number * 100)
     story.silent = {2}
@@ -285,7 +287,32 @@ def test_a_long_job_is_not_stuck_for_an_hour_and_dead_jobs_are_reported():
     assert (story.after(1_000).status, story.after(HOUR_S).status) == ("behind", "stuck")
     story.commit(0, 2)
     story.jobs = story.jobs._replace(unfinished=1, dead=9)
-    assert (story.after(10).status, story.warnings()) == ("behind", ["2 jobs were given up lately."])
+    found = story.after(10)
+    assert (found.status, found.given_up) == ("behind", 2)
+    assert story.warnings() == [], "only dead letters that still wait, and dropped jobs, are a warning"
+
+
+def test_a_consumer_that_hangs_is_stuck_on_the_record_that_has_waited_longest_and_nowhere_else():
+    story = Story([], [], [], [0])
+    for number in range(4):
+        story.commit(number, 0)
+    story.after(5)
+    for number in range(3):
+        story.write(number, 2)
+    found = story.after(75)
+    assert [(it.status, it.waits_for_member) for it in story.partitions] == [("behind", True)] * 3 + [("stuck", False)]
+    assert summary(found) == "80 s behind, a consumer is stuck, probably on partition 3"
+    assert summary(story.partitions[0]) == "75 s behind, waiting for a consumer that is stuck on another partition"
+
+
+def test_a_consumer_that_advances_elsewhere_is_stuck_on_each_partition_that_does_not():
+    story = Story([0], [0], [])
+    for number in range(3):
+        story.commit(number, 0)
+    story.after(70)
+    story.write(2, 1)
+    story.commit(2, 1)
+    assert summary(story.after(5)) == "75 s behind, stuck on partitions 0, 1"
 
 
 def test_a_consumer_that_returns_after_days_is_not_stuck_before_its_first_commit():

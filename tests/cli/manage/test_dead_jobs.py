@@ -59,7 +59,8 @@ def test_a_retry_does_not_repeat_the_jobs_of_an_earlier_one(capsys, monkeypatch)
     def listed(group):
         values = sorted(row["value"] for row in json.loads(dead(group, "-o", "json")))
         with urlopen(f"http://{servers.servers[0]}/v1/queues/mails/groups/{group}/dead-letters") as response:
-            assert json.load(response) == {"topic": "dlq.mails", "count": len(values), "exact": True, "keys": {}}
+            counted = {"topic": "dlq.mails", "count": len(values), "count_bound": "exact", "exact": True, "keys": {}}
+            assert json.load(response).items() >= counted.items()
         assert shown("queue", "show", "mails", "-g", group)["dead_letters"] == len(values)
         assert shown("group", "show", group)["dead_letters"] == {"mails": len(values)}
         assert [row["dead_letters"] for row in shown("queue", "ls") if row["group"] == group] == [len(values)]

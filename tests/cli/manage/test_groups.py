@@ -209,7 +209,10 @@ def test_http_has_the_names_of_the_command_line(shell: Shell) -> None:
         assert timeless(get(shell, f"/v1/groups/{GROUP}")) == timeless(shown := shell.json(f"group show {GROUP}"))
         assert (shown["group"], shown["type"]) == (GROUP, "consumer")
         assert shown["members"][0]["partitions"] == ["orders-0", "orders-1"]
-        listed = [{name: row[name] for name in row.keys() - {"lag", "progress"}} for row in shell.json("group ls")]
+        listed = [
+            {name: row[name] for name in row.keys() - {"lag", "lag_bound", "progress"}}
+            for row in shell.json("group ls")
+        ]
         assert get(shell, "/v1/groups") == {"groups": listed, "unanswered": []}
     for path, status, code in (
         ("/v1/groups?limit=5", 400, "OTTLA-INVALID-REQUEST"),
