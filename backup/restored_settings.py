@@ -25,7 +25,7 @@ from ottla.raft.metadata.config_rules import MIN_INSYNC, canonical, elements
 from ottla.raft.metadata.config_tables import NEWEST_TABLES, RETENTION_GROUPS, groups_of, without_upgrade_exceptions
 from ottla.raft.metadata.feature_levels import NEWEST
 from ottla.raft.metadata.group_configs import DEAD_LETTERS_PREFIX
-from ottla.raft.metadata.image import ALL_BROKERS, MetadataImage, Topic
+from ottla.raft.metadata.image import ALL_BROKERS, CLUSTER_NAME, MetadataImage, Topic
 
 from .nodes import Nodes
 from .restored_topics import CONCURRENCY, RestoreTarget
@@ -218,6 +218,7 @@ async def restore_cluster_settings(
     Returns the settings that were applied. Raises OttlaError.
     """
     configs = without_upgrade_exceptions(image.broker_configs.get(ALL_BROKERS, {}))
+    configs.pop(CLUSTER_NAME, None)  # otherwise a restore into staging would look like production
     if not configs:
         return {}
     _, present = await nodes.read_metadata()

@@ -294,7 +294,9 @@ class HttpServer:
         )
 
     async def session(self, request: web.Request) -> web.StreamResponse:
-        return self._not_ready() if self._ready_components() is None else show_session(current_caller(), request)
+        if (components := self._ready_components()) is None:
+            return self._not_ready()
+        return show_session(current_caller(), request, components.machine.image.name)
 
     def _through_sdk(self, choose: "Callable[[UserHandlers], Handler]", *, is_audited: bool) -> Handler:
         """Return a route handler that runs one of the caller's SDK-based handlers under the caller's quota.
@@ -358,6 +360,7 @@ class HttpServer:
         sees_all = sees_all_metrics(current_caller())
         if (components := self._ready_components()) is not None:
             await components.group_metrics.renew()
+            await components.diagnosis.before_scrape()
         if self._node.report is not None:
             await self._node.report.renew()
         page = await self._metrics.exposition_in_turns()

@@ -20,7 +20,7 @@ from ottla.common.tasks import cancel_and_wait, wait_at_most
 from ottla.log.environment.storage import Storage
 from ottla.log.errors import CorruptCheckpoint, LogError
 from ottla.protocol.addresses import Address
-from ottla.protocol.nodes import SECURE_REMEDY, TlsDescription
+from ottla.protocol.nodes import TlsDescription
 from ottla.raft.consensus.snapshot import SnapshotDamaged
 from ottla.raft.consensus.wal_format import WalDamaged
 from ottla.raft.membership.bootstrap import BootstrapHandler, BootstrapRefused, BootstrapResult, form
@@ -33,6 +33,7 @@ from ottla.raft.peers.handshake import PeerIdentity
 from ottla.raft.peers.identity import Generation
 from ottla.raft.peers.session import PeerSession
 
+from .diagnosis.advice import SECURE_REMEDY
 from .health.disk_work import DiskWork
 from .http_server import HttpServer
 from .kafka.listener import KafkaListener, open_kafka

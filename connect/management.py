@@ -8,6 +8,7 @@ from typing import Any
 
 from ottla.client import Client
 
+from .capture.table_audit import table_problems as table_problems
 from .secrets import shown_settings
 from .tasks.dead_letters import dead_letter_topic as dead_letter_topic
 from .tasks.offsets_topic import shared_positions as shared_positions

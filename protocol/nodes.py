@@ -1,11 +1,7 @@
 """Requests with which a node describes itself: its state, its metrics, its certificate and its clients."""
 
-from collections.abc import Iterable
-from datetime import UTC, datetime
-
 import msgspec
 
-from ottla.common.messages import show_bytes, show_duration
 from ottla.log.model import BrokerId
 
 from .balance import BalanceDescription
@@ -95,25 +91,6 @@ class DiskForecast(msgspec.Struct, frozen=True):
     def is_short(self) -> bool:
         return self.days_left < DISK_WARNING_DAYS
 
-    def describe(self, node: str) -> str:
-        left, growth = show_duration(self.days_left * 86_400), show_bytes(self.bytes_per_day)
-        text = (
-            f"The disk of {node} with {self.path} will be full in about {left}, since its use grows by {growth} a day."
-        )
-        named = ", ".join(f"{name} ({show_bytes(size)} a day)" for name, size in self.topics)
-        return f"{text} The fastest growing topics are {named}." if named else text
-
-    @property
-    def remedy(self) -> str:
-        if not self.topics:
-            return "No topic has been written to in the last day. Check what else uses the disk."
-        topic = self.topics[0][0]
-        return (
-            "Add a disk or a node. Or keep old records in an object store, by starting each node with --remote URL. "
-            "If the topic is a queue, run its workers, since a retention would delete unfinished jobs. "
-            f"Otherwise you can delete old records from now on: ottla topic set {topic} retention.ms=30d"
-        )
-
 
 class ClockProblem(msgspec.Struct, array_like=True, frozen=True):
     """Why a node does not trust its clock.
@@ -126,35 +103,6 @@ class ClockProblem(msgspec.Struct, array_like=True, frozen=True):
     ahead_ms: int = 0
     left_s: float = 0.0
     time_ms: int = 0
-
-    def describe(self, node: str) -> str:
-        if self.kind == "jumped" and self.ahead_ms < 0:
-            return f"The clock of {node} has jumped back by {_span(self.ahead_ms / 1000)}."
-        if self.kind == "jumped":
-            return (
-                f"The clock of {node} has jumped ahead by {_span(self.ahead_ms / 1000)}, so it postpones deletions by "
-                f"time for another {_span(self.left_s)}."
-            )
-        if self.kind == "skewed":
-            state = f"is {_span(self.ahead_ms / 1000)} {'ahead of' if self.ahead_ms > 0 else 'behind'} the majority's"
-        else:
-            shown = datetime.fromtimestamp(self.time_ms // 1000, UTC)
-            state = f"shows {shown:%Y-%m-%d %H:%M:%S} UTC, and no majority of the machines agrees on the time"
-        return f"The clock of {node} {state}, so it deletes nothing by time."
-
-    @property
-    def remedy(self) -> str:
-        if self.kind == "jumped" and self.ahead_ms < 0:
-            return "If it is wrong, correct it now: retention will delete the records that it stamps that much earlier."
-        if self.kind == "jumped":
-            return "If the clock is wrong, correct it before then. After a sleep or a long stop, this is expected."
-        return "Synchronize the machine's clock, for example with NTP. The node needs no restart."
-
-
-def _span(seconds: float) -> str:
-    units = (86_400, "days"), (3_600, "hours"), (60, "minutes")
-    size, name = next((unit for unit in units if abs(seconds) >= 1.9 * unit[0]), (1, "s"))
-    return f"{round(abs(seconds) / size):,} {name}"
 
 
 class DescribeNodeResponse(Message, tag="describe_node"):
@@ -206,18 +154,7 @@ class DescribeNodeResponse(Message, tag="describe_node"):
     clock: ClockProblem | None = None
     outliers: tuple[Outlier, ...] = ()  # the controller's diagnosis of the whole cluster
     disk_forecast: DiskForecast | None = None  # None: the disk's use does not grow, or less than an hour is recorded
-
-
-SECURE_REMEDY = "Secure it: ottla secure. If this is intended, start the nodes with --insecure, or set insecure = true."
-
-
-def describe_unprotected(nodes: Iterable[DescribeNodeResponse | None]) -> str | None:
-    """Return a warning if a node serves the network without logins, and was not started with --insecure."""
-    found = [node for node in nodes if node is not None and node.unprotected]
-    if not found:
-        return None
-    where = f"n{found[0].node_id} listens on {', '.join(found[0].unprotected)}"
-    return f"The cluster is open: every client on the network may do everything. {where}."
+    failed_directories: int = 0  # log directories that are out of service
 
 
 # --- clients ----------------------------------------------------------------------------------------------------------

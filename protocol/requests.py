@@ -49,6 +49,7 @@ from .nodes import (
     ListClientsResponse,
 )
 from .offsets import DeleteRecordsRequest, DeleteRecordsResponse, ListOffsetsRequest, ListOffsetsResponse
+from .problems import DiagnoseRequest, Diagnosis
 from .produce import InitProducerIdRequest, InitProducerIdResponse, ProduceRequest, ProduceResponse
 from .replicas import ReplicaRequest, ReplicaResponse
 from .saved_offsets import (
@@ -103,6 +104,7 @@ Request = (
     | DescribeConfigsRequest
     | ListGroupConfigsRequest
     | DescribeNodeRequest
+    | DiagnoseRequest
     | KafkaMetricsRequest
     | ListClientsRequest
     | ClientMetricsRequest
@@ -145,6 +147,7 @@ Response = (
     | DescribeConfigsResponse
     | ListGroupConfigsResponse
     | DescribeNodeResponse
+    | Diagnosis
     | KafkaMetricsResponse
     | ListClientsResponse
     | ClientMetricsResponse

@@ -358,14 +358,33 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "A request between nodes is out of date.",
         "Nothing.",
     ),
-    "BALANCE-BLOCKED": (
-        "In `GET /v1/cluster`: automatic moves are paused or blocked.",
-        "`hint` names the remedy.",
+    "NO-LEADER NO-QUORUM-LEADER NODE-FENCED NODE-SILENT OTHER-CLUSTER REPLICAS-OFFLINE TOO-FEW-IN-SYNC": (
+        "In the [diagnosis](monitoring.md#the-diagnosis): a node, a partition or the quorum does not serve clients.",
+        "`ottla doctor` names the remedy.",
     ),
-    "BEHIND DISK-FILLING FILE-LIMIT NODE-SILENT NO-LEADER NO-QUORUM-LEADER REMOTE-STORE REPLICAS-OFFLINE": (
-        "In `GET /v1/cluster`: replicas lag or are offline; a disk will soon be full; a node is unreachable, at its "
-        "limit of open files, or without its remote store; or a leader is missing.",
-        "`hint` names the remedy.",
+    "BALANCE-BLOCKED BEHIND FEW-REPLICAS LEADERS-UNEVEN NODE-DRAINED NODE-GONE VOTERS": (
+        "In the diagnosis: replicas, leaders or votes are not where they should be.",
+        "`ottla doctor` names the remedy.",
+    ),
+    "DISK-FAILED DISK-FILLING DISK-FULL KEYS-MISPLACED LOGS-QUARANTINED RECORDS-DROPPED REMOTE-STORE REPLICAS-DIFFER": (
+        "In the diagnosis: a disk, a log or the remote store has a problem.",
+        "`ottla doctor` names the remedy.",
+    ),
+    "ACLS CERTIFICATE FILE-LIMIT INSTALLATION LISTENERS MIXED-RELEASES RETENTION SECRETS": (
+        "In the diagnosis: a setting, a credential or an installation has a problem.",
+        "`ottla doctor` names the remedy.",
+    ),
+    "DEAD-LETTERS GROUP-IDLE GROUP-STUCK QUEUE-STALLED TRANSACTION-STUCK UNREAD-AT-RISK UNREAD-DELETED": (
+        "In the diagnosis: records or jobs are not being processed.",
+        "`ottla doctor` names the remedy.",
+    ),
+    "APPLICATION-FAILED CONNECTOR-FAILING MIRROR-BEHIND MIRROR-NOTICE": (
+        "In the diagnosis: a Streams application, a connector or a mirror does not work.",
+        "`ottla doctor` names the remedy.",
+    ),
+    "NOT-EXAMINED": (
+        "A part of the cluster could not be examined, so its problems are unknown.",
+        "Solve any other problem, and try again.",
     ),
     "NO-SUCH-KEY": ("The key has no record, or its newest one is a tombstone.", "To wait for a value, add `wait_s`."),
     "NO-SUCH-RECORD": (

@@ -23,6 +23,7 @@ from ottla.protocol.nodes import (
     DescribeNodeResponse,
     KafkaMetricsResponse,
 )
+from ottla.protocol.problems import Diagnosis
 from ottla.protocol.replicas import (
     OffsetForLeaderEpochRequest,
 )
@@ -30,6 +31,7 @@ from ottla.protocol.requests import Response
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 from ottla.protocol.scrub import ScrubRequest, ScrubResponse
 
+from ..diagnosis.findings import May
 from ..metrics.clients import ConnectedClients
 from ..replication.replica_manager import ReplicaManager
 from ..resources.memory_budget import MemoryBudget
@@ -56,8 +58,8 @@ from .transactions import TransactionsApi
 from .trash import TrashApi
 
 if TYPE_CHECKING:
-    from ..metrics.clients import ClientTelemetry
-
+    from ..diagnosis.findings import May
+from ..metrics.clients import ClientTelemetry
 
 ApiResponse = tuple[Response, Sequence[Content]]
 
@@ -90,6 +92,7 @@ class Handlers:
     client_metrics: "ClientTelemetry | None" = None  # until a client reports its own
     # These are set once all components exist.
     kafka_metrics: Callable[[bool], Awaitable[KafkaMetricsResponse]]
+    diagnose: Callable[[May, bool], Awaitable[Diagnosis]]
     schemas: Callable[[SchemasRequest], Awaitable[SchemasResponse]]
     scrub: Callable[[ScrubRequest], Awaitable[ScrubResponse]]
     connect_records: Callable[[ConnectRecordsRequest], Awaitable[ConnectResponse]]
@@ -185,6 +188,12 @@ async def connect_access(call: Call) -> Response:
     """Say whether a connector has its own offsets topic. The authorizer adds what the caller may do."""
     name = call.request.connector
     return ConnectAccess(bool(name) and await call.api.metadata.exists_now(own_offsets_topic(name)))
+
+
+def diagnose(call: Call) -> Awaitable[Response]:
+    """Make this node's diagnosis, as the sender may see it."""
+    sender = call.sender
+    return call.api.diagnose(sender.may if isinstance(sender, Caller) else lambda *_: True, call.request.is_thorough)
 
 
 async def client_metrics(call: Call) -> Response:

@@ -52,6 +52,7 @@ from ottla.protocol.keys import AppendIfRequest, ReadKeysRequest
 from ottla.protocol.metadata import MetadataRequest
 from ottla.protocol.nodes import DescribeNodeRequest, KafkaMetricsRequest
 from ottla.protocol.offsets import DeleteRecordsRequest, ListOffsetsRequest
+from ottla.protocol.problems import DiagnoseRequest
 from ottla.protocol.produce import InitProducerIdRequest, ProduceRequest
 from ottla.protocol.requests import Request, Response
 from ottla.protocol.saved_offsets import AdoptPositionsRequest, DescribeUndoRequest, UndoOffsetsRequest
@@ -339,6 +340,7 @@ _ROWS: Mapping[type, Row] = {
     ),
     # the cluster
     DescribeNodeRequest: Row(lambda it: it.api.describe(), (_DESCRIBE_CLUSTER,), READ),
+    DiagnoseRequest: Row(handlers.diagnose, (_DESCRIBE_CLUSTER,), READ),
     KafkaMetricsRequest: Row(lambda it: it.api.kafka_metrics(it.request.sums), (_DESCRIBE_CLUSTER,), READ),
     nodes.ListClientsRequest: Row(lambda it: it.api.clients.handle(), (_DESCRIBE_CLUSTER,), READ),
     nodes.ClientMetricsRequest: Row(handlers.client_metrics, (_DESCRIBE_CLUSTER,), READ),

@@ -17,6 +17,7 @@ from ottla.raft.controller.evidence import WINDOW_SAMPLES, HealthReport, Window,
 from ottla.raft.controller.outliers import cut_off
 from ottla.raft.metadata.feature_levels import level_to_use
 
+from ..diagnosis.advice import outlier_remedy
 from ..metrics.node_metrics import Metrics
 from ..peers.node_streams import SendToBroker
 from ..replication.replica_manager import ReplicaManager
@@ -164,7 +165,7 @@ class HealthMonitor:
             known = before.pop(each.node, None)
             if known is None or known.is_degraded != each.is_degraded:
                 event = "node.degraded" if each.is_degraded else "node.outlier"
-                log.warning(event, id=each.node, cause=each.cause, problem=each.describe(), hint=each.remedy)
+                log.warning(event, id=each.node, cause=each.cause, problem=each.describe(), hint=outlier_remedy(each))
         for number in before:
             log.info("node.outlier_cleared", id=number)
 

@@ -364,15 +364,15 @@ def _unauthorized(request: web.Request, reason: str, hint: str = HINT) -> web.Re
 # Reports a caller's identity and permissions. Other programs use this to authorize their own callers.
 
 
-def show_session(caller: Caller, request: web.Request) -> web.Response:
-    """Return the caller's user and roles, and the cluster's security mode.
+def show_session(caller: Caller, request: web.Request, cluster: str) -> web.Response:
+    """Return the caller's user and roles, and the cluster's name and security mode.
 
     If the query has ``operation`` and ``resource``, such as ``read`` and ``topic:orders``, then ``allowed`` says
     whether the caller has this permission from the IP address ``host``, by default its own. With ``any=true``, any
     resource of that type is enough. ``tls_required`` means that the cluster refuses plain text from other machines.
     """
     user = None if caller.principal == ANONYMOUS else caller.principal.removeprefix("User:")
-    session: dict[str, Any] = {"user": user, "roles": sorted(caller.roles), "mode": caller.mode}
+    session: dict[str, Any] = {"user": user, "roles": sorted(caller.roles), "mode": caller.mode, "cluster": cluster}
     if caller.cluster_needs_tls:
         session["tls_required"] = True
     if "operation" in request.query:

@@ -1,11 +1,10 @@
-"""Reads why connectors do not work, with this node's own client, for the timeline."""
+"""Reads why connectors do not work, with this node's own client, for the diagnosis and the timeline."""
 
 from collections.abc import Awaitable, Callable, Mapping
 from typing import Any
 
 from ottla.client.client import Client
 from ottla.client.followed_topics import FollowedTopics
-from ottla.common.errors import OttlaError
 from ottla.connect import management
 from ottla.connect.management import ConnectorOverview
 
@@ -13,9 +12,11 @@ from ..history.connector_events import NO_WORKER
 
 
 def _problem(connector: ConnectorOverview, workers: int) -> str | None:
+    if connector.state in ("PAUSED", "STOPPED"):
+        return None
     for number, task in connector.tasks.items():
         if task.state in ("FAILED", "RESTARTING") or task.failure:
-            cause = task.summary or task.failure.partition("\n")[0] or "no error was reported"
+            cause = task.failure.partition("\n")[0] or task.summary or "no error was reported"
             return f"Task {number} failed on {task.worker_id}: {cause}"
     if connector.state == "UNASSIGNED" and not workers:
         return NO_WORKER
@@ -29,12 +30,9 @@ class ConnectorProblems:
         self._client = client
         self._followed = FollowedTopics()
 
-    async def read(self, group: str) -> Mapping[str, str | None] | None:
-        """See ``history.connector_events.ReadProblems``."""
-        try:
-            found = await management.follow_overview(self._follow, self._client, group)
-        except OttlaError:
-            return None
+    async def causes(self, group: str) -> Mapping[str, str | None]:
+        """Return why each connector does not work: "" if it does, None if it is not meant to yet. Raises OttlaError."""
+        found = await management.follow_overview(self._follow, self._client, group)
         return {name: _problem(connector, found.workers) for name, connector in found.connectors.items()}
 
     async def _follow(self, topic: str, begin: Callable[[], Any], take: Callable[[Any, Any], None]) -> Any:

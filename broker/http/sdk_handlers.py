@@ -288,6 +288,7 @@ def _load() -> None:
         dead_letters,  # noqa: F401
         groups,  # noqa: F401
         keys,  # noqa: F401
+        observer,  # noqa: F401
         queues,  # noqa: F401
         reader_facts,  # noqa: F401
         records,  # noqa: F401

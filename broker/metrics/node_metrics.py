@@ -13,13 +13,14 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Histo
 from ottla.common import compiled
 from ottla.common.clock import Clock
 from ottla.common.scheduling import AT_ONCE, RunBlocking, in_slices
-from ottla.protocol.balance import OBSTACLES, PAUSES, REASONS, BalanceDescription
+from ottla.protocol.balance import BalanceDescription
 from ottla.protocol.health import CANNOT_VOTE
 from ottla.protocol.security.requests import token_id_of
 from ottla.raft.consensus.wal import WriteAheadLog
 from ottla.raft.metadata.feature_levels import NEWEST, level_to_use
 from ottla.raft.metadata.image import MetadataImage, Token
 
+from ..diagnosis.balance import OBSTACLES, PAUSES, REASONS
 from .request_metrics import RequestMetrics
 from .request_timing import BUCKETS_S as BUCKETS_S, LatencyHistogram as LatencyHistogram
 

@@ -15,6 +15,8 @@ from ottla.log.partition.checkpoint import write_atomically
 from ottla.protocol.nodes import ClockProblem
 from ottla.raft.controller.sessions import ClockReport, ClockVerdict
 
+from ..diagnosis.advice import clock_remedy, clock_text
+
 log = structlog.get_logger(__name__)
 
 FILE_NAME = "last-time"
@@ -77,7 +79,9 @@ class ClockWatch:
             self._unconfirmed_ticks = 0 if clock.is_confirmed else self._unconfirmed_ticks + 1
             problem = self.problem()
             if problem is not None and problem.kind != reported:
-                log.warning(f"clock.{problem.kind}", problem=problem.describe("this node"), hint=problem.remedy)
+                log.warning(
+                    f"clock.{problem.kind}", problem=clock_text(problem, "this node"), hint=clock_remedy(problem)
+                )
             elif problem is None and reported:
                 log.info("clock.trusted")
                 self._is_trusted_again.set()

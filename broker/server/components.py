@@ -62,6 +62,7 @@ from ..security.audit import SecurityLog
 from ..settings import Settings
 from .apis import ApiComponents
 from .coordinators import SchemaComponents
+from .diagnosis import NodeDiagnosis
 from .history_parts import make_recorder
 from .quorum import QuorumComponents, grown_topics
 from .readiness import Readiness
@@ -218,6 +219,9 @@ class Components(QuorumComponents):
             self.manager, self.progress, self._quorum_metrics, self.sdk_handlers, metrics.by_request
         )
         self.api.kafka_metrics = self.kafka_metrics.handle
+        self.diagnosis = NodeDiagnosis(self.sdk_handlers, lambda: self.machine.image, self.quorum, self._has_quorum)
+        self.api.diagnose = self.diagnosis.handle
+        metrics.registry.register(self.diagnosis)
         self.history = make_recorder(
             settings=self._settings,
             environment=self._environment,
@@ -229,7 +233,7 @@ class Components(QuorumComponents):
             metrics=metrics,
             timeline=self.timeline,
             send=send,
-            sdk=self.sdk_handlers,
+            connectors=self.diagnosis.connector_causes,
         )
         self.history.readers = partial(history_samples, self.progress)
         self.progress.on_measured = ProgressEvents(self.timeline, self.manager.clock, self.history.queries.events).note
@@ -254,10 +258,13 @@ class Components(QuorumComponents):
             lambda: frozenset(dict(self.voters.items())),
             self._metrics,
             self.apis.try_catch_up,
-            lambda: self.quorum.leader_id is not None and not self.readiness.is_isolated,
+            self._has_quorum,
             self.history.queries,
-            lambda: (self.machine.image, self.machine.replicas),
+            self.diagnosis.observer,
         )
+
+    def _has_quorum(self) -> bool:
+        return self.quorum.leader_id is not None and not self.readiness.is_isolated
 
     def _quorum_metrics(self) -> tuple[QuorumGauges, int]:
         quorum = self.quorum
@@ -471,6 +478,7 @@ class Components(QuorumComponents):
         await self.transactions.stop()
         await self.apis.coordinator_client.close()
         await self.manager.stop_syncing()
+        await self.diagnosis.close()
         await self.sdk_handlers.close()
         await self.channel.close()
         await self.quorum.stop()

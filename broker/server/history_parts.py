@@ -1,50 +1,25 @@
 """Creates the components that record a node's history."""
 
-from collections.abc import Mapping
-from contextlib import suppress
 from pathlib import Path
-from typing import TYPE_CHECKING
 
-from ottla.common.errors import OttlaError
 from ottla.log.directory.directories import LogDirectories
 from ottla.raft.metadata.state_machine import MetadataStateMachine
 
 from ..health.monitor import HealthMonitor
 from ..history.cluster_events import ClusterEvents, QuorumView
-from ..history.connector_events import ConnectorEvents
+from ..history.connector_events import ConnectorEvents, ReadProblems
 from ..history.disk_forecast import DiskForecaster
 from ..history.queries import HistoryQueries
 from ..history.recorder import Recorder
 from ..history.sampler import Sampler
 from ..history.store import HistoryStore
 from ..history.timeline import Timeline
-from ..http.sdk_handlers import SdkHandlers
 from ..metrics.node_metrics import Metrics
 from ..metrics.topic_traffic import is_user_topic
 from ..peers.node_streams import SendToBroker
 from ..replication.replica_manager import ReplicaManager
 from ..resources.environment import Environment
 from ..settings import Settings
-
-if TYPE_CHECKING:
-    from ..http.connector_problems import ConnectorProblems
-
-
-class _LazyConnectorProblems:
-    """Loads the SDK only in a cluster that has Connect's topics."""
-
-    def __init__(self, sdk: SdkHandlers) -> None:
-        self._sdk = sdk
-        self._problems: ConnectorProblems | None = None
-
-    async def read(self, group: str) -> Mapping[str, str | None] | None:
-        if self._problems is None:
-            with suppress(OttlaError):
-                await self._sdk.client()  # it imports the modules in an executor
-            from ..http.connector_problems import ConnectorProblems
-
-            self._problems = ConnectorProblems(self._sdk.client)
-        return await self._problems.read(group)
 
 
 def make_recorder(
@@ -59,7 +34,7 @@ def make_recorder(
     metrics: Metrics,
     timeline: Timeline,
     send: SendToBroker,
-    sdk: SdkHandlers,
+    connectors: ReadProblems,
 ) -> Recorder:
     """Create a node's recorder, with its store and its sources of samples and events."""
     local, clock, run_blocking = (
@@ -89,8 +64,7 @@ def make_recorder(
         run_blocking=run_blocking,
         reserve_bytes=settings.disk_reserve_bytes,
     )
-    connectors = ConnectorEvents(local, timeline, queries, lambda: manager.image, _LazyConnectorProblems(sdk).read)
-    recorder.watchers.append(connectors.check)
+    recorder.watchers.append(ConnectorEvents(local, timeline, queries, lambda: manager.image, connectors).check)
     metrics.add_gauges(recorder)
     metrics.registry.register(recorder.disks)
     return recorder

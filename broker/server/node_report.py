@@ -1,5 +1,6 @@
 """The facts that a node reports about itself: for `ottla status`, `/v1/node` and `/metrics`."""
 
+import math
 from collections import Counter
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
@@ -102,6 +103,7 @@ class NodeReporter:
             clock=components.clock_watch.problem(),
             disk_forecast=components.history.disks.forecast,
             outliers=components.health.outliers(),
+            failed_directories=logs.failed_count,
         )
 
     def _existing(self, paths: Iterable[Path]) -> tuple[str, ...]:
@@ -152,8 +154,8 @@ class NodeReporter:
             "Largest distance between a partition's high watermark and last stable offset",
             tally.unstable_records_max,
         )
-        leaderless = len(components.machine.replicas.leaderless)
-        yield "ottla_partitions_leaderless", "Partitions of the cluster without a leader", leaderless
+        leaderless = len(components.machine.replicas.leaderless) if quorum.leader_id is not None else math.nan
+        yield "ottla_partitions_leaderless", "Partitions without a leader; NaN without a quorum", leaderless
         yield (
             "ottla_isr_shrinks",
             "ISR shrinks that this node requested as a leader; fencing a node is not counted",

@@ -1,26 +1,25 @@
-"""`ottla health`: checks that every node has caught up, and that the quorum has a leader."""
+"""`ottla health`: checks that every node has caught up, and that all nodes and partitions serve clients."""
 
 import math
 import time
 from collections.abc import Callable
 from typing import Any
 
-import msgspec
-
 from ottla.client.cluster.reachability import FENCING_S, REMEDY
 from ottla.client.errors import ConnectFailed, NotAuthorized
-from ottla.common.messages import eprint
-from ottla.protocol.health import Outlier
+from ottla.common.messages import counted, eprint
 
 from ..output import Output, show_document, show_table
 from ..problems import EXIT_DONE, EXIT_FAILED
 from ..sdk import advise
-from .doctor.nodes import FREE_BYTES_FULL
-from .http_probe import describe, is_ready, why_unsettled
+from .http_probe import describe, is_ready, problems_of, why_unsettled
 
 POLL_S = 0.1
 REDRAW_S = 1.0
 COLUMNS = ("node", "address", "ready", "settled", "state")
+
+ATTEMPTS = 3
+_SERVING = ("ready", "isolated")
 
 HostAndPort = tuple[str, int]
 
@@ -81,6 +80,7 @@ def observe(
     probe: Callable[[str, int], dict[str, Any] | None] = describe,
     ready: Callable[[str, int], bool] = is_ready,
     unsettled: Callable[[str, int], str | None] = why_unsettled,
+    diagnose: Callable[[str, int], dict[str, Any] | None] = problems_of,
 ) -> dict[str, Any]:
     """Query all nodes that the ``seeds`` know, and return the document that `ottla health` shows.
 
@@ -96,15 +96,20 @@ def observe(
     nodes: list[tuple[int | None, HostAndPort]] = [*sorted(members.items())] or [(None, seed) for seed in seeds]
     rows = [_row(number, address, probe, ready, unsettled, account.get("cluster_id")) for number, address in nodes]
     leader = account.get("quorum_leader")
-    outliers = {row["node"]: row["outlier"] for row in rows if row["outlier"]} | _outliers(account)
     clusters = _by_cluster(accounts)
+    serving = [(row, address) for row, (_, address) in zip(rows, nodes, strict=True) if row["state"] in _SERVING]
+    serving.sort(key=lambda each: (not each[0]["settled"], each[0]["node"] != leader))
+    diagnosis = next(filter(None, (diagnose(*address) for _, address in serving[:ATTEMPTS])), None)
+    is_serving = diagnosis is None or diagnosis["serving"]  # nodes of the previous release make no diagnosis
+    faults = [] if diagnosis is None else diagnosis["problems"]
     return {
-        "healthy": leader is not None and len(clusters) <= 1 and not outliers and all(row["settled"] for row in rows),
+        "healthy": leader is not None and len(clusters) <= 1 and is_serving and all(row["settled"] for row in rows),
         "clusters": clusters,
         "quorum_leader": leader,
         "quorum_term": account.get("quorum_term"),
-        "nodes": [{**row, "outlier": outliers.get(row["node"])} for row in rows],
-        "problems": [*outliers.values()],
+        "nodes": rows,
+        "problems": [f"{each['text']} {each['hint']}" for each in faults],
+        "diagnosis": None if diagnosis is None else faults,
     }
 
 
@@ -114,11 +119,6 @@ def _by_cluster(accounts: list[tuple[HostAndPort, dict[str, Any]]]) -> dict[str,
         if each.get("cluster_id"):
             clusters.setdefault(each["cluster_id"], []).append(f"{host}:{port}")
     return clusters
-
-
-def _outliers(account: dict[str, Any]) -> dict[int | None, str]:
-    found = msgspec.convert(account.get("outliers", ()), list[Outlier])
-    return {each.node: f"{each.describe()} {each.remedy}" for each in found}
 
 
 def _best_account(accounts: list[dict[str, Any]]) -> dict[str, Any]:
@@ -148,7 +148,6 @@ def _row(
         replaced, state = True, "in another cluster"
     serves = account is not None and not replaced and ready(*address)
     problem = unsettled(*address) if serves else None
-    room_bytes = account.get("room_bytes") if account is not None and serves else None
     return {
         "node": number,
         "address": f"{address[0]}:{address[1]}",
@@ -156,8 +155,6 @@ def _row(
         "settled": serves and problem is None,
         "state": state,
         "problem": problem,
-        "outlier": None if account is None or replaced else _outliers(account).get(number),
-        "disk_full": room_bytes is not None and room_bytes < FREE_BYTES_FULL,
     }
 
 
@@ -177,20 +174,27 @@ def _show(health: dict[str, Any], output: Output) -> None:
         eprint(message)
 
 
+def _verdict(health: dict[str, Any]) -> str:
+    if not health["healthy"]:
+        return "Not healthy"
+    if health["diagnosis"] is None:
+        return "All nodes are settled, but none has made a diagnosis"
+    # A failed connector must not stop a rolling restart, so these problems do not change the exit code.
+    return f"Serving, with {counted(len(health['problems']), 'problem')}" if health["problems"] else "Healthy"
+
+
 def _show_table(health: dict[str, Any]) -> None:
     show_table(health["nodes"], COLUMNS)
     leader = health["quorum_leader"]
     quorum = "the quorum has no leader" if leader is None else f"quorum leader n{leader}, term {health['quorum_term']}"
     ill = [row["address"] if row["node"] is None else f"n{row['node']}" for row in health["nodes"] if not row["ready"]]
     not_ready = f"; not ready: {', '.join(ill)}" if ill else ""
-    eprint(f"{'Healthy' if health['healthy'] else 'Not healthy'}: {quorum}{not_ready}.")
+    eprint(f"{_verdict(health)}: {quorum}{not_ready}.")
     for problem in health["problems"]:
         eprint(problem)
-    for row in health["nodes"]:
-        if row["problem"] and not row["outlier"]:
+    for row in health["nodes"] if health["diagnosis"] is None else ():
+        if row["problem"]:
             eprint(f"n{row['node']} is not settled: {row['problem']}")
-        if row["disk_full"]:  # the exit code ignores this, because a restart may be part of the remedy
-            eprint(f"But n{row['node']} refuses records, because its disk is full: ottla doctor")
     empty = [row["address"] for row in health["nodes"] if row["state"] == "forming" and row["node"] is not None]
     if empty:
         eprint(

@@ -12,6 +12,8 @@ if TYPE_CHECKING:
 PROBE_TIMEOUT_S = 1.0
 SETTLED_TIMEOUT_S = 5.0
 """Longer than PROBE_TIMEOUT_S, since a node that has just founded a cluster delays ``/health/settled``."""
+DIAGNOSIS_TIMEOUT_S = 10.0
+"""The node waits some seconds for others that hang."""
 WRONG_PORT, TLS_REQUIRED = b"OTTLA-WRONG-PORT", b"OTTLA-TLS-REQUIRED"
 
 
@@ -160,6 +162,14 @@ def describe(host: str, port: int) -> dict[str, Any] | None:
     except ValueError:
         return None
     return document if isinstance(document, dict) else None
+
+
+def problems_of(host: str, port: int) -> dict[str, Any] | None:
+    """Return the node's diagnosis of the cluster, or None if it makes none. Call ``describe`` first, for its errors."""
+    response = get(host, port, "/v1/problems", DIAGNOSIS_TIMEOUT_S)
+    if response is not None and response[0] == 401:
+        response = get(host, port, "/v1/problems", DIAGNOSIS_TIMEOUT_S, _login(host, port))
+    return json.loads(response[1]) if response is not None and response[0] == 200 else None
 
 
 def _raise_refusal(host: str, port: int, status: int, body: bytes) -> None:

@@ -4,6 +4,8 @@ import asyncio
 import struct
 from typing import TYPE_CHECKING
 
+from ottla.broker.diagnosis.listeners import kafka_addresses
+
 if TYPE_CHECKING:
     import ssl
 
@@ -13,13 +15,6 @@ TRY_S = 10.0
 """Timeout. At its first Kafka request a node loads code, which takes some seconds on a busy machine."""
 METADATA, VERSION, API_VERSIONS = 3, 4, 18
 _NO_TOPICS = struct.pack(">i?", 0, False)  # the number of topics, and allow_auto_topic_creation
-
-
-def kafka_addresses(endpoint: "BrokerEndpoint") -> list[tuple[str, int]]:
-    """Return host and port of each address that a node advertises to Kafka clients."""
-    host = endpoint.kafka_host or endpoint.internal_address[0]
-    own = [] if endpoint.kafka_port is None else [(host, endpoint.kafka_port)]
-    return own if endpoint.kafka_external is None else [*own, endpoint.kafka_external]
 
 
 def is_for_this_network(endpoint: "BrokerEndpoint") -> bool:

@@ -7,24 +7,25 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from typing import TYPE_CHECKING, Any
 
+import msgspec
+
+from ottla.broker.diagnosis.balance import REASONS, TURN_ON, describe_pause
+from ottla.broker.diagnosis.membership import replaced_nodes, response_of, spare_voters, voters_of
 from ottla.client.cluster.reachability import CODE, REMEDY
 from ottla.client.errors import OttlaError
 from ottla.common.dead_letters import application_topic
+from ottla.common.figures import exact
 from ottla.common.messages import counted, show_duration, visible
-from ottla.protocol.balance import REASONS, TURN_ON
-from ottla.protocol.health import CANNOT_VOTE
-from ottla.protocol.nodes import SECURE_REMEDY, describe_unprotected
-from ottla.protocol.remote_storage import remote_problems
+from ottla.protocol.problems import Diagnosis
 
 from ..output import Output, show_document, show_rows, show_table, size_cell
 from ..sdk import describe_cluster, missing_permission, with_client
+from .problems import ask_diagnosis, problem_line
 from .unreachable import describe_after_fencing, unreachable_nodes
-from .upgrade import response_of, responses_of
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
     from ottla.client.client import Client
-    from ottla.protocol.balance import ReplacedNode
     from ottla.protocol.metadata import PartitionMetadata, TopicMetadata
 
 NODE_COLUMNS: tuple[str, ...] = (
@@ -93,8 +94,8 @@ def with_machine(columns: Sequence[str], rows: Sequence[Mapping[str, Any]]) -> t
 
 async def _fetch_status(client: "Client") -> "tuple[dict[str, Any], OttlaError | None]":
     cluster, refusal = await describe_after_fencing(client), await missing_permission(client, "describe", "topic")
-    topics = await client.admin.list_topics()
-    document = describe_all(cluster, topics, sees_all=refusal is None)
+    topics, diagnosis = await asyncio.gather(client.admin.list_topics(), ask_diagnosis(client, cluster))
+    document = describe_all(cluster, topics, diagnosis, sees_all=refusal is None)
     document["late_records"] = await _late_records(client, topics)
     if unreachable := unreachable_nodes(cluster):
         return document, OttlaError(next(iter(unreachable.values())), code=CODE, hint=REMEDY)
@@ -115,12 +116,13 @@ async def _late_records(client: "Client", topics: "Sequence[TopicMetadata]") -> 
 
 
 def describe_all(
-    cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]", *, sees_all: bool = True
+    cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]", diagnosis: Diagnosis, *, sees_all: bool = True
 ) -> dict[str, Any]:
     """Return the state of the cluster as a document for JSON and YAML."""
-    summaries = [summarize(topic) for topic in topics]
+    unreachable = (f"{text} For the remedy: ottla doctor" for text in unreachable_nodes(cluster).values())
     return {
         "cluster_id": cluster.cluster_id,
+        "name": diagnosis.name,
         "role": cluster.site.role,
         "term": cluster.site.term,
         "role_text": cluster.site.summary if cluster.site.version else None,
@@ -130,132 +132,28 @@ def describe_all(
         "spare_voters": spare_voters(cluster),
         "metadata_index": cluster.metadata_index,
         "topics": len(topics),
-        "partitions": sum(row["partitions"] for row in summaries),
-        "under_replicated": sum(row["under_replicated"] for row in summaries),
-        "leaderless": sum(row["leaderless"] for row in summaries),
+        "partitions": sum(len(topic.partitions) for topic in topics),
+        "under_replicated": diagnosis.under_replicated,
+        "leaderless": diagnosis.leaderless,
         "balance": _balance(cluster),
         "nodes": [describe_node(node, cluster) for node in cluster.nodes],
-        "problems": [*_problems(cluster), *(() if sees_all else (HIDDEN_TOPICS,))],
+        "problems": [*map(problem_line, diagnosis.faults), *unreachable, *(() if sees_all else (HIDDEN_TOPICS,))],
+        "diagnosis": msgspec.to_builtins(diagnosis.faults),
     }
 
 
 def _balance(cluster: "ClusterDescription") -> dict[str, Any] | None:
     if (balance := cluster.balance) is None:
         return None
-    pause = balance.pause()
+    pause = describe_pause(balance)
     return {
         "mode": balance.mode,
-        "paused": None if pause is None else {"reason": pause.name, "text": pause.text, "remedy": pause.remedy},
+        "paused": None if pause is None else {"reason": balance.paused, "text": pause[0], "remedy": pause[1]},
         "moving": balance.moving,
         "waiting": balance.waiting,
         "has_more": balance.has_more,
         "obstacles": balance.obstacles,
     }
-
-
-def _problems(cluster: "ClusterDescription") -> Iterator[str]:
-    if cluster.quorum_leader is None:
-        yield "The quorum has no leader, so the partition counts may be out of date. For the remedy: ottla doctor"
-    yield from (f"{text} For the remedy: ottla doctor" for text in unreachable_nodes(cluster).values())
-    yield from (f"{each.describe()} {each.remedy}" for each in cluster.outliers.values())
-    yield from lost_voters(cluster)
-    yield from (f"{each.describe(number)} {each.remedy}" for number, each in cluster.unsettled.items())
-    for old, new in replaced_nodes(cluster).items():
-        if (replaced := automatic_replacement(cluster, old)) is not None:
-            if replaced.replicas:
-                yield f"n{old} is gone: n{new} runs at its address. {describe_takeover(replaced)}"
-        elif old not in voters_of(cluster):
-            yield f"n{old} is gone: n{new} runs at its address. To remove it: ottla node decommission {old}"
-    if cluster.balance is not None:
-        yield from (f"{each.text} {each.remedy}" for each in cluster.balance.problems())
-    stores = {node.details.node_id: node.details.remote for node in cluster.nodes if node.details}
-    yield from (f"{each.text} {each.remedy}" for each in remote_problems(stores))
-    yield from (describe_stranger(node) for node in cluster.nodes if node.other_cluster is not None)
-    yield from _reported_problems(cluster)
-
-
-def _reported_problems(cluster: "ClusterDescription") -> Iterator[str]:
-    for number, details in responses_of(cluster):
-        if details.clock is not None:
-            yield f"{details.clock.describe(f'n{number}')} {details.clock.remedy}"
-        if (forecast := details.disk_forecast) is not None and forecast.is_short:
-            yield f"{forecast.describe(f'n{number}')} {forecast.remedy}"
-    if unprotected := describe_unprotected(node.details for node in cluster.nodes):
-        yield f"{unprotected} {SECURE_REMEDY}"
-
-
-def voters_of(cluster: "ClusterDescription") -> dict[int, str]:
-    """Return the addresses of the quorum's voters by node id, as its leader or another node reports them."""
-    reported: dict[int | None, tuple[tuple[int, str, int], ...]] = {
-        number: each.voters for number, each in responses_of(cluster)
-    }
-    known = reported.get(cluster.quorum_leader) or next(iter(reported.values()), ())
-    return {number: f"{host}:{port}" for number, host, port in known}
-
-
-def idle_voters(cluster: "ClusterDescription") -> list[int]:
-    """Return the inactive voters: they do not respond, are fenced or stalled, or another node is at their address."""
-    active = {number for number, _ in responses_of(cluster)}
-    active -= {int(node.endpoint.broker_id) for node in cluster.nodes if node.endpoint.fenced}
-    active -= {number for number, each in cluster.outliers.items() if each.cause in CANNOT_VOTE}
-    return sorted(voters_of(cluster).keys() - active)
-
-
-def spare_voters(cluster: "ClusterDescription") -> int:
-    """Return how many more voter failures the quorum tolerates. Negative if it has already lost its majority."""
-    voters = len(voters_of(cluster))
-    return voters - len(idle_voters(cluster)) - (voters // 2 + 1)
-
-
-def replaced_voters(cluster: "ClusterDescription") -> dict[int, int]:
-    """Map each voter that has lost its data directory to the node that now runs at its address.
-
-    Nodes stay registered after they end, so only a node that responds now counts.
-    """
-    voter_ids = {address: number for number, address in voters_of(cluster).items()}
-    found = {}
-    for node in cluster.nodes:
-        number, address = int(node.endpoint.broker_id), f"{node.endpoint.host}:{node.endpoint.port}"
-        if response_of(node) is not None and number not in voter_ids.values() and address in voter_ids:
-            found[voter_ids[address]] = number
-    return found
-
-
-def replaced_nodes(cluster: "ClusterDescription") -> dict[int, int]:
-    """Map the id of each replaced node, which is fenced, to the id of the node that now runs at its address."""
-    endpoints = [each.endpoint for each in cluster.nodes]
-    running = {each.internal_address: each.broker_id for each in endpoints if not each.fenced}
-    found = {each.broker_id: running.get(each.internal_address) for each in endpoints if each.fenced}
-    return {old: new for old, new in found.items() if new is not None}
-
-
-def automatic_replacement(cluster: "ClusterDescription", node: int) -> "ReplacedNode | None":
-    """Return the state of a node's automatic replacement by a successor, or None if there is none."""
-    replaced = None if cluster.balance is None else cluster.balance.replacement_of(node)
-    return replaced if replaced is not None and replaced.is_automatic else None
-
-
-def describe_takeover(replaced: "ReplacedNode") -> str:
-    """Return the message that says how the replicas of a replaced node get to its successor."""
-    is_moving = replaced.leaderless < replaced.replicas
-    return replaced.takeover() + " To watch this: ottla partition ls --reassigning" * is_moving
-
-
-def lost_voters(cluster: "ClusterDescription") -> list[str]:
-    """Return a message for each voter whose address is now used by a node with another data directory."""
-    voters = voters_of(cluster)
-    return [
-        f"n{number} runs at {voters[voter]}, the address of voter n{voter}, but with another data "
-        f"directory. The quorum has lost one voter of {len(voters)}, until a node that is ready replaces it."
-        for voter, number in replaced_voters(cluster).items()
-    ]
-
-
-def describe_stranger(node: "NodeDescription") -> str:
-    """Return the message for a node at whose address another cluster responds."""
-    endpoint = node.endpoint
-    address = f"{endpoint.host}:{endpoint.port}, the address of n{endpoint.broker_id}"
-    return f"Another cluster answers at {address}: {node.other_cluster}."
 
 
 def _quorum_role(number: int, cluster: "ClusterDescription") -> str | None:
@@ -324,7 +222,7 @@ def _show(document: dict[str, Any], output: Output) -> None:
         show_document(document, output)
         return
     leader = document["quorum_leader"]
-    print(f"cluster     {document['cluster_id']}")
+    print(f"cluster     {cluster_text(document)}")
     if document["role_text"]:
         print(f"role        {document['role_text']}")
     voters, spare = document["voters"], max(0, document["spare_voters"])
@@ -333,9 +231,9 @@ def _show(document: dict[str, Any], output: Output) -> None:
     tolerance = f"{counted(len(voters), 'voter')}, {fail}" if voters else "voters unknown"
     print(f"quorum      {named}; {tolerance}")
     print(f"topics      {document['topics']}, partitions {document['partitions']}")
-    print(f"partitions  under-replicated {document['under_replicated']}, leaderless {document['leaderless']}")
+    print(f"partitions  {trouble_text(document)}")
     if document["balance"] is not None:
-        first, *others = _balance_lines(document["balance"], document["problems"])
+        first, *others = _balance_lines(document["balance"])
         print(f"balance     {first}", *(f"{'':<12}{line}" for line in others), sep="\n")
     for late in document.get("late_records", ()):
         print(f"streams     {visible(late['application'])}: {visible(late['text'])}")
@@ -345,7 +243,19 @@ def _show(document: dict[str, Any], output: Output) -> None:
         print(f"\nproblem     {problem}")
 
 
-def _balance_lines(balance: Mapping[str, Any], problems: Sequence[str]) -> Iterator[str]:
+def cluster_text(document: Mapping[str, Any]) -> str:
+    """Return the cluster's id, after its name if it has one."""
+    name, cluster_id = document["name"], document["cluster_id"]
+    return str(cluster_id) if name == cluster_id else f"{name} ({cluster_id})"
+
+
+def trouble_text(document: Mapping[str, Any]) -> str:
+    """Return the numbers of unhealthy partitions."""
+    behind, offline = exact(document["under_replicated"]), exact(document["leaderless"])
+    return f"under-replicated {behind.text()}, leaderless {offline.text()}"
+
+
+def _balance_lines(balance: Mapping[str, Any]) -> Iterator[str]:
     moving, waiting, pause = balance["moving"], balance["waiting"], balance["paused"]
     if balance["mode"] == "off":
         yield f"off; to turn it on: {TURN_ON}"
@@ -355,8 +265,8 @@ def _balance_lines(balance: Mapping[str, Any], problems: Sequence[str]) -> Itera
     for reason in moving | waiting:
         counts = f"moving {moving.get(reason, 0)}, waiting {waiting.get(reason, 0)}"
         yield f"{reason}: {counts} ({REASONS.get(reason, reason)})"
-    if pause is not None and (line := f"{pause['text']} {pause['remedy']}") not in problems:
-        yield line
+    if pause is not None:
+        yield f"{pause['text']} {pause['remedy']}"
 
 
 def is_behind(partition: "PartitionMetadata") -> bool:

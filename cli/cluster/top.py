@@ -19,7 +19,8 @@ from ottla.protocol.addresses import Address
 from ..output import Output, fitting, plain, show_document, show_table, size_cell, time_cell
 from ..progress import progress_json
 from ..sdk import describe_cluster, missing_permission, require_permission, with_client
-from .status import describe_all, with_machine
+from .problems import ask_diagnosis
+from .status import cluster_text, describe_all, trouble_text, with_machine
 from .traffic import client_cells, missing_nodes, partition_cells, rate_cell, speed_cell, unless_unknown
 
 if TYPE_CHECKING:
@@ -150,7 +151,7 @@ def compare(before: TopSample | None, now: TopSample) -> dict[str, Any]:
         "out_bytes_per_s": _of_nodes("bytes_out", before, now, seconds),
     }
     return {
-        **{name: now.status[name] for name in ("cluster_id", "quorum_leader", "quorum_term", "problems")},
+        **{name: now.status[name] for name in ("cluster_id", "name", "quorum_leader", "quorum_term", "problems")},
         **{name: now.status[name] for name in ("partitions", "under_replicated", "leaderless")},
         "seconds": None if seconds is None else round(seconds, 3),
         **{name: None if None in rates else _sum(rates) for name, rates in sums.items()},
@@ -251,13 +252,12 @@ def heading(document: Mapping[str, Any]) -> list[str]:
     """Return the summary lines above the tables: the cluster's state, throughput and problems."""
     leader = document["quorum_leader"]
     quorum = "no quorum leader" if leader is None else f"quorum leader n{leader}, term {document['quorum_term']}"
-    trouble = f"under-replicated {document['under_replicated']}, leaderless {document['leaderless']}"
 
     def total(name: str, cell: Callable[[float | None, str], str]) -> str:
         return cell(document["at_least"][name], "at least " * (document[name] is None))
 
     return [
-        f"cluster {document['cluster_id']}   {quorum}   partitions {document['partitions']}, {trouble}",
+        f"cluster {cluster_text(document)}   {quorum}   partitions {document['partitions']}, {trouble_text(document)}",
         f"in {total('in_bytes_per_s', speed_cell)}, {total('records_per_s', rate_cell)} records/s   "
         f"out {total('out_bytes_per_s', speed_cell)}",
         *(f"problem: {problem}" for problem in document["problems"]),
@@ -452,15 +452,18 @@ async def _take_sample(client: "Client", session: "aiohttp.ClientSession") -> To
     get = partial(_get, client, session, cluster)
     sampled = named if len(named) <= TOPICS_MAX else await _busiest(get, named)
     unknown: list[str] = []
-    metrics, ends, (groups, unseen), traffic = await asyncio.gather(
+    metrics, ends, (groups, unseen), traffic, diagnosis = await asyncio.gather(
         _scrape_all(client, session, cluster, internal),
         _ends(client, sampled),
         _groups(client.admin, get, unknown),
         _traffic(client, sampled),
+        ask_diagnosis(client, cluster),
     )
     return TopSample(
         client.cluster.clock.monotonic(),
-        describe_all(cluster, topics, sees_all=await missing_permission(client, "describe", "topic") is None),
+        describe_all(
+            cluster, topics, diagnosis, sees_all=await missing_permission(client, "describe", "topic") is None
+        ),
         metrics,
         ends,
         groups,

@@ -3,6 +3,7 @@
 from collections.abc import Collection
 from typing import TYPE_CHECKING, Any
 
+from ottla.broker.diagnosis.membership import response_of, responses_of
 from ottla.common.messages import show_duration
 
 from ..output import Output, show_document, show_table
@@ -10,7 +11,6 @@ from ..sdk import describe_cluster, with_client
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription, NodeDescription
-    from ottla.protocol.nodes import DescribeNodeResponse
 
 COLUMNS = ("node", "release", "levels", "sealed", "problem")
 
@@ -48,18 +48,6 @@ def describe_upgrade(cluster: "ClusterDescription") -> dict[str, Any]:
         "missing": [] if target is None else hindrances(cluster, target),
         "nodes": [_row(node) for node in cluster.nodes],
     }
-
-
-def response_of(node: "NodeDescription") -> "DescribeNodeResponse | None":
-    """Return what a node reports about itself. None if it does not respond, or another node is at its address."""
-    details = node.details
-    return details if details is not None and details.node_id == node.endpoint.broker_id else None
-
-
-def responses_of(cluster: "ClusterDescription") -> "list[tuple[int, DescribeNodeResponse]]":
-    """Return (node id, the node's report about itself) for each node that has responded."""
-    responses = ((int(node.endpoint.broker_id), response_of(node)) for node in cluster.nodes)
-    return [(number, details) for number, details in responses if details is not None]
 
 
 def level_of(cluster: "ClusterDescription") -> int:
@@ -118,14 +106,3 @@ def _row(node: "NodeDescription") -> dict[str, Any]:
         "sealed": details and details.sealed,
         "problem": node.problem if details is None else None,
     }
-
-
-def replaced_installations(cluster: "ClusterDescription") -> tuple[str, str] | None:
-    """Return the texts ``(problem, remedy)`` if Ottla's files were replaced under running nodes, else None."""
-    names = [f"n{number}" for number, response in responses_of(cluster) if response.installation_replaced]
-    if not names:
-        return None
-    return (
-        f"Ottla's files have changed since {', '.join(names)} started, so requests may fail.",
-        "Restart one node at a time. Install each release into a directory of its own: see docs/guides/service.md.",
-    )

@@ -10,6 +10,8 @@ from contextlib import suppress
 from pathlib import Path
 from typing import TYPE_CHECKING, NamedTuple
 
+from ottla.broker.diagnosis.membership import idle_voters, replaced_nodes, responses_of, voters_of
+from ottla.broker.diagnosis.nodes import replaced_installations
 from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, eprint, some_of, visible
@@ -21,8 +23,8 @@ from ..output import Output, show_document, show_table
 from ..problems import EXIT_DONE, EXIT_FAILED
 from ..sdk import describe_cluster, require_permission, with_client
 from .start import CONFIG_FILE, read_config
-from .status import idle_voters, replaced_nodes, summarize, voters_of
-from .upgrade import hindrances, is_usable, level_of, next_level, replaced_installations, responses_of, superseded_nodes
+from .status import summarize
+from .upgrade import hindrances, is_usable, level_of, next_level, superseded_nodes
 
 if TYPE_CHECKING:
     from ottla.client.admin import ClusterDescription
@@ -117,7 +119,8 @@ def examine(cluster: "ClusterDescription", topics: "tuple[TopicMetadata, ...]") 
     trouble = f"{_named(full)} have less than {BACKUP_BYTES >> 20} MiB free for a copy. Free some disk space."
     yield UpgradeCheck("backup", not full, trouble if full else "all nodes have space for a copy of the metadata")
     replaced = replaced_installations(cluster)
-    yield UpgradeCheck("files", not replaced, " ".join(replaced or ["no node reports that its files were replaced"]))
+    found = f"{replaced.text} {replaced.remedy}" if replaced else "no node reports that its files were replaced"
+    yield UpgradeCheck("files", not replaced, found)
 
 
 def _quorum(voters: int, responding: int) -> UpgradeCheck:

@@ -6,6 +6,7 @@ from collections.abc import Collection, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
+from ottla.broker.diagnosis.membership import idle_voters, response_of, responses_of, spare_voters, voters_of
 from ottla.client.administration.rebalancing import (
     DoesNotFit,
     Move,
@@ -21,8 +22,6 @@ from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, eprint, some_of
 from ottla.log.model import BrokerId, TopicPartitionKey
 
-from ..cluster.status import idle_voters, spare_voters, voters_of
-from ..cluster.upgrade import response_of, responses_of
 from ..options import confirm
 from ..output import Output, show_rows
 from ..sdk import describe_cluster, missing_permission, require_permission, with_client

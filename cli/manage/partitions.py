@@ -4,12 +4,12 @@ import asyncio
 from collections.abc import Awaitable, Iterable, Mapping, Sequence
 from typing import TYPE_CHECKING, Any, NamedTuple
 
+from ottla.broker.diagnosis.balance import REASONS
 from ottla.client.errors import NotAuthorized, OttlaError
 from ottla.common.command_errors import NotFound, UsageProblem, check_complete, incomplete
 from ottla.common.messages import counted, eprint, show_bytes, some_of, visible
 from ottla.common.progress import Bar, progress
 from ottla.log.model import BrokerId, TopicPartitionKey
-from ottla.protocol.balance import REASONS
 
 from ..cluster.status import updates
 from ..options import confirm

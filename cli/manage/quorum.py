@@ -7,12 +7,11 @@ from typing import TYPE_CHECKING, Any
 
 import typer
 
+from ottla.broker.diagnosis.membership import idle_voters, responses_of, spare_voters, voters_of
 from ottla.client.errors import ConnectFailed, OttlaError
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import counted, eprint
 
-from ..cluster.status import idle_voters, spare_voters, voters_of
-from ..cluster.upgrade import responses_of
 from ..options import ask
 from ..output import Output, show_rows
 from ..problems import EXIT_FAILED

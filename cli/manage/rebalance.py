@@ -4,12 +4,13 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from typing import TYPE_CHECKING, Any
 
+from ottla.broker.diagnosis.advice import outlier_remedy
+from ottla.broker.diagnosis.membership import replaced_nodes
 from ottla.client.administration.rebalancing import Move, machines_of, plan, racks_of, replicas_of
 from ottla.client.errors import OttlaError
 from ottla.common.messages import counted, eprint
 from ottla.protocol.error_codes import ErrorCode
 
-from ..cluster.status import replaced_nodes
 from ..options import confirm
 from ..output import Output, show_rows
 from ..sdk import describe_cluster, require_permission, with_client
@@ -34,7 +35,7 @@ def rebalance(
         partitions, racks = replicas_of(topics), racks_of(endpoints)
         away = sorted({broker for replicas in partitions.values() for broker in replicas if broker not in racks})
         if outlier := next((cluster.outliers[number] for number in away if number in cluster.outliers), None):
-            raise OttlaError(outlier.describe(), code="OTTLA-NODE-OUTLIER", hint=outlier.remedy)
+            raise OttlaError(outlier.describe(), code="OTTLA-NODE-OUTLIER", hint=outlier_remedy(outlier))
         if away:
             raise OttlaError(
                 f"n{away[0]} has replicas, but is drained or does not run.",

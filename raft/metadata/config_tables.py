@@ -26,6 +26,7 @@ from .config_rules import (
     parsed_double,
 )
 from .feature_levels import at_level
+from .image import CLUSTER_NAME
 
 # --- retention.groups -------------------------------------------------------------------------------------------------
 # The topic config that names the share groups which must have acknowledged a record before it is deleted.
@@ -388,6 +389,15 @@ class _TopicOwner(ConfigRule):
         return None if is_valid else f"is {USER}, or a program's KIND:NAME:ROLE such as streams:shop:changelog"
 
 
+class _ClusterName(ConfigRule):
+    """Validates the name of a cluster."""
+
+    __slots__ = ()
+
+    def validation_error(self, value: str) -> str | None:
+        return None if len(value) <= 64 and value.isprintable() else "is a line of up to 64 characters"
+
+
 FLUSH = "flush"
 _LEVEL_7 = _LEVEL_6.extended(
     topic={
@@ -397,11 +407,11 @@ _LEVEL_7 = _LEVEL_6.extended(
         OWNER: _TopicOwner("string", USER, description="the program that has created the topic for its own use"),
         # name: rule
     },
-    broker={},
+    broker={CLUSTER_NAME: _ClusterName("string", "", description="the name that the console and the alerts show")},
     defaults={
         # name of the default for all topics: name of the topic config
     },
-    cluster_only=(),
+    cluster_only=(CLUSTER_NAME,),
     removed=(TLS_CLIENT_AUTH_HTTP,),
 )
 

@@ -292,6 +292,7 @@ MIN_INSYNC_REPLICAS = "min.insync.replicas"
 UNCLEAN_RECOVERY = "unclean.recovery"
 """Topic config. ``manual`` prevents that the last known leader becomes leader again by itself."""
 
+CLUSTER_NAME = "cluster.name"
 ALL_BROKERS = ""
 """Key of the configs that apply to every broker without a value of its own."""
 
@@ -657,6 +658,11 @@ class MetadataImage(msgspec.Struct, frozen=True):
         """Return the truncations that each replica of a partition must have applied, the oldest first."""
         of_topic = self.truncations.get(topic_id)
         return () if of_topic is None else of_topic.get(partition, ())
+
+    @property
+    def name(self) -> str:
+        """The name that an operator has given the cluster, or else its id."""
+        return self.broker_configs.get(ALL_BROKERS, {}).get(CLUSTER_NAME) or self.cluster_id
 
     def min_insync(self, topic: Topic, partition: Partition | None = None) -> int:
         """Return the effective min.insync.replicas: the smallest ISR with which the high watermark may advance."""

@@ -9,10 +9,11 @@ import pytest
 from hypothesis import given, strategies as st
 from msgspec import structs
 
+from ottla.broker.diagnosis.membership import idle_voters, replaced_voters, spare_voters
 from ottla.cli.cluster import health as health_module
 from ottla.cli.cluster.health import _show
 from ottla.cli.cluster.start import _announce, name_the_owner, parse_pairs
-from ottla.cli.cluster.status import _show as _show_status, describe_all, idle_voters, lost_voters, spare_voters
+from ottla.cli.cluster.status import _show as _show_status
 from ottla.cli.demo import DemoFailed, FileDigests, check_tallies, read_sources
 from ottla.cli.manage.quorum import rows_of
 from ottla.cli.manage.topics import describe
@@ -26,12 +27,13 @@ from ottla.protocol.admin import ConfigEntry
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.metadata import BrokerEndpoint, PartitionMetadata, TopicMetadata
 from ottla.protocol.nodes import DescribeNodeResponse
+from tests.helpers.diagnosis import status_of
 
 VOTERS = [[1, "a", 1], [2, "b", 2], [3, "c", 3]]
 
 
 def observe(seeds, probe, ready, unsettled=lambda host, port: None):
-    return health_module.observe(seeds, probe, ready, unsettled)
+    return health_module.observe(seeds, probe, ready, unsettled, lambda host, port: None)
 
 
 def account(leader: int | None) -> dict[str, Any]:
@@ -82,7 +84,7 @@ def partition(number: int, leader: int | None, isr: tuple[int, ...]) -> Partitio
 
 
 def test_status_counts_what_is_in_trouble() -> None:
-    reported = DescribeNodeResponse(1, "ready", "0.1.0", 1, 7, 10, 10, (), 2, 3, 100, 200, 1.25)  # type: ignore[arg-type]
+    reported = DescribeNodeResponse(1, "ready", "0.1.0", 1, 7, 10, 10, ((1, "a", 1),), 2, 3, 100, 200, 1.25)  # type: ignore[arg-type]
     nodes = (
         NodeDescription(BrokerEndpoint(1, "a", 1), reported, None),  # type: ignore[arg-type]
         NodeDescription(BrokerEndpoint(2, "b", 2, fenced=True), None, "gone"),  # type: ignore[arg-type]
@@ -91,10 +93,10 @@ def test_status_counts_what_is_in_trouble() -> None:
     cluster = ClusterDescription("id", 9, 1, 1, 7, nodes)  # type: ignore[arg-type]
     partitions = (partition(0, 1, (1, 2, 3)), partition(1, 1, (1,)), partition(2, None, ()))
     topic = TopicMetadata(ErrorCode.NONE, "t", "tid", partitions)  # type: ignore[arg-type]
-    document = describe_all(cluster, (topic,))
+    document = status_of(cluster, (topic,))
     assert (document["partitions"], document["under_replicated"], document["leaderless"]) == (3, 2, 1)
     assert [node["state"] for node in document["nodes"]] == ["ready", "fenced", "unreachable"]
-    assert [node["quorum"] for node in document["nodes"]] == ["leader", None, None]
+    assert [node["quorum"] for node in document["nodes"]] == ["leader", "observer", "observer"]
     assert document["nodes"][0]["free_bytes"] == 200
 
 
@@ -104,7 +106,7 @@ def test_status_shows_every_kafka_address(capsys: pytest.CaptureFixture[str]) ->
         BrokerEndpoint(2, "b", 2, kafka_port=9092),  # type: ignore[arg-type]
     )
     nodes = tuple(NodeDescription(endpoint, None, "gone") for endpoint in endpoints)
-    document = describe_all(ClusterDescription("id", 9, 1, 1, 7, nodes), ())  # type: ignore[arg-type]
+    document = status_of(ClusterDescription("id", 9, 1, 1, 7, nodes), ())  # type: ignore[arg-type]
     assert [(node["kafka"], node["kafka_external"]) for node in document["nodes"]] == [
         ("a:9092", "localhost:9094"),
         ("*:9092", None),
@@ -125,8 +127,8 @@ def test_a_voter_is_lost_only_if_another_node_responds_at_its_address(answers: i
     registered = (BrokerEndpoint(1, "a", 1), BrokerEndpoint(4, "a", 1), BrokerEndpoint(5, "a", 1))  # type: ignore[arg-type]
     nodes = tuple(NodeDescription(endpoint, there, None) for endpoint in registered)
     nodes += (NodeDescription(BrokerEndpoint(2, "b", 2), reported, None),)  # type: ignore[arg-type]
-    problems = lost_voters(ClusterDescription("id", 9, 2, 1, 7, nodes))  # type: ignore[arg-type]
-    assert [problem.partition(" ")[0] for problem in problems] == [f"n{number}" for number in lost]
+    found = replaced_voters(ClusterDescription("id", 9, 2, 1, 7, nodes))  # type: ignore[arg-type]
+    assert [*found.values()] == [*lost]
 
 
 def test_a_partition_whose_leader_cannot_be_asked_is_shown_all_the_same() -> None:

@@ -250,12 +250,8 @@ def test_a_refused_backup_leaves_no_backup_and_no_fresh_metric(ottla: Shell, mon
     assert not made
 
 
-def test_the_doctor_names_what_it_may_not_examine(ottla: Shell) -> None:
-    code, output = ottla("doctor", "monitor")
-    assert code == 1
-    assert "error    Not all topics were examined: User:monitor may not describe topic:*." in output
-    assert "ottla acl grant monitor describe 'topic:*'" in output
-    assert "examined" not in ottla("doctor", "viewer")[1]
+def test_the_doctor_needs_only_the_permission_to_describe_the_cluster(ottla: Shell) -> None:
+    assert ottla("doctor", "monitor")[0] == 0
 
 
 def test_health_names_a_bad_token(ottla: Shell) -> None:

@@ -20,7 +20,7 @@ def test_it_is_reported(ottla_cluster: LocalCluster, capfd: pytest.CaptureFixtur
     capfd.readouterr()
     assert run(["doctor", *servers]) == 1
     assert "error    n1 refuses records, because its disk is full up to the reserve." in capfd.readouterr().out
-    assert run(["health", *servers]) == 0
+    assert run(["health", *servers]) == 1
     assert "n1 refuses records, because its disk is full" in capfd.readouterr().err
     command = [sys.executable, "-m", "ottla.cli.main", "produce", "t", *servers]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stderr=subprocess.PIPE, text=True) as producer:

@@ -2,14 +2,19 @@
 
 import asyncio
 
-from ottla.cli.cluster import doctor
-from ottla.cli.cluster.doctor import ERROR, WARNING
+from ottla.broker.diagnosis.findings import ERROR, WARNING
+from ottla.cli.cluster.problems import ask_diagnosis
+from ottla.protocol.problems import Problem
 
 from .sites import Site, Sites, two_sites
 
 
-async def found(site: Site) -> list[doctor.DoctorFinding]:
-    return await doctor.mirrors.examine_mirrors(site.client, await site.admin.list_topics(current=True))
+async def diagnosed(site: Site) -> tuple[Problem, ...]:
+    return (await ask_diagnosis(site.client, await site.admin.describe_cluster(), is_thorough=True)).problems
+
+
+async def found(site: Site) -> list[Problem]:
+    return [each for each in await diagnosed(site) if each.subject.startswith("mirror:")]
 
 
 def test_doctor_follows_a_mirror_from_its_start_to_its_end() -> None:
@@ -23,11 +28,11 @@ def test_doctor_follows_a_mirror_from_its_start_to_its_end() -> None:
         running.kill()
         await asyncio.sleep(70)
         (stopped,) = await found(s.b)
-        assert (stopped.severity, "does not run" in stopped.what) == (ERROR, True)
+        assert (stopped.severity, "does not run" in stopped.text) == (ERROR, True)
 
         await s.b.admin.delete_topic("_mirror.main")
         (missing,) = await found(s.b)
-        assert (missing.severity, missing.then) == (ERROR, "Start the mirror again: ottla mirror run --name main")
+        assert (missing.severity, missing.remedy) == (ERROR, "Start the mirror again: ottla mirror run --name main")
         s.mirror()
         await s.b.next_cut()
         assert await found(s.b) == []

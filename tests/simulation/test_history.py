@@ -8,10 +8,9 @@ import pytest
 
 from ottla.broker.history import disk_forecast
 from ottla.broker.history.series import MergedSeries
-from ottla.cli.cluster.doctor.nodes import node_problems
-from ottla.cli.cluster.status import describe_all
 from ottla.client.client import connect
 from ottla.protocol.history import Event, ReadEventsRequest, ReadSeriesRequest
+from tests.helpers.diagnosis import examine, status_of
 
 from .absent_replicas import Scene, parts, play
 from .crashing_storage import CrashingStorage
@@ -168,9 +167,9 @@ def test_a_node_says_when_its_disk_will_be_full_and_which_topics_fill_it(monkeyp
             assert forecast.days_left == pytest.approx(capacity / per_day, rel=0.2)
             assert [name for name, _ in forecast.topics] == ["t", "bounded"]
             assert forecast.topics[0][1] == pytest.approx(per_day / 5, rel=0.2)
-        shown, findings = describe_all(cluster, ()), list(node_problems(cluster, ()))
+        shown, findings = status_of(cluster, ()), examine(cluster)
         assert all(10 < row["disk_days_left"] < 15 for row in shown["nodes"])
-        for texts in (shown["problems"], [" ".join(map(str, each)) for each in findings]):
+        for texts in (shown["problems"], [f"{each.text} {each.remedy}" for each in findings]):
             assert sum("will be full in" in each and "topic set t retention.ms=" in each for each in texts) == 3
         [[sample]] = [each.samples for each in parts(scene.members[0]).history.disks.collect()]
         assert sample.labels == {"topics": "bounded,t"}

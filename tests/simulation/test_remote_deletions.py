@@ -13,6 +13,7 @@ from ottla.backup.create import BackupSelection, make_backup
 from ottla.backup.in_store import diverged_topics, own_location
 from ottla.backup.nodes import Nodes
 from ottla.backup.scheduled import back_up_and_prune
+from ottla.broker.diagnosis.remote_store import remote_problems
 from ottla.broker.remote import deletions
 from ottla.broker.remote.claims import CLAIM_S, POLL_S
 from ottla.broker.remote.scheduled_backups import BackupFailed
@@ -26,7 +27,6 @@ from ottla.log.remote.deletion_notes import USED
 from ottla.log.remote.lifecycle import PARTS_AT_ONCE
 from ottla.log.remote_note import DeletionNote
 from ottla.protocol.backups import Purged, PurgeRequest
-from ottla.protocol.remote_storage import remote_problems
 from ottla.raft.metadata import remote_decisions, replay
 from ottla.raft.metadata.image_codec import decode_image, encode_image
 

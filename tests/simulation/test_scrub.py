@@ -11,12 +11,12 @@ import pytest
 from ottla.broker.replication.absent_replicas import AbsentReplicas
 from ottla.broker.scrub import scrub_steps
 from ottla.broker.scrub.scrubber import Scrubber
-from ottla.cli.cluster.doctor import examine
 from ottla.client.administration import scrub as client_scrub
 from ottla.client.client import connect
 from ottla.client.errors import NotAuthorized
 from ottla.log.model import Offset, ProducerId
 from ottla.protocol.scrub import PartitionScrub
+from tests.helpers.diagnosis import examine
 
 from .absent_replicas import LIVE, Scene, parts, play, replica_on
 from .world import Member
@@ -119,7 +119,7 @@ def test_without_a_majority_nothing_is_changed_and_the_difference_is_reported() 
             assert not parts(member).manager.offline
             assert not parts(member).logs.quarantined
             assert parts(member).storage.scrub_steps.differing() == ["t-0"]
-        findings = examine(await scene.client.admin.describe_cluster(), (), {})
+        findings = examine(await scene.client.admin.describe_cluster(), ())
         assert sum("another replica of t-0" in str(finding) for finding in findings) == 2
         await scene.nodes(lambda: scene.cluster.start(second.host))
         await scene.cluster.until(scene.cluster.in_sync, "in sync")

@@ -8,8 +8,8 @@ import aiohttp
 import pytest
 
 from ottla.broker.server.second_cluster import CODE, FILE_NAME
-from ottla.cli.cluster import doctor
 from ottla.raft.membership.unsafe_recovery import BeginRecovery, query_survivor
+from tests.helpers.diagnosis import examine
 
 from .crashing_storage import CrashingStorage, SeededRandomSource
 from .signals import as_client, check, image_of, node_id, start_empty, until_settled
@@ -40,7 +40,7 @@ def test_the_doctor_names_a_node_that_would_found_a_second_cluster() -> None:
     async def story(cluster) -> None:
         await grown(cluster)
         described = await as_client(cluster, lambda client: client.admin.describe_cluster())
-        assert [each.what[:2] for each in doctor.examine(described, (), {}) if "--join" in each.what] == ["n1"]
+        assert [each.text[:2] for each in examine(described, ()) if "--join" in each.text] == ["n1"]
 
     check(story, **GROWN)
 

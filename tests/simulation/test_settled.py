@@ -5,8 +5,9 @@ from unittest import mock
 
 import pytest
 
-from ottla.cli.cluster import doctor, status, upgrade, upgrade_check
+from ottla.cli.cluster import upgrade, upgrade_check
 from ottla.raft.controller.member_levels import MemberLevels
+from tests.helpers.diagnosis import examine, status_of
 
 from .signals import as_client, check, health, image_of, node_id, start_empty, until_settled
 
@@ -82,10 +83,10 @@ def test_without_automatic_moves_it_names_the_command_and_so_do_the_commands() -
         described = await as_client(cluster, lambda client: client.admin.describe_cluster())
         topics = await as_client(cluster, lambda client: client.admin.list_topics())
         sentence = "n4 is not settled: it must still take over 3 replicas of n3."
-        document = status.describe_all(described, topics)
+        document = status_of(described, topics)
         assert [row["settled"] for row in document["nodes"]] == [True, True, False, False]
         assert any(each.startswith(sentence) for each in document["problems"])
-        assert sentence in [each.what for each in doctor.examine(described, topics, {})]
+        assert sentence in [each.text for each in examine(described, topics)]
         assert not next(each for each in upgrade_check.examine(described, topics) if each.check == "settled").ok
         moves = {("t", number): [1, 2, 4] for number in range(3)}
         await as_client(cluster, lambda client: client.admin.move_partitions(moves))

@@ -6,12 +6,12 @@ import pytest
 
 from ottla.backup.in_store import RetryingStore
 from ottla.backup.scheduled import back_up_and_prune, failure_of
+from ottla.broker.diagnosis.remote_store import remote_problems
 from ottla.broker.remote.scheduled_backups import BackupScheduler
 from ottla.client.client import connect
 from ottla.client.errors import OttlaError
 from ottla.log.remote.store import STORE_ID, AccessDenied, StoreError
 from ottla.log.remote.watchdog import PROBE_S, RATE_MIN, Watchdog
-from ottla.protocol.remote_storage import remote_problems
 
 from .tiered import SETTINGS, Tiered, run_tiered
 from .world import SimulatedCluster, simulate

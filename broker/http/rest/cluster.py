@@ -1,20 +1,19 @@
 """REST handlers for the cluster's state and problems, and for the draining of nodes."""
 
+import asyncio
 from collections import Counter
-from collections.abc import Iterator
 from dataclasses import replace
-from itertools import islice
 
 import msgspec
+from msgspec.structs import asdict
 
 from ottla.client.admin import ClusterDescription, NodeDescription
 from ottla.common.scheduling import in_turns
-from ottla.protocol.balance import REASONS, BalanceDescription
-from ottla.protocol.nodes import SECURE_REMEDY, describe_unprotected
-from ottla.protocol.remote_storage import remote_problems
-from ottla.raft.metadata.image import REPAIRS, MetadataImage, Partition
-from ottla.raft.metadata.replica_index import ReplicaIndex
+from ottla.protocol.balance import BalanceDescription
+from ottla.protocol.problems import Diagnosis, Problem
+from ottla.raft.metadata.image import MetadataImage
 
+from ...diagnosis.balance import REASONS, describe_pause
 from ...metrics.topic_traffic import is_user_topic
 from ..authentication import current_caller
 from ..external import external_endpoint, is_external
@@ -28,6 +27,7 @@ from .documents import (
     Finding,
     NodeRow,
     PartitionCounts,
+    ProblemList,
     QuorumState,
     Unanswered,
 )
@@ -44,34 +44,60 @@ class Nothing(msgspec.Struct, forbid_unknown_fields=True):
 async def show_cluster(context: RestContext, query: Nothing) -> ClusterState:
     """Return the state of the cluster as this node sees it."""
     around = context.around
-    described, samples = await (await context.admin()).describe_cluster(), await around.metrics.last_two()
+    observer = await around.observer()
+    (seen, diagnosis), samples = await asyncio.gather(
+        observer.diagnosis(current_caller().may), around.metrics.last_two()
+    )
+    described = seen.cluster
     old, new = await _changed_traffic(samples, around.image())
-    (image, index), now = around.indexed_image(), samples.now
+    image, now = around.image(), samples.now
     if is_external():
         translated = (replace(node, endpoint=external_endpoint(node.endpoint, image)) for node in described.nodes)
         described = replace(described, nodes=tuple(translated))
     nodes = [_row(described, node, around.voters()) for node in described.nodes]
-    of_nodes = [*_node_problems(described), *_balance_problems(described.balance), *_problems(nodes)]
     return ClusterState(
+        **asdict(_listed(diagnosis)),
         cluster_id=around.cluster_id,
+        name=diagnosis.name,
         version=next((node.version for node in nodes if node.node == described.answered_by), None),
         security=current_caller().mode,
         answered_by=described.answered_by,
         quorum=QuorumState(described.quorum_leader, described.quorum_term),
         nodes=nodes,
         partitions=PartitionCounts(
-            total=index.partition_count, leaderless=len(index.leaderless), under_replicated=index.under_replicated
+            total=seen.topics.partitions, leaderless=diagnosis.leaderless, under_replicated=diagnosis.under_replicated
         ),
         bytes_in_per_s=samples.rate(old["bytes_in"], new["bytes_in"]),
         bytes_out_per_s=samples.rate(old["bytes_out"], new["bytes_out"]),
         records_per_s=samples.rate(old["records_in"], new["records_in"]),
         lag=now.lag,
         has_all_lag=now.has_all_groups and not now.unknown_lags,
-        problems=[*of_nodes, *_partition_problems(image, index)][:PROBLEMS_MAX],
-        problem_count=len(of_nodes) + len(index.leaderless) + len(index.out_of_sync),
         unanswered=[Unanswered(node, problem) for node, problem in now.unanswered.items()],
         balance=None if described.balance is None else _balance(described.balance),
     )
+
+
+async def list_problems(context: RestContext, query: Nothing) -> ProblemList:
+    """Return the problems of the cluster, the most urgent first, and whether all nodes and partitions serve clients."""
+    return _listed((await (await context.around.observer()).diagnosis(current_caller().may))[1])
+
+
+def _listed(diagnosis: Diagnosis) -> ProblemList:
+    return ProblemList(
+        problems=[_finding(each) for each in diagnosis.faults[:PROBLEMS_MAX]],
+        problem_count=len(diagnosis.faults),
+        advice=[_finding(each) for each in diagnosis.problems if each.severity == "advice"][:PROBLEMS_MAX],
+        unexamined=diagnosis.unexamined,
+        serving=diagnosis.is_serving,
+    )
+
+
+def _finding(problem: Problem) -> Finding:
+    kind, _, name = problem.subject.partition(":")
+    about = f"n{name}" if kind == "node" else name or kind
+    if isinstance(partitions := problem.facts.get("partitions"), tuple):
+        about = str(partitions[0])
+    return Finding(problem.code, problem.text, problem.remedy, about, problem.severity, problem.subject, problem.facts)
 
 
 async def _changed_traffic(samples: SamplePair, image: MetadataImage) -> tuple[Counter[str], Counter[str]]:
@@ -89,18 +115,11 @@ async def _changed_traffic(samples: SamplePair, image: MetadataImage) -> tuple[C
     return old, new
 
 
-def _partition_problems(image: MetadataImage, index: ReplicaIndex) -> Iterator[Finding]:
-    """Yield the problems of some partitions. Those without a leader come first."""
-    for keys in (index.leaderless, index.out_of_sync):
-        for name, number in sorted((image.topic_names[topic], number) for topic, number in islice(keys, PROBLEMS_MAX)):
-            yield _partition_problem(f"{name}-{number}", image.topics[name].partitions[number], image)
-
-
 def _balance(balance: BalanceDescription) -> BalanceState:
-    pause = balance.pause()
+    pause = describe_pause(balance)
     return BalanceState(
         mode=balance.mode,
-        paused=None if pause is None else Finding("OTTLA-BALANCE-BLOCKED", pause.text, pause.remedy, pause.name),
+        paused=None if pause is None else Finding("OTTLA-BALANCE-BLOCKED", *pause, balance.paused),
         moves=[
             AutomaticMoves(
                 reason, REASONS.get(reason, ""), balance.moving.get(reason, 0), balance.waiting.get(reason, 0)
@@ -110,20 +129,6 @@ def _balance(balance: BalanceDescription) -> BalanceState:
         obstacles=balance.obstacles,
         has_more=balance.has_more,
     )
-
-
-def _balance_problems(balance: BalanceDescription | None) -> Iterator[Finding]:
-    if balance is None:
-        return
-    for each in balance.problems():
-        yield Finding("OTTLA-BALANCE-BLOCKED", each.text, each.remedy, each.name)
-    for old in balance.replaced:
-        if old.replicas:
-            text = f"n{old.node} is gone: n{old.successor} runs at its address."
-            hint = f"To move its replicas and remove it: ottla node decommission {old.node}"
-            if old.is_automatic:
-                hint = old.takeover()
-            yield Finding("OTTLA-NODE-SILENT", text, hint, f"n{old.node}")
 
 
 def _row(cluster: ClusterDescription, node: NodeDescription, voters: frozenset[int]) -> NodeRow:
@@ -154,53 +159,6 @@ def _row(cluster: ClusterDescription, node: NodeDescription, voters: frozenset[i
         degraded=endpoint.degraded,
         disk_days_left=None if details is None or details.disk_forecast is None else details.disk_forecast.days_left,
     )
-
-
-def _node_problems(cluster: ClusterDescription) -> Iterator[Finding]:
-    if unprotected := describe_unprotected(node.details for node in cluster.nodes):
-        yield Finding("OTTLA-INSECURE", unprotected, SECURE_REMEDY, "cluster")
-    for number, outlier in cluster.outliers.items():
-        yield Finding("OTTLA-NODE-OUTLIER", outlier.describe(), outlier.remedy, f"n{number}")
-    for number, unsettled in cluster.unsettled.items():
-        yield Finding("OTTLA-NOT-SETTLED", unsettled.describe(number), unsettled.remedy, f"n{number}")
-    for details in (node.details for node in cluster.nodes if node.details is not None):
-        name = f"n{details.node_id}"
-        if details.clock is not None:
-            yield Finding("OTTLA-CLOCK", details.clock.describe(name), details.clock.remedy, name)
-        if (forecast := details.disk_forecast) is not None and forecast.is_short:
-            yield Finding("OTTLA-DISK-FILLING", forecast.describe(name), forecast.remedy, name)
-        if details.files_problem:
-            hint = "Raise its limit of open files, and restart it."
-            yield Finding("OTTLA-FILE-LIMIT", f"{name}: {details.files_problem}.", hint, name)
-        if details.offline_replicas:
-            text = f"{name} has offline replicas ({details.offline_replicas}): {details.offline_reason.rstrip('.')}."
-            yield Finding("OTTLA-REPLICAS-OFFLINE", text, "Read its log.", name)
-    for problem in remote_problems(
-        {node.details.node_id: node.details.remote for node in cluster.nodes if node.details}
-    ):
-        yield Finding("OTTLA-REMOTE-STORE", problem.text, problem.remedy, problem.about)
-
-
-def _problems(nodes: list[NodeRow]) -> Iterator[Finding]:
-    for node in nodes:
-        if node.state == "silent" and node.replaced_by is None:
-            text = f"n{node.node} does not answer at {node.address}."
-            hint = "Check that it runs, and the network." if node.degraded else "Start it, or read its log."
-            yield Finding("OTTLA-NODE-SILENT", text, hint, f"n{node.node}")
-    if not any(node.leads_quorum for node in nodes):
-        hint = "Start voters until a majority runs: ottla quorum ls"
-        yield Finding("OTTLA-NO-QUORUM-LEADER", "The metadata quorum has no leader.", hint, "quorum")
-
-
-def _partition_problem(name: str, state: Partition, image: MetadataImage) -> Finding:
-    if state.leader is None:
-        hint = f"Start one of its nodes: {', '.join(f'n{replica}' for replica in state.replicas)}"
-        return Finding("OTTLA-NO-LEADER", f"{name} has no leader, so it is offline.", hint, name)
-    behind = ", ".join(f"n{replica}" for replica in state.out_of_sync)
-    hint = "Wait: it is being repaired." if state.move in REPAIRS else "Wait, or start the node."
-    if all(image.brokers[each].active and image.brokers[each].degradation for each in state.out_of_sync):
-        hint = "That node is degraded. It keeps copying, and joins when it is needed."
-    return Finding("OTTLA-BEHIND", f"{name}: {behind} is not in sync.", hint, name)
 
 
 # --- Draining nodes ---------------------------------------------------------------------------------------------------

@@ -6,7 +6,7 @@ from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import repeat
 from operator import itemgetter
-from typing import Any, NamedTuple
+from typing import TYPE_CHECKING, Any, NamedTuple
 
 import msgspec
 
@@ -22,12 +22,14 @@ from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.requests import ErrorResponse, Request, Response
 from ottla.raft.metadata.image import MetadataImage, Operation, ResourceType
-from ottla.raft.metadata.replica_index import ReplicaIndex
 
 from ...history.queries import HistoryQueries
 from ..authentication import current_caller
 from .cluster_metrics import ClusterMetrics, TrafficSamples
 from .documents import Unanswered
+
+if TYPE_CHECKING:
+    from ..observer import Observer
 
 # --- The context of a request -----------------------------------------------------------------------------------------
 
@@ -42,7 +44,7 @@ class NodeContext(NamedTuple):
     try_catch_up: Callable[[], Awaitable[None]]  # brings ``image`` up to date, if the quorum responds
     has_quorum: Callable[[], bool]
     history: HistoryQueries
-    indexed_image: Callable[[], tuple[MetadataImage, ReplicaIndex]]
+    observer: "Callable[[], Awaitable[Observer]]"
 
 
 class RestContext:

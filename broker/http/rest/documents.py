@@ -5,6 +5,7 @@ from typing import Any
 import msgspec
 
 from ottla.common.figures import Bound
+from ottla.protocol.problems import Fact, Severity
 from ottla.protocol.progress import Kind, Status
 
 
@@ -28,12 +29,28 @@ class Unanswered(msgspec.Struct):
 
 
 class Finding(msgspec.Struct):
-    """A problem and its remedy. ``about`` is a node, topic or partition."""
+    """A problem and its remedy. ``about`` names a node, topic or partition, and ``subject`` adds its kind: node:2."""
 
     code: str
     text: str
     hint: str
     about: str
+    severity: Severity = "advice"
+    subject: str = "cluster"
+    facts: dict[str, Fact] = {}
+
+
+class ProblemList(msgspec.Struct, kw_only=True):
+    """The diagnosis. ``problems`` has the first 50 of ``problem_count`` errors and warnings, the most urgent first.
+
+    The problems of the ``unexamined`` parts are unknown. ``serving`` means that all nodes and partitions serve clients.
+    """
+
+    problems: list[Finding]
+    problem_count: int
+    advice: list[Finding]
+    unexamined: tuple[str, ...]
+    serving: bool
 
 
 # --- The cluster ------------------------------------------------------------------------------------------------------
@@ -75,11 +92,11 @@ class NodeRow(msgspec.Struct, kw_only=True):
 
 
 class PartitionCounts(msgspec.Struct):
-    """How many partitions the cluster has, and how many of them are unhealthy."""
+    """How many partitions the cluster has, and how many of them are unhealthy. Without a quorum, that is unknown."""
 
     total: int
-    under_replicated: int
-    leaderless: int
+    under_replicated: int | None
+    leaderless: int | None
 
 
 class AutomaticMoves(msgspec.Struct):
@@ -104,14 +121,15 @@ class BalanceState(msgspec.Struct, kw_only=True):
     has_more: bool
 
 
-class ClusterState(msgspec.Struct, kw_only=True):
+class ClusterState(ProblemList, kw_only=True):
     """The state of the cluster. Rates are per second, and null until there are two measurements.
 
-    The rates leave out the internal topics of the cluster and of Streams applications. ``problems`` has the first 50
-    of ``problem_count``. Unless ``has_all_lag``, ``lag`` lacks groups or partitions.
+    The rates leave out the internal topics of the cluster and of Streams applications. Unless ``has_all_lag``, ``lag``
+    lacks groups or partitions.
     """
 
     cluster_id: str
+    name: str
     version: str | None
     security: str
     answered_by: int
@@ -122,10 +140,8 @@ class ClusterState(msgspec.Struct, kw_only=True):
     bytes_out_per_s: float | None
     records_per_s: float | None
     lag: int
-    problems: list[Finding]
     unanswered: list[Unanswered]
     balance: BalanceState | None = None
-    problem_count: int = 0
     has_all_lag: bool = True
 
 

@@ -11,10 +11,10 @@ import pytest
 
 from ottla.backup.restored_security import _acls_to_add
 from ottla.broker.api.security import handlers
+from ottla.broker.diagnosis.findings import WARNING
+from ottla.broker.diagnosis.security import Access, access_problems
 from ottla.broker.kafka.versions import ApiKey
 from ottla.broker.security.authorizer import Authorizer
-from ottla.cli.cluster.doctor import WARNING
-from ottla.cli.cluster.doctor.security import unmatchable_acls
 from ottla.client import ConfigError, sync
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.error_codes import ErrorCode
@@ -70,7 +70,8 @@ def test_networks_match_as_in_the_standard_library() -> None:
 def test_other_text_matches_no_client_and_doctor_names_it(host: str) -> None:
     assert host_error(host)
     assert not any(matches(host, client) for client in ("127.0.0.1", "10.0.0.1", "fe80::1", host))
-    (finding,) = unmatchable_acls(map(handlers.client_entry, (entry(host, "deny"), entry("*"), entry("::/0"))))
+    acls = [*map(handlers.client_entry, (entry(host, "deny"), entry("*"), entry("::/0")))]
+    (finding,) = access_problems(Access(is_open=False, acls=acls, old_passwords=()))
     assert WARNING in finding
     assert "ottla acl revoke User:a read topic:t --host " in str(finding)
 

@@ -9,9 +9,9 @@ import pytest
 
 from ottla.broker.node import Node
 from ottla.broker.settings import Settings
-from ottla.cli.cluster.doctor import examine
 from ottla.client import Client, connect
 from ottla.log.environment.storage import SystemStorage
+from tests.helpers.diagnosis import examine
 
 pytestmark = pytest.mark.slow
 
@@ -66,9 +66,9 @@ async def test_its_logs_lead_again(tmp_path: Path) -> None:
     for _ in range(2):
         async with running(tmp_path) as client:
             assert len(await leaderless(client)) == 2
-            findings = examine(await client.admin.describe_cluster(), await client.admin.list_topics(), {})
-            assert [each.severity for each in findings if "is not mounted" in each.then] == ["error"]
-            assert not [each for each in findings if "Start the nodes" in each.then]
+            findings = examine(await client.admin.describe_cluster(), await client.admin.list_topics())
+            assert [each.severity for each in findings if "is not mounted" in each.remedy] == ["error"]
+            assert not [each for each in findings if "Start the nodes" in each.remedy]
     swap(tmp_path)
     async with running(tmp_path) as client:
         assert await leaderless(client) == []

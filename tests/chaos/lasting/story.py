@@ -191,18 +191,18 @@ class _Story:
         judge = self._judge
         try:
             async with asyncio.timeout(2 * PROGRESS_S), connect(self._cluster.servers) as client:
-                findings = await doctor.examination._collect_findings(client)
+                findings = await doctor.examine(client)
         except (OttlaError, TimeoutError) as error:
             judge.require(False, "diagnosis", f"the doctor fails with {error!r}")
             return
-        problems = [each.what for each in findings if each.severity != doctor.ADVICE and "interpreted" not in each.what]
+        problems = [each.text for each in findings if each.severity != "advice"]
         self._cluster.loop.trace.note("doctor", problems)
         # The first node of a finding is its subject. Later ones may be witnesses.
         named = {f"b{found[1]}" for text in problems if (found := re.search(r"\bn(\d+)\b", text))}
         is_right = named <= judge.suspects and (named or self._case.role in self._fault.harmless_at)
         judge.require(is_right, "diagnosis", f"{sorted(judge.suspects)} is faulty, and the doctor says {problems}")
         has_controller = any(node.quorum.is_leader for node in nodes_of(self._cluster).values())
-        denies_it = any("quorum has no leader" in text for text in problems)
+        denies_it = any(each.code == "OTTLA-NO-QUORUM-LEADER" for each in findings)
         judge.require(not (has_controller and denies_it), "diagnosis", "the doctor finds no leader of the quorum")
 
     async def _second_fault(self) -> None:

@@ -11,21 +11,23 @@ import msgspec
 import pytest
 
 from ottla.broker.api.security.audited_changes import automatic_change
+from ottla.broker.diagnosis.balance import OBSTACLES, PAUSES, REASONS, describe_takeover
+from ottla.broker.diagnosis.findings import ADVICE, WARNING
 from ottla.broker.security.audit import Audit
 from ottla.broker.server.node_report import describe_balance
 from ottla.cli.cluster import status
-from ottla.cli.cluster.doctor import ADVICE, WARNING, examine
 from ottla.cli.cluster.upgrade_check import order_of
 from ottla.cli.main import run
 from ottla.client.admin import ClusterDescription
 from ottla.client.testing import cluster
-from ottla.protocol.balance import OBSTACLES, PAUSES, REASONS, BalanceDescription, ReplacedNode
+from ottla.protocol.balance import BalanceDescription, ReplacedNode
 from ottla.raft.controller.balance_manager import BalanceManager
 from ottla.raft.controller.balance_planner import Obstacle
 from ottla.raft.controller.controller import SETTLING_S, Controller
 from ottla.raft.controller.sessions import DirectoryStatus, DiskUsage, Heartbeat, PauseReason
 from ottla.raft.metadata.commands import AutomaticMove, RetireNode
 from ottla.raft.metadata.image import MoveReason, empty_image
+from tests.helpers.diagnosis import examine, status_of
 from tests.helpers.polling import wait_until
 from tests.raft.controller.planned_cluster import Cluster
 
@@ -61,49 +63,50 @@ def test_status_and_doctor_show_moves_pauses_and_obstacles(
     monkeypatch: pytest.MonkeyPatch, capsys: pytest.CaptureFixture[str]
 ) -> None:
     known = reporting(BalanceDescription("repair", "upgrade", {"repair": 2}, {"repair": 7}, {"pinned": 1}))
-    monkeypatch.setattr(status, "with_client", lambda servers, work: (status.describe_all(known, ()), None))
+    monkeypatch.setattr(status, "with_client", lambda servers, work: (status_of(known, ()), None))
     assert run(["status"]) == 0
     shown = capsys.readouterr().out
     assert "mode repair; moving 2, waiting 7" in shown
     assert "repair: moving 2, waiting 7 (a node has been away" in shown
     assert "paused: an upgrade is not finished. To see what is missing: ottla upgrade status" in shown
-    (finding,) = examine(known, (), {})
-    assert finding.what == "1 partition of a lost node cannot be repaired because of a pin."
-    assert finding.then.endswith("--unpin")
-    assert f"{finding.what} {finding.then}" in shown
+    (finding,) = examine(known, ())
+    assert finding.text == "1 partition of a lost node cannot be repaired because of a pin."
+    assert finding.remedy.endswith("--unpin")
+    assert f"{finding.text} {finding.remedy}" in shown
 
 
 def test_a_replacement_needs_a_command_only_if_it_is_not_automatic() -> None:
-    (finding,) = examine(replaced(4, is_automatic=True), (), {})
-    (problem,) = status.describe_all(replaced(4, is_automatic=True), ())["problems"]
-    assert finding.then.startswith("n3 takes over its 4 replicas automatically.")
-    assert problem.endswith(finding.then)
-    behind = examine(replaced(1, is_automatic=True), (topic((2,), replicas=(2, 1), leader=2),), {})[-1]
-    assert behind.then.startswith("They are repaired automatically.")
-    assert examine(replaced(0, is_automatic=True), (), {}) == []
-    assert status.describe_all(replaced(0, is_automatic=True), ())["problems"] == []
-    (finding,) = examine(replaced(0, is_automatic=False), (), {})
-    assert (finding.severity, finding.then) == (ADVICE, "To remove it: ottla node decommission 1")
+    (finding,) = examine(replaced(4, is_automatic=True), ())
+    (problem,) = status_of(replaced(4, is_automatic=True), ())["problems"]
+    assert finding.remedy.startswith("n3 takes over its 4 replicas automatically.")
+    assert problem.endswith(finding.remedy)
+    (folded,) = examine(replaced(1, is_automatic=True), (topic((2,), replicas=(2, 1), leader=2),))
+    assert folded.facts["effects"] == ("OTTLA-BEHIND",)
+    assert examine(replaced(0, is_automatic=True), ()) == []
+    assert status_of(replaced(0, is_automatic=True), ())["problems"] == []
+    (finding,) = examine(replaced(0, is_automatic=False), ())
+    assert (finding.severity, finding.remedy) == (ADVICE, "To remove it: ottla node decommission 1")
 
 
 def test_a_takeover_during_an_upgrade_is_automatic() -> None:
     known = replaced(1, is_automatic=True)
     known = reporting(msgspec.structs.replace(known.balance, paused="upgrade"), known)
-    takeover, *_, behind = examine(known, (topic((2,), replicas=(2, 1), leader=2),), {})
-    assert "automatically" in takeover.then
-    assert "automatically" in behind.then
+    takeover, *_ = examine(known, (topic((2,), replicas=(2, 1), leader=2),))
+    assert "automatically" in takeover.remedy
     assert order_of(known) == [3, 2]
 
 
 def test_doctor_names_a_log_directory_that_may_be_a_mount_point() -> None:
-    findings = examine(reporting(BalanceDescription("balance"), replaced_directories=("/disk2",)), (), {})
-    assert findings[0].what == "n1 found /disk2 empty in the last day, and copies its replicas there."
+    findings = examine(reporting(BalanceDescription("balance"), replaced_directories=("/disk2",)), ())
+    assert findings[0].text == "n1 found /disk2 empty in the last day, and copies its replicas there."
 
 
 def test_doctor_names_quarantined_directories() -> None:
-    first, second, *_ = examine(reporting(BalanceDescription("balance"), dropped=("/a",), quarantined=("/b",)), (), {})
-    assert (first.severity, first.what) == (WARNING, "n1 has dropped committed records that a new leader lacked: /a.")
-    assert (second.severity, second.what) == (ADVICE, "n1 has quarantined damaged logs: /b.")
+    first, _, _, second, *_ = examine(
+        reporting(BalanceDescription("balance"), dropped=("/a",), quarantined=("/b",)), ()
+    )
+    assert (first.severity, first.text) == (WARNING, "n1 has dropped committed records that a new leader lacked: /a.")
+    assert (second.severity, second.text) == (ADVICE, "n1 has quarantined damaged logs: /b.")
 
 
 def test_a_takeover_is_not_promised_for_partitions_without_a_leader() -> None:
@@ -114,7 +117,7 @@ def test_a_takeover_is_not_promised_for_partitions_without_a_leader() -> None:
     known.start(3, at=1)
     for text in "n3 takes over 1 of its 2 replicas automatically.", "n3 cannot take over its 1 replica:":
         (entry,) = describe_balance(known.image, known.held(), None, {}).replaced
-        assert status.describe_takeover(entry).startswith(text)
+        assert describe_takeover(entry).startswith(text)
         known.settle()
 
 
@@ -145,36 +148,36 @@ def rebuilding(*replicas: int) -> Any:
 
 def test_a_move_does_not_raise_the_replication_factor_or_the_minimum() -> None:
     assert status.summarize(rebuilding(2, 3, 1))["replication"] == 2
-    assert not [each for each in examine(three(), (rebuilding(2, 3, 1),), {}) if "min.insync" in each.what]
+    assert not [each for each in examine(three(), (rebuilding(2, 3, 1),)) if "min.insync" in each.text]
 
 
 def test_doctor_says_whether_a_repair_runs_or_is_held_back() -> None:
     def advice(known: Any, **obstacles: int) -> str:
         absent = reporting(BalanceDescription("repair", obstacles=obstacles), three(node(1, runs=False, fenced=True)))
-        return " ".join(each.then for each in examine(absent, (known,), {}))
+        return " ".join(each.remedy for each in examine(absent, (known,)))
 
     waiting = topic((2,), replicas=(2, 1), leader=2)
     assert "After auto.balance.away.ms" in advice(waiting)
     assert "repairs are held back" in advice(waiting, pinned=1)
     assert "Others are rebuilding its replicas" in advice(rebuilding(2, 3, 1))
-    assert "They are repaired automatically" in advice(rebuilding(2, 3, 1))
-    assert "Their nodes are gone" in examine(replaced(1, is_automatic=False), (waiting,), {})[-1].then
+    assert "They are repaired automatically" in examine(three(), (rebuilding(2, 3, 1),))[0].remedy
+    assert "node decommission 1" in examine(replaced(1, is_automatic=False), (waiting,))[0].remedy
 
 
 @pytest.mark.parametrize(("replicas", "severity"), [((1,), WARNING), ((1, 2), ADVICE)])
 def test_doctor_names_the_command_that_adds_copies(replicas: tuple[int, ...], severity: str) -> None:
-    (finding,) = examine(three(), (topic(replicas, replicas=replicas),), {})
+    (finding,) = examine(three(), (topic(replicas, replicas=replicas),))
     assert finding.severity == severity
-    assert finding.then.endswith("ottla partition move t --replicas 3")
+    assert finding.remedy.endswith("ottla partition move t --replicas 3")
     two_machines = three(node(2, machine="m"), node(3, machine="m"))
-    commands = [each.then[-12:] for each in examine(two_machines, (topic(replicas, replicas=replicas),), {})]
+    commands = [each.remedy[-12:] for each in examine(two_machines, (topic(replicas, replicas=replicas),))]
     assert commands == ["--replicas 2"] * (len(replicas) == 1)
 
 
 @pytest.mark.parametrize("mode", ["off", "repair", "balance"])
 def test_doctor_names_internal_topics_that_get_no_third_replica(mode: str) -> None:
     offsets = msgspec.structs.replace(topic((1, 2), replicas=(1, 2)), name="__consumer_offsets")
-    advice = [each.then for each in examine(reporting(BalanceDescription(mode)), (offsets,), {})]
+    advice = [each.remedy for each in examine(reporting(BalanceDescription(mode)), (offsets,))]
     assert any(each.endswith("move __consumer_offsets --replicas 3") for each in advice) == (mode == "off")
 
 
@@ -255,8 +258,8 @@ async def test_status_says_if_more_moves_will_be_planned(limit: int) -> None:
     manager._image, manager._disks, manager._request_sizes = known.image, known.facts().disks, no_sizes
     await manager._make_plan(known.facts(), known.policy, limit)
     manager._set_status(known.policy, "")
-    document = status.describe_all(reporting(describe_balance(known.image, {}, manager.status, {})), ())
-    assert next(status._balance_lines(document["balance"], ())).endswith("more will be planned") == (limit == 2)
+    document = status_of(reporting(describe_balance(known.image, {}, manager.status, {})), ())
+    assert next(status._balance_lines(document["balance"])).endswith("more will be planned") == (limit == 2)
 
 
 def test_the_wait_of_a_new_controller_is_not_shown_until_the_voters_have_changed_for_long() -> None:

@@ -1,16 +1,15 @@
-"""The findings of `ottla doctor` in the descriptions that nodes send."""
+"""The rules of the diagnosis, and `ottla doctor`, for the descriptions that nodes send."""
 
 import msgspec
 import pytest
 
+from ottla.broker.diagnosis.findings import ADVICE, ERROR, WARNING, Finding
+from ottla.broker.diagnosis.programs import FailingConnector
+from ottla.broker.diagnosis.rules import diagnose, presented
+from ottla.broker.diagnosis.transactions import Transactions, transaction_problems
 from ottla.cli.cluster import doctor
-from ottla.cli.cluster.doctor import ADVICE, ERROR, WARNING, DoctorFinding, examine
-from ottla.cli.cluster.doctor.security import certificate_problems
-from ottla.cli.cluster.doctor.topics import with_cluster_min_insync
-from ottla.cli.cluster.doctor.transactions import overdue_transactions
 from ottla.cli.cluster.kafka_probe import probe_kafka
 from ottla.cli.main import run
-from ottla.client import connect
 from ottla.client.admin import NodeDescription
 from ottla.client.testing import LocalCluster, cluster
 from ottla.protocol.balance import BalanceDescription
@@ -18,22 +17,23 @@ from ottla.protocol.health import Outlier
 from ottla.protocol.metadata import BrokerEndpoint, TopicMetadata
 from ottla.protocol.nodes import DiskForecast, TlsDescription
 from ottla.protocol.transactions import ListedTransaction
+from tests.helpers.diagnosis import diagnosis_of, examine, observation
 
 from .descriptions import VOTERS, node, three, topic
 
 pytestmark = pytest.mark.slow
 
 
-def said(found: list[DoctorFinding], severity: str) -> str:
-    return " ".join(finding.what for finding in found if finding.severity == severity)
+def said(found: list[Finding], severity: str) -> str:
+    return " ".join(finding.text for finding in found if finding.severity == severity)
 
 
 def test_a_healthy_cluster_is_healthy() -> None:
-    assert examine(three(), (topic((1, 2, 3)),), {1: None, 2: None, 3: None}) == []
+    assert examine(three(), (topic((1, 2, 3)),)) == []
 
 
 def test_nodes_that_are_down_fenced_drained_or_full_are_named() -> None:
-    found = examine(three(node(1, drained=True), node(2, runs=False), node(3, fenced=True, free=5 << 20)), (), {})
+    found = examine(three(node(1, drained=True), node(2, runs=False), node(3, fenced=True, free=5 << 20)), ())
     assert "n2 at b:1 does not answer: gone" in said(found, ERROR)
     assert "n3 answers, but is fenced" in said(found, ERROR)
     assert "n3 has 5 MiB" in said(found, WARNING)
@@ -41,13 +41,11 @@ def test_nodes_that_are_down_fenced_drained_or_full_are_named() -> None:
 
 
 def test_a_full_disk_is_reported_once() -> None:
-    def findings(free: int) -> list[DoctorFinding]:
+    def findings(free: int) -> list[Finding]:
         first, outliers = node(1, free=free), (Outlier(1, "disk_full", "its disk is full", is_degraded=True),)
         details = msgspec.structs.replace(first.details, outliers=outliers, disk_forecast=DiskForecast("/d", 0, 1))
         return [
-            each
-            for each in examine(three(NodeDescription(first.endpoint, details, None)), (), {})
-            if "full" in each.what
+            each for each in examine(three(NodeDescription(first.endpoint, details, None)), ()) if "full" in each.text
         ]
 
     assert [each.severity for each in findings(0)] == [ERROR]
@@ -56,36 +54,36 @@ def test_a_full_disk_is_reported_once() -> None:
 
 def test_a_decommissioned_node_that_is_stopped_is_to_be_removed() -> None:
     gone = node(3, runs=False, drained=True, fenced=True)
-    found = examine(three(gone), (topic((1, 2), replicas=(1, 2)),), {})
-    (about,) = (each for each in found if "n3" in each.what)
-    assert about.then == "To remove it: ottla node decommission 3"
-    assert not any("undrain" in each.then for each in found)
-    (error,) = (each for each in examine(three(gone), (topic((1, 2)),), {}) if "n3" in each.what)
-    assert "ottla node decommission 3" in error.then, "it still has replicas"
+    found = examine(three(gone), (topic((1, 2), replicas=(1, 2)),))
+    (about,) = (each for each in found if "n3" in each.text)
+    assert about.remedy == "To remove it: ottla node decommission 3"
+    assert not any("undrain" in each.remedy for each in found)
+    (error,) = (each for each in examine(three(gone), (topic((1, 2)),)) if "n3" in each.text)
+    assert "ottla node decommission 3" in error.remedy, "it still has replicas"
 
 
 def test_a_drained_node_does_not_take_over() -> None:
     led_by_another = (topic((1, 2, 3), leader=2),)
-    assert "does not lead 1 of 1" in said(examine(three(), led_by_another, {}), ADVICE)
-    assert "does not lead" not in said(examine(three(node(1, drained=True)), led_by_another, {}), ADVICE)
+    assert "does not lead 1 of 1" in said(examine(three(), led_by_another), ADVICE)
+    assert "does not lead" not in said(examine(three(node(1, drained=True)), led_by_another), ADVICE)
 
 
 def test_a_node_whose_address_another_one_has_is_to_be_removed() -> None:
     new = {"host": "a", "kafka_host": "k1"}
-    found = examine(three(node(1, fenced=True), node(3, **new)), (), {})
+    found = examine(three(node(1, fenced=True), node(3, **new)), ())
     assert said(found, ERROR) == "", "the old node is neither fenced nor at a wrong Kafka address"
-    (finding,) = (each for each in found if "n1" in each.what)
-    assert finding.what == "n1 is gone: n3 runs at its address, with another data directory."
-    assert finding.then.endswith("ottla node decommission 1")
+    (finding,) = (each for each in found if "n1" in each.text)
+    assert finding.text.startswith("n1 is gone: n3 runs at its address, with another data directory.")
+    assert finding.remedy.endswith("ottla node decommission 1")
     assert "None of the quorum's 3 voters may fail." in said(found, WARNING)
 
 
 def test_leaderless_and_under_replicated_partitions_are_distinguished() -> None:
-    assert "t-0 has no leader" in said(examine(three(), (topic((), leader=None),), {}), ERROR)
-    found = examine(three(), (topic((1,), (1, 2), (1, 2, 3)),), {})
+    assert "t-0 has no leader" in said(examine(three(), (topic((), leader=None),)), ERROR)
+    found = examine(three(), (topic((1,), (1, 2), (1, 2, 3)),))
     assert "t-0 has fewer in-sync replicas" in said(found, ERROR)
     assert "t-1 has replicas that are not in sync" in said(found, WARNING)
-    assert not said(examine(three(), (topic((1,), min_insync_replicas="1"),), {}), ERROR)
+    assert not said(examine(three(), (topic((1,), min_insync_replicas="1"),)), ERROR)
 
 
 @pytest.mark.parametrize(
@@ -102,21 +100,21 @@ def test_leaderless_and_under_replicated_partitions_are_distinguished() -> None:
 def test_the_exit_code_shows_whether_something_is_wrong(
     nodes: tuple[NodeDescription, ...], topics: tuple[TopicMetadata, ...], code: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(doctor.examination, "with_client", lambda servers, work: examine(three(*nodes), topics, {}))
+    monkeypatch.setattr(doctor, "with_client", lambda servers, work: diagnosis_of(three(*nodes), topics).problems)
     assert run(["doctor", "--strict"]) == code
-    has_error = bool(said(examine(three(*nodes), topics, {}), ERROR))
+    has_error = bool(said(examine(three(*nodes), topics), ERROR))
     assert run(["doctor"]) == has_error, "programs rely on it that a warning is no failure"
 
 
 def test_a_replica_that_is_being_added_is_not_missing() -> None:
     moving = topic((1, 2))
     added = msgspec.structs.replace(moving.partitions[0], adding=(3,))
-    assert examine(three(), (msgspec.structs.replace(moving, partitions=(added,)),), {}) == []
+    assert examine(three(), (msgspec.structs.replace(moving, partitions=(added,)),)) == []
 
 
 def test_topics_that_one_lost_disk_would_lose_are_named() -> None:
-    assert "t has only one replica" in said(examine(three(), (topic((1,), replicas=(1,)),), {}), WARNING)
-    assert "min.insync.replicas=1" in said(examine(three(), (topic((1, 2, 3), min_insync_replicas="1"),), {}), ADVICE)
+    assert "t has only one replica" in said(examine(three(), (topic((1,), replicas=(1,)),)), WARNING)
+    assert "min.insync.replicas=1" in said(examine(three(), (topic((1, 2, 3), min_insync_replicas="1"),)), ADVICE)
 
 
 def test_two_replicas_are_no_finding_if_the_cluster_adds_the_third() -> None:
@@ -124,7 +122,7 @@ def test_two_replicas_are_no_finding_if_the_cluster_adds_the_third() -> None:
         two = topic((1, 2), replicas=(1, 2))
         two = msgspec.structs.replace(two, partitions=(msgspec.structs.replace(two.partitions[0], **state),))
         details = msgspec.structs.replace(node(1).details, balance=BalanceDescription(mode))
-        return said(examine(three(NodeDescription(node(1).endpoint, details, None)), (two,), {}), ADVICE)
+        return said(examine(three(NodeDescription(node(1).endpoint, details, None)), (two,)), ADVICE)
 
     assert not findings("repair", gains_replicas=True)
     for found in (findings("off", gains_replicas=True), findings("repair", gains_replicas=True, pinned=True)):
@@ -132,36 +130,32 @@ def test_two_replicas_are_no_finding_if_the_cluster_adds_the_third() -> None:
 
 
 def test_the_quorum_without_leader_and_of_even_size() -> None:
-    assert "no leader" in said(examine(three(leader=None), (), {}), ERROR)
+    assert "no leader" in said(examine(three(leader=None), ()), ERROR)
     four = (*VOTERS, (4, "d", 1))
-    assert "4 voters" in said(examine(three(node(1, voters=four)), (), {}), ADVICE)
+    assert "4 voters" in said(examine(three(node(1, voters=four)), ()), ADVICE)
 
 
 def test_nodes_that_advertise_the_same_kafka_address_are_named() -> None:
-    found = examine(three(node(1, kafka_host="::1"), node(3, kafka_host="::1")), (), {})
+    found = examine(three(node(1, kafka_host="::1"), node(3, kafka_host="::1")), ())
     assert "n1, n3 all send Kafka clients to [::1]:9092." in said(found, ERROR)
-    apart = examine(three(node(1, kafka_host="k2", kafka_port=9093), node(3, kafka_port=None, kafka_host="k2")), (), {})
+    apart = examine(three(node(1, kafka_host="k2", kafka_port=9093), node(3, kafka_port=None, kafka_host="k2")), ())
     assert "all send" not in said(apart, ERROR)
     same_host = three(node(1, host="a", kafka_host=""), node(2, host="a", kafka_host=""))
-    assert "n1, n2 all send Kafka clients to a:9092." in said(examine(same_host, (), {}), ERROR)
+    assert "n1, n2 all send Kafka clients to a:9092." in said(examine(same_host, ()), ERROR)
 
 
 def test_kafka_addresses_that_send_clients_astray() -> None:
-    found = examine(three(node(2, kafka_host="127.0.0.1"), node(3, kafka_port=None)), (), {1: "nothing answers there"})
+    found = examine(three(node(2, kafka_host="127.0.0.1"), node(3, kafka_port=None)))
     assert "n3 has no Kafka port" in said(found, ERROR)
     assert "n2 sends Kafka clients to 127.0.0.1:9092" in said(found, ERROR)
-    assert "n1 sends Kafka clients to k1:9092: nothing answers there." in said(found, ERROR)
 
 
 def test_the_addresses_for_another_network_are_checked_too() -> None:
-    copied = examine(three(*(node(n, kafka_external=("localhost", 9094)) for n in (1, 2, 3))), (), {})
+    copied = examine(three(*(node(n, kafka_external=("localhost", 9094)) for n in (1, 2, 3))), ())
     assert said(copied, ERROR) == "n1, n2, n3 all send Kafka clients to localhost:9094."
     apart = [node(n, kafka_external=("localhost", 9093 + n)) for n in (1, 2, 3)]
-    assert examine(three(*apart), (), {}) == []
-    assert "n3 has no external Kafka port" in said(examine(three(*apart[:2]), (), {}), ERROR)
-    assert "n1 sends Kafka clients to k1:9092 or localhost:9094: gone." in said(
-        examine(three(*apart), (), {1: "gone"}), ERROR
-    )
+    assert examine(three(*apart), ()) == []
+    assert "n3 has no external Kafka port" in said(examine(three(*apart[:2]), ()), ERROR)
 
 
 async def test_one_address_that_works_is_enough() -> None:
@@ -195,11 +189,6 @@ async def _cluster_id(running: LocalCluster) -> str:
         return (await client.admin.describe_cluster()).cluster_id
 
 
-def test_findings_are_documents_too() -> None:
-    [finding] = examine(three(leader=None), (), {})
-    assert msgspec.json.decode(msgspec.json.encode(finding._asdict()))["severity"] == ERROR
-
-
 def test_a_transaction_that_does_not_end_is_named() -> None:
     def listed(name: str, state: str, started_ms: int | None) -> ListedTransaction:
         return ListedTransaction(name, state, 1, 0, 60_000, started_ms, 0, ())  # type: ignore[arg-type]
@@ -209,8 +198,10 @@ def test_a_transaction_that_does_not_end_is_named() -> None:
         listed("young", "Ongoing", 50_000),
         listed("done", "CompleteCommit", 0),
     ]
-    assert "slow should have ended 40 s ago" in said(list(overdue_transactions(known, 100_000)), ERROR)
-    assert len(list(overdue_transactions(known, 100_000))) == 1
+    assert "slow should have ended 40 s ago" in said(
+        list(transaction_problems(Transactions(known, (), 100_000))), ERROR
+    )
+    assert len(list(transaction_problems(Transactions(known, (), 100_000)))) == 1
 
 
 def test_certificates_that_end_soon_are_named() -> None:
@@ -221,7 +212,7 @@ def test_certificates_that_end_soon_are_named() -> None:
         assert known.details is not None
         with_tls = NodeDescription(known.endpoint, msgspec.structs.replace(known.details, tls=tls), None)
         cluster = three(with_tls)
-        return [(found.severity == ERROR, found.what) for found in certificate_problems(cluster, 100 * day_ms)]
+        return [(found.severity == ERROR, found.text) for found in examine(cluster, now_ms=100 * day_ms)]
 
     assert told(None) == told(TlsDescription(None)) == told(TlsDescription(121 * day_ms)) == []
     assert told(TlsDescription(121 * day_ms - 1)) == [(False, "The certificate of n1 expires in 20 days.")]
@@ -234,11 +225,43 @@ def test_certificates_that_end_soon_are_named() -> None:
     assert "other users of its machine can read a.key" in what
 
 
-async def test_topics_inherit_the_min_insync_replicas_of_the_cluster() -> None:
-    topics = (topic((1, 2)), topic((1, 2), min_insync_replicas="2"))
-    async with cluster() as running, connect(running) as client:
-        assert await with_cluster_min_insync(client, topics) == topics
-        await client.admin.alter_broker_config(None, {"min.insync.replicas": 3})
-        inheriting, own = await with_cluster_min_insync(client, topics)
-    assert "fewer in-sync replicas" in said(examine(three(), (inheriting,), {}), ERROR)
-    assert not said(examine(three(), (own,), {}), ERROR)
+def test_topics_inherit_the_min_insync_replicas_of_the_cluster() -> None:
+    inheriting, own, defaults = topic((1, 2)), topic((1, 2), min_insync_replicas="2"), {"min.insync.replicas": "3"}
+    assert "fewer in-sync replicas" in said(examine(three(), (inheriting,), defaults=defaults), ERROR)
+    assert not said(examine(three(), (own,), defaults=defaults), ERROR)
+
+
+def test_a_dead_node_is_one_problem() -> None:
+    dead = three(node(3, runs=False, fenced=True))
+    (found,) = examine(dead, (topic(*[(1, 2)] * 144),))
+    assert (found.code, found.subject) == ("OTTLA-NODE-SILENT", "node:3")
+    assert found.facts["effects"] == ("OTTLA-VOTERS", "OTTLA-BEHIND")
+    assert "and 139 more have replicas that are not in sync" in found.text
+
+
+def test_an_offline_partition_comes_before_its_dead_node() -> None:
+    alone = msgspec.structs.replace(topic((), replicas=(3,), leader=None), name="zebra")
+    found = examine(three(node(3, runs=False, fenced=True)), (topic(*[(1, 2)] * 144), alone))
+    assert [(each.code, each.subject) for each in found][:2] == [
+        ("OTTLA-NO-LEADER", "topic:zebra"),
+        ("OTTLA-NODE-SILENT", "node:3"),
+    ]
+
+
+@pytest.mark.parametrize("leader", [None, 1], ids=["the leader has resigned", "it has not noticed yet"])
+def test_without_a_majority_the_offline_partitions_are_unknown(leader: int | None) -> None:
+    found = diagnosis_of(three(node(2, runs=False), node(3, runs=False), leader=leader), (topic((1, 2, 3)),))
+    assert (found.leaderless, found.under_replicated, found.is_serving) == (None, None, False)
+    if leader is None:
+        (problem,) = found.problems
+        assert (problem.code, problem.facts["idle"]) == ("OTTLA-NO-QUORUM-LEADER", (2, 3))
+
+
+def test_a_problem_that_a_user_may_not_see_is_counted() -> None:
+    failing = [FailingConnector("pay", f"c{number}", "the password hunter2 is wrong") for number in range(25)]
+    seen = observation(three(), connectors=failing)
+    (hidden,) = presented(seen, diagnose(seen), lambda operation, *_: operation == "describe").problems
+    assert (hidden.severity, hidden.code, hidden.facts) == (WARNING, "OTTLA-CONNECTOR-FAILING", {"count": 25})
+    assert "hunter2" not in str(hidden)
+    *shown, rest = presented(seen, diagnose(seen), lambda *_: True).problems
+    assert (len(shown), rest.facts, shown[0].facts) == (20, {"count": 5}, {"workers": "pay"})

@@ -1,20 +1,22 @@
 """What `ottla doctor` and `ottla topic show` say about mirrors and their topics."""
 
-import asyncio
 import json
 from pathlib import Path
 
 import pytest
 
-from ottla.cli.cluster import doctor
+from ottla.broker.diagnosis.findings import ADVICE, ERROR, WARNING, Finding
+from ottla.broker.diagnosis.mirrors import mirror_problems
+from ottla.broker.diagnosis.readers import reader_problems
 from ottla.cli.cluster.dev_nodes import write_secret
-from ottla.cli.cluster.doctor import ADVICE, ERROR, WARNING, connectors, examine, expiring_tables, mirrors, readers
 from ottla.cli.main import run
 from ottla.client import sync
 from ottla.client.reports.mirrors import report_of
 from ottla.client.testing import cluster
+from ottla.connect.capture import table_audit
 from ottla.protocol.mirror_state import MirrorState, Notice, Promotion
 from ottla.protocol.progress import Progress
+from tests.helpers.diagnosis import examine
 from tests.mirror.states import HOUR_MS, running, store
 
 from .descriptions import three, topic
@@ -23,8 +25,8 @@ LATE = Notice("a has later records.", "Move its producers.", topics=("a",))
 FINISHED = {"ended_ms": 1, "seen_ms": 1, "whole_ms": 1, "promoted": frozenset({"a"})}
 
 
-def found(state: MirrorState, now_ms: int = 0) -> list[doctor.DoctorFinding]:
-    return [*mirrors._mirror_problems(report_of(state, now_ms or running().seen_ms))]
+def found(state: MirrorState, now_ms: int = 0) -> list[Finding]:
+    return [*mirror_problems({state.name: report_of(state, now_ms or running().seen_ms)})]
 
 
 @pytest.mark.parametrize("changes", [{}, FINISHED, FINISHED | {"problem": "the source does not respond"}])
@@ -47,7 +49,7 @@ def test_a_healthy_or_finished_mirror_has_no_finding(changes: dict) -> None:
 )
 def test_each_problem_has_its_severity_and_a_remedy(changes: dict, severity: str, what: str, then: str) -> None:
     (finding,) = found(running(**changes))
-    assert (finding.severity, what in finding.what, then in finding.then) == (severity, True, True), finding
+    assert (finding.severity, what in finding.text, then in finding.remedy) == (severity, True, True), finding
 
 
 def test_a_lag_of_a_minute_is_tolerated() -> None:
@@ -55,15 +57,11 @@ def test_a_lag_of_a_minute_is_tolerated() -> None:
     assert [len(found(state, HOUR_MS + later_ms)) for later_ms in (0, 1)] == [0, 1]
 
 
-def test_a_cluster_without_mirrors_gets_no_request() -> None:
-    assert asyncio.run(mirrors.examine_mirrors(None, (topic((1, 2, 3)),))) == []
-
-
 def test_no_remedy_sets_a_config_that_the_mirror_would_set_back() -> None:
-    (finding,) = examine(three(), (topic((1, 2, 3), min_insync_replicas="1", mirror_writer="main"),), {})
+    (finding,) = examine(three(), (topic((1, 2, 3), min_insync_replicas="1", mirror_writer="main"),))
     progress = Progress("workers", "jobs", None, "queue", "behind", 1, lag=5, risk="time", expires_ms=HOUR_MS)
-    ((_, _, then),) = readers.reader_problems(progress, 0, is_mirrored=True)
-    assert all("in the source" in each and "topic set" not in each for each in (finding.then, then))
+    (risk,) = reader_problems([progress], 0, lambda _: True)
+    assert all("in the source" in each and "topic set" not in each for each in (finding.remedy, risk.remedy))
 
 
 @pytest.mark.slow
@@ -79,7 +77,7 @@ def test_the_commands_in_a_cluster_with_mirrors(
             return capsys.readouterr().out
 
         def findings() -> list[tuple[str, str, str]]:
-            return [tuple(each.values()) for each in json.loads(printed("doctor", "-o", "json"))]
+            return [tuple(each.values())[:3] for each in json.loads(printed("doctor", "-o", "json"))]
 
         for name in ("jobs", "_mirror.mine"):
             client.admin.create_topic(name, 1)
@@ -97,8 +95,7 @@ def test_the_commands_in_a_cluster_with_mirrors(
         client.admin.alter_topic_config("jobs", {"mirror.writer": "main"})
         for name in ("connect-work", "connect-configs", "connect-status"):
             client.admin.create_topic(name, 1, config={"mirror.writer": "main"})
-        monkeypatch.setattr(connectors, "_of_workers", None)
-        monkeypatch.setattr(expiring_tables, "TableRegistry", None)
+        monkeypatch.setattr(table_audit, "TableRegistry", None)
         assert findings() == []
         assert "by the mirror main, and is read-only" in printed("topic", "show", "jobs")
         assert "has the state of the mirror main" in printed("topic", "show", "_mirror.main")
@@ -107,6 +104,7 @@ def test_the_commands_in_a_cluster_with_mirrors(
         store(servers, running("other", notices=(Notice("A \x1b[2J group.", "Rename \x1b it.", blocks=True),)))
         assert findings() == [(ERROR, "Mirror other: A \\x1b[2J group.", "Rename \\x1b it.")]
 
+        store(servers, running(seen_ms=1, whole_ms=1))  # the mirror main stops
         client.admin.add_user("admin", "a long password", is_super=True)
         client.admin.add_user("watcher", "a long password")
         client.admin.grant("watcher", "describe", "topic:*")
@@ -115,7 +113,6 @@ def test_the_commands_in_a_cluster_with_mirrors(
         (tmp_path / "token").write_text(client.admin.add_token("watcher", expires_s=3600))
         monkeypatch.setenv("OTTLA_TOKEN_FILE", str(tmp_path / "token"))
         client.admin.set_security_mode("on")
-        other, main = (each for each in findings() if "irror" in each[1])
-        assert (other[0], main[0]) == (ERROR, WARNING)
-        assert main[1].startswith("The mirror main was not examined")
-        assert main[2].endswith("ottla acl grant watcher consume _mirror.main")
+        other, main = findings()
+        assert (other[0], main[0]) == (ERROR, ERROR)
+        assert ("Mirror other" in other[1], "may not see" in main[1], "main" in main[1]) == (True, True, False)

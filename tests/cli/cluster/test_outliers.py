@@ -1,15 +1,14 @@
-"""Every diagnostic names a half-working node with its evidence, and gives no harmful advice."""
+"""The diagnosis names a half-working node with its evidence, and gives no harmful advice."""
 
 from dataclasses import replace
 
 import msgspec
 import pytest
 
-from ottla.broker.http.rest.cluster import _node_problems
-from ottla.cli.cluster import health
-from ottla.cli.cluster.doctor import ERROR, WARNING, examine
-from ottla.cli.cluster.status import describe_all
+from ottla.broker.diagnosis.advice import outlier_remedy
+from ottla.broker.diagnosis.findings import ERROR, WARNING
 from ottla.protocol.health import Outlier
+from tests.helpers.diagnosis import examine
 
 from .descriptions import three, topic
 
@@ -24,16 +23,21 @@ def naming(outlier: Outlier, by=(1, 2, 3)):
 
 
 @pytest.mark.parametrize(("is_degraded", "by"), [(True, (1, 2, 3)), (False, (1, 2, 3)), (False, (3,))])
-def test_all_interfaces_name_the_node(is_degraded, by):
+def test_the_node_is_one_problem(is_degraded, by):
     outlier = Outlier(3, "unreachable", "n1 cannot reach it", is_degraded=is_degraded)
-    cluster, text = naming(outlier, by), f"{outlier.describe()} {outlier.remedy}"
-    first, voters, starved = examine(cluster, (topic((1,)),), {})
-    assert first == (WARNING if is_degraded else ERROR, outlier.describe(), outlier.remedy)
-    assert voters.what == "None of the quorum's 3 voters may fail."
-    assert starved.then.endswith("there. Repair n3: see the finding about it.")
-    assert describe_all(cluster, ())["problems"] == [text]
-    assert [f"{each.text} {each.hint}" for each in _node_problems(cluster)] == [text]
+    (found,) = examine(naming(outlier, by), (topic((1, 2)),))
+    assert (found.severity, found.subject) == (WARNING if is_degraded else ERROR, "node:3")
+    assert (found.text.startswith(outlier.describe()), found.remedy) == (True, outlier_remedy(outlier))
+    assert found.facts["effects"] == ("OTTLA-VOTERS", "OTTLA-BEHIND")
 
-    accounts = {each.endpoint.host: msgspec.to_builtins(msgspec.structs.asdict(each.details)) for each in cluster.nodes}
-    found = health.observe([("a", 1)], lambda host, _: accounts[host], lambda *_: True, lambda *_: None)
-    assert (found["healthy"], found["problems"]) == (False, [text])
+
+def test_writes_that_fail_name_the_node_to_repair():
+    _, starved = examine(naming(Outlier(3, "unreachable", "n1 cannot reach it")), (topic((1,)),))
+    assert starved.remedy.endswith("there. Repair n3, or lower min.insync.replicas.")
+
+
+def test_a_node_that_reaches_nobody_does_not_blame_the_others():
+    cluster = naming(Outlier(1, "cpu", "it gets little CPU"))
+    silent = replace(cluster.nodes[2], details=None, problem="it did not answer in time")
+    (found,) = examine(replace(cluster, nodes=(*cluster.nodes[:2], silent)))
+    assert (found.code, found.subject) == ("OTTLA-NODE-OUTLIER", "node:1")

@@ -4,9 +4,11 @@ import asyncio
 
 import pytest
 
-from ottla.cli.cluster.doctor.queues import _problems, queue_problems
+from ottla.broker.diagnosis.queues import QueueGroup, queue_problems
+from ottla.cli.cluster import doctor
 from ottla.cli.main import run
 from ottla.client import connect
+from ottla.client.admin import Admin
 from ottla.client.administration.queues import QueueDescription, QueuePartition
 
 pytestmark = pytest.mark.slow
@@ -16,7 +18,7 @@ HOUR_MS = 3_600_000
 
 def found(age_h=0, **jobs):
     queue = QueueDescription("jobs", "workers", (QueuePartition(0, oldest_ms=1000 * HOUR_MS, **jobs),))
-    return [what for _, what, _ in _problems(queue, (1000 + age_h) * HOUR_MS)]
+    return [each.text for each in queue_problems([QueueGroup("workers", {}, [queue], (1000 + age_h) * HOUR_MS)])]
 
 
 def test_a_queue_that_is_worked_off_is_fine():
@@ -36,18 +38,18 @@ def test_what_needs_somebody_is_named():
 
 @pytest.mark.parametrize(("counts", "expected"), [([1, 1, 0], 0), ([1] * 4, 1)])
 async def test_a_dead_letter_that_is_being_written_is_no_problem(ottla_cluster, monkeypatch, counts, expected):
-    async def describe_queue(topic, group):
+    async def describe_queue(admin, topic, group):
         return QueueDescription(topic, group, (QueuePartition(0, dying=next(dying)),))
 
     dying = iter(counts)
-    monkeypatch.setattr("ottla.cli.cluster.doctor.queues.DYING_PAUSES_S", (0,) * 3)
+    monkeypatch.setattr("ottla.broker.http.program_states.DYING_PAUSES_S", (0,) * 3)
     async with connect(ottla_cluster.servers) as client:
         async with client.producer() as producer:
             await producer.send("jobs", b"one")
         async with client.queue("jobs", group="workers") as queue:
             await (await queue.take()).ack()
-        monkeypatch.setattr(client.admin, "describe_queue", describe_queue)
-        assert len(await queue_problems(client)) == expected
+        monkeypatch.setattr(Admin, "describe_queue", describe_queue)
+        assert sum(each.code == "OTTLA-QUEUE-STALLED" for each in await doctor.examine(client)) == expected
     assert next(dying, None) is None
 
 
@@ -60,7 +62,7 @@ async def test_the_advice_for_an_abandoned_queue_leaves_the_other_queues_of_its_
             for job in [await queue.take(), await queue.take()]:
                 await job.ack()
         await producer.send("abandoned", b"job", timestamp_ms=client.cluster.time.now_ms() - 2 * HOUR_MS)
-        [(_, _, then)] = [each for each in await queue_problems(client) if "for both" in each[1]]
+        [then] = [each.remedy for each in await doctor.examine(client) if "for both" in each.text]
         command = [*then.partition(": ottla ")[2].split(), "-y", "--servers", *ottla_cluster]
         assert await asyncio.to_thread(run, command) == 0
         waiting = [(await client.admin.describe_queue(topic, "both")).waiting for topic in ("kept", "abandoned")]

@@ -8,9 +8,10 @@ import pytest
 from msgspec.structs import replace
 
 import ottla.client.sync as ottla
+from ottla.broker.diagnosis.remote_store import remote_problems
 from ottla.cli.main import run
 from ottla.client.testing import cluster
-from ottla.protocol.remote_storage import RemoteStoreDescription, remote_problems
+from ottla.protocol.remote_storage import RemoteStoreDescription
 from tests.helpers.polling import wait_until
 
 pytestmark = pytest.mark.slow
@@ -45,7 +46,7 @@ NOT_BEGUN = replace(HEALTHY, is_in_use=False)
     ],
 )
 def test_problems(nodes: dict, expected: list[tuple[str, bool]]) -> None:
-    assert [(each.text, each.is_urgent) for each in remote_problems(nodes)] == expected
+    assert [(each.text, each.severity == "error") for each in remote_problems(nodes)] == expected
 
 
 def test_uploads_and_an_outage_are_shown(tmp_path: Path, capsys: pytest.CaptureFixture[str]) -> None:

@@ -78,5 +78,8 @@ def test_health_names_both_clusters(divided: LocalCluster, capfd: pytest.Capture
 def test_health_asks_for_the_mounts_of_members_that_are_in_no_cluster(capsys: pytest.CaptureFixture[str]) -> None:
     voters = [(1, "a", 1), (2, "b", 1)]
     accounts = {"a": {"state": "forming"}, "b": {"state": "recovering", "node_id": 2, "voters": voters}}
-    health._show(health.observe([("b", 1)], lambda host, _: accounts[host], lambda *_: False), Output.table)
+    health._show(
+        health.observe([("b", 1)], lambda host, _: accounts[host], lambda *_: False, diagnose=lambda *_: None),
+        Output.table,
+    )
     assert "In no cluster yet: a:1. Unless these nodes are new, check that" in capsys.readouterr().err

@@ -50,6 +50,7 @@ def look(at_s: float, *, ends: int | None, lag: int | None, figures: NodeCounter
     node = dict.fromkeys(("address", "state", "quorum", "leads", "holds", "log_bytes", "problem"))
     status = {
         "cluster_id": "c",
+        "name": "c",
         "quorum_leader": 1,
         "quorum_term": 2,
         "problems": [],

@@ -15,13 +15,14 @@ from msgspec.structs import replace
 
 from ottla.broker.settings import Settings
 from ottla.cli.cluster import unreachable
-from ottla.cli.cluster.doctor import examine, show_doctor
+from ottla.cli.cluster.doctor import show_doctor
 from ottla.cli.cluster.status import show_status
 from ottla.cli.output import Output
 from ottla.client import connect, sync
 from ottla.client.admin import ClusterDescription, NodeDescription
 from ottla.client.errors import OttlaError
 from ottla.client.testing import cluster
+from tests.helpers.diagnosis import examine
 from tests.helpers.ports import free_ports
 
 pytestmark = pytest.mark.slow
@@ -119,5 +120,8 @@ async def test_doctor_behind_one_external_host(external: tuple[str, int] | None,
         [node] = (await client.admin.describe_cluster()).nodes
     first = replace(node.endpoint, host="host", http_internal=("n1", 7080), http_external=("host", 1))
     second = replace(first, broker_id=2, http_internal=("n2", 7080), http_external=external)
-    nodes = tuple(NodeDescription(endpoint, node.details, None) for endpoint in (first, second))
-    assert finding in str(examine(ClusterDescription("c", 1, 1, 1, 1, nodes), (), {}))
+    nodes = tuple(
+        NodeDescription(endpoint, replace(node.details, node_id=endpoint.broker_id), None)
+        for endpoint in (first, second)
+    )
+    assert finding in str(examine(ClusterDescription("c", 1, 1, 1, 1, nodes), ()))

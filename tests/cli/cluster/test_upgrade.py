@@ -6,8 +6,8 @@ from typing import Any
 import pytest
 from msgspec.structs import replace
 
+from ottla.broker.diagnosis.findings import WARNING
 from ottla.cli.cluster import upgrade_check
-from ottla.cli.cluster.doctor import WARNING, examine
 from ottla.cli.cluster.upgrade import describe_upgrade
 from ottla.cli.cluster.upgrade_check import check
 from ottla.cli.main import run
@@ -17,6 +17,7 @@ from ottla.client.errors import OttlaError
 from ottla.client.testing import LocalCluster, cluster as running_cluster
 from ottla.protocol.admin import ConfigEntry
 from ottla.raft.peers.feature_levels import FULL_STOP, KNOWN
+from tests.helpers.diagnosis import examine
 
 from .mixed_releases import DAY_S, NEW, OLD, cluster
 
@@ -41,9 +42,9 @@ def test_an_upgrade_is_complete_or_has_not_begun() -> None:
 
 
 def test_the_doctor_warns_of_a_mixed_cluster() -> None:
-    [finding] = [found for found in examine(cluster(NEW, NEW, OLD), (), {}) if found.severity == WARNING]
-    assert finding.what == "n3 runs an older release than the other nodes."
-    assert not examine(cluster(OLD, OLD, OLD), (), {})
+    [finding] = [found for found in examine(cluster(NEW, NEW, OLD), ()) if found.severity == WARNING]
+    assert finding.text == "n3 runs an older release than the other nodes."
+    assert not examine(cluster(OLD, OLD, OLD), ())
 
 
 @pytest.mark.parametrize(
@@ -80,7 +81,7 @@ def test_the_check_finds_what_would_stop_clients() -> None:
 
 def test_replaced_files_fail_the_check_and_the_doctor() -> None:
     assert failed(OLD, OLD, OLD, installation_replaced=True).keys() == {"files"}
-    [finding] = examine(cluster(OLD, OLD, OLD, installation_replaced=True), (), {})
+    [finding] = examine(cluster(OLD, OLD, OLD, installation_replaced=True), ())
     assert finding.severity == "error"
 
 

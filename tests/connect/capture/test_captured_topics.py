@@ -9,13 +9,13 @@ from contextlib import closing, suppress
 import pytest
 from msgspec.structs import replace
 
-from ottla.cli.cluster.doctor.expiring_tables import expiring_tables
 from ottla.client import ConfigError, NotAuthorized, RecordTooLarge, connect, sync
 from ottla.client.capture.captured_tables import TABLES_TOPIC, CapturedTable
 from ottla.client.capture.table_headers import TableHeader
 from ottla.client.testing import cluster
 from ottla.common.tasks import cancel_and_wait
 from ottla.connect.capture.retention import UNLIMITED, keeping_config, retention_problem
+from ottla.connect.capture.table_audit import table_problems
 from ottla.connect.configuration import check_connector, read_tables
 from ottla.connect.preview import preview
 from ottla.connect.run import make_task
@@ -149,9 +149,9 @@ async def test_a_topic_that_expires_is_reported_and_not_altered(client, name, tm
     command = f"ottla topic set {name} cleanup.policy=compact min.compaction.lag.ms={9 * DAY_MS}"
     assert command in caplog.text
     assert await config_of(client, name) == LARGE
-    assert command in str(await expiring_tables(client, await client.admin.list_topics()))
+    assert command in str([each async for each in table_problems(client, samples=True)])
     await client.admin.delete_topic(TABLES_TOPIC)  # as with a source of 0.2.0
-    assert command in str(await expiring_tables(client, await client.admin.list_topics()))
+    assert command in str([each async for each in table_problems(client, samples=True)])
     await client.admin.delete_records(name, {0: 1})
     assert len(await latest(client, name)) == 1
     assert f"The first records of {name} were deleted" in caplog.text

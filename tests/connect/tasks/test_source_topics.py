@@ -8,8 +8,8 @@ from glob import glob
 import psycopg
 import pytest
 
-from ottla.cli.cluster.doctor.expiring_tables import expiring_tables
 from ottla.connect import Record, Source
+from ottla.connect.capture.table_audit import table_problems
 from ottla.connect.configuration import check_connector
 from ottla.connect.tasks.encoding import unit_key
 from ottla.connect.tasks.source import task as source_task
@@ -182,7 +182,7 @@ async def test_added_partitions_begin_a_generation(client, name, url, database, 
     if how in ("stopped", "upgraded"):
         await drain(client, source)
         await grow(client, topic, 3)
-        assert f"{topic} has gained" in str(await expiring_tables(client, await client.admin.list_topics()))
+        assert f"{topic} has gained" in str([each async for each in table_problems(client, samples=True)])
     if how == "upgraded":
         await change_positions(client, name, {unit_key(name, {"ottla": "output", "of": name}): None})
     async with running(client, source) as (task, until):
@@ -195,7 +195,7 @@ async def test_added_partitions_begin_a_generation(client, name, url, database, 
     sink = {"use": "sqlite-sink", "topics": topic, "file": str(tmp_path / "db"), "table": "t", "create": True}
     await drain(client, check_connector(f"{name}-sink", sink))
     assert lite(tmp_path / "db", "SELECT id FROM t ORDER BY 1") == [(1,), (2,)]
-    assert f"{topic} has gained" not in str(await expiring_tables(client, await client.admin.list_topics()))
+    assert f"{topic} has gained" not in str([each async for each in table_problems(client, samples=True)])
 
 
 async def test_a_lost_slot_is_resolved_by_a_new_copy(client, name, url, database):

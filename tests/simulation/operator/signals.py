@@ -12,8 +12,8 @@ from typing import TypeVar
 
 import aiohttp
 
+from ottla.broker.diagnosis.membership import responses_of
 from ottla.broker.server.second_cluster import CODE as SECOND_CLUSTER
-from ottla.cli.cluster.upgrade import responses_of
 from ottla.client.client import Client, connect
 from ottla.client.errors import OttlaError
 

@@ -4,14 +4,17 @@ from collections.abc import Coroutine
 from types import SimpleNamespace
 from typing import Any
 
+import msgspec
 import pytest
 
-from ottla.broker.http.rest.cluster import PROBLEMS_MAX, _partition_problems
+from ottla.broker.diagnosis.rules import diagnose
 from ottla.broker.http.rest.cluster_metrics import ClusterSample, SamplePair, build_sample
 from ottla.broker.http.rest.context import ListQuery, PartQuery, part_of
 from ottla.broker.http.rest.topics import list_topics
 from ottla.protocol.nodes import KafkaMetricsResponse
+from tests.cli.cluster.descriptions import three, topic
 from tests.helpers.calls import counted_calls, counted_lines
+from tests.helpers.diagnosis import observation
 
 pytestmark = pytest.mark.slow
 
@@ -66,11 +69,12 @@ async def test_only_the_rows_of_the_page_are_built() -> None:
 
 
 def test_only_the_problems_that_are_shown_are_examined() -> None:
-    image: Any = SimpleNamespace(topics=IMAGE.topics, topic_names={name: name for name in NAMES})
-    index: Any = SimpleNamespace(leaderless={(name, 0): None for name in NAMES}, out_of_sync={})
+    offline = topic((), replicas=(3,), leader=None)
+    seen = observation(three(), (msgspec.structs.replace(offline, name=name) for name in NAMES))
+    seen.topics.few_copies.clear()
     with counted_lines() as lines:
-        findings = list(_partition_problems(image, index))
-    assert len(findings) == PROBLEMS_MAX
+        (finding,) = diagnose(seen)
+    assert finding.facts["count"] == len(NAMES)
     assert lines.total() < len(NAMES)
 
 
