@@ -1,4 +1,4 @@
-"""The scrape configuration and alerts for Prometheus (docs/guides/alerts.md), and a Grafana dashboard."""
+"""The scrape configuration for Prometheus (docs/guides/alerts.md), and a Grafana dashboard."""
 
 import json
 from collections.abc import Iterator, Sequence
@@ -8,6 +8,7 @@ from typing import Any, NamedTuple
 from ottla.client.errors import OttlaError
 from ottla.common.messages import eprint
 
+from .alerts import rules_file
 from .nodes import HTTP_PORT
 
 CONFIG_FILE, RULES_FILE = "prometheus.yml", "ottla-alerts.yml"
@@ -30,146 +31,6 @@ scrape_configs:
   #   static_configs:
   #     - targets: ["worker:8083"]
 """
-RULES = """\
-groups:
-  - name: ottla
-    interval: 15s
-    rules:
-      - alert: OttlaNodeDown
-        expr: up{job="ottla"} == 0
-        for: 5m
-      - alert: OttlaNodeSilent
-        expr: max by (id) (ottla_node_silent) > 0
-        for: 5m
-      - alert: OttlaNoSpareVoter
-        expr: max(ottla_quorum_spare) < 1 and max(ottla_quorum_voters) > 2
-        for: 10m
-      - alert: OttlaNoQuorumLeader
-        expr: sum(ottla_raft_is_leader) < 1
-        for: 30s
-      - alert: OttlaElections
-        expr: max(changes(ottla_raft_term[10m])) >= 3
-      - alert: OttlaSlowQuorumDisk
-        expr: histogram_quantile(0.99, rate(ottla_fsync_seconds_bucket{log="quorum"}[5m])) > 0.1
-        for: 10m
-      - alert: OttlaNodeStalls
-        expr: histogram_quantile(0.99, rate(ottla_loop_lag_seconds_bucket[5m])) > 0.2
-        for: 10m
-      - alert: OttlaPartitionWithoutLeader
-        expr: max(ottla_partitions_leaderless) > 0
-        for: 30s
-      - alert: OttlaUnderReplicated
-        expr: sum(ottla_partitions_under_replicated) > 0
-        for: 10m
-      - alert: OttlaBalanceBlocked
-        expr: max by (obstacle) (ottla_balance_blocked) > 0
-        for: 15m
-      - alert: OttlaBalancePaused
-        expr: min by (reason) (ottla_balance_paused{reason!="upgrade"}) > 0
-        for: 30m
-      - alert: OttlaRemoteStoreUnavailable
-        expr: ottla_remote_available == 0
-        for: 5m
-      - alert: OttlaRemoteStoreFailing
-        expr: ottla_remote_failing > 0
-        for: 5m
-      - alert: OttlaRemoteStoreDiverged
-        expr: ottla_remote_diverged_partitions + ottla_remote_held_deletions > 0
-        for: 5m
-      - alert: OttlaUploadsLate
-        expr: ottla_remote_upload_age_seconds > 600
-        for: 5m
-      - alert: OttlaRemoteDataDamaged
-        expr: increase(ottla_remote_damaged_reads[1h]) > 0
-      - alert: OttlaRemoteBackupOld
-        expr: ottla_remote_backup_age_seconds > 3 * 3600
-        for: 5m
-      - alert: OttlaDiskFailed
-        expr: ottla_log_directories_failed > 0
-      - alert: OttlaLogDamaged
-        expr: ottla_log_damaged > 0
-      - alert: OttlaReplicasDiffer
-        expr: ottla_log_differing > 0
-      - alert: OttlaCommittedRecordsDropped
-        expr: ottla_log_committed_dropped > 0
-      - alert: OttlaClockUntrusted
-        expr: ottla_clock_untrusted > 0
-        for: 1m
-      - alert: OttlaNodeOutlier
-        expr: max by (id, cause) (ottla_node_outlier) > 0
-        for: 1m
-      - alert: OttlaDiskStalled
-        expr: ottla_disk_unfinished_seconds > 10
-        for: 1m
-      - alert: OttlaDiskFilling
-        expr: ottla_disk_days_left < 21
-        for: 10m
-        annotations:
-          summary: >-
-            A disk is full in {{ $value | printf "%.0f" }} days. The fastest growing topics are {{ $labels.topics }}.
-            Add disks, start the nodes with --remote URL, or delete old records: ottla topic set TOPIC retention.ms=30d
-            (for a queue, that would delete unfinished jobs).
-      - alert: OttlaDiskLow
-        expr: ottla_disk_free_ratio < 0.15
-        for: 10m
-      - alert: OttlaDiskFull
-        expr: ottla_disk_room_bytes < 5e9 or predict_linear(ottla_disk_room_bytes[6h], 86400) < 0
-        for: 10m
-      - alert: OttlaOpenFiles
-        expr: process_open_fds{job="ottla"} / process_max_fds{job="ottla"} > 0.8
-        for: 5m
-      - alert: OttlaFilesRefused
-        expr: increase(ottla_file_refusals_total[10m]) > 0
-      - alert: OttlaMemoryLimit
-        expr: ottla_inflight_waiting > 0
-        for: 10m
-      - alert: OttlaSlowWrites
-        expr: histogram_quantile(0.99, sum by (le) (rate(ottla_request_seconds_bucket{api="produce"}[5m]))) > 1
-        for: 10m
-      - alert: OttlaTransactionStuck
-        expr: ottla_transactions_oldest_seconds > 960
-      - alert: OttlaLagGrows
-        expr: >-
-          max by (consumergroup, topic)
-          (kafka_consumergroup_lag_sum > 10000 and deriv(kafka_consumergroup_lag_sum[30m]) > 0)
-        for: 30m
-      - alert: OttlaGroupBehind
-        expr: max by (consumergroup, topic) (ottla_group_lag_seconds) > 3600
-        for: 15m
-      - alert: OttlaGroupStuck
-        expr: max by (consumergroup, topic) (ottla_group_stuck_seconds) > 900
-      - alert: OttlaUnreadRecordsAtRisk
-        expr: max by (consumergroup, topic) (ottla_group_retention_risk) > 0
-        for: 1m
-      - alert: OttlaUnreadRecordsDeleted
-        expr: max by (consumergroup, topic) (max_over_time(ottla_group_expired_records[1h])) > 0
-      - alert: OttlaLagUnknown
-        expr: max by (consumergroup, topic) (ottla_group_unknown_partitions) > 0
-        for: 10m
-      - alert: OttlaCertificateExpires
-        expr: ottla_tls_expires_seconds < 21 * 86400
-        for: 10m
-      - alert: OttlaTokenExpires
-        expr: min by (user, token) (ottla_token_expires_seconds) < 7 * 86400
-        for: 1d
-      - alert: OttlaMixedReleases
-        expr: count(count by (version) (ottla_build_info)) > 1
-        for: 7d
-      - alert: OttlaUpgradeUnfinished
-        expr: max(ottla_release_level) > max(ottla_cluster_level)
-        for: 7d
-      - alert: OttlaBackupOld
-        expr: min(ottla_backup_age_seconds) > 93600
-      - alert: OttlaMirrorLags
-        expr: max by (mirror) (ottla_mirror_lag_seconds) > 60
-        for: 5m
-      - alert: OttlaJobsGivenUp
-        expr: increase(ottla_queue_dead_total[10m]) > 0
-      - alert: OttlaConnectorFailing
-        expr: ottla_connect_failing > 0
-        for: 5m
-"""
-
 
 LOGIN = """\
     scheme: https
@@ -192,7 +53,7 @@ def files(names: Sequence[str], processes: int = 1, login: ScrapeLogin | None = 
     if login is not None:
         lines = LOGIN.format(ca=json.dumps(login.ca), token=json.dumps(login.token))
         config = config.replace("\n    static_configs:", f"\n{lines}    static_configs:")
-    return {CONFIG_FILE: config, RULES_FILE: RULES}
+    return {CONFIG_FILE: config, RULES_FILE: rules_file()}
 
 
 def print_files(names: Sequence[str], processes: int = 1, login: ScrapeLogin | None = None) -> None:

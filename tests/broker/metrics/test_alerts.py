@@ -8,7 +8,8 @@ from typing import Any
 import yaml
 
 import ottla.client.sync as ottla
-from ottla.cli.generate.monitoring import RULES
+from ottla.broker import diagnosis
+from ottla.cli.generate.alerts import PRESENTED, rules_file
 from ottla.client.testing import cluster
 from ottla.connect.metrics import task_metrics
 
@@ -27,13 +28,15 @@ FUNCTIONS = {
     "or",
     "predict_linear",
     "rate",
+    "topk",
 }
 FROM_PROMETHEUS = {"up", "sum", "le", "id", "version", "user", "token", "obstacle", "reason", "mirror", "cause"}
-FROM_PROMETHEUS |= {"consumergroup", "topic"}
+FROM_PROMETHEUS |= {"consumergroup", "topic", "on", "instance", "group_left", "cluster_id", "cluster_name"}
+FROM_PROMETHEUS |= {"code", "severity", "subject"}
 
 
 def rules() -> list[dict[str, Any]]:
-    (group,) = yaml.safe_load(RULES)["groups"]
+    (group,) = yaml.safe_load(rules_file())["groups"]
     return list(group["rules"])
 
 
@@ -49,7 +52,19 @@ def test_each_alert_has_a_remedy() -> None:
 def test_an_alert_about_a_group_fires_once_although_two_pages_have_its_series() -> None:
     for rule in rules():
         if any(name.startswith(("kafka_consumergroup_", "ottla_group_lag")) for name in metrics_in(rule["expr"])):
-            assert rule["expr"].startswith("max by (consumergroup, topic)"), rule["alert"]
+            assert rule["expr"].startswith("max by (cluster_id, cluster_name, consumergroup, topic)"), rule["alert"]
+
+
+def test_every_aggregation_keeps_the_cluster() -> None:
+    for rule in rules():
+        for labels in re.findall(r"\b(?:sum|min|max|count)\b( by \([^)]*\))?", rule["expr"]):
+            assert "cluster_id" in labels, rule["alert"]
+
+
+def test_the_alerts_present_codes_that_the_diagnosis_has() -> None:
+    source = "".join(path.read_text() for path in Path(diagnosis.__file__).parent.glob("*.py"))
+    for each in PRESENTED:
+        assert all(f'"{name}"' in source for name in filter(None, f"{each.code}|{each.reason}".split("|"))), each
 
 
 def test_nodes_and_workers_have_the_metrics_of_all_rules(tmp_path: Path) -> None:

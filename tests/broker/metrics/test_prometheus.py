@@ -11,7 +11,7 @@ from typing import Any
 
 import pytest
 
-from ottla.cli.generate.monitoring import RULES
+from ottla.cli.generate.alerts import rules_file
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
 from tests.helpers.polling import wait_until
@@ -112,6 +112,6 @@ def test_the_lag_is_that_of_the_group(prometheus: str) -> None:
 
 
 def test_alerts_are_valid(tmp_path: Path) -> None:
-    (tmp_path / "rules.yml").write_text(RULES)
+    (tmp_path / "rules.yml").write_text(rules_file())
     done = subprocess.run(["promtool", "check", "rules", "rules.yml"], cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr

@@ -10,7 +10,8 @@ import pytest
 import yaml
 
 from ottla.broker.metrics.kafka_names import FAMILIES
-from ottla.cli.generate.monitoring import RULES, dashboard, files
+from ottla.cli.generate.alerts import rules_file
+from ottla.cli.generate.monitoring import dashboard, files
 from ottla.cli.main import run
 
 pytestmark = pytest.mark.slow
@@ -43,7 +44,7 @@ def test_prometheus_accepts_the_files(tmp_path: Path, capfd: pytest.CaptureFixtu
     command = ["promtool", "check", "config", "prometheus.yml"]
     done = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True)
     assert done.returncode == 0, done.stderr
-    assert f"{RULES.count('- alert:')} rules found" in done.stdout
+    assert f"{rules_file().count('- alert:')} rules found" in done.stdout
     assert run(["generate", "prometheus", "--nodes", "a,b", "--to", str(tmp_path)]) != 0
     assert "exists already" in capfd.readouterr().err
 
