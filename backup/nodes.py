@@ -104,7 +104,7 @@ class Nodes:
         connection = await self._client.cluster.connection(node, "fetch")
         message, body = await connection.request(request, timeout_s=TIMEOUT_S + throttle_s)
         if isinstance(message, ErrorResponse):
-            raise error_for(message.error, message.message)
+            raise error_for(message.error, message.message, message.info)
         if not isinstance(message, kind):
             raise RequestFailed(ErrorCode.UNKNOWN_SERVER_ERROR, f"n{node} sent an unexpected response.")
         return message, body
@@ -115,7 +115,7 @@ class Nodes:
         """Return the response of any node. Raises OttlaError."""
         message = (await self._client.cluster.ask_any(request, attempt_s=TIMEOUT_S)).response
         if isinstance(message, ErrorResponse):
-            raise error_for(message.error, message.message)
+            raise error_for(message.error, message.message, message.info)
         assert isinstance(message, kind)
         return message
 

@@ -55,7 +55,7 @@ async def store_origins(client: Client, origins: Mapping[TopicId, TopicOrigin]) 
     for changes in _commands(origins):
         response = (await client.cluster.ask_any(AlterOriginsRequest(changes), attempt_s=TIMEOUT_S)).response
         if isinstance(response, ErrorResponse):
-            raise error_for(response.error, response.message)
+            raise error_for(response.error, response.message, response.info)
         assert isinstance(response, OriginsAltered)
         if response.refused:
             raise OttlaError("a topic was deleted, or has got a mirror, while it was restored.")

@@ -38,5 +38,5 @@ def as_not_found(code: ErrorCode, hint: str) -> Iterator[None]:
         yield
     except OttlaError as error:
         if error.code == code.stable_code:
-            raise NotFound(str(error.args[0]), hint=hint) from error
+            raise NotFound(str(error.args[0]), hint=hint, info=error.info) from error
         raise

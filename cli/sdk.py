@@ -3,7 +3,6 @@
 import asyncio
 import logging
 import os
-import re
 import signal
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterator, Sequence
@@ -23,8 +22,8 @@ from ottla.client.errors import (
 )
 from ottla.common.command_errors import SUPER_USER_HINT
 from ottla.common.messages import eprint
+from ottla.common.reasons import Reason, reason_of
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.security.refusals import CERTIFICATE_HINT
 
 from . import end_at_once
 from .signals import clean_up_on_ctrl_c
@@ -37,19 +36,17 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 
-TLS_HINTS = {
-    "another CA than": "Log in, which gets the cluster's CA: ottla login {server}. Or name the file: --ca FILE",
-    "for other names than": "Use a name that `ottla cert show` lists, or add this one to the node's tls.names.",
-    "may refuse the client certificate": (
+TLS_HINTS: dict[Reason | None, str] = {
+    Reason.UNTRUSTED_CA: "Log in, which gets the cluster's CA: ottla login {server}. Or name the file: --ca FILE",
+    Reason.WRONG_HOST_NAME: "Use a name that `ottla cert show` lists, or add this one to the node's tls.names.",
+    Reason.CERTIFICATE_REFUSED: (
         "If the nodes have your own CA (--tls-ca), the certificate must come from that CA. "
         "Otherwise create another one: ottla cert client USER --secret-file FILE"
     ),
-    "accepts only TLS": "Log in once: ottla login {server}. Or name the file of the cluster's CA: --ca FILE",
-    "answers no TLS": "Leave --ca out, or enable TLS: ottla secure",
+    Reason.TLS_REQUIRED: "Log in once: ottla login {server}. Or name the file of the cluster's CA: --ca FILE",
+    Reason.TLS_UNAVAILABLE: "Leave --ca out, or enable TLS: ottla secure",
 }
-"""Hints for failed connections, keyed by a substring of the error's message."""
-KAFKA_PORT = re.compile(r"this is the Kafka port; use the HTTP port, (\d+)")
-NO_TOPIC = re.compile(r"there is no topic ([a-zA-Z0-9._-]*[a-zA-Z0-9_-])")
+"""Hints for failed connections."""
 
 
 def with_client(
@@ -101,7 +98,7 @@ async def describe_cluster(client: "Client") -> "ClusterDescription":
     cluster = await client.admin.describe_cluster()
     for node in cluster.nodes:
         if node.refused:
-            raise NotAuthorized(ErrorCode.CLUSTER_AUTHORIZATION_FAILED, node.problem or "")
+            raise NotAuthorized(ErrorCode.CLUSTER_AUTHORIZATION_FAILED, node.problem or "", node.info)
     return cluster
 
 
@@ -158,7 +155,7 @@ def advise(error: OttlaError, servers: str, is_removal: bool = False) -> str | N
     """Return a hint that names the command to type next, or None if the SDK's own hint is as good."""
     if isinstance(error, ConnectFailed):
         return _connection_hint(error, servers)
-    if error.hint == CERTIFICATE_HINT:
+    if error.reason is Reason.CERTIFICATE_REQUIRED:
         return None
     if isinstance(error, AuthenticationFailed) and os.environ.get("OTTLA_CERT"):
         return (
@@ -175,32 +172,31 @@ def advise(error: OttlaError, servers: str, is_removal: bool = False) -> str | N
     if isinstance(error, NotAuthorized) and error.operation:
         if error.operation == "cluster-action":  # it gives all records and the keys of all passwords
             return SUPER_USER_HINT
-        hint = grants_hint(error.args[0], [refused_need(error)])
+        hint = grants_hint(error, [refused_need(error)])
         is_all = (error.operation, error.resource) == ("alter", "cluster")
         return f"Ask a super user: that permission lets a user grant itself all others. {hint}" if is_all else hint
     if isinstance(error, RecordTooLarge):
         return "Compress or split the record, or raise the limit: ottla topic set TOPIC max.message.bytes=N"
-    if isinstance(error, TopicNotFound) and (missing := NO_TOPIC.search(str(error.args[0]))):
+    if isinstance(error, TopicNotFound) and error.reason is Reason.NO_SUCH_TOPIC:
         if is_removal:
             return "List all topics: ottla topic ls"
-        return f"Create it: ottla topic create {missing[1]}, or list all topics: ottla topic ls"
+        return f"Create it: ottla topic create {error.facts['topic']}, or list all topics: ottla topic ls"
     return None
 
 
 def _connection_hint(error: ConnectFailed, servers: str) -> str:
-    if any("not ready" in problem for _, problem in error.attempts):
+    if Reason.NOT_READY in map(reason_of, error.infos.values()):
         return (
             "The node runs, but is not ready yet. Its log names the reason. "
             f"See when it is ready: ottla health --servers {servers}"
         )
     if hint := _saved_login_hint(error):
         return hint
-    for address, problem in error.attempts:
-        if found := KAFKA_PORT.search(problem):
-            return f"Use --servers {address.rpartition(':')[0]}:{found[1]}"
-        for part, hint in TLS_HINTS.items():
-            if part in problem:
-                return hint.format(server=address)
+    for address, info in error.infos.items():
+        if (reason := reason_of(info)) is Reason.WRONG_PORT:
+            return f"Use --servers {address.rpartition(':')[0]}:{info.facts['http_port']}"
+        if reason in TLS_HINTS:
+            return TLS_HINTS[reason].format(server=address)
     return unreachable_hint(servers)
 
 
@@ -208,9 +204,9 @@ def _saved_login_hint(error: ConnectFailed) -> str | None:
     """Return a hint if the connection failed on a saved login's TLS settings, which may be for an earlier cluster."""
     from ottla.client.cluster.login import logins_file, read_logins
 
-    for address, problem in () if os.environ.get("OTTLA_CA") else error.attempts:
-        is_plain, path = "answers no TLS" in problem, logins_file()
-        if not is_plain and "another CA than" not in problem:
+    for address, info in () if os.environ.get("OTTLA_CA") else error.infos.items():
+        is_plain, path = reason_of(info) is Reason.TLS_UNAVAILABLE, logins_file()
+        if not is_plain and reason_of(info) is not Reason.UNTRUSTED_CA:
             continue
         if any(login.ca is not None and address in login.servers for login in read_logins(path)):
             cause = "requires TLS" if is_plain else "has another CA"
@@ -254,7 +250,7 @@ async def announcing_stop[T](worker: Awaitable[T]) -> T:
     client_log = logging.getLogger("ottla.client")
 
     def promises_no_retry(record: logging.LogRecord) -> bool:
-        return not str(record.msg).endswith("keeps trying.")
+        return not getattr(record, "keeps_trying", False)
 
     def stop(number: int, frame: FrameType | None) -> None:
         signal.signal(signal.SIGINT, end_at_once)

@@ -5,13 +5,14 @@ import dataclasses
 import logging
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 from msgspec.structs import replace
 
 from ottla.common.figures import UNKNOWN, Figure, sum_of
 from ottla.common.owners import OWNER, recorded_owner
 from ottla.common.randomness import new_id
+from ottla.common.reasons import ErrorInfo
 from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.admin import (
     ConfigEntry,
@@ -136,6 +137,7 @@ class NodeDescription:
     other_cluster: str | None = None
     refused: bool = False
     unreachable: bool = False
+    info: ErrorInfo | None = field(default=None, repr=False)  # of a refusal
 
     @property
     def is_settled(self) -> bool:
@@ -350,7 +352,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
         """
         (topic,) = (await self._metadata((name,), current=current)).topics
         if topic.error or topic.topic_id is None:
-            raise error_for(topic.error, topic.message)
+            raise error_for(topic.error, topic.message, topic.info)
         await self._cluster.refresh((name,))
         topic_id, numbers = topic.topic_id, [state.partition for state in topic.partitions]
         starts, ends = await asyncio.gather(
@@ -662,7 +664,7 @@ class Admin(GroupAdmin, QueueAdmin, SecurityAdmin):
             return NodeDescription(endpoint, response, None)
         if isinstance(response, ErrorResponse):
             refused = response.error is ErrorCode.CLUSTER_AUTHORIZATION_FAILED
-            return NodeDescription(endpoint, None, response.message, refused=refused)
+            return NodeDescription(endpoint, None, response.message, refused=refused, info=response.info)
         return NodeDescription(endpoint, None, "no answer")
 
     async def _metadata(self, topics: tuple[str, ...] | None, *, current: bool = False) -> MetadataResponse:

@@ -1,8 +1,11 @@
 """The exceptions of the SDK, and their mapping from Kafka's error codes."""
 
+from collections.abc import Sequence
+
 from ottla.common.errors import ConfigError, OttlaError
+from ottla.common.reasons import ErrorInfo, Reason, reason_of
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.security.refusals import refused_permission
+from ottla.protocol.error_info import received_info
 
 __all__ = [
     "AuthenticationFailed",
@@ -18,6 +21,7 @@ __all__ = [
     "NotAuthorized",
     "NotEnoughReplicas",
     "OttlaError",
+    "Reason",
     "RecordTooLarge",
     "RequestFailed",
     "TopicExists",
@@ -35,7 +39,13 @@ class TopicNotFound(OttlaError):
 
 def no_partition(topic: str, count: int, number: int) -> TopicNotFound:
     """Build the error for a partition number that a topic with ``count`` partitions does not have."""
-    return TopicNotFound(f"{topic} has partitions 0 to {count - 1}, not {number}.")
+    info = ErrorInfo(Reason.NO_SUCH_PARTITION, {"topic": topic, "partitions": count, "partition": number})
+    return TopicNotFound(f"{topic} has partitions 0 to {count - 1}, not {number}.", info=info)
+
+
+def no_topic(name: str, hint: str = "") -> TopicNotFound:
+    """Build the error for a name that no topic has."""
+    return TopicNotFound(f"there is no topic {name}.", hint=hint, info=ErrorInfo(Reason.NO_SUCH_TOPIC, {"topic": name}))
 
 
 def topic_deleted(topic: str) -> TopicNotFound:
@@ -58,6 +68,7 @@ class RecordTooLarge(OttlaError):
         super().__init__(
             f"a record of {size} bytes is over the limit of {limit}.",
             hint="Send a smaller record, or raise the topic's max.message.bytes.",
+            info=ErrorInfo(Reason.TOO_LARGE, {"size": size, "limit": limit}),
         )
         self.size = size
         self.limit = limit
@@ -156,36 +167,45 @@ class AuthenticationFailed(OttlaError):
 
 
 _IS_IT_THERE = "Check that the cluster runs and has a node at this HOST:PORT."
-_HINTS = {
-    "Kafka port": "Give the HTTP port of a node.",
-    "only TLS": "Give ca: the file with the certificate of the cluster's CA.",
-    "another CA": "Give ca: the file with the certificate of the cluster's CA.",
-    "answers no TLS": (
+_HINTS: dict[Reason | None, str] = {
+    Reason.WRONG_PORT: "Give the HTTP port of a node.",
+    Reason.TLS_REQUIRED: "Give ca: the file with the certificate of the cluster's CA.",
+    Reason.UNTRUSTED_CA: "Give ca: the file with the certificate of the cluster's CA.",
+    Reason.TLS_UNAVAILABLE: (
         "Leave ca out, or let the cluster answer TLS: ottla secure. "
         "A saved login for this address also requires TLS. To remove it: ottla logout HOST:PORT"
     ),
-    "other names": "Use a name that the certificate has, or add this one to the node's tls.names.",
+    Reason.WRONG_HOST_NAME: "Use a name that the certificate has, or add this one to the node's tls.names.",
 }
-"""Hints by a substring of the connection error."""
+ConnectAttempt = tuple[str, str | OttlaError]
+"""An address, and the error or only the text of its failure."""
 
 
 class ConnectFailed(OttlaError):
-    """No node of the cluster gave a usable response. ``attempts`` has pairs of address and error text."""
+    """No node of the cluster gave a usable response. ``attempts`` has pairs of address and error text.
+
+    ``reason`` is that of the first attempt that has one, and the fact ``address`` names it.
+    """
 
     code = "OTTLA-CONNECT-FAILED"
     retriable = True
 
-    def __init__(self, attempts: list[tuple[str, str]]) -> None:
-        tried = "; ".join(
-            (problem if problem.startswith(address) else f"{address}: {problem}").rstrip(".")
+    def __init__(self, attempts: Sequence[ConnectAttempt]) -> None:
+        self.attempts = [(address, str(problem)) for address, problem in attempts]
+        self.infos = {
+            address: problem.info._replace(facts={**problem.facts, "address": address})
             for address, problem in attempts
+            if isinstance(problem, OttlaError) and problem.info is not None
+        }
+        tried = "; ".join(
+            (text if text.startswith(address) else f"{address}: {text}").rstrip(".") for address, text in self.attempts
         )
-        problems = " ".join(problem for _, problem in attempts)
+        reasons = set(map(reason_of, self.infos.values()))
         super().__init__(
             f"no node answered ({tried}).",
-            hint=next((hint for sign, hint in _HINTS.items() if sign in problems), _IS_IT_THERE),
+            hint=next((hint for reason, hint in _HINTS.items() if reason in reasons), _IS_IT_THERE),
+            info=next(iter(self.infos.values()), None),
         )
-        self.attempts = attempts
 
 
 class CorruptBatchError(OttlaError):
@@ -197,8 +217,8 @@ class CorruptBatchError(OttlaError):
 class RequestFailed(OttlaError):
     """A broker or the SDK refused a request with an error that has no class of its own. ``error`` is Kafka's code."""
 
-    def __init__(self, error: ErrorCode, message: str) -> None:
-        super().__init__(message or error.name, code=error.stable_code, retriable=error.retriable)
+    def __init__(self, error: ErrorCode, message: str, info: ErrorInfo | None = None) -> None:
+        super().__init__(message or error.name, code=error.stable_code, retriable=error.retriable, info=info)
         self.error = error
 
 
@@ -208,9 +228,10 @@ class NotAuthorized(RequestFailed):
     Both are "" if the node did not name them.
     """
 
-    def __init__(self, error: ErrorCode, message: str) -> None:
-        super().__init__(error, message)
-        self.operation, self.resource = refused_permission(message)
+    def __init__(self, error: ErrorCode, message: str, info: ErrorInfo | None = None) -> None:
+        super().__init__(error, message, received_info(info, message))
+        self.operation: str = self.facts.get("operation", "")
+        self.resource: str = self.facts.get("resource", "")
 
 
 _NOT_AUTHORIZED = frozenset(
@@ -232,11 +253,12 @@ _TYPES: dict[ErrorCode, type[OttlaError]] = {
 }
 
 
-def error_for(error: ErrorCode, message: str) -> OttlaError:
+def error_for(error: ErrorCode, message: str, info: ErrorInfo | None = None) -> OttlaError:
     """Build the exception for an error code from a broker."""
+    info = received_info(info, message)
     if error in _NOT_AUTHORIZED:
-        return NotAuthorized(error, message)
+        return NotAuthorized(error, message, info)
     kind = _TYPES.get(error)
     if kind is None:
-        return RequestFailed(error, message)
-    return kind(message or error.name, code=error.stable_code)
+        return RequestFailed(error, message, info)
+    return kind(message or error.name, code=error.stable_code, info=info)

@@ -19,6 +19,7 @@ from typing import Any, Final, NamedTuple
 from msgspec.structs import replace
 
 from ottla.common.durations import Duration, seconds_from_zero, seconds_of
+from ottla.common.reasons import ErrorInfo, Reason
 from ottla.log.batch.batch_builder import BatchBuilder
 from ottla.log.batch.batch_format import SEQUENCE_COUNT
 from ottla.log.batch.compression import Compression
@@ -487,7 +488,7 @@ class KeyCalls:
                 return session
         response, _ = await self._cluster.ask_any(InitProducerIdRequest(), timeout_s=RESPONSE_TIMEOUT_S)
         if isinstance(response, ErrorResponse):
-            raise error_for(response.error, response.message)
+            raise error_for(response.error, response.message, response.info)
         assert isinstance(response, InitProducerIdResponse)
         return _Session(response.producer_id, response.producer_epoch, self._cluster.succession.moves)
 
@@ -525,7 +526,8 @@ class KeyCalls:
             if not result.error:
                 return result
             self._cluster.hint(destination.topic_id, item.partition, result.leader, result.leader_epoch)
-            result = self._cluster.succession.refusal(result.message) or _error_of(result.error, result.message)
+            refused = _error_of(result.error, result.message, result.info)
+            result = self._cluster.succession.refusal(refused) or refused
         if result.code == ErrorCode.REQUEST_TIMED_OUT.stable_code:
             self._cluster.suspect(destination.broker)  # an isolated leader would keep naming itself in its metadata
         raise result
@@ -563,7 +565,7 @@ class KeyCalls:
             timeout_s=RESPONSE_TIMEOUT_S,
         )
         if isinstance(response, ErrorResponse):
-            raise _error_of(response.error, response.message)
+            raise _error_of(response.error, response.message, response.info)
         if not isinstance(response, KeysResponse) or len(response.results) != len(items):
             raise ConnectionLost("the broker's response does not match the request.")
         return response.results
@@ -575,10 +577,11 @@ def _truncates(marker: ConsumerRecord[Any, Any], table: TableHeader) -> bool:
     return new is not None and new.origin == table.origin and new.generation > table.generation and not new.is_copy
 
 
-def _error_of(code: ErrorCode, message: str) -> OttlaError:
-    error = error_for(code, message)
+def _error_of(code: ErrorCode, message: str, info: ErrorInfo | None) -> OttlaError:
+    error = error_for(code, message, info)
     if code is ErrorCode.MESSAGE_TOO_LARGE:  # the leader's advice, smaller batches, would give up "all or none"
-        error = error_for(code, message.partition(";")[0])
+        if error.reason is Reason.TOO_LARGE:
+            error.args = (f"the batch is {error.facts['size']} bytes and the limit is {error.facts['limit']}",)
         error.hint = "The records under one condition must fit into the topic's max.message.bytes together."
     error.retriable = code.retriable  # also for an unknown topic id, which the next metadata explains
     return error

@@ -68,6 +68,7 @@ class LogConfig(msgspec.Struct, frozen=True, dict=True):
     restore_backup: str = ""  # the backup that is, or was, restored into the topic
     mirror_writer: str = ""  # the only writer of a mirrored topic
     site_refusal: str = ""  # why the cluster's role forbids writes
+    site_reason: str = ""  # the same, as a Reason
     confirms_retries: bool = False  # despite that, since the successor gets all its batches
     is_in_drill: bool = False  # its records from before the drill must stay as they are
 

@@ -2,6 +2,8 @@
 
 from pathlib import Path
 
+from ottla.common.reasons import ErrorInfo, Reason
+
 from .model import Offset
 
 
@@ -9,6 +11,7 @@ class LogError(Exception):
     """Base class of the log's errors. ``code`` is the name of a Kafka error code."""
 
     code: str = "UNKNOWN_SERVER_ERROR"
+    info: ErrorInfo | None = None
 
 
 class RemoteUnavailable(LogError):
@@ -48,6 +51,7 @@ class BatchTooLarge(LogError):
         super().__init__(
             f"the batch is {size} bytes and the limit is {limit}; send smaller batches or raise max.message.bytes"
         )
+        self.info = ErrorInfo(Reason.TOO_LARGE, {"size": size, "limit": limit})
         self.size = size
         self.limit = limit
 
@@ -119,13 +123,12 @@ class StorageFull(LogError):
     """
 
     ADVICE = "free some space"
-    """The end of the message. Producers use it to distinguish a full disk from a failed one, which has the same error
-    code.
-    """
+    """The end of the message if a disk is full."""
     FILES_ADVICE = "Raise the hard limit (ulimit -Hn, or LimitNOFILE of systemd), and restart the node"
     """The end of the message if the cause is the limit of open files."""
 
     code = "KAFKA_STORAGE_ERROR"
+    info = ErrorInfo(Reason.STORAGE_FULL)  # a failed disk has the same code
 
 
 class StorageFailed(LogError):

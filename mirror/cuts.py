@@ -17,6 +17,7 @@ from typing import NamedTuple
 
 from ottla.client.errors import OttlaError
 from ottla.common.messages import some_of
+from ottla.common.reasons import Reason
 from ottla.protocol.message import CLASSIC, SHARE
 from ottla.protocol.mirror_state import Cut, GroupPosition, Notice, PartitionCut
 
@@ -157,10 +158,12 @@ class CutTaker:
             raise IncompleteCut(f"the source does not give the ends of {some_of(missing)}.")
         return {copy: offsets[key] for key, copy in wanted.items() if key in offsets}
 
-    async def complete(self, view: SourceView, report: Callable[[str], Awaitable[None]]) -> dict[PartitionCopy, int]:
+    async def complete(
+        self, view: SourceView, report: Callable[[str, str], Awaitable[None]]
+    ) -> dict[PartitionCopy, int]:
         """Wait until the mirror has copied up to the view's end offsets, and return the cut's end for each partition.
 
-        ``report`` is called from time to time with the reason for the wait.
+        ``report`` is called from time to time with the cause of the wait, as a message and as a Reason or "".
         """
         behind, report_s = list(view.ends), self._clock.monotonic() + REPORT_S
         # At last all are checked together, since a fetch may have failed for one that had reached its end.
@@ -171,7 +174,10 @@ class CutTaker:
                 causes = [f" ({copy}: {copy.problem})" for copy in failing]
                 causes += [f" ({copy} {OPEN_TRANSACTION})" for copy in behind if copy.end == copy.source_stable]
                 cause = next(iter(causes), "")
-                await report(f"the next cut waits for the copy of {some_of([str(each) for each in behind])}{cause}")
+                await report(
+                    f"the next cut waits for the copy of {some_of([str(each) for each in behind])}{cause}",
+                    Reason.OPEN_TRANSACTION if causes and not failing else "",
+                )
                 report_s = self._clock.monotonic() + REPORT_S
             await asyncio.sleep(POLL_S)
         return self._reached(view)

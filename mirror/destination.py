@@ -197,7 +197,7 @@ class Destination:
         request = MirrorAppendRequest(writer, COMMIT_MS, entries)
         response = (await connection.request(request, [body], timeout_s=3 * COMMIT_MS / 1000)).message
         if isinstance(response, ErrorResponse):
-            raise error_for(response.error, response.message)
+            raise error_for(response.error, response.message, response.info)
         assert isinstance(response, MirrorAppended)
         return response.logs
 

@@ -19,7 +19,7 @@ from kio.serial.errors import SerialError
 from kio.static.constants import EntityType
 
 from ottla.client.cluster.login import NONCE_BYTES, ScramClient
-from ottla.client.cluster.tls import tls_problem
+from ottla.client.cluster.tls import tls_failure
 from ottla.client.errors import AuthenticationFailed, ConfigError, OttlaError
 from ottla.common.randomness import RandomSource
 from ottla.protocol.addresses import Address
@@ -152,7 +152,7 @@ class _Connection:
             missing = [f"[{name}]" for name in ("tls", "login") if getattr(self._settings, name) is None]
             cause = f" (this port may need {' or '.join(missing)} in the mirror's file)" if missing else ""
             return f"the connection was closed{cause}"
-        return tls_problem(error) or (isinstance(error, OSError) and error.strerror) or str(error)
+        return str(tls_failure(error) or (isinstance(error, OSError) and error.strerror) or error)
 
     async def _open(self) -> None:
         tls, self._expires_s = self._settings.tls, math.inf

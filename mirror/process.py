@@ -16,7 +16,7 @@ from msgspec.structs import replace
 
 from ottla.client.administration.permissions import check_permission
 from ottla.client.client import Client
-from ottla.client.errors import OttlaError
+from ottla.client.errors import ConnectFailed, OttlaError
 from ottla.common.messages import counted, some_of
 from ottla.common.tasks import cancel_and_wait
 from ottla.protocol.mirror_state import Check, Cut, MirrorState, Notice
@@ -242,6 +242,10 @@ class MirrorProcess:
             except OttlaError as error:
                 failures += 1
                 if failures > 1 or not error.retriable:
+                    # The attempts in the message of ConnectFailed vary from round to round.
+                    if (kind := error.code if isinstance(error, ConnectFailed) else str(error)) != self._problem:
+                        log.warning("No cut is taken: %s", error)
+                    self._problem = kind
                     await self._report(str(error))
                 await asyncio.sleep(min(failures * WATCH_S, RETRY_S) if error.retriable else CUT_S)
 
@@ -264,13 +268,12 @@ class MirrorProcess:
                 return
             await asyncio.sleep(min(WATCH_S, left_s))
 
-    async def _report(self, problem: str) -> None:
+    async def _report(self, problem: str, reason: str = "") -> None:
         """Store the reason why no cut can be taken. Raises Replaced if another process has taken over the mirror."""
-        if problem.partition(" (")[0] != self._problem.partition(" (")[0] and not problem.startswith("the next cut"):
-            log.warning("No cut is taken: %s", problem)
-        self._problem = problem
         try:
-            await self._stored.update(lambda state: replace(state, problem=problem, notices=self._all_notices(state)))
+            await self._stored.update(
+                lambda state: replace(state, problem=problem, problem_reason=reason, notices=self._all_notices(state))
+            )
         except Replaced:
             raise
         except OttlaError as error:
@@ -435,9 +438,10 @@ class MirrorProcess:
         await self._apply(cut, view)
         return view
 
-    async def _wait_for_copy(self, problem: str) -> None:
+    async def _wait_for_copy(self, problem: str, reason: str) -> None:
         """The periodic callback while a cut waits for the copier: report ``problem``, and keep settings in sync."""
-        await self._report(problem)
+        self._problem = problem
+        await self._report(problem, reason)
         if self._stored.state.promotion is not None or self._stored.state.ended_ms:
             raise OttlaError("a promotion has begun.", retriable=True)
         if (switch := self._stored.state.switch) is not None and switch.is_cancelled:

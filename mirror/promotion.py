@@ -26,6 +26,7 @@ from ottla.client.errors import OttlaError
 from ottla.client.reports.mirrors import if_source_is_lost
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import each_of, some_of
+from ottla.common.reasons import Reason
 from ottla.common.tasks import bounded_gather
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.ancestry import Descent
@@ -36,14 +37,12 @@ from ottla.protocol.mirrors import STATE_PREFIX, MirroredLog, OriginChange, Topi
 from ottla.protocol.sites import EPOCH_STEP, Site
 from ottla.protocol.topic_patterns import matching, matching_with_positions
 
-from .cuts import OPEN_TRANSACTION
 from .destination import Destination, StateStore, id_of, mirror_of, origins_of, writer_of
 from .groups import GroupWriter, Unwritten, live_readers
 from .removal import CONCURRENCY, Removal, stamp_of
 from .roles import as_successor, read_site, state_of_mirror, store_site
 from .schema_ids import dependent_mirrors, release_registry
 from .settings import DEFAULT_NAME
-from .topics import DELETED, PROMOTED_LATER
 
 log = logging.getLogger("ottla.mirror")
 
@@ -94,7 +93,7 @@ def chosen_topics(destination: Destination, state: MirrorState, pattern: str | N
 
 def deleted_topics(state: MirrorState) -> set[str]:
     """Return the copied topics that an Ottla source has deleted."""
-    return {name for each in state.notices if each.problem.endswith(f"{DELETED}.") for name in each.topics}
+    return {name for each in state.notices if each.reason == Reason.DELETED_IN_SOURCE for name in each.topics}
 
 
 def fenced_topics(destination: Destination, state: MirrorState) -> list[str]:
@@ -131,7 +130,7 @@ def check_promoted(state: MirrorState, pattern: str | None) -> None:
     A script that repeats the promotion must not conclude that this cluster is the primary for such a topic.
     """
     for notice in state.notices:
-        if PROMOTED_LATER in notice.problem and matching(pattern or ".*", notice.topics):
+        if notice.reason == Reason.PROMOTED_LATER and matching(pattern or ".*", notice.topics):
             raise NotReady(f"nothing was promoted: {notice.problem}", hint=f"{notice.remedy}, and promote it then.")
     if returned := matching(pattern or ".*", state.returns):
         problem = f"{each_of(returned)} is read-only, because its return to Kafka has begun."
@@ -164,7 +163,7 @@ async def await_process(
         if now_s - heard_s > PROCESS_TIMEOUT_S and not state.rewinds:
             problem = f"{what}: the process of the mirror does not run, or waits for the source."
             raise NotReady(problem, hint=f"Start it with ottla mirror run, and try again. {if_source_is_lost(state)}")
-        if OPEN_TRANSACTION in state.problem:
+        if state.problem and state.problem_reason == Reason.OPEN_TRANSACTION:
             if awaited != (awaited := state.problem):
                 log.warning("Waiting, because %s.", state.problem)
                 awaited_s = now_s

@@ -32,6 +32,7 @@ from ottla.client.errors import OttlaError, TopicExists
 from ottla.common import kafka_streams
 from ottla.common.messages import counted, each_of, some_of
 from ottla.common.owners import OWNER, STREAMS, has_role
+from ottla.common.reasons import Reason
 from ottla.common.tasks import bounded_gather
 from ottla.log.model import TopicIdPartition
 from ottla.protocol.ancestry import Ancestry, Descent
@@ -147,11 +148,11 @@ class TopicFollower:
         self._ottla = ottla
         self._stored = stored
         self._configs: dict[str, ResourceConfigs] = {}  # of the source's topics
-        self._problems: defaultdict[tuple[str, str, bool], list[str]] = defaultdict(list)  # of the running round
+        self._problems: defaultdict[tuple[str, str, bool, str], list[str]] = defaultdict(list)  # of the running round
         self._seen: object = None  # both clusters' topics in the last round
 
-    def _name(self, topic: str, problem: str, remedy: str, *, blocks: bool = True) -> None:
-        self._problems[problem, remedy, blocks].append(topic)
+    def _name(self, topic: str, problem: str, remedy: str, *, blocks: bool = True, reason: str = "") -> None:
+        self._problems[problem, remedy, blocks, reason].append(topic)
 
     def _shape(self) -> object:
         state = self._stored.state
@@ -178,8 +179,8 @@ class TopicFollower:
         await self._copy(selected, [name for name in wanted if name in self._destination.topics], wanted)
         self._name_orphans(selected)
         self.notices = [
-            Notice(f"{each_of(sorted(topics))} {problem}.", remedy, blocks, tuple(sorted(topics)))
-            for (problem, remedy, blocks), topics in self._problems.items()
+            Notice(f"{each_of(sorted(topics))} {problem}.", remedy, blocks, tuple(sorted(topics)), reason=reason)
+            for (problem, remedy, blocks, reason), topics in self._problems.items()
         ]
         self.notices += left_out
         if unmatched := self._settings.unmatched(names):
@@ -193,9 +194,8 @@ class TopicFollower:
         for name in sorted((self._stored.state.topics.keys() & self._destination.topics.keys()) - selected.keys()):
             is_deleted = self._ottla is not None and name not in self._source.topics
             problem = DELETED if is_deleted else f"{DELETED}, or not selected, or not visible to the mirror's user"
-            self._name(
-                name, problem, "Its records stay here, also in a promotion, and may be the only copy.", blocks=False
-            )
+            remedy = "Its records stay here, also in a promotion, and may be the only copy."
+            self._name(name, problem, remedy, blocks=False, reason=Reason.DELETED_IN_SOURCE if is_deleted else "")
 
     async def _delete_reset_state(self) -> None:
         """Move the copies of internal topics of Streams that an Ottla source has deleted to the trash.
@@ -344,7 +344,7 @@ class TopicFollower:
             found.readers = await live_readers(self._destination)
         if (name in state.promoted or state.ended_ms) and name not in state.resync_wanted:
             remedy = "Unless that is a drill, make it a copy of the source again: ottla mirror resync --promoted"
-            self._name(name, PROMOTED_LATER, remedy, blocks=False)
+            self._name(name, PROMOTED_LATER, remedy, blocks=False, reason=Reason.PROMOTED_LATER)
         elif name in found.readers and self.is_fenced:
             raise OttlaError("the members of this cluster's groups have not been removed yet.", retriable=True)
         elif name in found.readers:

@@ -4,6 +4,8 @@ from typing import Annotated
 
 import msgspec
 
+from ottla.common.reasons import ErrorInfo
+
 from .error_codes import ErrorCode
 from .message import FEW, MAX_MEMBERS, GroupId, InstanceId, Int32, MemberId, Message, OpaqueBytes, Text
 
@@ -66,6 +68,7 @@ class JoinGroupResponse(Message, tag="join_group"):
     skip_assignment: bool = False
     members: tuple[JoinedMember, ...] = ()
     message: str = ""
+    info: ErrorInfo | None = None
 
 
 class MemberAssignment(Message):
@@ -102,6 +105,7 @@ class SyncGroupResponse(Message, tag="sync_group"):
     protocol_name: str | None = None
     assignment: bytes = b""
     message: str = ""
+    info: ErrorInfo | None = None
 
 
 class HeartbeatRequest(Message, tag="heartbeat"):
@@ -122,6 +126,7 @@ class HeartbeatResponse(Message, tag="heartbeat"):
 
     error: ErrorCode
     message: str = ""
+    info: ErrorInfo | None = None
 
 
 class LeavingMember(Message):
@@ -153,3 +158,4 @@ class LeaveGroupResponse(Message, tag="leave_group"):
     error: ErrorCode
     members: tuple[LeftMember, ...] = ()
     message: str = ""
+    info: ErrorInfo | None = None

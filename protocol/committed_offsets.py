@@ -2,6 +2,7 @@
 
 from typing import Annotated
 
+from ottla.common.reasons import ErrorInfo
 from ottla.log.model import LeaderEpoch, Offset, ProducerId, TopicId
 
 from .error_codes import ErrorCode
@@ -75,6 +76,7 @@ class OffsetCommitResponse(Message, tag="offset_commit"):
     error: ErrorCode
     partitions: tuple[CommittedPartition, ...] = ()
     message: str = ""
+    info: ErrorInfo | None = None
 
 
 class OffsetPartition(Message):
@@ -131,6 +133,7 @@ class OffsetFetchResponse(Message, tag="offset_fetch"):
     error: ErrorCode
     partitions: tuple[FetchedOffset, ...] = ()
     message: str = ""
+    info: ErrorInfo | None = None
 
 
 class OffsetDeleteRequest(Message, tag="offset_delete"):
@@ -147,3 +150,4 @@ class OffsetDeleteResponse(Message, tag="offset_delete"):
     error: ErrorCode
     partitions: tuple[CommittedPartition, ...] = ()
     message: str = ""
+    info: ErrorInfo | None = None

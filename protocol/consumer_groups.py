@@ -4,6 +4,7 @@ from typing import Annotated
 
 import msgspec
 
+from ottla.common.reasons import ErrorInfo
 from ottla.log.model import TopicId
 
 from .error_codes import ErrorCode
@@ -62,3 +63,4 @@ class ConsumerGroupHeartbeatResponse(Message, tag="consumer_group_heartbeat"):
     heartbeat_interval_ms: int = 0
     assignment: tuple[TopicPartitions, ...] | None = None
     message: str = ""
+    info: ErrorInfo | None = None

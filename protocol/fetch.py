@@ -4,6 +4,7 @@ from typing import Annotated
 
 import msgspec
 
+from ottla.common.reasons import ErrorInfo
 from ottla.log.model import NO_TOMBSTONES, BrokerId, LeaderEpoch, Offset, ProducerId, RemovedTombstones, TopicId
 
 from .error_codes import ErrorCode
@@ -129,6 +130,7 @@ class FetchResult(Message, gc=False):
     aborted: tuple[AbortedRange, ...] | None = None
     removed: RemovalNotice | None = None  # for a follower, with OFFSET_OUT_OF_RANGE
     tombstones: RemovedTombstones | None = None  # for a consumer, if it fetches below them
+    info: ErrorInfo | None = None
 
 
 class FetchResponse(Message, tag="fetch", omit_defaults=True):

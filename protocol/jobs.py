@@ -13,6 +13,7 @@ from urllib.parse import quote, unquote_to_bytes
 import msgspec
 
 from ottla.common.delays import DELIVER_AT as DELIVER_AT
+from ottla.common.reasons import ErrorInfo
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId
 
 from .error_codes import ErrorCode
@@ -353,3 +354,4 @@ class OpenQueueResponse(Message, tag="open_queue"):
     message: str = ""
     level: int = 0
     lacks_dead_letters: bool = False  # although nobody has chosen that, as in a group that Kafka's clients have created
+    info: ErrorInfo | None = None

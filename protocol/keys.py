@@ -9,6 +9,7 @@ from typing import Annotated
 
 import msgspec
 
+from ottla.common.reasons import ErrorInfo
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, TopicId
 
 from .error_codes import ErrorCode
@@ -98,6 +99,7 @@ class KeyResult(Message):
     """An open transaction has records of the key behind those of this page of its history."""
     diverges_at: Offset | None = None
     """The log has lost the records of the lookup's ``leader_epoch`` from this offset on."""
+    info: ErrorInfo | None = None
 
 
 class KeysResponse(Message, tag="keys"):

@@ -4,6 +4,7 @@ from typing import Annotated
 
 import msgspec
 
+from ottla.common.reasons import ErrorInfo
 from ottla.log.model import BrokerEpoch, BrokerId, LeaderEpoch, PartitionEpoch, TopicId
 
 from .error_codes import ErrorCode
@@ -78,6 +79,7 @@ class TopicMetadata(Message):
     configs: dict[str, str] = msgspec.field(default_factory=dict)
     message: str = ""
     retention_ms: int | None = None  # in effect; None if nothing is deleted by age
+    info: ErrorInfo | None = None
 
 
 class MetadataResponse(Message, tag="metadata"):

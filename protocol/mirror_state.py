@@ -8,9 +8,11 @@ from collections.abc import Callable
 from typing import NamedTuple
 
 import msgspec
+from msgspec.structs import replace
 
 from ottla.log.model import TopicId
 
+from . import legacy
 from .security.requests import AclEntry
 from .sites import Site
 
@@ -28,6 +30,7 @@ class Notice(msgspec.Struct, frozen=True, order=True):
     blocks: bool = False
     topics: tuple[str, ...] = ()
     is_error: bool = False  # for `ottla doctor`, although it refuses no promotion
+    reason: str = ""  # a Reason, if a command acts on this notice
 
 
 class PartitionStatus(msgspec.Struct, array_like=True, frozen=True):
@@ -239,6 +242,7 @@ class MirrorState(msgspec.Struct, frozen=True):
     restarts: int = 0  # rises when the process must drop what it knows of the logs
     recreated: dict[str, int] = {}  # when the old copies of these topics went to the trash
     configured_groups: frozenset[str] = frozenset()  # the groups that have got configs from Kafka
+    problem_reason: str = ""  # a Reason; it counts only while there is a ``problem``
 
 
 class LoggedState(NamedTuple):
@@ -255,4 +259,7 @@ def encode_state(state: MirrorState) -> bytes:
 
 def decode_state(value: bytes) -> MirrorState:
     """Decode a mirror's state from a record's value. Raises msgspec.DecodeError."""
-    return msgspec.msgpack.decode(value, type=MirrorState)
+    state = msgspec.msgpack.decode(value, type=MirrorState)
+    # A process or a command of 0.5.0 stores no reasons.
+    notices = tuple(replace(each, reason=each.reason or legacy.mirror_reason(each.problem)) for each in state.notices)
+    return replace(state, notices=notices, problem_reason=state.problem_reason or legacy.mirror_reason(state.problem))

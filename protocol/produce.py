@@ -2,15 +2,13 @@
 
 from typing import Annotated
 
+from ottla.common.reasons import ErrorInfo
 from ottla.log.model import BrokerId, LeaderEpoch, Offset, ProducerEpoch, ProducerId, TopicId
 
 from .error_codes import ErrorCode
 from .message import Int32, Many, Message, Name
 
 ACKS_NONE, ACKS_LEADER, ACKS_ALL = 0, 1, -1
-
-NO_REPLICA = "has no replica on this broker"
-"""The end of the message of a NOT_LEADER_OR_FOLLOWER that comes before the append, as for a new partition."""
 
 
 class ProducePartition(Message, gc=False):
@@ -53,6 +51,7 @@ class ProduceResult(Message, gc=False):
     leader_epoch: LeaderEpoch | None = None
     log_append_time_ms: int | None = None  # None: the records keep their own timestamps
     record_errors: tuple[tuple[int, str], ...] = ()  # index in the batch and reason of each invalid record (KIP-467)
+    info: ErrorInfo | None = None
 
 
 class ProduceResponse(Message, tag="produce"):

@@ -5,6 +5,8 @@ Record batches are not part of them: a struct has a batch's ``size``, and the by
 in the order of the structs (see frames.py).
 """
 
+from ottla.common.reasons import ErrorInfo
+
 from .admin import (
     AlterConfigsRequest,
     AlterPartitionReassignmentsRequest,
@@ -80,6 +82,7 @@ class ErrorResponse(Message, tag="error"):
     error: ErrorCode
     message: str
     hint: str = ""
+    info: ErrorInfo | None = None
 
 
 Request = (

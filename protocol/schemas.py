@@ -5,6 +5,8 @@ from uuid import UUID
 
 import msgspec
 
+from ottla.common.reasons import ErrorInfo
+
 from .message import Message
 
 DEFAULT_CONTEXT = "."
@@ -47,6 +49,7 @@ class SchemasResponse(Message, tag="schemas"):
 
     status: int
     body: bytes
+    info: ErrorInfo | None = None
 
 
 def context_of(subject: str) -> str:

@@ -5,6 +5,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from ottla.common.reasons import ErrorInfo
 from ottla.log.model import LeaderEpoch, Offset, TopicId
 
 from .committed_offsets import OffsetPartition
@@ -45,6 +46,7 @@ class ShareGroupHeartbeatResponse(Message, tag="share_group_heartbeat"):
     heartbeat_interval_ms: int = 0
     assignment: tuple[TopicPartitions, ...] | None = None
     message: str = ""
+    info: ErrorInfo | None = None
 
 
 class ShareGroupDescribeRequest(Message, tag="share_group_describe"):
@@ -127,6 +129,7 @@ class DescribeShareOffsetsResponse(Message, tag="describe_share_offsets"):
     error: ErrorCode
     partitions: tuple[ShareOffset, ...] = ()
     message: str = ""
+    info: ErrorInfo | None = None
 
 
 class ShareStart(Message):
@@ -157,6 +160,7 @@ class AlterShareOffsetsResponse(Message, tag="alter_share_offsets"):
     error: ErrorCode
     partitions: tuple[ShareOffset, ...] = ()
     message: str = ""
+    info: ErrorInfo | None = None
 
 
 class DeleteShareOffsetsRequest(Message, tag="delete_share_offsets"):
@@ -183,6 +187,7 @@ class DeleteShareOffsetsResponse(Message, tag="delete_share_offsets"):
     error: ErrorCode
     topics: tuple[ShareTopicDeleted, ...] = ()
     message: str = ""
+    info: ErrorInfo | None = None
 
 
 # --- share starts -----------------------------------------------------------------------------------------------------

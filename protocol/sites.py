@@ -8,6 +8,7 @@ from typing import Annotated, Literal
 
 import msgspec
 
+from ottla.common.reasons import ErrorInfo, Reason
 from ottla.log.model import TopicId
 
 from .message import Int32, Many, Message
@@ -25,8 +26,6 @@ RESERVED_IDS = 100_000
 SWITCH_S_MAX = 60.0
 """A switch that has stopped writes for so long without a decision is cancelled."""
 SERVERS_MAX = STANDBYS_MAX = 16
-SWITCHING, NAMES_SUCCESSOR = "this cluster is switching to its standby", "The primary of term"
-"""The SDK recognizes a fence by these parts of a refusal, since Kafka has no error code for one."""
 
 _Text = Annotated[str, msgspec.Meta(max_length=300)]
 _Servers = Annotated[tuple[_Text, ...], msgspec.Meta(max_length=SERVERS_MAX)]
@@ -92,9 +91,14 @@ class Site(msgspec.Struct, frozen=True, array_like=True):
     def refusal(self) -> str:
         """Why a fenced or draining cluster refuses a request."""
         if not self.has_successor:
-            return f"{SWITCHING}: see ottla status"
+            return "this cluster is switching to its standby: see ottla status"
         role = "was deposed" if self.role == "deposed" else "is a standby"
-        return f"this cluster {role}. {NAMES_SUCCESSOR} {self.term} is {self.peer}"
+        return f"this cluster {role}. The primary of term {self.term} is {self.peer}"
+
+    @property
+    def refusal_info(self) -> ErrorInfo:
+        """The reason that belongs to ``refusal``."""
+        return ErrorInfo(Reason.NOT_PRIMARY if self.has_successor else Reason.SWITCHING)
 
     @property
     def summary(self) -> str:

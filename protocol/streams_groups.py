@@ -8,6 +8,8 @@ from typing import Annotated
 
 import msgspec
 
+from ottla.common.reasons import ErrorInfo
+
 from .error_codes import ErrorCode
 from .message import FEW, GroupId, InstanceId, Int32, MemberId, Message, Name, OfCluster, OfTopic, Text
 
@@ -159,6 +161,7 @@ class StreamsGroupHeartbeatResponse(Message, tag="streams_group_heartbeat"):
     endpoints: tuple[EndpointPartitions, ...] | None = None
     message: str = ""
     missing_topics: tuple[StreamsTopic, ...] = ()
+    info: ErrorInfo | None = None
 
 
 class StreamsGroupDescribeRequest(Message, tag="streams_group_describe"):

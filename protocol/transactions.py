@@ -4,6 +4,7 @@ from typing import Annotated
 
 import msgspec
 
+from ottla.common.reasons import ErrorInfo
 from ottla.log.model import BrokerId, Offset, ProducerId, TopicId
 
 from .error_codes import ErrorCode
@@ -67,6 +68,7 @@ class TransactionResponse(Message, tag="transaction"):
     producer_epoch: int | None = None
     missing: tuple[tuple[str, int], ...] = ()
     message: str = ""
+    info: ErrorInfo | None = None
 
 
 class ListTransactionsRequest(Message, tag="list_transactions"):

@@ -21,6 +21,7 @@ from typing import Any, Self, TypeVar
 
 from ottla.client import ConfigError, RequestFailed
 from ottla.common.durations import Duration, seconds_of
+from ottla.common.reasons import Reason
 
 from .dsl.topic_codecs import codec_of_topic, encoded_for_test, without_schema
 from .queries.in_process import QueryTime, query_time_ms
@@ -133,7 +134,7 @@ class World:
         try:
             self._topics.check(topic, rows, partition, is_future_allowed=self._is_future_allowed)
         except RequestFailed as error:
-            if "in the future" in str(error):
+            if error.reason is Reason.FUTURE_TIMESTAMP:
                 error.hint = self._clock_hint(time_ms)
             raise
         if self._is_future_allowed and not self._has_warned and time_ms > self.now_ms + DEFAULTS.after_max_ms:

@@ -17,6 +17,18 @@ ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs/reference/errors.md"
 CODE = re.compile(r"OTTLA-[A-Z][A-Z0-9]*(?:-[A-Z0-9]+)*")
 
+REASONS = """
+## Reasons
+
+Where a code does not say what has happened, an error also has a reason, and the facts that the table names. Programs
+should test these, because the wording of a message may change in any release. In the SDK they are `error.reason`, a
+member of `ottla.client.Reason` or None, and `error.facts`. In JSON they are `reason` and `facts`, which are absent if
+there is no reason. An error of a failed connection has the further fact `address`.
+
+|reason|meaning|
+|---|---|
+"""
+
 INTRODUCTION = """\
 # Error codes
 
@@ -651,7 +663,17 @@ def page() -> str:
         known = [(code, numbers.get(code)) for code in sorted(f"OTTLA-{name}" for name in names.split())]
         shown = ", ".join(code if number is None else f"{code} ({number})" for code, number in known)
         rows.append(f"|{shown}|{meaning.removesuffix('.')}|{remedy.removesuffix('.')}|\n")
-    return INTRODUCTION.format(retriable=retriable) + "".join(sorted(rows))
+    return INTRODUCTION.format(retriable=retriable) + "".join(sorted(rows)) + REASONS + "".join(sorted(reason_rows()))
+
+
+def reason_rows() -> Iterator[str]:
+    """Yield a row for each member of ``Reason``, with the docstring that follows it."""
+    tree = ast.parse((ROOT / "common/reasons.py").read_text())
+    body = next(node.body for node in tree.body if isinstance(node, ast.ClassDef) and node.name == "Reason")
+    for member, meaning in zip(body[1::2], body[2::2], strict=True):
+        assert isinstance(member, ast.Assign)
+        assert isinstance(meaning, ast.Expr)
+        yield f"|`{ast.unparse(member.targets[0]).lower()}`|{ast.literal_eval(meaning.value).removesuffix('.')}|\n"
 
 
 def main() -> int:

@@ -92,6 +92,8 @@ def _members(kind):
     """Yield the fields, properties and methods of a class, with those of its bases in Ottla."""
     seen, internal = set(), _internal_names(kind)
     for base in (each for each in kind.__mro__ if each.__module__.startswith("ottla.")):
+        if base is not kind and base.__name__ == "OttlaError":  # each error's section says that it extends this class
+            continue
         for node in _definition(base).body:
             name = getattr(node, "name", None) or getattr(getattr(node, "target", None), "id", "_")
             if name.startswith("_") or name in seen:

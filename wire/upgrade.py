@@ -32,10 +32,11 @@ class UpgradeRefused(ConnectionError):
     ``explained`` is whether the server gave a reason in the header ``Ottla-Problem``. The message is then its reason.
     """
 
-    def __init__(self, status: int, message: str, *, explained: bool = False) -> None:
+    def __init__(self, status: int, message: str, *, explained: bool = False, headers: Mapping[str, str] = {}) -> None:
         super().__init__(message)
         self.status = status
         self.explained = explained
+        self.headers = headers
 
 
 class _Early:
@@ -103,7 +104,7 @@ def _check(response: aiohttp.ClientResponse, key: str) -> None:
     if response.status != 101:
         reported = response.headers.get("Ottla-Problem")
         message = f"the server answered with HTTP status {response.status}" if reported is None else reported[:200]
-        raise UpgradeRefused(response.status, message, explained=reported is not None)
+        raise UpgradeRefused(response.status, message, explained=reported is not None, headers=response.headers)
     if response.headers.get(hdrs.UPGRADE, "").lower() != "websocket":
         raise UpgradeRefused(response.status, "the server switched to another protocol than WebSocket")
     if response.headers.get(hdrs.SEC_WEBSOCKET_ACCEPT) != proof_of(key):

@@ -264,7 +264,7 @@ class BatchValidator:
         try:
             batch = validated_header(data, rules.max_message_bytes)
         except LogError as error:
-            return _Prepared(ApiError(ErrorCode.named(error.code), str(error)))
+            return _Prepared(ApiError(ErrorCode.named(error.code), str(error), info=error.info))
         try:
             stored = checked = validate_records(batch, rules, now_ms, max_bytes)
             if rules.needs_more and config.key_partitions > 1:
@@ -277,7 +277,9 @@ class BatchValidator:
             raise
         except LogError as error:
             record_errors = error.record_errors if isinstance(error, InvalidRecords) else ()
-            return _Prepared(ApiError(ErrorCode.named(error.code), str(error), record_errors), is_faulty=True)
+            return _Prepared(
+                ApiError(ErrorCode.named(error.code), str(error), record_errors, info=error.info), is_faulty=True
+            )
         if len(stored) > self._batch_bytes_max:
             message = f"the batch has {len(stored)} bytes in the topic's codec, which is more than frame.bytes.max"
             return _Prepared(ApiError(ErrorCode.MESSAGE_TOO_LARGE, message))
@@ -321,7 +323,7 @@ def _check_partition(batch: RecordBatch, partition: int, partitions: int) -> Non
                 if key in homes and count <= RECORD_ERRORS_MAX:
                     errors.append((offset - batch.base_offset, _MISPLACED.format(partition, homes[key])))
     if errors:
-        raise InvalidRecords("INVALID_RECORD", errors, count, batch.record_count)
+        raise InvalidRecords("INVALID_RECORD", errors, count, batch.record_count, [])
 
 
 def _parsed(data: Buffer) -> RecordBatch | None:

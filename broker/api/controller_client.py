@@ -7,6 +7,7 @@ from collections.abc import Awaitable, Callable
 
 import msgspec
 
+from ottla.protocol import legacy
 from ottla.protocol.error_codes import ErrorCode
 from ottla.raft.metadata.commands import MAX_COMMAND_BYTES, MAX_REPLICAS, Body, Command, decode_command, encode_command
 from ottla.raft.metadata.feature_levels import feature_level_error, level_to_use
@@ -15,7 +16,7 @@ from ottla.raft.metadata.large_placements import with_placement
 from ottla.raft.metadata.results import CommandResult, Refused as QuorumRefused
 from ottla.raft.metadata.state_machine import Decision, MetadataStateMachine, decide
 
-from ..errors import ApiError
+from ..errors import ApiError, missing_topic
 from ..peers.controller_channel import ControllerChannel, ControllerUnavailable
 from ..replication.replica_manager import ReplicaManager
 
@@ -73,7 +74,7 @@ class ControllerClient:
             if isinstance(result, QuorumRefused):
                 # Otherwise this node could refuse to create a topic because it exists, and then not find it.
                 await self.reaches(index)
-                raise ApiError(ErrorCode.named(result.code), result.message)
+                raise _refused(result)
             await self._wait_applied(index, self._timeout_s)
         except ControllerUnavailable, TimeoutError:
             raise ApiError(
@@ -90,7 +91,7 @@ class ControllerClient:
         await self.catch_up()
         result = (await self.preview(body)).result
         if isinstance(result, QuorumRefused):
-            raise ApiError(ErrorCode.named(result.code), result.message)
+            raise _refused(result)
         return result, self._machine.image.index
 
     async def preview(self, body: Body) -> Decision:
@@ -109,7 +110,7 @@ class ControllerClient:
         await self.catch_up()
         topic = self._manager.image.topics.get(name)
         if topic is None:
-            raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
+            raise missing_topic(name)
         return topic
 
     async def reaches(self, index: int) -> bool:
@@ -137,6 +138,11 @@ class ControllerClient:
                 ErrorCode.REQUEST_TIMED_OUT,
                 "the metadata quorum does not respond, so this node's list of topics may be out of date",
             ) from None
+
+
+def _refused(result: QuorumRefused) -> ApiError:
+    """The result of a command has only a text, which never changes once the command is released."""
+    return ApiError(ErrorCode.named(result.code), result.message, info=legacy.info_of(result.message))
 
 
 def _refuse_unreadable(body: Body) -> None:

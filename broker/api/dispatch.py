@@ -213,7 +213,7 @@ class Api(Handlers):
             response = result[0] if isinstance(result, tuple) else result
             return result if isinstance(result, tuple) else (result, [])
         except ApiError as refused:
-            response = ErrorResponse(refused.error, str(refused))
+            response = ErrorResponse(refused.error, str(refused), info=refused.info)
             return response, []
         finally:
             if finish is not None:

@@ -138,7 +138,9 @@ class ConsumerReads:
         """
         fetch, refused = entry.fetch, entry.session.refused
         if refused and (reason := refused.get(entry.topic)) is not None:
-            return FetchResult(fetch.topic_id, fetch.partition, reason.error, message=str(reason)), b""
+            return FetchResult(
+                fetch.topic_id, fetch.partition, reason.error, message=str(reason), info=reason.info
+            ), b""
         replica = entry.replica
         # A replica gives up its role before it is removed, so one that leads need not be looked up again.
         if replica is None or replica.leader is None or replica.topic_id != fetch.topic_id:
@@ -159,7 +161,13 @@ class ConsumerReads:
     def _without_replica(self, fetch: FetchPartition, error: ApiError) -> FetchResult:
         leader, epoch = self.manager.leader_of(fetch.topic_id, fetch.partition)
         return FetchResult(
-            fetch.topic_id, fetch.partition, error.error, message=str(error), leader=leader, leader_epoch=epoch
+            fetch.topic_id,
+            fetch.partition,
+            error.error,
+            message=str(error),
+            leader=leader,
+            leader_epoch=epoch,
+            info=error.info,
         )
 
     def _read_in_rack(

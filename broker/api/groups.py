@@ -79,7 +79,7 @@ from ..coordinator.group.coordinator import (
     GroupCoordinatorContext,
     group_id_error,
 )
-from ..coordinator.group.decision import INTERNAL_TOPIC, DirectRequest, GroupResult, leaderless, refusal
+from ..coordinator.group.decision import INTERNAL_TOPIC, DirectRequest, GroupResult, leaderless, refusal_of
 from ..coordinator.group.group_table import GroupTable
 from ..coordinator.group.migration import Upgrade
 from ..coordinator.group.offsets import OffsetMetadataManager
@@ -362,7 +362,7 @@ class GroupsApi:
                 retry = ErrorCode.COORDINATOR_LOAD_IN_PROGRESS
                 await join_transaction(self._join, shard.replica, request.transaction, retry=retry)
         except ApiError as refused:
-            return refusal(request, refused.error, str(refused))
+            return refusal_of(request, refused)
 
         async def handle(some: DirectRequest) -> GroupResponse:
             return await shard.handle(some, lambda waiter: self._decide(shard, some, waiter, upgrade, identity))
@@ -388,7 +388,7 @@ class GroupsApi:
             return
         stays = isinstance(request, _HEARTBEATS) and request.member_epoch >= JOIN_EPOCH
         if stays or isinstance(request, OffsetCommitRequest | JoinGroupRequest | SyncGroupRequest | HeartbeatRequest):
-            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, site.refusal)
+            raise ApiError(ErrorCode.COORDINATOR_NOT_AVAILABLE, site.refusal, info=site.refusal_info)
 
     async def _confirm_offsets(self, request: OffsetFetchRequest) -> None:
         """Make sure that this broker has all commits that the request must see. Raises ApiError."""
@@ -564,7 +564,7 @@ class GroupsApi:
             ):
                 response = await self.share.handle(request)
         except ApiError as refused:
-            return OpenQueueResponse(refused.error, str(refused))
+            return OpenQueueResponse(refused.error, str(refused), info=refused.info)
         assert isinstance(response, OpenQueueResponse)
         return msgspec.structs.replace(response, lacks_dead_letters=not has_dead_letters)
 
@@ -572,7 +572,7 @@ class GroupsApi:
         try:
             self._require_unfenced(request)
         except ApiError as refused:
-            return ShareGroupHeartbeatResponse(refused.error, message=str(refused))
+            return ShareGroupHeartbeatResponse(refused.error, message=str(refused), info=refused.info)
         if self._queue_defaults is not None and (topics := request.subscribed_topic_names):
             queue = OpenQueueRequest(request.group_id, topics)
             try:
@@ -580,7 +580,7 @@ class GroupsApi:
                     return await self.share.handle(_with_host(request))
             except ApiError as refused:  # Kafka's consumers retry only after the errors of a coordinator
                 error = ErrorCode.COORDINATOR_NOT_AVAILABLE if refused.error.retriable else refused.error
-                return ShareGroupHeartbeatResponse(error, message=str(refused))
+                return ShareGroupHeartbeatResponse(error, message=str(refused), info=refused.info)
         return await self.share.handle(_with_host(request))
 
     async def _delete(self, group_id: str, validate_only: bool) -> DeletedGroup:

@@ -74,7 +74,7 @@ class ReadBarrier:
             self._is_running = True
             self._tasks.begin(self._run(), "read-barrier")
         if (refused := await passed) is not None:
-            raise ApiError(refused.error, str(refused))
+            raise ApiError(refused.error, str(refused), info=refused.info)
 
     async def _run(self) -> None:
         while self._waiting:
@@ -175,7 +175,7 @@ class KeysApi:
             )
 
     def _refusal(self, topic_id: TopicId, partition: int, refused: ApiError) -> KeyResult:
-        return KeyResult(refused.error, str(refused), *self._manager.leader_of(topic_id, partition))
+        return KeyResult(refused.error, str(refused), *self._manager.leader_of(topic_id, partition), info=refused.info)
 
     async def _outcome(
         self, topic_id: TopicId, partition: int, work: Coroutine[Any, Any, _Pending]
@@ -373,4 +373,4 @@ def _is_stored(replica: Replica, batch: RecordBatch) -> bool:
     try:
         return replica.log.has_batch(batch)
     except LogError as error:
-        raise ApiError(ErrorCode.named(error.code), str(error)) from error
+        raise ApiError(ErrorCode.named(error.code), str(error), info=error.info) from error

@@ -12,7 +12,7 @@ from ottla.protocol.metadata import BrokerEndpoint, MetadataRequest, MetadataRes
 from ottla.raft.metadata.image import ANY_REPLICA, HTTP_EXTERNAL, KAFKA, KAFKA_EXTERNAL, Broker, MetadataImage, Topic
 from ottla.raft.metadata.topic_decisions import topic_name_error
 
-from ..errors import ApiError
+from ..errors import ApiError, missing_topic
 from ..peers.controller_channel import ControllerUnavailable
 from ..replication.log_configs import retention_ms_of
 from ..replication.replica_manager import ReplicaManager
@@ -198,10 +198,11 @@ class MetadataApi:
 
 def _missing(name: str, failure: ApiError | None) -> TopicMetadata:
     if failure is not None:
-        return TopicMetadata(failure.error, name, None, message=str(failure))
+        return TopicMetadata(failure.error, name, None, message=str(failure), info=failure.info)
     if (reason := topic_name_error(name)) is not None:
         return TopicMetadata(ErrorCode.INVALID_TOPIC_EXCEPTION, name, None, message=reason)
-    return TopicMetadata(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, name, None, message=f"there is no topic {name}")
+    missing = missing_topic(name)
+    return TopicMetadata(missing.error, name, None, message=str(missing), info=missing.info)
 
 
 def _endpoint(broker: Broker) -> BrokerEndpoint:

@@ -51,7 +51,7 @@ from ottla.raft.metadata.commands import (
 from ottla.raft.metadata.results import PartitionsChanged
 from ottla.raft.metadata.trash_decisions import protection_error
 
-from ..errors import ApiError
+from ..errors import ApiError, missing_topic
 from ..replication.replica import Replica, check_epoch
 from ..replication.replica_manager import ReplicaManager
 from ..replication.replica_roles import PartitionLeader
@@ -106,7 +106,7 @@ class PartitionsApi:
                 # The first lookup waits for the quorum, so this image is recent enough for the others.
                 known = self._manager.image.topics.get(name) if ids else await self._controller.topic(name)
                 if known is None:
-                    raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {name}")
+                    raise missing_topic(name)
                 ids[name] = known.topic_id
         return ids
 

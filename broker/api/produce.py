@@ -26,6 +26,7 @@ from functools import partial
 from typing import Any
 
 from ottla.common.cluster_clock import ClusterClock
+from ottla.common.reasons import ErrorInfo
 from ottla.log.batch.batch_format import TRANSACTIONAL_BIT
 from ottla.log.batch.records import RecordBatch
 from ottla.log.model import Buffer, Offset, TopicId
@@ -153,7 +154,7 @@ class DelayedProduce:
             replica = self._replica_for(topic_id, partition, index)
         except ApiError as refused:
             self.refusals += 1
-            self.results[index] = self._error(topic_id, partition, refused.error, str(refused))
+            self.results[index] = self._error(topic_id, partition, refused.error, str(refused), refused.info)
             return
         outcome = context.validator.admit(replica, data, self._source, self._now_ms)
         if isinstance(outcome, RecordBatch):
@@ -230,14 +231,18 @@ class DelayedProduce:
         replica.traffic.refused_batches += 1
         self.context.manager.on_refused(replica.name.topic, refused.error)
         self.refusals += 1
-        result = self.results[index] = self._error(replica.topic_id, replica.partition, refused.error, str(refused))
+        result = self.results[index] = self._error(
+            replica.topic_id, replica.partition, refused.error, str(refused), refused.info
+        )
         result.record_errors = tuple(refused.record_errors)
         if refused.error in _WITH_LOG_START:
             result.log_start_offset = replica.log.log_start_offset
 
-    def _error(self, topic_id: TopicId, partition: int, error: ErrorCode, message: str) -> ProduceResult:
+    def _error(
+        self, topic_id: TopicId, partition: int, error: ErrorCode, message: str, info: ErrorInfo | None = None
+    ) -> ProduceResult:
         leader, epoch = self.context.manager.leader_of(topic_id, partition)
-        return ProduceResult(topic_id, partition, error, message=message, leader=leader, leader_epoch=epoch)
+        return ProduceResult(topic_id, partition, error, message=message, leader=leader, leader_epoch=epoch, info=info)
 
     # --- deferred batches --------------------------------------------------------------------------------------------
 

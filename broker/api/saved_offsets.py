@@ -50,7 +50,7 @@ async def _write(shard: GroupCoordinatorContext, decide: Callable[[], list[Group
     response = await shard.handle(OffsetDeleteRequest("", ()), lambda waiter: GroupResult(decide(), [(waiter, done)]))
     assert isinstance(response, OffsetDeleteResponse)
     if response.error is not ErrorCode.NONE:
-        raise ApiError(response.error, response.message)
+        raise ApiError(response.error, response.message, info=response.info)
 
 
 class SavedOffsetsApi:
@@ -131,7 +131,7 @@ class SavedOffsetsApi:
             async for some in in_turns(request.partitions, STEP):
                 await _write(shard, partial(decide, shard.state, replace(request, partitions=tuple(some))))
         except ApiError as refused:
-            return OffsetCommitResponse(refused.error, message=str(refused))
+            return OffsetCommitResponse(refused.error, message=str(refused), info=refused.info)
         return OffsetCommitResponse(ErrorCode.NONE)
 
     async def adopt(self, request: AdoptPositionsRequest) -> PositionsAdopted:

@@ -5,6 +5,7 @@ from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 
 from ottla.common.randomness import RandomSource, new_id
+from ottla.common.reasons import ErrorInfo, Reason
 from ottla.log.model import BrokerId, Offset, TopicId
 from ottla.protocol.admin import CreatePartitionsRequest, CreateTopicRequest, DeleteTopicRequest, TopicChanged
 from ottla.protocol.error_codes import ErrorCode
@@ -122,7 +123,7 @@ class TopicsApi:
             )
         if not self._may_delete:
             problem = f"{DELETION_DISABLED}: this node was started with delete.topic.enable=false"
-            raise ApiError(ErrorCode.POLICY_VIOLATION, problem)
+            raise ApiError(ErrorCode.POLICY_VIOLATION, problem, info=ErrorInfo(Reason.DELETION_DISABLED))
         topic = await self._controller.topic(request.name)
         body = DeleteTopic(topic.topic_id)
         _, index = await self._controller.decide(body, request.change_id, validate_only=request.validate_only)

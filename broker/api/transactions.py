@@ -92,7 +92,9 @@ class TransactionsApi:
         begins = isinstance(request, AddToTransactionRequest) and not is_open
         is_lost = site.has_successor and site.failover_term == site.term
         if begins or (is_lost and isinstance(request, EndTransactionRequest) and request.commits):
-            return TransactionResponse(ErrorCode.COORDINATOR_NOT_AVAILABLE, message=site.refusal)
+            return TransactionResponse(
+                ErrorCode.COORDINATOR_NOT_AVAILABLE, message=site.refusal, info=site.refusal_info
+            )
         return None
 
     async def list(self) -> ListTransactionsResponse:

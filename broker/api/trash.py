@@ -112,7 +112,7 @@ class TrashApi:
         if not job.task.done() or job.task.cancelled():
             return job.undelete.progress()
         if isinstance(result := job.task.result(), ApiError):
-            raise ApiError(result.error, str(result))
+            raise ApiError(result.error, str(result), info=result.info)
         return result
 
     def _job(self, request: UndeleteRequest) -> _Job | None:

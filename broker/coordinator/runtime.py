@@ -206,6 +206,10 @@ class CoordinatorContext[StateT: "CoordinatorShard[Any, Any]", RecordT, RequestT
     def refusal(self, request: RequestT, error: ErrorCode, message: str) -> ResponseT:
         """Return an error response of the type that belongs to the request."""
 
+    def refusal_of(self, request: RequestT, refused: ApiError) -> ResponseT:
+        """Return the response to a request that its decision has refused. Override this if it has an ``info``."""
+        return self.refusal(request, refused.error, str(refused))
+
     @staticmethod
     def append_error(error: ErrorCode) -> ErrorCode:
         """Translate the error of a refused append into the coordinator error that the client gets."""
@@ -314,7 +318,7 @@ class CoordinatorContext[StateT: "CoordinatorShard[Any, Any]", RecordT, RequestT
             try:
                 result = decide(future)
             except ApiError as refused:  # perhaps because of a record that is not committed yet
-                self._reply([(future, self.refusal(request, refused.error, str(refused)))])
+                self._reply([(future, self.refusal_of(request, refused))])
             else:
                 try:
                     self.apply_result(result)

@@ -12,9 +12,11 @@ from aiohttp import web
 from aiohttp.typedefs import Handler
 
 from ottla.common.errors import OttlaError
+from ottla.common.reasons import ErrorInfo, Reason
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.error_info import problem_headers
 from ottla.protocol.frames import STREAM_PATH
-from ottla.protocol.security.refusals import CERTIFICATE_HINT, CERTIFICATE_REQUIRED, refusal_text
+from ottla.protocol.security.refusals import CERTIFICATE_HINT, CERTIFICATE_REQUIRED, permission_refusal
 from ottla.protocol.security.requests import CLUSTER
 from ottla.protocol.security.scram import SECRET_OWNER
 from ottla.raft.consensus.transport import RAFT_PATH
@@ -129,8 +131,8 @@ class _Revoked(OttlaError):
 def _authorize(request: web.Request, caller: Caller, resources: tuple[ResourceType, ...]) -> None:
     for resource in resources:
         if not caller.is_permitted("read", resource, name := request.match_info[resource]):
-            reason = refusal_text(caller.principal, "read", resource, name)
-            raise _Revoked(f"{reason}.", code=ERRORS[resource].stable_code)
+            message, info = permission_refusal(caller.principal, "read", resource, name)
+            raise _Revoked(f"{message}.", code=ERRORS[resource].stable_code, info=info)
 
 
 async def _deliver(
@@ -230,7 +232,7 @@ class AuthMiddleware:
         """
         if not caller.must_log_in:
             return None if caller.is_checked else refuse_other_names(request, self._hosts)
-        return _unauthorized(request, NOT_LOGGED_IN)
+        return _unauthorized(request, NOT_LOGGED_IN, info=ErrorInfo(Reason.LOGIN_REQUIRED))
 
     @staticmethod
     def _refuse_unauthorized(caller: Caller, operation: Operation) -> web.StreamResponse | None:
@@ -239,7 +241,7 @@ class AuthMiddleware:
         if caller.is_permitted(operation, "cluster", CLUSTER):
             return None
         code = ErrorCode.CLUSTER_AUTHORIZATION_FAILED.stable_code
-        return problem(403, code, refusal_text(caller.principal, operation, "cluster", CLUSTER))
+        return problem(403, code, *permission_refusal(caller.principal, operation, "cluster", CLUSTER))
 
     async def _handle_node(self, request: web.Request, handler: Handler) -> web.StreamResponse:
         """Handle a request on a route between nodes. The handler itself checks that the sender is a node."""
@@ -334,15 +336,15 @@ def _try_later(error: TooManyLogins | UsersNotLoaded) -> web.Response:
 
 
 def _tls_required() -> web.Response:
-    reason = "this cluster accepts only TLS from other machines"
-    response = problem(403, TLS_REQUIRED, reason, hint="Use https, and the cluster's CA: ottla cert ca")
-    response.headers["Ottla-Problem"] = reason
+    reason, info = "this cluster accepts only TLS from other machines", ErrorInfo(Reason.TLS_REQUIRED)
+    response = problem(403, TLS_REQUIRED, reason, info, hint="Use https, and the cluster's CA: ottla cert ca")
+    response.headers.update(problem_headers(reason, info))
     response.force_close()
     return response
 
 
 def _certificate_required(request: web.Request) -> web.Response:
-    response = _unauthorized(request, CERTIFICATE_REQUIRED, CERTIFICATE_HINT)
+    response = _unauthorized(request, CERTIFICATE_REQUIRED, CERTIFICATE_HINT, ErrorInfo(Reason.CERTIFICATE_REQUIRED))
     del response.headers["WWW-Authenticate"]  # a password would not help
     return response
 
@@ -352,9 +354,9 @@ def _program(request: web.Request) -> str:
     return (request.headers.get("User-Agent", "") if version is None else SDK + version)[:TEXT_MAX]
 
 
-def _unauthorized(request: web.Request, reason: str, hint: str = HINT) -> web.Response:
-    response = problem(401, FAILED, reason, hint=hint)
-    response.headers["Ottla-Problem"] = reason  # for the SDK, which reads no body
+def _unauthorized(request: web.Request, reason: str, hint: str = HINT, info: ErrorInfo | None = None) -> web.Response:
+    response = problem(401, FAILED, reason, info, hint=hint)
+    response.headers.update(problem_headers(reason, info))
     prompts_browser = "Sec-Fetch-Mode" not in request.headers  # otherwise a page shows its own form
     response.headers["WWW-Authenticate"] = 'Basic realm="ottla"' if prompts_browser else 'Bearer realm="ottla"'
     return response

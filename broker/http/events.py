@@ -24,6 +24,7 @@ from ottla.client.cluster.streamed_responses import drain_while_read, write_whil
 from ottla.client.consume.ranges import PartitionTruncated, Stretch, Trail
 from ottla.client.consumer import LogTruncated
 from ottla.client.errors import OttlaError
+from ottla.common.reasons import info_fields
 from ottla.common.tasks import retrieve_exception
 from ottla.log.model import LeaderEpoch
 
@@ -100,8 +101,10 @@ class EventResponse:
 
     def _last_event(self, error: OttlaError) -> bytes:
         if isinstance(error, LogTruncated):  # with the id from which a reconnect continues
-            return self._id_line() + event("error", {"code": error.code, "detail": error.args[0]})
-        return event("error", {"code": error.code, "detail": str(error)})
+            return self._id_line() + event(
+                "error", {"code": error.code, "detail": error.args[0], **info_fields(error.info)}
+            )
+        return event("error", {"code": error.code, "detail": str(error), **info_fields(error.info)})
 
     async def _write(self, block: bytes) -> None:
         await self._wait_for_quota(len(block))

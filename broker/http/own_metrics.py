@@ -10,7 +10,7 @@ from functools import cache
 from ottla.common.errors import OttlaError
 from ottla.common.scheduling import in_slices
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.security.refusals import refusal_text
+from ottla.protocol.security.refusals import permission_refusal
 from ottla.protocol.security.requests import CLUSTER
 from ottla.raft.metadata.image import ResourceType
 
@@ -32,8 +32,8 @@ def sees_all_metrics(caller: Caller) -> bool:
         return caller.may("describe", "cluster", CLUSTER)
     if caller.is_permitted("describe", "cluster", CLUSTER):
         return True
-    reason = refusal_text(caller.principal, "describe", "cluster", CLUSTER)
-    raise OttlaError(reason, code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED.stable_code)
+    reason, info = permission_refusal(caller.principal, "describe", "cluster", CLUSTER)
+    raise OttlaError(reason, code=ErrorCode.CLUSTER_AUTHORIZATION_FAILED.stable_code, info=info)
 
 
 async def own_series(page: bytes, caller: Caller) -> AsyncIterator[bytes]:

@@ -9,7 +9,8 @@ import structlog
 from aiohttp import web
 from aiohttp.typedefs import Handler
 
-from ottla.common.errors import OttlaError
+from ottla.common.errors import OttlaError, error_document
+from ottla.common.reasons import ErrorInfo, info_fields
 from ottla.protocol.error_codes import ErrorCode
 
 log = structlog.get_logger(__name__)
@@ -48,7 +49,14 @@ _STATUS = {
 
 
 def problem(
-    status: int, code: str, detail: str, *, hint: str = "", retriable: bool = False, **more: Any
+    status: int,
+    code: str,
+    detail: str,
+    info: ErrorInfo | None = None,
+    *,
+    hint: str = "",
+    retriable: bool = False,
+    **more: Any,
 ) -> web.Response:
     """Return an error response. ``detail`` states the cause, ``hint`` the remedy, and ``more`` are further fields."""
     document = {
@@ -59,6 +67,7 @@ def problem(
         "detail": detail,
         "hint": hint,
         "retriable": retriable,
+        **info_fields(info),
         **more,
     }
     headers = {"Retry-After": "1"} if status == 503 else None
@@ -85,15 +94,9 @@ def status_for(error: OttlaError) -> int:
     return status
 
 
-def document_for(error: OttlaError) -> dict[str, Any]:
-    """Return the problem JSON fields for an SDK error."""
-    message = error.args[0] if error.args else error.code
-    return {"code": error.code, "detail": str(message), "hint": error.hint, "retriable": error.retriable}
-
-
 def problem_for(error: OttlaError, **more: Any) -> web.Response:
     """Return the problem response for an error of the SDK. ``more`` are further fields."""
-    return problem(status_for(error), **document_for(error), **more)
+    return problem(status_for(error), **error_document(error), **more)
 
 
 @web.middleware

@@ -12,6 +12,7 @@ from aiohttp import web
 from ottla.client.client import Client
 from ottla.client.errors import Fenced, NotAuthorized, OttlaError, TransactionAborted
 from ottla.client.producer import Producer, RecordMetadata, send_each
+from ottla.common.errors import error_document
 from ottla.common.text_files import read_text
 from ottla.protocol.json_text import documents
 from ottla.protocol.message import INTERNAL_TOPICS, pieces
@@ -20,7 +21,7 @@ from ottla.raft.metadata.topic_decisions import topic_name_error
 from .authentication import current_caller
 from .memory import parse_body
 from .middleware import count_errors
-from .problem import document_for, invalid_request, json_response, problem, problem_for, status_for
+from .problem import invalid_request, json_response, problem, problem_for, status_for
 from .read_options import flag
 from .record_encoding import encode_records
 from .record_json import RECORDS_MAX, Outgoing, Posted, RecordBody, decode_json, posted, read_records
@@ -135,7 +136,7 @@ def _with_schema_warning(shown: list[dict[str, Any]], results: Sequence[SendResu
 def position(result: SendResult) -> dict[str, Any]:
     """Return a send result as JSON: the record's topic, partition, offset and timestamp, or the error."""
     if isinstance(result, OttlaError):
-        return document_for(result)
+        return error_document(result)
     topic, partition, offset, timestamp_ms = result
     return {"topic": topic, "partition": partition, "offset": offset, "timestamp": timestamp_ms}
 
@@ -269,7 +270,7 @@ class TransactionWriter:
             if isinstance(error.__cause__, NotAuthorized):  # this is why it was aborted
                 error = error.__cause__
             current_caller().note_refusal(error)
-            described = document_for(error)
+            described = error_document(error)
             return problem(status_for(error), **{**described, "detail": f"{refused}{described['detail']}"})
         finally:
             if not is_fenced:  # by an operator who aborted the transaction; this client cannot use the id any more

@@ -27,7 +27,7 @@ from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.nodes import DescribeNodeRequest, DescribeNodeResponse
 from ottla.protocol.requests import Request, Response
-from ottla.protocol.security.refusals import refusal_text
+from ottla.protocol.security.refusals import permission_refusal
 from ottla.raft.metadata.image import Broker, MetadataImage
 from ottla.raft.metadata.security.decisions import CLUSTER
 from ottla.raft.peers.session import BodyTooLarge, read_body
@@ -169,7 +169,7 @@ def _refusal(caller: Caller, group: str) -> web.Response | None:
     if caller.is_permitted("read", "group", group):
         return None
     code = ErrorCode.GROUP_AUTHORIZATION_FAILED.stable_code
-    return problem(403, code, refusal_text(caller.principal, "read", "group", group))
+    return problem(403, code, *permission_refusal(caller.principal, "read", "group", group))
 
 
 async def _validate_names(wanted: Iterable[str], caller: Caller, nodes: NodeNames) -> tuple[list[str], dict[str, str]]:

@@ -150,7 +150,8 @@ BARE_TOKEN = RequestHeader(ApiKey.SASL_AUTHENTICATE, 0, 0, "", 0)
 """Stands for the header of a message that has none, after SaslHandshake of version 0."""
 WRONG_PORT_RESPONSE = (
     "HTTP/1.1 400 Bad Request\r\nConnection: close\r\nContent-Type: text/plain\r\n"
-    "Ottla-Problem: this is the Kafka port; use the HTTP port, {port}\r\n\r\n"
+    "Ottla-Problem: this is the Kafka port; use the HTTP port, {port}\r\n"
+    'Ottla-Error-Info: ["wrong_port",{{"http_port":{port}}}]\r\n\r\n'
     "OTTLA-WRONG-PORT: this is the Kafka port. Use the HTTP port, {port}.\r\n"
 )
 

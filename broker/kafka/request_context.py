@@ -339,7 +339,7 @@ class BrokerView:
         if not self._calls % CALLS_IN_A_TURN:
             await asyncio.sleep(0)
         if isinstance(response, ErrorResponse):
-            raise ApiError(response.error, response.message)
+            raise ApiError(response.error, response.message, info=response.info)
         assert isinstance(response, reply)
         return response
 

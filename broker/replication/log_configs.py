@@ -69,6 +69,7 @@ def log_config(image: MetadataImage, topic: Topic, broker: BrokerId) -> LogConfi
     if topic.configs.get(RETENTION_GROUPS) or topic.name == "__share_group_state":
         fields |= {field: None for name, field in _BY_AGE_AND_SIZE.items() if name not in topic.configs}
     fields["site_refusal"], fields["confirms_retries"], fields["is_in_drill"] = by_role = role_configs(image, topic)
+    fields["site_reason"] = image.site.refusal_info.reason if fields["site_refusal"] else ""
     # A copy's log start offset follows the source's. A deposed primary may have the only copy of its last records.
     if topic.mirror_writer or any(by_role):
         fields |= dict.fromkeys(_BY_AGE_AND_SIZE.values())

@@ -10,6 +10,7 @@ from typing import Protocol
 import structlog
 
 from ottla.common.failpoints import failpoint
+from ottla.common.reasons import ErrorInfo
 from ottla.common.scheduling import RunBlocking
 from ottla.log.batch.markers import Marker
 from ottla.log.batch.rebuilding import in_epoch
@@ -287,7 +288,11 @@ class Replica:
         """
         leader = self.require_leader() if self.leader is None else self.leader
         if self.log.refuses_producers and not self._is_retry_from_before_switch(batch):
-            raise ApiError(ErrorCode.NOT_ENOUGH_REPLICAS, f"{self.name} takes no records {self._until_writable()}")
+            raise ApiError(
+                ErrorCode.NOT_ENOUGH_REPLICAS,
+                f"{self.name} takes no records {self._until_writable()}",
+                info=self._site_info(),
+            )
         if need_all and not leader.enough_replicas():
             raise self._too_few_replicas(leader)
         if leader.health.may_refuse:
@@ -298,7 +303,7 @@ class Replica:
                 batch, leader.leader_epoch, allow_unknown_producer, in_transaction, by_coordinator, now_ms
             )
         except LogError as error:
-            raise ApiError(ErrorCode.named(error.code), str(error)) from error
+            raise ApiError(ErrorCode.named(error.code), str(error), info=error.info) from error
         if self.log.log_end_offset > end_before:  # it is no duplicate
             traffic = self.traffic
             traffic.bytes_in += batch.size_bytes if isinstance(batch, RecordBatch) else len(batch)
@@ -320,7 +325,7 @@ class Replica:
         if full and self.log.config.urgency == "records" and len(in_sync) - len(full) < leader.min_insync:
             nodes = " and ".join(f"n{each}" for each in sorted(full))
             problem = f"too few replicas of {self.name} have room, because the disk is full on {nodes}"
-            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"{problem}; {StorageFull.ADVICE}")
+            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, f"{problem}; {StorageFull.ADVICE}", info=StorageFull.info)
 
     def require_complete(self) -> None:
         """Raise a retriable ApiError while the topic is being undeleted. Its end offset is not final."""
@@ -334,6 +339,9 @@ class Replica:
             return self.log.config.confirms_retries and self.log.has_batch(parsed)
         except LogError:
             return False
+
+    def _site_info(self) -> ErrorInfo | None:
+        return ErrorInfo(self.log.config.site_reason) if self.log.config.site_reason else None
 
     def _until_writable(self) -> str:
         if self.log.config.site_refusal:
@@ -502,7 +510,11 @@ class Replica:
         """
         leader = self.require_leader()
         if self.log.config.mirror_writer or self.log.config.site_refusal:
-            raise ApiError(ErrorCode.POLICY_VIOLATION, f"{self.name} cannot be trimmed {self._until_writable()}")
+            raise ApiError(
+                ErrorCode.POLICY_VIOLATION,
+                f"{self.name} cannot be trimmed {self._until_writable()}",
+                info=self._site_info(),
+            )
         if self.log.config.is_in_drill:
             raise ApiError(ErrorCode.POLICY_VIOLATION, f"{self.name} cannot be trimmed during a drill")
         if self.log.config.compacts and not self.log.config.deletes:

@@ -36,6 +36,7 @@ import structlog
 from msgspec.structs import replace
 
 from ottla.common.clock import Clock
+from ottla.common.reasons import ErrorInfo, Reason
 from ottla.common.scheduling import RunBlocking, Submit, in_turns, submitting
 from ottla.log.config import LogConfig
 from ottla.log.directory.directories import Logs
@@ -60,7 +61,6 @@ from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.keys import is_indexed
 from ottla.protocol.message import INTERNAL_TOPICS
 from ottla.protocol.mirrors import STATE_PREFIX
-from ottla.protocol.produce import NO_REPLICA
 from ottla.protocol.trash import UndeleteMark
 from ottla.raft.metadata.config_tables import RETENTION_GROUPS
 from ottla.raft.metadata.events import PartitionChanged
@@ -281,8 +281,9 @@ class ReplicaManager:
             raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"{topic.name} has no partition {partition}")
         key = TopicIdPartition(topic_id, partition)
         if key in self.offline:
-            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, str(self.offline[key]))
-        raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, f"{topic.name}-{partition} {NO_REPLICA}")
+            raise ApiError(ErrorCode.KAFKA_STORAGE_ERROR, str(self.offline[key]), info=self.offline[key].info)
+        problem = f"{topic.name}-{partition} has no replica on this broker"
+        raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, problem, info=ErrorInfo(Reason.NO_REPLICA))
 
     def leader_of(self, topic_id: TopicId, partition: int) -> tuple[BrokerId | None, LeaderEpoch | None]:
         """Return the partition's leader and leader epoch in the newest image, as a hint for clients."""

@@ -7,7 +7,8 @@ from typing import Any, Protocol, cast
 
 from ottla.common.clock import SystemClock
 from ottla.common.errors import OttlaError
-from ottla.protocol.security.refusals import DENIED, OTHER_HOSTS, refusal_text, refused_permission
+from ottla.common.reasons import Reason
+from ottla.protocol.security.refusals import PERMISSION_REASONS, PermissionRefusal, permission_refusal
 from ottla.raft.metadata.image import NO_SECURITY, Mode, Operation, ResourceType, Security
 from ottla.raft.metadata.security.decisions import CLUSTER
 
@@ -114,19 +115,16 @@ class AccessControl:
 
     def obstacle(
         self, sender: AuthenticatedClient, operation: Operation, resource_type: ResourceType, name: str
-    ) -> str:
-        """Return the reason that is added to a refusal's message, or "" if the permission was simply not granted.
-
-        The reason is DENIED if an ACL entry denies the operation, and OTHER_HOSTS if only other addresses may do it.
-        """
+    ) -> Reason:
+        """Return why an operation is refused: an ACL entry denies it, only other addresses may do it, or neither."""
         principal, roles, decide = sender.principal, sender.roles, self._authorizer.decide
         decided = decide(principal, sender.host, operation, resource_type, name, roles)
         if decided.entry is not None and not decided.allowed:
-            return DENIED
+            return Reason.PERMISSION_DENIED
         own = (entry for entry in self._security().acls if entry.principal == principal) if self.names_hosts else ()
         hosts = {entry.host.partition("/")[0] for entry in own} - {"*"}
         is_bound = any(decide(principal, host, operation, resource_type, name, roles).allowed for host in hosts)
-        return OTHER_HOSTS if is_bound else ""
+        return Reason.PERMISSION_ELSEWHERE if is_bound else Reason.PERMISSION_MISSING
 
     def note_refusal(
         self, sender: AuthenticatedClient, operation: Operation, resource_type: ResourceType, name: str
@@ -285,12 +283,11 @@ class Caller:
 
         If that node was told the client's address (see ``relevant_host``), it has audited the refusal itself.
         """
-        found = refused_permission(str(error.args[0])) if error.args else ("", "")
-        if self.relevant_host or not self.is_checked or not found[0]:
+        if self.relevant_host or not self.is_checked or error.reason not in PERMISSION_REASONS:
             return
-        operation: Any = found[0]
+        operation = error.facts["operation"]
         resource_type: Any
-        resource_type, _, name = found[1].partition(":")
+        resource_type, _, name = error.facts["resource"].partition(":")
         self._access.note_refusal(self, operation, resource_type, name or CLUSTER)
 
     def is_permitted(
@@ -304,13 +301,12 @@ class Caller:
             return True
         return self._access.is_permitted(self, operation, resource_type, name, or_cluster=or_cluster)
 
-    def refusal(self, operation: Operation, resource_type: ResourceType, name: str) -> str:
-        """Return the message for a request that ``is_permitted`` has refused."""
-        text = refusal_text(self.principal, operation, resource_type, name)
+    def refusal(self, operation: Operation, resource_type: ResourceType, name: str) -> PermissionRefusal:
+        """Describe a request that ``is_permitted`` has refused."""
         obstacle = self._access.obstacle(
             self, operation, resource_type, CLUSTER if resource_type == "cluster" else name
         )
-        return f"{obstacle}: {text}" if obstacle else text
+        return permission_refusal(self.principal, operation, resource_type, name, obstacle)
 
     def while_authorized(self, authorize: Callable[[], None]) -> AbstractContextManager[None]:
         return self._access.in_flight.while_authorized(authorize)

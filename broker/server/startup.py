@@ -17,7 +17,6 @@ from ottla.log.model import BrokerEpoch
 from ottla.log.partition.checkpoint import write_atomically
 from ottla.log.partition.data_directory import NO_SPACE
 from ottla.raft.consensus.recovery import DAMAGED, find_damage, set_aside
-from ottla.raft.consensus.wal_format import WAL_ADVICE
 from ottla.raft.membership.bootstrap import BootstrapHandler, BootstrapResult
 from ottla.raft.membership.identity import IdentityRefused, LockedDirectory, open_directory, read_known_voters
 from ottla.raft.peers.identity import ClusterSecret
@@ -159,7 +158,7 @@ def check_quorum_files(directory: LockedDirectory, formed: BootstrapResult) -> N
     hint = "The node fetches the metadata from the other voters, and votes again once it has it."
     log.error(
         "quorum.files_damaged",
-        problem=damage.message.replace(f" {WAL_ADVICE}", ""),
+        problem=damage.problem,
         moved_to=str(raft / DAMAGED),
         hint=hint,
     )

@@ -16,6 +16,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from ottla.common.clock import Clock
 from ottla.common.cluster_clock import observed_s
 from ottla.common.randomness import RandomSource
+from ottla.common.reasons import ErrorInfo
 from ottla.common.scheduling import TurnLimit
 from ottla.common.tasks import wait_at_most
 from ottla.log.model import Offset
@@ -514,7 +515,11 @@ class SharePartitionManager:
                     async with asyncio.timeout(LOAD_S):
                         await share_partition.loaded()
                 if refusal := share_partition.replica.log.config.site_refusal:
-                    raise ApiError(ErrorCode.NOT_LEADER_OR_FOLLOWER, refusal)
+                    raise ApiError(
+                        ErrorCode.NOT_LEADER_OR_FOLLOWER,
+                        refusal,
+                        info=ErrorInfo(share_partition.replica.log.config.site_reason),
+                    )
                 results.append(acknowledge(share_partition, each, self.clock))
                 touched[share_partition] = None
             except ApiError as refused:

@@ -133,7 +133,7 @@ class TrashCluster:
         if node is None:
             raise ApiError(ErrorCode.LEADER_NOT_AVAILABLE, "a partition of the new topic has no leader")
         if isinstance(response := await self.send(node, request), ErrorResponse):
-            raise ApiError(response.error, response.message)
+            raise ApiError(response.error, response.message, info=response.info)
         if not isinstance(response, kind):
             raise ApiError(ErrorCode.REPLICA_NOT_AVAILABLE, f"n{node} does not respond: {response}")
         return response

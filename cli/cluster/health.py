@@ -8,6 +8,7 @@ from typing import Any
 from ottla.client.cluster.reachability import FENCING_S, REMEDY
 from ottla.client.errors import ConnectFailed, NotAuthorized
 from ottla.common.messages import counted, eprint
+from ottla.common.reasons import Reason
 
 from ..output import Output, show_document, show_table
 from ..problems import EXIT_DONE, EXIT_FAILED
@@ -61,7 +62,7 @@ def _observe_with_hints(servers: str, seeds: list[HostAndPort], tls_deadline_s: 
             error.hint = advise(error, servers) or error.hint
             raise
         except ConnectFailed as error:
-            if "answers no TLS" not in str(error) or time.monotonic() >= tls_deadline_s:
+            if error.reason is not Reason.TLS_UNAVAILABLE or time.monotonic() >= tls_deadline_s:
                 raise
             if not is_explained:
                 eprint(f"Waiting, in case the node is starting: {error}")

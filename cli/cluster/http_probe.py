@@ -6,6 +6,8 @@ import os
 from collections.abc import Mapping
 from typing import TYPE_CHECKING, Any
 
+from ottla.common.reasons import ErrorInfo, Reason
+
 if TYPE_CHECKING:
     import ssl
 
@@ -60,10 +62,10 @@ def _tls_context(host: str, port: int) -> "ssl.SSLContext | None":
 
 def _explain(host: str, port: int, error: BaseException) -> None:
     """Raise ConnectFailed if a request has failed because of TLS. Do nothing for other errors."""
-    from ottla.client.cluster.tls import tls_problem
+    from ottla.client.cluster.tls import tls_failure
     from ottla.client.errors import ConnectFailed
 
-    if (problem := tls_problem(error)) is not None:
+    if (problem := tls_failure(error)) is not None:
         raise ConnectFailed([(f"{host}:{port}", problem)]) from error
 
 
@@ -150,9 +152,10 @@ def describe(host: str, port: int) -> dict[str, Any] | None:
         problem = response[1].decode(errors="replace").partition(": ")[2].strip()
         raise OttlaError(f"{host}:{port}: {problem}", code=WRONG_PORT.decode())
     if response is not None and TLS_REQUIRED in response[1]:
-        from ottla.client.errors import ConnectFailed
+        from ottla.client.errors import ConnectFailed, OttlaError
 
-        raise ConnectFailed([(f"{host}:{port}", "this cluster accepts only TLS from other machines")])
+        refused = OttlaError("this cluster accepts only TLS from other machines", info=ErrorInfo(Reason.TLS_REQUIRED))
+        raise ConnectFailed([(f"{host}:{port}", refused)])
     if response is not None and response[0] in (401, 403):
         _raise_refusal(host, port, *response)
     if response is None or response[0] != 200:
@@ -175,14 +178,16 @@ def problems_of(host: str, port: int) -> dict[str, Any] | None:
 def _raise_refusal(host: str, port: int, status: int, body: bytes) -> None:
     from ottla.client.errors import AuthenticationFailed, NotAuthorized, OttlaError
     from ottla.protocol.error_codes import ErrorCode
+    from ottla.protocol.error_info import info_in_problem
 
     try:
         problem = json.loads(body)
         code, detail, hint = str(problem["code"]), str(problem["detail"]), str(problem.get("hint", ""))
     except ValueError, TypeError, KeyError:  # of a proxy
         raise AuthenticationFailed(f"{host}:{port} refused the request with the status {status}.") from None
+    info = info_in_problem(problem)
     if status == 401:
-        raise AuthenticationFailed(f"{host}:{port}: {detail}")
+        raise AuthenticationFailed(f"{host}:{port}: {detail}", info=info)
     if code == ErrorCode.CLUSTER_AUTHORIZATION_FAILED.stable_code:
-        raise NotAuthorized(ErrorCode.CLUSTER_AUTHORIZATION_FAILED, detail)
-    raise OttlaError(f"{host}:{port}: {detail}", code=code, hint=hint)
+        raise NotAuthorized(ErrorCode.CLUSTER_AUTHORIZATION_FAILED, detail, info)
+    raise OttlaError(f"{host}:{port}: {detail}", code=code, hint=hint, info=info)

@@ -2,7 +2,6 @@
 
 import asyncio
 import os
-import re
 import stat
 import sys
 from collections import deque
@@ -16,6 +15,7 @@ from ottla.client.errors import BufferFull, OttlaError, RecordTooLarge, RequestF
 from ottla.common.command_errors import UsageProblem
 from ottla.common.messages import counted, eprint
 from ottla.common.progress import Bar, progress
+from ottla.common.reasons import Reason
 from ottla.protocol.error_codes import ErrorCode
 
 from ..sdk import with_client
@@ -66,7 +66,7 @@ A plain tuple is the fastest.
 
 
 def _add_location(error: OttlaError, reader: RecordParser, first: int, last: int) -> None:
-    if isinstance(error, RecordTooLarge) or "has partitions" in str(error.args[0]):
+    if isinstance(error, RecordTooLarge) or error.reason is Reason.NO_SUCH_PARTITION:
         location = reader.location(first) if first == last else f"{reader.location(first)} to {last}"
         error.args = (f"{location}: {error.args[0]}", *error.args[1:])
 
@@ -264,7 +264,6 @@ class TransactionalInputSender(_Sender["Transaction"]):
 
 TRANSACTION_S_MAX = 86_400.0
 """The highest value of ``transaction.max.timeout.ms``."""
-TIMEOUT_LIMIT = re.compile(r"not 1 to (\d+)")
 
 
 class ProduceOptions(NamedTuple):
@@ -377,16 +376,15 @@ async def _send(
 async def _longest_transaction_s(client: "Client", transactional_id: str) -> float:
     """Return the longest transaction timeout that the coordinator accepts, up to TRANSACTION_S_MAX.
 
-    The limit is parsed from the error for an excessive timeout, because reading the setting needs a cluster permission.
+    The limit is taken from the error for an excessive timeout, because reading the setting needs a cluster permission.
     """
     try:
         async with client.transaction(transactional_id, timeout_s=TRANSACTION_S_MAX):
             return TRANSACTION_S_MAX
     except RequestFailed as error:
-        limit = TIMEOUT_LIMIT.search(str(error))
-        if error.error is not ErrorCode.INVALID_TRANSACTION_TIMEOUT or limit is None:
+        if error.reason is not Reason.TIMEOUT_TOO_LONG:
             raise
-        return int(limit[1]) / 1000
+        return int(error.facts["limit_ms"]) / 1000
 
 
 def _delay_header(client: "Client", delay_s: float | None) -> list[tuple[str, bytes]]:

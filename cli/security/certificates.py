@@ -14,6 +14,7 @@ from ottla.client.errors import AuthenticationFailed, ConnectFailed, NotAuthoriz
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import eprint
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.error_info import info_in_headers
 
 from ..output import Output, show_rows, time_cell
 from ..sdk import describe_cluster, read_secret, with_client
@@ -65,7 +66,8 @@ def _get_ca(connection: http.client.HTTPConnection, address: "Address") -> str |
         response = connection.getresponse()
         content = response.read()
         if response.status == 400 and (problem := response.getheader("Ottla-Problem")):
-            raise ConnectFailed([(str(address), problem)])  # a node, but not its HTTP port
+            refused = OttlaError(problem, info=info_in_headers(dict(response.getheaders())))
+            raise ConnectFailed([(str(address), refused)])  # a node, but not its HTTP port
         text = content.decode("ascii", "replace")
         return text if response.status == 200 and fingerprints(text) else None
     finally:

@@ -23,9 +23,9 @@ from ottla.client.cluster.tls import MACHINE
 from ottla.client.errors import AuthenticationFailed, OttlaError, RequestFailed
 from ottla.common.command_errors import NotFound
 from ottla.common.messages import eprint
+from ottla.common.reasons import Reason
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
-from ottla.protocol.security.refusals import CERTIFICATE_HINT
 
 from ..options import DEFAULT_SERVERS, ask, confirm, is_terminal
 from ..sdk import advised, run_async
@@ -91,7 +91,7 @@ def log_in(
 
 
 def _hint_for(refusal: AuthenticationFailed) -> str:
-    if refusal.hint == CERTIFICATE_HINT:
+    if refusal.reason is Reason.CERTIFICATE_REQUIRED:
         return "Name its file in OTTLA_CERT, also for later commands."
     return "Check the user's name and the password."
 

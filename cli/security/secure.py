@@ -10,6 +10,7 @@ from ottla.client.administration.security_modes import by_client, refused_row
 from ottla.client.errors import AuthenticationFailed, ConnectFailed, OttlaError
 from ottla.common.command_errors import check_complete, incomplete
 from ottla.common.messages import counted, eprint, some_of
+from ottla.common.reasons import Reason
 from ottla.protocol.error_codes import ErrorCode
 
 from ..output import Output, show_rows
@@ -80,7 +81,7 @@ def switch_on(servers: str, secret_file: Path | None, *, plain_text: bool, force
             await modes.set_mode(client.admin, "on", plain_text=plain_text)
         except (AuthenticationFailed, ConnectFailed) as error:
             # A slow node ends this connection before it responds. Only mode on refuses the retry for these reasons.
-            if was_on or not any(reason in str(error) for reason in ("only clients that log in", "only TLS")):
+            if was_on or error.reason not in (Reason.LOGIN_REQUIRED, Reason.TLS_REQUIRED):
                 raise
         return [
             (node.endpoint.broker_id, file)

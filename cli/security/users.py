@@ -94,7 +94,7 @@ def change_password(
     except NotAuthorized as error:
         if keep_old:
             error.hint = "A super user must give the second password, and end the first."
-        if keep_old or not str(error.args[0]).startswith(f"User:{name} may not"):
+        if keep_old or error.facts.get("user") != name:
             raise
         if not sys.stdin.isatty():
             error.hint = "To change your own password, give the old one: --old-password-file FILE"

@@ -11,6 +11,7 @@ from ottla.client.tables.given_types import given_types
 from ottla.client.tables.scan import parse_bound
 from ottla.common.clock import SystemClock
 from ottla.common.command_errors import NotFound, UsageProblem
+from ottla.common.reasons import Reason
 from ottla.common.text_files import NotText, one_line_end, read_text
 
 QUERY_BYTES_MAX = 1 << 20
@@ -18,15 +19,14 @@ _TYPES_HINT = (
     "Types include bool, int32, int64, float64, decimal(PRECISION,SCALE), string, binary, json, uuid, date, time, "
     "timestamp, local_timestamp and list<TYPE>."
 )
-_HINTS = {
-    "on_error=": "Skip such records with --skip-undecodable, or read all values as text with --values text.",
-    "keep_unfit=": "Give the field another type with --type FIELD=TYPE, or use --sample all. A time without a zone "
-    "needs local_timestamp. With --keep-unfit, such values are null, and the column _rest has them.",
-    "Give latest=False": "Read the change events themselves with --history.",
-    "`since`": "Records were deleted during the query. Run it again, perhaps with a later --since.",
-    "other offsets": "Records were deleted during the query. Run it again, perhaps with a later --since.",
+_HINTS: dict[Reason | None, str] = {
+    Reason.UNDECODABLE_ROW: "Skip such records with --skip-undecodable, or read all values as text with --values text.",
+    Reason.UNFIT_VALUE: "Give the field another type with --type FIELD=TYPE, or use --sample all. A time "
+    "without a zone needs local_timestamp. With --keep-unfit, such values are null, and the column _rest has them.",
+    Reason.NO_CURRENT_ROWS: "Read the change events themselves with --history.",
+    Reason.RECORDS_DELETED: "Records were deleted during the query. Run it again, perhaps with a later --since.",
 }
-"""The hints of the command, by a part of the SDK's hint that they replace."""
+"""The hints of the command, which replace those of the SDK."""
 
 
 def read_query(query: str | None, file: str | None) -> str:
@@ -135,7 +135,7 @@ class TableFlags:
 
 def name_flags(error: OttlaError) -> None:
     """Replace an error's hint about arguments of ``Client.table`` by one about the flags of `ottla sql`."""
-    error.hint = next((hint for part, hint in _HINTS.items() if part in (error.hint or "")), error.hint)
+    error.hint = _HINTS.get(error.reason, error.hint)
 
 
 def _is_number(text: str) -> bool:

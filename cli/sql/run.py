@@ -154,7 +154,7 @@ class _QueryRun:
             try:
                 self._topics.append(ScannedTopic(client, topic, self._flags.arguments(topic), self._skips, self._draw))
             except NotAuthorized as error:
-                error.hint = grants_hint(error.args[0], to_consume(sources))  # those of a join, too
+                error.hint = grants_hint(error, to_consume(sources))  # those of a join, too
                 raise
             database.register(source, self._topics[-1])
         for name, topic in {tuple(map(str.lower, name)): topic for name, topic in names.items()}.items():

@@ -12,8 +12,9 @@ from ottla.client import sync
 from ottla.client.cluster import reachability
 from ottla.client.errors import OttlaError
 from ottla.common.messages import eprint
+from ottla.common.reasons import Reason
 
-_SDK_ADVICE, _ADVICE = "give types or a larger sample", "use --type FIELD=TYPE or --sample all"
+_ADVICE = "To fit them, use --type FIELD=TYPE or --sample all. A time without a zone needs local_timestamp."
 
 
 class ScannedTable:
@@ -96,7 +97,10 @@ class _LastWarnings(logging.Handler):
             eprint(record.getMessage())
             return
         subject = record.args[:1] if isinstance(record.args, tuple) else ()
-        self.messages[str(record.msg), str(subject)] = record.getMessage().replace(_SDK_ADVICE, _ADVICE)
+        text = record.getMessage()
+        if getattr(record, "reason", None) is Reason.UNFIT_VALUE and isinstance(record.args, tuple):
+            text = record.msg % (*record.args[:-1], _ADVICE)  # the last argument is the SDK's advice
+        self.messages[str(record.msg), str(subject)] = text
 
 
 @contextmanager

@@ -10,7 +10,8 @@ from ottla.common.messages import some_of
 from ottla.protocol.security.requests import AclEntry
 
 from ..errors import NotAuthorized, OttlaError
-from .group_admin import OffsetChange, group_if_any
+from .group_admin import group_if_any
+from .group_descriptions import OffsetChange
 from .queues import describe_queue
 
 if TYPE_CHECKING:

@@ -55,7 +55,9 @@ async def _send(cluster: Cluster, broker: BrokerId, request: DeleteRecordsReques
     if isinstance(response, DeleteRecordsResponse):
         return {result.partition: _checked(result) for result in response.partitions}
     assert isinstance(response, ErrorResponse)
-    return {target.partition: error_for(response.error, response.message) for target in request.partitions}
+    return {
+        target.partition: error_for(response.error, response.message, response.info) for target in request.partitions
+    }
 
 
 def _checked(result: DeleteRecordsResult) -> DeleteRecordsResult | OttlaError:

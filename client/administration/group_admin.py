@@ -107,7 +107,7 @@ class GroupAdmin:
             try:
                 response = await ask_broker(self._cluster, broker, ListGroupsRequest(), LIST_ATTEMPT_S)
                 if isinstance(response, ErrorResponse):
-                    raise error_for(response.error, response.message)
+                    raise error_for(response.error, response.message, response.info)
             except OttlaError as error:
                 return (), {broker: str(error)}
             assert isinstance(response, ListGroupsResponse)
@@ -281,7 +281,7 @@ class GroupAdmin:
         request = MetadataRequest(None, allow_auto_create=False, min_metadata_index=self._cluster.metadata_index)
         response = (await self._cluster.ask_any(request, timeout_s=NAMES_TIMEOUT_S)).response
         if isinstance(response, ErrorResponse):
-            raise error_for(response.error, response.message)
+            raise error_for(response.error, response.message, response.info)
         assert isinstance(response, MetadataResponse)
         return response.topics
 

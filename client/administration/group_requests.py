@@ -89,7 +89,7 @@ async def _send_once(cluster: Cluster, group: str, request: CoordinatorRequest) 
     found = (await cluster.ask_any(FindCoordinatorRequest((group,)), timeout_s=TIMEOUT_S)).response
     if not isinstance(found, FindCoordinatorResponse):
         assert isinstance(found, ErrorResponse)
-        raise error_for(found.error, found.message)
+        raise error_for(found.error, found.message, found.info)
     (coordinator,) = found.coordinators
     if coordinator.error is not ErrorCode.NONE or coordinator.node_id is None:
         raise (
@@ -101,7 +101,7 @@ async def _send_once(cluster: Cluster, group: str, request: CoordinatorRequest) 
         await cluster.refresh()
     response = await ask_broker(cluster, coordinator.node_id, request, ATTEMPT_S)
     if isinstance(response, ErrorResponse):
-        raise error_for(response.error, response.message)
+        raise error_for(response.error, response.message, response.info)
     return response  # type: ignore[return-value]
 
 

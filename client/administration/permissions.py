@@ -5,6 +5,7 @@ from collections.abc import Iterable, Sequence
 
 from ottla.protocol.dry_runs import ALL, CheckPermissionRequest, PermissionGranted
 from ottla.protocol.message import pieces
+from ottla.protocol.security.refusals import permission_refusal
 from ottla.protocol.security.requests import Operation, ResourceType
 
 from ..cluster.grants import Need, grants_hint
@@ -42,9 +43,11 @@ async def require_all(cluster: Cluster, purpose: str, needs: Iterable[Need]) -> 
         # in mode trial marks the client as not ready.
         refused |= await _refusals(cluster, [need for need in distinct if need.is_optional])
         need, error = next(iter(refused.items()))
-        if need.granted_as:  # the name itself may be a random one
-            error = NotAuthorized(error.error, error.args[0].replace(f":{need.name}", f":{need.granted_as}"))
-        error.hint = grants_hint(error.args[0], refused, purpose)
+        if need.granted_as and error.reason is not None:  # the name itself may be a random one
+            who = f"User:{error.facts['user']}"
+            refusal = permission_refusal(who, error.operation, need.resource_type, need.granted_as, error.reason)
+            error = NotAuthorized(error.error, *refusal)
+        error.hint = grants_hint(error, refused, purpose)
         raise error
 
 

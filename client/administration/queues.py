@@ -231,7 +231,7 @@ async def _describe(
             for found in response.partitions
         }
     assert isinstance(response, ErrorResponse)
-    return dict.fromkeys(request.partitions, error_for(response.error, response.message))
+    return dict.fromkeys(request.partitions, error_for(response.error, response.message, response.info))
 
 
 def _partition(number: int, found: DescribedJobs | OttlaError) -> QueuePartition:
@@ -262,7 +262,7 @@ async def revive_jobs(
             except ConnectionLost as lost:
                 return dict.fromkeys(numbers, lost)
             if isinstance(response, ErrorResponse):
-                return dict.fromkeys(numbers, error_for(response.error, response.message))
+                return dict.fromkeys(numbers, error_for(response.error, response.message, response.info))
             assert isinstance(response, ReviveJobsResponse)
             results += response.errors
         errors = iter(results)
@@ -295,7 +295,7 @@ async def _end_postponement(cluster: Cluster, topic: str, group: str, key: bytes
         except ConnectionLost as lost:
             return dict.fromkeys(numbers, lost)
         if isinstance(response, ErrorResponse):
-            return dict.fromkeys(numbers, error_for(response.error, response.message))
+            return dict.fromkeys(numbers, error_for(response.error, response.message, response.info))
         assert isinstance(response, ResumeKeyResponse)
         results = {ErrorCode.NONE: True, ErrorCode.INVALID_RECORD_STATE: False, ErrorCode.GROUP_ID_NOT_FOUND: False}
         return {

@@ -122,7 +122,7 @@ def expected[T](kind: type[T], response: object) -> T:
 def refusal(response: object) -> OttlaError:
     """Build the error for an ErrorResponse or an unexpected response."""
     if isinstance(response, ErrorResponse):
-        error = error_for(response.error, response.message)
+        error = error_for(response.error, response.message, response.info)
         error.hint = response.hint
         return error
     return RequestFailed(ErrorCode.UNKNOWN_SERVER_ERROR, f"the broker sent an unexpected {type(response).__name__}.")

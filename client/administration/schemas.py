@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 
 from ottla.protocol.dry_runs import ValidateSchemasRequest
+from ottla.protocol.error_info import received_info
 from ottla.protocol.requests import ErrorResponse
 from ottla.protocol.schemas import SchemasRequest, SchemasResponse
 
@@ -76,9 +77,9 @@ async def ask_registry(
         try:
             return await _send_once(cluster, request)
         except SchemaRefused as refused:
-            if (final := cluster.succession.refusal(message := refused.args[0])) is not None:
+            if (final := cluster.succession.refusal(refused)) is not None:
                 raise final from None
-            if cluster.succession.outlasts(message):
+            if cluster.succession.outlasts(refused):
                 refused.retriable = True
                 if cluster.clock.monotonic() >= until_s + TIMEOUT_S:
                     raise
@@ -90,13 +91,15 @@ async def ask_registry(
 async def _send_once(cluster: Cluster, request: SchemasRequest) -> Any:
     response, _ = await cluster.ask_any(request, timeout_s=TIMEOUT_S, attempt_s=TIMEOUT_S)
     if isinstance(response, ErrorResponse):
-        raise error_for(response.error, response.message)
+        raise error_for(response.error, response.message, response.info)
     assert isinstance(response, SchemasResponse)
     document = msgspec.json.decode(response.body or b"null")
     if response.status not in (200, 204):
         number = document["error_code"]
         kind = SchemaInvalid if number == INVALID else _KINDS.get(response.status, SchemaRefused)
-        raise kind(document["message"], document.get("hint", ""), response.status, number)
+        refused = kind(document["message"], document.get("hint", ""), response.status, number)
+        refused.info = received_info(response.info, document["message"])
+        raise refused
     if request.method == "POST" and isinstance(document, dict) and "warning" in document:
         log.warning("Warning: %s", document["warning"])
     return document

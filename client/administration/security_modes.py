@@ -7,6 +7,7 @@ from datetime import UTC, datetime
 from typing import Any, NamedTuple, cast
 
 from ottla.common.messages import counted
+from ottla.common.reasons import Reason
 from ottla.protocol.nodes import DescribeNodeResponse, PlainClient
 from ottla.protocol.security.refusals import resource_text
 from ottla.protocol.security.requests import LOG_IN, Mode, Refusal
@@ -106,16 +107,16 @@ async def set_mode(admin: SecurityAdmin, mode: Mode, *, plain_text: bool = False
     try:
         await admin.set_security_mode(mode, plain_text=plain_text)
     except RequestFailed as error:
-        if "no secret" in str(error):
+        if error.reason is Reason.NO_SECRET:
             error.hint = (
                 "Start all nodes with the same --secret-file FILE, or use ottla dev --secure. "
                 "See docs/guides/security.md."
             )
-        elif "answer TLS" in str(error):
+        elif error.reason is Reason.TLS_UNAVAILABLE:
             error.hint = (
                 "See docs/guides/security.md. Without TLS, others can read the network: ottla secure on --plain-text"
             )
-        elif "super user" in str(error):
+        elif error.reason is Reason.NO_SUPER_USER:
             error.hint = "Add one: ottla secure"
         raise
 

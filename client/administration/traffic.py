@@ -236,7 +236,7 @@ async def _ask[ResponseT](
             responses[node] = found
         elif not isinstance(found, ErrorResponse):
             unanswered[node] = found if isinstance(found, str) else "it sent an unexpected response"
-        elif isinstance(error := error_for(found.error, found.message), NotAuthorized):
+        elif isinstance(error := error_for(found.error, found.message, found.info), NotAuthorized):
             raise error
         else:
             unanswered[node] = str(error)

@@ -17,9 +17,11 @@ import aiohttp
 
 from ottla.common.clock import Clock
 from ottla.common.randomness import RandomSource
+from ottla.common.reasons import ErrorInfo, Reason
 from ottla.common.tasks import retrieve_exception
 from ottla.log.model import new_tuple
 from ottla.protocol.addresses import Address
+from ottla.protocol.error_info import info_in_headers
 from ottla.protocol.frames import (
     JOINED_BYTES_MAX,
     RESPONSE_FRAME_BYTES_MAX,
@@ -41,8 +43,7 @@ from ..errors import AuthenticationFailed, ConfigError, ConnectFailed, OttlaErro
 from ..version import VERSION
 from .distance import MeasuringConnector
 from .login import Login, LoginTimeout, cause_of, login_hint
-from .reachability import NO_SUCH_HOST
-from .tls import scheme_of, tls_problem
+from .tls import scheme_of, tls_failure
 
 log = logging.getLogger("ottla.client")
 
@@ -164,19 +165,22 @@ class Connection:
                 url = f"{scheme}://{address}{STREAM_PATH}"
                 stream = await _open_stream(session, url, address, rng, login, timeout_s or CONNECT_TIMEOUT_S)
         except AuthenticationFailed as failed:
-            raise LoginRefused(str(failed.args[0]), hint=failed.hint) from failed
+            raise LoginRefused(str(failed.args[0]), hint=failed.hint, info=failed.info) from failed
         except LoginTimeout as error:
-            raise AddressUnreachable(str(error)) from error
+            raise AddressUnreachable(str(error), info=error.info) from error
         except UpgradeRefused as error:
+            info = info_in_headers(error.headers)
             if error.status == 401:
-                raise LoginRefused(f"{address}: {error}.", hint=login_hint(str(error), LOGIN_HINT)) from error
-            reason = "it is not ready" if error.status == 503 and not error.explained else str(error)
-            raise ConnectionLost(f"{address}: {reason}.") from error
+                raise LoginRefused(f"{address}: {error}.", hint=login_hint(info, LOGIN_HINT), info=info) from error
+            if error.status == 503 and not error.explained:
+                raise ConnectionLost(f"{address}: it is not ready.", info=ErrorInfo(Reason.NOT_READY)) from error
+            raise ConnectionLost(f"{address}: {error}.", info=info) from error
         except (aiohttp.ClientError, OSError, TimeoutError) as error:
-            reason = _short(error)
+            problem, info = _short(error)
             if scheme == "https" and login is None and _is_hang_up(error):
-                reason = "it closed the connection, and may refuse the client certificate"
-            raise AddressUnreachable(f"{address}: {reason}.") from error
+                problem = "it closed the connection, and may refuse the client certificate"
+                info = ErrorInfo(Reason.CERTIFICATE_REFUSED)
+            raise AddressUnreachable(f"{address}: {problem}.", info=info) from error
         return cls(stream, str(address))
 
     @property
@@ -372,7 +376,7 @@ class Connection:
         try:
             number, message, body = decode_response(frame)
         except BadFrame as error:
-            self._lose(_short(error))
+            self._lose(str(error))
             self._stream.abort()
             return
         if number == 0 and isinstance(message, ErrorResponse):
@@ -455,17 +459,17 @@ def _is_hang_up(error: BaseException) -> bool:
     return isinstance(error, aiohttp.ServerDisconnectedError) or getattr(error, "errno", None) in resets
 
 
-def _short(error: BaseException) -> str:
+def _short(error: BaseException) -> tuple[str, ErrorInfo | None]:
     cause = cause_of(error)
-    if (problem := tls_problem(cause)) is not None:
-        return problem
+    if (failure := tls_failure(cause)) is not None:
+        return str(failure), failure.info
     if isinstance(cause, ConnectionRefusedError):
-        return "connection refused"
+        return "connection refused", None
     if isinstance(error, aiohttp.ClientConnectorDNSError):
-        return NO_SUCH_HOST
+        return "no such host", ErrorInfo(Reason.NO_SUCH_HOST)
     if isinstance(error, TimeoutError):
-        return "no answer in time"
-    return str(cause) or type(cause).__name__
+        return "no answer in time", None
+    return str(cause) or type(cause).__name__, None
 
 
 # --- connection pool --------------------------------------------------------------------------------------------------
@@ -697,6 +701,10 @@ TIMEOUT_S = 2.0
 """An outage is logged once attempts have failed for this long. A restart or failover is shorter."""
 
 
+KEEPS_TRYING = {"keeps_trying": True}
+"""Marks a log record that promises further attempts, which a stopping program does not show."""
+
+
 class Outage:
     """Logs a warning when no node of the cluster is reachable, and another when one responds again."""
 
@@ -712,7 +720,7 @@ class Outage:
             self._since_s = now_s
         elif not self._logged and now_s - self._since_s >= TIMEOUT_S:
             self._logged = True
-            log.warning("%s: %s The client keeps trying.", error.code, error.args[0])
+            log.warning("%s: %s The client keeps trying.", error.code, error.args[0], extra=KEEPS_TRYING)
 
     def is_over(self) -> None:
         """Record that a node responded, and log the end of the outage if its start was logged."""

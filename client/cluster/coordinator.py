@@ -5,6 +5,7 @@ from contextlib import suppress
 from functools import partial
 from typing import TypeVar
 
+from ottla.common.reasons import ErrorInfo
 from ottla.log.model import BrokerId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.group_admin import FindCoordinatorRequest, FindCoordinatorResponse
@@ -74,12 +75,12 @@ class CoordinatorConnection:
             self._broker = None
             raise
         if isinstance(response, ErrorResponse):
-            raise self._refusal(response.error, response.message)
+            raise self._refusal(response.error, response.message, response.info)
         if not isinstance(response, response_type):
             raise ConnectionLost("the broker's response does not match the request.")
         error = getattr(response, "error", ErrorCode.NONE)
         if error in _NOT_NOW:
-            raise self._refusal(error, getattr(response, "message", ""))
+            raise self._refusal(error, getattr(response, "message", ""), getattr(response, "info", None))
         return response
 
     async def retry_forever(
@@ -123,11 +124,12 @@ class CoordinatorConnection:
         """Look up the coordinator again before the next request."""
         self._broker = None
 
-    def _refusal(self, error: ErrorCode, message: str) -> OttlaError:
+    def _refusal(self, error: ErrorCode, message: str, info: ErrorInfo | None) -> OttlaError:
         if error in _MOVED and self._broker is not None:
             self.cluster.suspect(self._broker)  # if it is cut off from the quorum, it would name itself again
             self._broker = None
-        return self.cluster.succession.refusal(message) or error_for(error, message)
+        refused = error_for(error, message, info)
+        return self.cluster.succession.refusal(refused) or refused
 
     async def _find(self) -> BrokerId:
         if self.cluster.is_replaced:  # as a member of its group, this client would own partitions that it cannot read
@@ -142,7 +144,7 @@ class CoordinatorConnection:
         pending = await self.cluster.ask_any(self._find_request, timeout_s=FIND_TIMEOUT_S)
         response = pending.response
         if isinstance(response, ErrorResponse):
-            raise error_for(response.error, response.message)
+            raise error_for(response.error, response.message, response.info)
         if not isinstance(response, FindCoordinatorResponse) or len(response.coordinators) != 1:
             raise ConnectionLost("the broker's response does not match the request.")
         found = response.coordinators[0]

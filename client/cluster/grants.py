@@ -1,18 +1,17 @@
 """Builds the narrowest `ottla acl grant` commands that supply missing permissions, for the hints of errors."""
 
-import re
 import shlex
 from collections import defaultdict
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from typing import NamedTuple, cast
 
-from ottla.protocol.security.refusals import DENIED, OTHER_HOSTS, resource_text
+from ottla.common.reasons import Reason
+from ottla.protocol.security.refusals import resource_text
 from ottla.protocol.security.requests import Operation, ResourceType
 
 from ..errors import NotAuthorized
 
-_USER = re.compile(r"User:(.+?) may not ")
 _CONSUME, _PRODUCE = frozenset({"read"}), frozenset({"write", "create"})
 """The operations that the shorthands ``consume`` and ``produce`` of ``ottla acl grant`` allow."""
 _INCLUDED = {"describe": {"read", "write", "delete", "alter"}, "describe-configs": {"alter-configs"}}
@@ -58,7 +57,7 @@ def advise_grants[E: BaseException](error: E, needs: Iterable[Need]) -> E:
     if isinstance(error, NotAuthorized) and error.operation and not error.hint:
         refused = refused_need(error)
         # Whoever may write to any topic gets a producer id.
-        error.hint = grants_hint(error.args[0], needs if refused.operation == "idempotent-write" else (*needs, refused))
+        error.hint = grants_hint(error, needs if refused.operation == "idempotent-write" else (*needs, refused))
     return error
 
 
@@ -72,10 +71,10 @@ def advising_grants(needs: Iterable[Need]) -> Iterator[None]:
         raise
 
 
-def grants_hint(refusal: str, needs: Iterable[Need], purpose: str = "") -> str:
-    """Return a hint with the commands that grant ``needs`` to the user named in a node's ``refusal`` message."""
-    user = found[1] if (found := _USER.search(refusal)) else "USER"
-    if DENIED in refusal or OTHER_HOSTS in refusal:
+def grants_hint(refusal: NotAuthorized, needs: Iterable[Need], purpose: str = "") -> str:
+    """Return a hint with the commands that grant ``needs`` to the user whom a node has refused."""
+    user = refusal.facts.get("user", "USER")
+    if refusal.reason in (Reason.PERMISSION_DENIED, Reason.PERMISSION_ELSEWHERE):
         return f"A super user can list the entries: ottla acl ls --for {shlex.quote(user)}"
     commands = grant_commands(user, needs)
     if len(commands) == 1:

@@ -20,14 +20,16 @@ import msgspec
 
 from ottla.common.durable_files import make_directory, replace_file
 from ottla.common.randomness import RandomSource
+from ottla.common.reasons import ErrorInfo, Reason, reason_of
 from ottla.common.text_files import NotText, read_text
 from ottla.protocol.addresses import Address
+from ottla.protocol.error_info import info_in_problem
 from ottla.protocol.metadata import MetadataResponse
-from ottla.protocol.security.refusals import CERTIFICATE_HINT, CERTIFICATE_REQUIRED
+from ottla.protocol.security.refusals import CERTIFICATE_HINT
 
 from ..errors import AuthenticationFailed, ConfigError, OttlaError
 from .distance import MeasuringConnector
-from .tls import tls_problem
+from .tls import tls_failure
 
 LOGIN_PATH = "/v1/login"
 LOGIN_S = 10.0
@@ -208,9 +210,9 @@ async def _called(function: TokenFunction) -> str:
         raise LoginTimeout(f"there is no token: {type(error).__name__}: {str(error).rstrip('.')}.") from error
 
 
-def login_hint(reason: str, otherwise: str) -> str:
+def login_hint(info: ErrorInfo | None, otherwise: str) -> str:
     """Return the hint for a login that a node has refused for this reason."""
-    return CERTIFICATE_HINT if CERTIFICATE_REQUIRED in reason else otherwise
+    return CERTIFICATE_HINT if reason_of(info) is Reason.CERTIFICATE_REQUIRED else otherwise
 
 
 def cause_of(error: BaseException) -> BaseException:
@@ -284,16 +286,21 @@ async def _request(node: _Node, message: Mapping[str, Any]) -> dict[str, Any]:
         async with session.post(url, json=message, timeout=timeout, allow_redirects=False) as response:
             status, reply = response.status, await response.json(content_type=None)
     except (aiohttp.ClientError, OSError, TimeoutError, ValueError) as error:
-        raise LoginTimeout(f"{address}: {tls_problem(cause_of(error)) or error or 'no answer in time'}.") from error
+        failure = tls_failure(cause_of(error))
+        info = None if failure is None else failure.info
+        raise LoginTimeout(f"{address}: {failure or error or 'no answer in time'}.", info=info) from error
     reply = reply if isinstance(reply, dict) else {}
     if status == 200:
         return reply
     reason = str(reply.get("detail") or f"HTTP status {status}")
+    info = ErrorInfo(Reason.NOT_READY) if reply.get("code") == "OTTLA-NOT-READY" else info_in_problem(reply)
     if status == 401:
-        raise AuthenticationFailed(f"{reason}.", hint=login_hint(reason, "Check the user's name and the password."))
+        raise AuthenticationFailed(
+            f"{reason}.", hint=login_hint(info, "Check the user's name and the password."), info=info
+        )
     if status in (404, 405):
         raise AuthenticationFailed(f"{address} runs a release without users.", hint="Leave the user out.")
-    raise LoginTimeout(f"{address}: {reason}.")
+    raise LoginTimeout(f"{address}: {reason}.", info=info)
 
 
 # --- saved logins -----------------------------------------------------------------------------------------------------

@@ -13,6 +13,7 @@ import msgspec
 
 from ottla.common.clock import Clock, SystemClock
 from ottla.common.randomness import RandomSource, SystemRandomSource
+from ottla.common.reasons import ErrorInfo
 from ottla.common.tasks import cancel_and_wait, retrieve_exception
 from ottla.log.model import BrokerId, LeaderEpoch, TopicId, TopicIdPartition
 from ottla.protocol.addresses import Address
@@ -25,11 +26,13 @@ from ottla.protocol.topic_patterns import matching as matching
 
 from ..errors import (
     AuthenticationFailed,
+    ConnectAttempt,
     ConnectFailed,
     OttlaError,
     RequestFailed,
     TopicNotFound,
     error_for,
+    no_topic,
 )
 from .backoff import backoff_s
 from .cluster_time import ClusterTime
@@ -304,10 +307,10 @@ class Cluster:
     def _require(self, name: str) -> TopicMetadata:
         found = self._topics.use(name)
         if found is None:
-            raise TopicNotFound(f"there is no topic {name}.", hint="Create it, or list the existing topics.")
+            raise no_topic(name, "Create it, or list the existing topics.")
         if found.error is not ErrorCode.NONE:
             self.changes += 1  # the cached error is forgotten
-            raise self._error_for(found.error, found.message)
+            raise self._error_for(found.error, found.message, found.info)
         return found
 
     async def refresh(self, names: Iterable[str] = (), *, auto_create: bool = False) -> None:
@@ -362,7 +365,7 @@ class Cluster:
             self._refresh_failed = True
             raise
         if isinstance(response, ErrorResponse):
-            raise error_for(response.error, response.message)
+            raise error_for(response.error, response.message, response.info)
         assert isinstance(response, MetadataResponse)
         names = matching(pattern, (topic.name for topic in response.topics))
         wanted = set(names)
@@ -390,7 +393,7 @@ class Cluster:
     async def _ask_for_metadata(self, request: MetadataRequest, avoided: Address | None) -> None:
         self._check_not_in_test()
         timeout_s = CREATE_TIMEOUT_S if request.allow_auto_create else METADATA_TIMEOUT_S
-        attempts: list[tuple[str, str]] = []
+        attempts: list[ConnectAttempt] = []
         began_s, may_choose = self.clock.monotonic(), self.latest is None and len(self._servers) > 1
         for address in self._addresses(avoided):
             try:
@@ -407,7 +410,7 @@ class Cluster:
                     await self.succession.choose({})
                 if may_choose and self.latest is not None:
                     return
-                attempts.append((str(address), str(error)))
+                attempts.append((str(address), error))
                 continue
             if isinstance(response, MetadataResponse):
                 await self._accept(address, response)
@@ -428,7 +431,7 @@ class Cluster:
         elif first:
             self._leave_for_any(address)
 
-    def _unreachable(self, attempts: list[tuple[str, str]]) -> ConnectFailed:
+    def _unreachable(self, attempts: list[ConnectAttempt]) -> ConnectFailed:
         """Return the error for a round in which no node has responded. Raises it if it is final."""
         if isinstance(failed := self.succession.unreachable(attempts), ClusterReplaced):
             self.is_replaced = True
@@ -513,7 +516,7 @@ class Cluster:
         unsure, moves = False, self.succession.moves
         for attempt in itertools.count():
             request = self._since(moves, request)
-            problems: list[tuple[str, str]] = []
+            problems: list[ConnectAttempt] = []
             failure: OttlaError | None = None
             for address in self._addresses():
                 left_s = max(0.1, deadline_s - self.clock.monotonic())
@@ -527,19 +530,18 @@ class Cluster:
                     failure, unsure = moved, True
                     break
                 except ConnectionLost as error:
-                    problems.append((str(address), str(error)))
+                    problems.append((str(address), error))
                     unsure |= not isinstance(error, _NotConnected)
                     continue
                 if not isinstance(response, ErrorResponse) or not self._is_worth_retrying(response):
                     return NodeResponse(response, unsure)
-                failure = self._error_for(response.error, response.message)
+                failure = self._error_for(response.error, response.message, response.info)
                 unsure |= response.error is ErrorCode.REQUEST_TIMED_OUT
-            if failure is None:
-                problems = self._unreachable(problems).attempts
-            pause_s = backoff_s(attempt, self.rng)
             hopeless = failure is None and self.latest is None and not unsure
+            failure = failure or self._unreachable(problems)
+            pause_s = backoff_s(attempt, self.rng)
             if hopeless or self.clock.monotonic() + pause_s > deadline_s:
-                raise failure or ConnectFailed(problems)
+                raise failure
             await asyncio.sleep(pause_s)
         raise AssertionError("unreachable")
 
@@ -551,14 +553,16 @@ class Cluster:
 
     def _is_worth_retrying(self, response: ErrorResponse) -> bool:
         is_missing = response.error in (ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, ErrorCode.UNKNOWN_TOPIC_ID)
-        return (response.error.retriable and not is_missing) or self.succession.outlasts(response.message)
+        if response.error.retriable and not is_missing:
+            return True
+        return self.succession.outlasts(error_for(response.error, response.message, response.info))
 
-    def _error_for(self, code: ErrorCode, message: str) -> OttlaError:
+    def _error_for(self, code: ErrorCode, message: str, info: ErrorInfo | None) -> OttlaError:
         """Return the error for a node's refusal. Raises it if it names a successor that is not followed."""
-        if (refusal := self.succession.refusal(message)) is not None:
+        error = error_for(code, message, info)
+        if (refusal := self.succession.refusal(error)) is not None:
             raise refusal
-        error = error_for(code, message)
-        error.retriable |= self.succession.outlasts(message)
+        error.retriable |= self.succession.outlasts(error)
         return error
 
     async def _send_to_address(self, address: Address, request: Request, timeout_s: float) -> Response:
@@ -583,7 +587,7 @@ class Cluster:
                 raise
             if not isinstance(lost, OtherCluster):
                 self.succession.others.pop(address, None)
-            raise _NotConnected(str(lost)) from lost
+            raise _NotConnected(str(lost), info=lost.info) from lost
         if (known := self._from_login) is not None:
             self._from_login = None
             if self.latest is None and request == MetadataRequest(()):
@@ -656,7 +660,7 @@ class Cluster:
             return await self._streams.connect(Address(endpoint.host, endpoint.port), purpose)
         except AddressUnreachable as error:
             if self.latest is not None and not self._is_of_node:
-                self._reachability.failed(endpoint, str(error), self.latest)
+                self._reachability.failed(endpoint, error, self.latest)
             raise
 
     def open_connection(self, broker: BrokerId) -> Connection | None:
@@ -728,7 +732,7 @@ def _may_be_outdated(response: Response) -> bool:
 
 def _login_failed(refused: LoginRefused) -> AuthenticationFailed:
     """Convert a LoginRefused to a plain AuthenticationFailed, which callers do not retry as a lost connection."""
-    return AuthenticationFailed(str(refused.args[0]), hint=refused.hint)
+    return AuthenticationFailed(str(refused.args[0]), hint=refused.hint, info=refused.info)
 
 
 def check_topic_name(name: str) -> None:

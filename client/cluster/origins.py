@@ -58,5 +58,5 @@ async def describe_origin(cluster: Cluster, topic_id: str) -> OriginsDescribed:
             return response
         assert isinstance(response, ErrorResponse)
         if response.error is not ErrorCode.UNKNOWN_TOPIC_ID or cluster.clock.monotonic() > until_s:
-            raise error_for(response.error, response.message)
+            raise error_for(response.error, response.message, response.info)
         await asyncio.sleep(PAUSE_S)

@@ -6,8 +6,11 @@ At first, a node that has just failed looks the same. So clients only log this, 
 import logging
 
 from ottla.common.clock import Clock
+from ottla.common.reasons import Reason
 from ottla.protocol.addresses import Address
 from ottla.protocol.metadata import BrokerEndpoint, MetadataResponse
+
+from ..errors import OttlaError
 
 log = logging.getLogger("ottla.client.reachability")
 
@@ -19,7 +22,6 @@ REMEDY = (
 REMEDY_IF_REACHED_BEFORE = (
     "It was reached before. Unless the node is restarting, check the network and its name in DNS."
 )
-NO_SUCH_HOST = "no such host"
 FENCING_S = 6.0
 """With the default timeouts, a node that has failed is fenced within this time, even if it was the controller."""
 
@@ -50,15 +52,17 @@ class Reachability:
         self._failing_since_s.pop(address, None)
         self._logged.discard(address)
 
-    def failed(self, broker: BrokerEndpoint, problem: str, metadata: MetadataResponse) -> None:
+    def failed(self, broker: BrokerEndpoint, error: OttlaError, metadata: MetadataResponse) -> None:
         """Record a failed connection attempt, and warn once if the node seems alive but its address is unreachable."""
         address = Address(broker.host, broker.port)
         if broker.fenced or metadata.quorum_leader is None:
             self._failing_since_s.pop(address, None)
             return
         since_s = self._failing_since_s.setdefault(address, self._clock.monotonic())
-        is_wrong = address not in self._reached and (metadata.node_id == broker.broker_id or NO_SUCH_HOST in problem)
+        is_wrong = address not in self._reached and (
+            metadata.node_id == broker.broker_id or error.reason is Reason.NO_SUCH_HOST
+        )
         if address not in self._logged and (is_wrong or self._answered_s - since_s >= FENCING_S):
             self._logged.add(address)
             remedy = REMEDY_IF_REACHED_BEFORE if address in self._reached else REMEDY
-            log.warning("%s: %s %s", CODE, describe_unreachable(broker, problem), remedy)
+            log.warning("%s: %s %s", CODE, describe_unreachable(broker, str(error)), remedy)

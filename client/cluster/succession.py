@@ -23,15 +23,16 @@ from functools import partial
 from typing import Protocol
 
 from ottla.common.clock import Clock
+from ottla.common.reasons import Reason
 from ottla.common.tasks import wait_at_most
 from ottla.log.model import TopicId
 from ottla.protocol.addresses import Address
 from ottla.protocol.ancestry import Ancestry, Timeline
 from ottla.protocol.metadata import MetadataRequest, MetadataResponse, TopicMetadata
 from ottla.protocol.mirrors import ancestry_of
-from ottla.protocol.sites import NAMES_SUCCESSOR, NO_SITE, SWITCHING
+from ottla.protocol.sites import NO_SITE
 
-from ..errors import ConfigError, ConnectFailed, OttlaError
+from ..errors import ConfigError, ConnectAttempt, ConnectFailed, OttlaError
 from .connect_options import parse_servers
 from .connection import Connection, ConnectionLost, ConnectionPool, LoginRefused, log
 from .moves import Move, MovedTopic, SiteListener
@@ -49,7 +50,8 @@ STRANDED_S = 60.0
 WARNING_S = 10.0
 NOT_PRIMARY = "OTTLA-NOT-PRIMARY"
 _CONFIRM = "If that one has taken over, run there: ottla mirror failover"
-_DISTRUST = ("another CA", "other names", "only TLS", "answers no TLS")
+_DISTRUST = Reason.UNTRUSTED_CA, Reason.WRONG_HOST_NAME, Reason.TLS_REQUIRED, Reason.TLS_UNAVAILABLE
+_FENCES = Reason.SWITCHING, Reason.NOT_PRIMARY
 
 
 class ClusterReplaced(ConnectFailed):
@@ -133,22 +135,27 @@ class Succession:
             return self._cluster.follows and any(str(each) in site.peer_servers for each in self._own_servers)
         return (not site.admits_work or site.term > self._term) and self._may_move()
 
-    def refusal(self, message: str) -> OttlaError | None:
-        """Note the text of a retriable error. Returns a final error if it names a successor that is not followed."""
-        if NAMES_SUCCESSOR not in message and SWITCHING not in message:
+    def refusal(self, error: OttlaError) -> OttlaError | None:
+        """Note a node's retriable error. Returns a final error if it names a successor that is not followed."""
+        if error.reason not in _FENCES:
             return None
         self._watch()  # the client may not know yet that the cluster has a standby
-        if SWITCHING in message or self._may_move() or not (self._cluster.follows or self._is_of_node):
+        if error.reason is Reason.SWITCHING or self._may_move() or not (self._cluster.follows or self._is_of_node):
             return None
-        return OttlaError(f"{message.rstrip('.')}.", code=NOT_PRIMARY, hint="Connect to the primary.")
+        message = f"{error.args[0].rstrip('.')}."
+        return OttlaError(message, code=NOT_PRIMARY, hint="Connect to the primary.", info=error.info)
 
-    def outlasts(self, message: str) -> bool:
-        """Whether the text of an error is that of a fence, which ends for this client when it moves."""
-        return (NAMES_SUCCESSOR in message or SWITCHING in message) and self._may_move()
+    def outlasts(self, error: OttlaError) -> bool:
+        """Whether a node's error is that of a fence, which ends for this client when it moves."""
+        return error.reason in _FENCES and self._may_move()
 
     def known_refusal(self) -> OttlaError | None:
         """Return the final error of a write by the cached role, which the caller has just refreshed."""
-        return self.refusal(self.site.refusal) if self.site.has_successor else None
+        return (
+            self.refusal(OttlaError(self.site.refusal, info=self.site.refusal_info))
+            if self.site.has_successor
+            else None
+        )
 
     def _may_move(self) -> bool:
         if not self._cluster.follows:
@@ -251,7 +258,7 @@ class Succession:
         is_fresh = self._cluster.clock.monotonic() - self._unreachable_s < STRANDED_S
         return self.site != NO_SITE and latest is not None and address not in addresses_of(latest) and is_fresh
 
-    def unreachable(self, attempts: list[tuple[str, str]]) -> ConnectFailed:
+    def unreachable(self, attempts: list[ConnectAttempt]) -> ConnectFailed:
         """Note that no node has responded, and return the error. It is ClusterReplaced if waiting will not help."""
         now_s, latest = self._cluster.clock.monotonic(), self._cluster.latest
         self._unreachable_s = min(self._unreachable_s, now_s)
@@ -435,4 +442,4 @@ class Succession:
 
 
 def _is_refusal(problem: ConnectionLost) -> bool:
-    return isinstance(problem, LoginRefused) or any(sign in str(problem) for sign in _DISTRUST)
+    return isinstance(problem, LoginRefused) or problem.reason in _DISTRUST

@@ -7,9 +7,10 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
+from ottla.common.reasons import ErrorInfo, Reason
 from ottla.wire.tls import WORKER_URI, require_uris
 
-from ..errors import ConfigError
+from ..errors import ConfigError, OttlaError
 
 MACHINE = "system"
 """In place of a file: the CAs that this machine trusts."""
@@ -127,23 +128,28 @@ def scheme_of(context: ssl.SSLContext | None) -> str:
     return "http" if context is None else "https"
 
 
-def tls_problem(error: BaseException | None) -> str | None:
+def tls_failure(error: BaseException | None) -> OttlaError | None:
     """Explain a failed TLS handshake with a node, or return None if ``error`` is not a TLS error."""
-    if isinstance(error, ssl.SSLCertVerificationError):
-        if error.verify_code in _OTHER_CA:
-            return "its certificate comes from another CA than the client trusts"
-        if error.verify_code in _OTHER_HOST:
-            return "its certificate is for other names than this address"
-        if error.verify_code == _EXPIRED:
-            return "its certificate has expired"
-        if error.verify_code == _NOT_YET:
-            return "its certificate is not valid yet; check the clocks"
-        return f"its certificate is refused: {error.verify_message}"
     if not isinstance(error, ssl.SSLError):
         return None
-    reason = (error.reason or str(error)).lower().replace("_", " ")
-    if "wrong version" in reason or "http" in reason or "record layer" in reason:
-        return "it answers no TLS, but only plain text"
-    if "certificate required" in reason:
-        return "it demands a client certificate"
-    return f"the TLS handshake failed: {reason}"
+    message, reason = _explained(error)
+    return OttlaError(message, info=None if reason is None else ErrorInfo(reason))
+
+
+def _explained(error: ssl.SSLError) -> tuple[str, Reason | None]:
+    if isinstance(error, ssl.SSLCertVerificationError):
+        if error.verify_code in _OTHER_CA:
+            return "its certificate comes from another CA than the client trusts", Reason.UNTRUSTED_CA
+        if error.verify_code in _OTHER_HOST:
+            return "its certificate is for other names than this address", Reason.WRONG_HOST_NAME
+        if error.verify_code == _EXPIRED:
+            return "its certificate has expired", None
+        if error.verify_code == _NOT_YET:
+            return "its certificate is not valid yet; check the clocks", None
+        return f"its certificate is refused: {error.verify_message}", None
+    of_openssl = (error.reason or str(error)).lower().replace("_", " ")
+    if "wrong version" in of_openssl or "http" in of_openssl or "record layer" in of_openssl:
+        return "it answers no TLS, but only plain text", Reason.TLS_UNAVAILABLE
+    if "certificate required" in of_openssl:
+        return "it demands a client certificate", Reason.CERTIFICATE_REQUIRED
+    return f"the TLS handshake failed: {of_openssl}", None

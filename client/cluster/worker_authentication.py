@@ -13,11 +13,12 @@ import aiohttp
 from ottla.common.addresses import is_loopback as is_loopback
 from ottla.protocol.addresses import Address
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.security.refusals import permission_refusal
 
-from ..errors import AuthenticationFailed, ConnectFailed, OttlaError, error_for
+from ..errors import AuthenticationFailed, ConnectAttempt, ConnectFailed, OttlaError, error_for
 from .login import cause_of
 from .metadata import Cluster
-from .tls import scheme_of, tls_problem
+from .tls import scheme_of, tls_failure
 
 SESSION_PATH = "/v1/session"
 RESPONSE = aiohttp.ClientTimeout(total=5.0)
@@ -94,8 +95,9 @@ class HttpAuthenticator:
                 "this cluster accepts logins from other machines only over TLS.", code=TLS_REQUIRED, hint=hint
             )
         if not caller.allowed and (is_strict or caller.mode != "trial"):
-            reason = f"User:{caller.user} may not {operation} {resource}"
-            raise error_for(_REFUSALS.get(resource.partition(":")[0], ErrorCode.CLUSTER_AUTHORIZATION_FAILED), reason)
+            kind, _, name = resource.partition(":")
+            refusal = permission_refusal(f"User:{caller.user}", operation, kind, name)
+            raise error_for(_REFUSALS.get(kind, ErrorCode.CLUSTER_AUTHORIZATION_FAILED), *refusal)
         return caller
 
     async def headers(self) -> dict[str, str]:
@@ -113,7 +115,7 @@ class HttpAuthenticator:
         self, method: str, path: str, headers: Mapping[str, str], **options: Any
     ) -> tuple[int, dict[str, Any]]:
         """Send an HTTP request to any node, and return the response's status and JSON body. Raises ConnectFailed."""
-        problems: list[tuple[str, str]] = []
+        problems: list[ConnectAttempt] = []
         async with aiohttp.ClientSession(timeout=RESPONSE) as session:
             for broker in list(self._cluster.brokers.values()):
                 address = str(Address(broker.host, broker.port))
@@ -129,7 +131,7 @@ class HttpAuthenticator:
                             return response.status, await response.json(content_type=None)
                         problems.append((address, f"HTTP status {response.status}"))
                 except (aiohttp.ClientError, TimeoutError, OSError, ValueError) as error:
-                    problems.append((address, tls_problem(cause_of(error)) or str(error) or "no answer in time"))
+                    problems.append((address, tls_failure(cause_of(error)) or str(error) or "no answer in time"))
         raise ConnectFailed(problems)
 
     async def _authenticate_at_node(self, authorization: str | None, query: dict[str, str]) -> HttpCaller:

@@ -332,7 +332,7 @@ class FetchExchange:
 def refusal_of(key: TopicPartition, result: FetchResult) -> OttlaError:
     """Build the error for a partition whose fetch was refused."""
     message = result.message or result.error.name
-    return error_for(result.error, message if message.startswith(f"{key} ") else f"{key}: {message}")
+    return error_for(result.error, message if message.startswith(f"{key} ") else f"{key}: {message}", result.info)
 
 
 def damaged(key: TopicPartition, offset: int | None, error: CorruptBatch) -> CorruptBatchError:

@@ -334,7 +334,7 @@ async def _send(
     if isinstance(response, ListOffsetsResponse | OffsetForLeaderEpochResponse):
         return {TopicIdPartition(each.topic_id, each.partition): _checked(each) for each in response.partitions}
     assert isinstance(response, ErrorResponse)
-    return {target: error_for(response.error, response.message) for target in targets}
+    return {target: error_for(response.error, response.message, response.info) for target in targets}
 
 
 def _checked(result: OffsetResult | EpochEnd) -> OffsetResult | EpochEnd | OttlaError:

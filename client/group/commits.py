@@ -354,7 +354,7 @@ async def _with_pending(cluster: Cluster, group: str, counts: Mapping[str, int])
         request = OffsetFetchRequest(group, tuple(some), with_pending=True)
         response = await coordinator.retry_forever(request, OffsetFetchResponse, timeout_s=ATTEMPT_S)
         if response.error is not ErrorCode.NONE:
-            raise error_for(response.error, response.message)
+            raise error_for(response.error, response.message, response.info)
         found += response.partitions
     return found
 

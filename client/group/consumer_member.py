@@ -174,7 +174,7 @@ class MemberStateMachine:
             self._sends_all_fields = True
             self.due_s = now_s + pause_s
         else:
-            self._fail(error_for(response.error, response.message))
+            self._fail(error_for(response.error, response.message, response.info))
 
     def _may_be_released(self, error: ErrorCode, now_s: float) -> bool:
         """Return whether to keep waiting until the other member with this instance id leaves."""

@@ -16,7 +16,7 @@ from ottla.protocol.metadata import TopicMetadata
 from ..cluster.deadline import Deadline
 from ..cluster.grants import advise_grants, to_produce
 from ..cluster.metadata import Cluster
-from ..errors import BufferFull, DeliveryTimeout, OttlaError, RecordTooLarge, TopicNotFound, no_partition
+from ..errors import BufferFull, DeliveryTimeout, OttlaError, RecordTooLarge, no_partition, no_topic
 from ..serializers import Unframed
 from .accumulator import (
     Accumulator,
@@ -371,7 +371,7 @@ class Staging:
         while topic.staged:
             layout = self._placement.layout(topic)
             if layout is None:
-                raise TopicNotFound(f"there is no topic {topic.name}.")
+                raise no_topic(topic.name)
             record = topic.staged[0]
             try:
                 if not _is_framed(record):

@@ -28,13 +28,13 @@ from collections.abc import Awaitable, Callable, Sequence
 from copy import copy
 from functools import partial
 
+from ottla.common.reasons import ErrorInfo, Reason
 from ottla.log.batch.batch_format import Header
-from ottla.log.errors import StorageFull
 from ottla.log.model import BrokerId, ProducerIdAndEpoch, TopicIdPartition
+from ottla.protocol import legacy
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.produce import (
     ACKS_NONE,
-    NO_REPLICA,
     InitProducerIdRequest,
     InitProducerIdResponse,
     ProducePartition,
@@ -43,11 +43,10 @@ from ottla.protocol.produce import (
     ProduceResult,
 )
 from ottla.protocol.requests import ErrorResponse, Response
-from ottla.protocol.sites import SWITCHING
 from ottla.wire.progress import stall_timeout
 
 from ..cluster.backoff import FIRST_S, LONGEST_S, backoff_s
-from ..cluster.connection import Connection, ConnectionLost
+from ..cluster.connection import KEEPS_TRYING, Connection, ConnectionLost
 from ..cluster.leader_requests import STALL_S, watch_leader
 from ..cluster.metadata import Cluster, ClusterReplaced
 from ..cluster.moves import Move
@@ -301,7 +300,7 @@ class Sender:
         if isinstance(response, InitProducerIdResponse):
             self._accumulator.identity = ProducerIdAndEpoch(response.producer_id, response.producer_epoch)
         elif isinstance(response, ErrorResponse) and not response.error.retriable:
-            self._refuse_all(error_for(response.error, response.message))
+            self._refuse_all(error_for(response.error, response.message, response.info))
         else:
             await asyncio.sleep(backoff_s(3, self._cluster.rng))
 
@@ -430,7 +429,7 @@ class Sender:
                 self._failed(batches, ErrorCode.REQUEST_TIMED_OUT, str(response))
                 self._jobs.start("check", self._check_metadata([]))
             elif isinstance(response, ErrorResponse):
-                self._failed(batches, response.error, response.message)
+                self._failed(batches, response.error, response.message, response.info)
             else:
                 mismatch = "the broker's response does not match the request."
                 self._failed(batches, ErrorCode.UNKNOWN_SERVER_ERROR, mismatch)
@@ -462,7 +461,7 @@ class Sender:
             leader = self._cluster.leader(*batch.target)
             hinted = leader is not None and leader.broker != broker
             stale = stale or (not hinted and result.error not in _GAP)
-            self._failed_one(batch, result.error, result.message, hinted=hinted)
+            self._failed_one(batch, result.error, result.message, result.info, hinted=hinted)
         if stale:
             if max([self._accumulator.failures(each.target) for each in batches]) >= SUSPECT_FAILURES:
                 self._cluster.suspect(broker)
@@ -483,7 +482,7 @@ class Sender:
         shown, message = self._shown(batch.target), result.message or result.error.name
         errors = _named_errors(shown, result, count)
         if count == 1:
-            errors = {0: error_for(result.error, f"{shown}: {message}")}
+            errors = {0: error_for(result.error, f"{shown}: {message}", result.info)}
         if self._transaction is None or (result.error in SIZE_ERRORS and not errors):
             if self._accumulator.part_refused(batch, errors):
                 if not batch.record_count:
@@ -491,27 +490,32 @@ class Sender:
                 return
             message = f"{message.rstrip('.')}. An earlier attempt got no result, and may have been stored."
         self._accumulator.give_up(batch)
-        self._on_failed(batch, error_for(result.error, f"{shown}: {message}"))
+        self._on_failed(batch, error_for(result.error, f"{shown}: {message}", result.info))
 
     async def _check_metadata(self, batches: list[PendingBatch]) -> None:
         if await self._try_refresh():
             for batch in batches:
                 self._check_topic(batch.target)
 
-    def _failed(self, batches: list[PendingBatch], error: ErrorCode, message: str) -> None:
+    def _failed(
+        self, batches: list[PendingBatch], error: ErrorCode, message: str, info: ErrorInfo | None = None
+    ) -> None:
         for batch in batches:
-            self._failed_one(batch, error, message, hinted=False)
+            self._failed_one(batch, error, message, info, hinted=False)
 
-    def _failed_one(self, batch: PendingBatch, error: ErrorCode, message: str, *, hinted: bool) -> None:
+    def _failed_one(
+        self, batch: PendingBatch, error: ErrorCode, message: str, info: ErrorInfo | None, *, hinted: bool
+    ) -> None:
         accumulator = self._accumulator
         # The retry of a hinted batch goes to another broker, so it needs no backoff.
         pause_s = 0.0 if hinted else backoff_s(accumulator.failures(batch.target), self._cluster.rng)
         until_s = self._cluster.clock.monotonic() + pause_s
         self._note_problem(batch, f"{error.stable_code}: {message.rstrip('.') or error.name}")
-        is_full = _is_storage_full(error, message)
-        if SWITCHING in message:
+        refused = error_for(error, message, info)
+        is_full = error is ErrorCode.KAFKA_STORAGE_ERROR and refused.reason is Reason.STORAGE_FULL
+        if refused.reason is Reason.SWITCHING:
             self._fenced_from[batch.target] = min(batch.number, self._fenced_from.get(batch.target, batch.number))
-        if (refusal := self._cluster.succession.refusal(message)) is not None:
+        if (refusal := self._cluster.succession.refusal(refused)) is not None:
             if accumulator.give_up(batch):
                 self._on_failed(batch, self._in_doubt(batch, message) if batch.maybe_stored else refusal)
             return
@@ -523,11 +527,13 @@ class Sender:
             if batch.split is not None and batch.maybe_stored and accumulator.give_up(batch):
                 self._on_failed(batch, self._in_doubt(batch, "the topic has refused the retry"))
         elif error.retriable:
-            is_refused = error in _NEVER_STORED or is_full or message.endswith(NO_REPLICA)
+            is_refused = error in _NEVER_STORED or is_full or refused.reason is Reason.NO_REPLICA
             accumulator.retry(batch, maybe_stored=not is_refused, until_s=until_s)
             return
         if accumulator.give_up(batch):
-            self._on_failed(batch, error_for(error, f"{self._shown(batch.target)}: {message or error.name}"))
+            self._on_failed(
+                batch, error_for(error, f"{self._shown(batch.target)}: {message or error.name}", refused.info)
+            )
 
     def _note_problem(self, batch: PendingBatch, problem: str) -> None:
         """Record a partition's latest error, and warn once per outage if the batch is older than TIMEOUT_S."""
@@ -535,7 +541,7 @@ class Sender:
         self._problems[batch.target] = problem
         if not self._logged and self._cluster.clock.monotonic() - batch.begun_s > TIMEOUT_S:
             self._logged = True
-            log.warning("%s: %s. The producer keeps trying.", self._shown(batch.target), problem)
+            log.warning("%s: %s. The producer keeps trying.", self._shown(batch.target), problem, extra=KEEPS_TRYING)
 
     def _check_topic(self, target: TopicIdPartition) -> None:
         """Fail the partition's batches if the metadata shows that its topic was deleted."""
@@ -637,12 +643,16 @@ class Sender:
 
 def _named_errors(target: str, result: ProduceResult, record_count: int) -> dict[int, OttlaError]:
     """Return the error of each record that a refusal names, by its index."""
-    by_reason = {}
-    for reason in {reason for _, reason in result.record_errors}:
-        # As in Kafka, one invalid timestamp decides the code of the whole batch.
-        is_other = result.error is ErrorCode.INVALID_TIMESTAMP and "timestamp" not in reason
-        by_reason[reason] = error_for(ErrorCode.INVALID_RECORD if is_other else result.error, f"{target}: {reason}")
-    return {index: by_reason[reason] for index, reason in result.record_errors if 0 <= index < record_count}
+    # As in Kafka, one invalid timestamp decides the code of the whole batch.
+    is_mixed = result.error is ErrorCode.INVALID_TIMESTAMP
+    timed = set((result.info or legacy.invalid_timestamps(result.record_errors)).facts.get("records", ()))
+    refusals = {
+        index: (ErrorCode.INVALID_RECORD if is_mixed and index not in timed else result.error, f"{target}: {problem}")
+        for index, problem in result.record_errors
+        if 0 <= index < record_count
+    }
+    errors = {each: error_for(*each) for each in set(refusals.values())}
+    return {index: errors[each] for index, each in refusals.items()}
 
 
 def unsent(target: str, bug: Exception) -> OttlaError:
@@ -653,7 +663,3 @@ def unsent(target: str, bug: Exception) -> OttlaError:
     )
     error.__cause__ = bug
     return error
-
-
-def _is_storage_full(error: ErrorCode, message: str) -> bool:
-    return error is ErrorCode.KAFKA_STORAGE_ERROR and message.endswith((StorageFull.ADVICE, StorageFull.FILES_ADVICE))

@@ -13,10 +13,11 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
+from ottla.common.reasons import Reason, reason_of
 from ottla.log.model import ProducerEpoch, ProducerIdAndEpoch, TopicIdPartition
 from ottla.protocol.error_codes import ErrorCode
+from ottla.protocol.error_info import received_info
 from ottla.protocol.transactions import (
-    TOPIC_DELETED,
     EndTransactionRequest,
     InitTransactionsRequest,
     ListedTransaction,
@@ -169,7 +170,7 @@ class TransactionalId:
                 self._accept(response)
                 return
             if response.error is ErrorCode.INVALID_PRODUCER_ID_MAPPING and self._is_unsure:  # it may be committed
-                raise error_for(response.error, response.message)
+                raise error_for(response.error, response.message, response.info)
         except OttlaError as error:
             if isinstance(error, Fenced) and not self._is_unsure:
                 raise
@@ -178,10 +179,11 @@ class TransactionalId:
                 hint="It is committed as a whole or not at all.",
             ) from error
         await self.abort()
-        if response.error is ErrorCode.TRANSACTION_ABORTABLE and response.message != TOPIC_DELETED:
+        info = received_info(response.info, response.message)
+        if response.error is ErrorCode.TRANSACTION_ABORTABLE and reason_of(info) is not Reason.TOPIC_DELETED:
             raise self.timed_out()
         reason = response.message or response.error.name
-        raise TransactionAborted(f"the transaction {self.name} was aborted: {reason}")
+        raise TransactionAborted(f"the transaction {self.name} was aborted: {reason}", info=info)
 
     async def abort(self) -> bool:
         """Abort the transaction. Raises Fenced.
@@ -258,7 +260,7 @@ class TransactionalId:
             self._is_fenced = True
             raise self._fenced()
         if response.error is not ErrorCode.NONE:
-            raise error_for(response.error, response.message)
+            raise error_for(response.error, response.message, response.info)
         assert response.producer_id is not None
         assert response.producer_epoch is not None
         self._identity = ProducerIdAndEpoch(response.producer_id, ProducerEpoch(response.producer_epoch))
@@ -288,7 +290,7 @@ class TransactionalId:
                     if not response.error.retriable:
                         return response
                     self._is_unsure = True
-                failure = error_for(response.error, response.message)
+                failure = error_for(response.error, response.message, response.info)
             except OttlaError as error:
                 self._is_unsure = True
                 if self._coordinator.is_stale:
@@ -352,7 +354,7 @@ async def time_out(cluster: Cluster, known: ListedTransaction) -> None:
     if response.error is ErrorCode.PRODUCER_FENCED:
         raise error_for(ErrorCode.INVALID_TXN_STATE, f"the transaction of {name} is not open")
     if response.error is not ErrorCode.NONE:
-        raise error_for(response.error, response.message)
+        raise error_for(response.error, response.message, response.info)
 
 
 # --- open transaction -------------------------------------------------------------------------------------------------

@@ -646,7 +646,7 @@ class JobFetcher:
         if moves != self._cluster.succession.moves:
             raise Moved
         if isinstance(response.message, ErrorResponse):
-            raise error_for(response.message.error, response.message.message)
+            raise error_for(response.message.error, response.message.message, response.message.info)
         if not isinstance(response.message, TakeJobsResponse):
             raise ConnectionLost("the broker's response does not match the request.")
         return response.message, response.body

@@ -119,7 +119,7 @@ class LeaseManager:
             coordinator = GroupCoordinatorClient(self._cluster, group)
             response = await coordinator.retry_forever(request, OpenQueueResponse, timeout_s=OPEN_TIMEOUT_S)
             if response.error:
-                raise error_for(response.error, response.message)
+                raise error_for(response.error, response.message, response.info)
             member_id = f"http-{host[:45]}-{topic}"
             membership = ShareMembership(self._cluster, group, (topic,), member_id, CLIENT_ID, host)
             self._opened[group, known.topic_id, host] = membership

@@ -198,7 +198,7 @@ class Queue[K = bytes, V = bytes]:
                 message = f"no coordinator of the group {self.group} opened the queue in {OPEN_TIMEOUT_S:g} s: {cause}"
                 raise OpenTimeout(message, hint="Check the cluster: ottla doctor") from error
             if response.error:
-                raise error_for(response.error, response.message)
+                raise error_for(response.error, response.message, response.info)
         if response.lacks_dead_letters:
             log.warning(
                 "The group %s has no dead-letter topic, so its failed jobs are dropped. Name one: "

@@ -19,6 +19,8 @@ import msgspec
 import pyarrow as pa
 import pyarrow.json
 
+from ottla.common.reasons import ErrorInfo, Reason
+
 from ..records import RecordColumns, filter_records
 from ..serializers import UndecodableRecord
 from .arrow_types import arrow_type
@@ -295,4 +297,5 @@ def _undecodable(records: RecordColumns[bytes, bytes], offset: int, reason: Valu
     error = UndecodableRecord(records.topic, records.partition, offset, "value", reason)
     error.__cause__ = reason
     error.hint = 'Give on_error="skip" to leave such records out, or value=str to read all values as text.'
+    error.info = ErrorInfo(Reason.UNDECODABLE_ROW)
     return error

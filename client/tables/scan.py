@@ -5,6 +5,7 @@ from contextlib import aclosing
 from datetime import datetime, timedelta
 from typing import Any, NamedTuple, cast
 
+from ottla.common.reasons import ErrorInfo, Reason
 from ottla.log.model import Offset, TopicId
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.offsets import EARLIEST, LATEST
@@ -149,6 +150,7 @@ async def find_ranges(
                     f"{topic}-{number} has the committed offsets {first} to {last}, and not {offset}.",
                     code=ErrorCode.OFFSET_OUT_OF_RANGE.stable_code,
                     hint="Records may have been deleted. Give other offsets, or a time.",
+                    info=ErrorInfo(Reason.RECORDS_DELETED),
                 )
     ranges = {number: range(starts[number], max(starts[number], ends[number])) for number in numbers}
     return TopicRanges(topic, topic_id, ranges, _times(since, until))
@@ -239,4 +241,5 @@ async def _next_batch(fetcher: Fetcher) -> FetchedBatch:
     except OttlaError as error:
         if error.code == ErrorCode.OFFSET_OUT_OF_RANGE.stable_code:
             error.hint = "Records were deleted after the table was made. Make a new one, perhaps with a later `since`."
+            error.info = ErrorInfo(Reason.RECORDS_DELETED)
         raise

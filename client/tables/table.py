@@ -17,6 +17,7 @@ from typing import TYPE_CHECKING, Any, Self
 
 import pyarrow as pa
 
+from ottla.common.reasons import ErrorInfo, Reason
 from ottla.protocol.offsets import EARLIEST
 
 from ..administration.connect_topics import connect_access, descriptions_through_node
@@ -53,6 +54,7 @@ SAMPLE = 1000
 FIRST_RECORDS = 16
 """This many records at each end of a partition show whether a topic has the changes of a database table."""
 HISTORY_HINT = "Give latest=False to read the change events themselves."
+_NO_ROWS = ErrorInfo(Reason.NO_CURRENT_ROWS)
 UNFIT_HINT = (
     "Give the field another type in `schema`, or infer from all records with sample=None. A time without a zone needs "
     "local_timestamp. With keep_unfit=True, such values are null, and the column _rest has them."
@@ -301,10 +303,12 @@ class Table:
         try:
             rows = unwrap(await self._events(chunk), declares_table=True, bad=bad)
         except Undetermined as cause:
-            raise ConfigError(f"the rows of {self.topic} cannot be read: {cause}", hint=HISTORY_HINT) from None
+            raise ConfigError(
+                f"the rows of {self.topic} cannot be read: {cause}", hint=HISTORY_HINT, info=_NO_ROWS
+            ) from None
         for index, reason in bad.items():
             error = UndecodableRecord(self.topic, chunk.partition, chunk.offsets[index], "value", ValueError(reason))
-            error.hint = HISTORY_HINT
+            error.hint, error.info = HISTORY_HINT, _NO_ROWS
             self._report.skip(error)
         return rows
 
@@ -426,7 +430,7 @@ class _Report:
         for offset, name in ((offset, name) for offset, names in unfit.items() for name in names if name in columns):
             reason = ValueError(f"its field {name!r:.100} does not fit the column's type, {columns[name]!s:.200}")
             error = UndecodableRecord(self._topic, partition, offset, "value", reason)
-            error.hint = UNFIT_HINT
+            error.hint, error.info = UNFIT_HINT, ErrorInfo(Reason.UNFIT_VALUE)
             raise error
 
     def skip(self, error: UndecodableRecord) -> None:
@@ -456,6 +460,7 @@ class _Report:
                 "Updates have left these columns out; the newest rows of the whole topic have them."
                 if self._names.keys() == {"_unchanged"}
                 else "To fit them, give types or a larger sample. A time without a zone needs local_timestamp.",
+                extra={"reason": None if self._names.keys() == {"_unchanged"} else Reason.UNFIT_VALUE},
             )
 
 

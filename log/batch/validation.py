@@ -3,6 +3,7 @@
 from functools import lru_cache
 
 from ottla.common.delays import DELIVER_AT, delay_error
+from ottla.common.reasons import ErrorInfo, Reason
 
 from ..config import LogConfig
 from ..errors import BatchTooLarge, CorruptBatch, DecompressionLimitExceeded, InvalidBatch, UnexpectedOffset
@@ -72,12 +73,19 @@ _TIME_DIGITS_MAX = 18
 
 
 class InvalidRecords(InvalidBatch):
-    """Some records of a batch break a rule. ``record_errors`` has the index of each, with the reason."""
+    """Some records of a batch break a rule. ``record_errors`` has the index of each, with the reason.
 
-    def __init__(self, code: str, record_errors: list[tuple[int, str]], count: int, record_count: int) -> None:
+    ``timed`` has the indexes of those among them whose timestamp is invalid.
+    """
+
+    def __init__(
+        self, code: str, record_errors: list[tuple[int, str]], count: int, record_count: int, timed: list[int]
+    ) -> None:
         index, reason = record_errors[0]
         super().__init__(code, f"{count} of {record_count} records are invalid; record {index}: {reason}")
         self.record_errors = record_errors
+        if timed:
+            self.info = ErrorInfo(Reason.INVALID_TIMESTAMPS, {"records": timed})
 
 
 def timestamp_error(timestamp_ms: int, rules: BatchRules, now_ms: int) -> str | None:
@@ -103,7 +111,9 @@ def validate_records(
     if rules.is_stamped and batch.attributes & LOG_APPEND_TIME_BIT:
         reason = "only a broker may mark timestamps as log append time"
         errors = [(index, reason) for index in range(min(batch.record_count, RECORD_ERRORS_MAX))]
-        raise InvalidRecords("INVALID_TIMESTAMP", errors, batch.record_count, batch.record_count)
+        raise InvalidRecords(
+            "INVALID_TIMESTAMP", errors, batch.record_count, batch.record_count, list(range(len(errors)))
+        )
     try:
         if batch.attributes & CODEC_MASK or batch.size_bytes - HEADER_SIZE > max_bytes:
             codec, content = batch.compression, memoryview(batch.buffer)[HEADER_SIZE:]
@@ -130,6 +140,7 @@ def _walk(data: bytes, start: int, batch: RecordBatch, rules: BatchRules, now_ms
     too_late: str | None = None
     length_max = 2 * (rules.max_decompressed_message_bytes if batch.attributes & CODEC_MASK else len(data))
     errors: list[tuple[int, str]] = []
+    timed: list[int] = []
     invalid, index, position, headers, switch_at = 0, 0, start, 0, ITEMS_PER_SWITCH
     code = "INVALID_RECORD"
     try:
@@ -201,6 +212,8 @@ def _walk(data: bytes, start: int, batch: RecordBatch, rules: BatchRules, now_ms
                 continue
             else:
                 code, reason = "INVALID_TIMESTAMP", time_error
+                if len(errors) < RECORD_ERRORS_MAX:
+                    timed.append(index)
             invalid += 1
             if invalid <= RECORD_ERRORS_MAX:
                 errors.append((index, reason))
@@ -212,7 +225,7 @@ def _walk(data: bytes, start: int, batch: RecordBatch, rules: BatchRules, now_ms
         sizes = f"{position - start} bytes, but the batch has {len(data) - start}"
         raise CorruptBatch(f"{batch.record_count} records have {sizes}")
     if invalid:
-        raise InvalidRecords(code, errors, invalid, batch.record_count)
+        raise InvalidRecords(code, errors, invalid, batch.record_count, timed)
     return largest_ms
 
 

@@ -7,7 +7,7 @@ from ottla.log.environment.storage import Storage
 
 from .snapshot import Snapshot, SnapshotDamaged, SnapshotStore, judge_damage
 from .wal import SEGMENT_BYTES, EntryId, WriteAheadLog
-from .wal_format import WAL_ADVICE, WalDamaged
+from .wal_format import WalDamaged
 from .wal_segments import made_path
 
 _LEFT = "left"
@@ -80,7 +80,7 @@ def find_damage(
     wal = directory / "wal"
     if not storage.exists(wal) and not storage.exists(made_path(wal)):
         is_lost = has_voted and not has_gone_back(directory, storage)
-        return WalDamaged(f"{wal} is missing. {WAL_ADVICE}") if is_lost else None
+        return WalDamaged(f"{wal} is missing.") if is_lost else None
     try:
         open_log(wal, storage, SnapshotStore(directory / "snapshots", storage, cluster_id)).wal.close()
     except (WalDamaged, SnapshotDamaged) as damage:

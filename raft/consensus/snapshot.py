@@ -54,7 +54,7 @@ class SnapshotDamaged(Exception):
     def __init__(self, message: str) -> None:
         super().__init__(f"{SNAPSHOT_DAMAGED}: {message}")
         self.code = SNAPSHOT_DAMAGED
-        self.message = message
+        self.message = self.problem = message
 
 
 class SnapshotId(NamedTuple):

@@ -20,7 +20,6 @@ from ottla.log.environment.storage import Storage
 
 from .wal_format import (
     FILE_HEADER,
-    WAL_ADVICE,
     Append,
     FileStart,
     HardState,
@@ -97,7 +96,7 @@ class WriteAheadLog(Journal):  # type: ignore[misc]
         if self._base.index > reached or (self._base.index == reached and self._base.term == _UNKNOWN_TERM):
             raise WalDamaged(
                 f"{directory} starts at entry {self._base.index + 1}, but the newest valid snapshot ends at "
-                f"{reached}, so the entries in between are missing. {WAL_ADVICE}"
+                f"{reached}, so the entries in between are missing."
             )
         if snapshot is not None and not self.holds(snapshot):
             self.reset(snapshot)

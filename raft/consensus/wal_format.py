@@ -51,10 +51,11 @@ WAL_ADVICE = "Restore the file, or see 'A disk is lost' in docs/troubleshooting.
 class WalDamaged(Exception):
     """Synced bytes of the Raft log are damaged, so the node must not vote with this log."""
 
-    def __init__(self, message: str) -> None:
-        super().__init__(f"{WAL_DAMAGED}: {message}")
+    def __init__(self, problem: str) -> None:
         self.code = WAL_DAMAGED
-        self.message = message
+        self.problem = problem
+        self.message = f"{problem} {WAL_ADVICE}"
+        super().__init__(f"{WAL_DAMAGED}: {self.message}")
 
 
 class _Type(enum.IntEnum):
@@ -125,7 +126,7 @@ def encode_file_header() -> bytes:
 def check_file_header(data: bytes) -> None:
     """Raise WalDamaged unless ``data`` starts with the header of a log file."""
     if data[: FILE_HEADER.size] != encode_file_header():
-        raise WalDamaged("there is no write-ahead log header of this version at byte 0")
+        raise WalDamaged("there is no write-ahead log header of this version at byte 0.")
 
 
 def encode_record(record: WalRecord, position: int, synced: int) -> bytes:
@@ -177,8 +178,7 @@ def _refuse_damage(data: bytes, position: int) -> None:
         placed = decode_record(data, candidate)
         if placed is not None and placed.synced > position:
             raise WalDamaged(
-                f"the record at byte {position} is invalid, but the one at byte {candidate} says that it was "
-                f"durable. {WAL_ADVICE}"
+                f"the record at byte {position} is invalid, but the one at byte {candidate} says that it was durable."
             )
 
 

@@ -27,7 +27,6 @@ from ottla.log.partition.data_directory import NO_SPACE
 
 from .wal_format import (
     FILE_HEADER,
-    WAL_ADVICE,
     Append,
     FileStart,
     HardState,
@@ -96,7 +95,7 @@ class Segments:
         known = storage.exists(made_path(directory))
         names = file_numbers(storage, directory, _SUFFIX)
         if known and not names:
-            raise WalDamaged(f"{directory / _name(1)} is missing. {WAL_ADVICE}")
+            raise WalDamaged(f"{directory / _name(1)} is missing.")
         storage.mkdir(directory)
         try:
             for number in names or [1]:
@@ -120,9 +119,7 @@ class Segments:
         if crc != _crc_of(number, size):
             return
         if (self.current.number, self.current.file.size()) < (number, size):
-            raise WalDamaged(
-                f"{self._directory / _name(number)} is missing, or has less than {size} bytes. {WAL_ADVICE}"
-            )
+            raise WalDamaged(f"{self._directory / _name(number)} is missing, or has less than {size} bytes.")
         self._noted_end = number, size
 
     def note_end(self, synced: int) -> None:
@@ -187,7 +184,7 @@ class Segments:
             try:
                 self._recover_one(segment, remember)
             except WalDamaged as damage:
-                raise WalDamaged(f"{damage.message} File: {segment.path}") from None
+                raise WalDamaged(f"{damage.problem} File: {segment.path}.") from None
 
     def _recover_one(self, segment: _Segment, remember: Callable[[WalRecord, int, bool], None]) -> None:
         oldest, last = segment is self._segments[0], segment is self.current
@@ -195,18 +192,16 @@ class Segments:
         end, bare = FILE_HEADER.size, segment.number == 1
         for record, end, _ in decode_file(segment.file.read(0, segment.file.size())):
             if not bare and not isinstance(record, FileStart | Reset):
-                raise WalDamaged(
-                    f"the record at byte {FILE_HEADER.size} does not name the entry before it. {WAL_ADVICE}"
-                )
+                raise WalDamaged(f"the record at byte {FILE_HEADER.size} does not name the entry before it.")
             bare = True
             segment.note(record)
             remember(record, segment.begins + end, oldest)
         if end == segment.file.size() and bare:
             return
         if not last or not bare:
-            raise WalDamaged(f"the record at byte {end} is invalid, but the log continues after it. {WAL_ADVICE}")
+            raise WalDamaged(f"the record at byte {end} is invalid, but the log continues after it.")
         if (segment.number, end) < self._noted_end:
-            raise WalDamaged(f"the record at byte {end} is invalid, but it was durable. {WAL_ADVICE}")
+            raise WalDamaged(f"the record at byte {end} is invalid, but it was durable.")
         segment.file.truncate(end)
 
     # Writing

@@ -17,7 +17,9 @@ from typing import Any, Protocol
 import aiohttp
 import structlog
 
+from ottla.common.reasons import Reason, reason_of
 from ottla.protocol.addresses import Address
+from ottla.protocol.error_info import info_in_headers
 
 from .identity import accepted
 
@@ -66,8 +68,6 @@ PLAIN_S = 10.0
 """A node that failed the TLS handshake is contacted in plain text for this long."""
 TRY_S = 2.0
 HEALTH_PATH = "/health/live"
-TLS_REQUIRED = "only TLS"
-"""The text in the header ``Ottla-Problem`` by which a node's refusal of plain text is recognized."""
 
 
 class PeerTls(Protocol):
@@ -142,7 +142,7 @@ class PeerSession:
 
 
 def _demands_tls(response: aiohttp.ClientResponse) -> bool:
-    return response.status == 403 and TLS_REQUIRED in response.headers.get("Ottla-Problem", "")
+    return response.status == 403 and reason_of(info_in_headers(response.headers)) is Reason.TLS_REQUIRED
 
 
 # --- http body --------------------------------------------------------------------------------------------------------

@@ -15,6 +15,7 @@ from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metri
 from ottla.client import OttlaError
 from ottla.client.spi.http import Port, WorkerTls, serving, while_authorized
 from ottla.common.addresses import address_setting, cannot_listen
+from ottla.common.errors import error_document
 
 from ..queries.texts import to_json
 from ..steps.failures import Counts
@@ -44,10 +45,7 @@ def problem(status: int, error: OttlaError) -> web.Response:
         "type": f"urn:ottla:error:{error.code}",
         "title": error.code,
         "status": status,
-        "code": error.code,
-        "detail": str(error.args[0]),
-        "hint": error.hint,
-        "retriable": error.retriable,
+        **error_document(error),
     }
     return web.Response(status=status, body=to_json(document) + b"\n", content_type="application/problem+json")
 

@@ -13,9 +13,9 @@ from ottla.client import (
     ErrorCode,
     RecordTooLarge,
     RequestFailed,
-    TopicNotFound,
     partition_for_key,
 )
+from ottla.client.errors import no_partition
 from ottla.client.spi.records import (
     OutgoingColumns,
     TopicPartitionKey,
@@ -23,6 +23,7 @@ from ottla.client.spi.records import (
     header_list,
     smallest_batch_bytes,
 )
+from ottla.common.reasons import ErrorInfo, Reason
 
 from ..arguments import check_name
 from ..rows import Headers, InputBatch, InputRecordOrigin, Rows, batches_of
@@ -69,7 +70,7 @@ class MemoryTopics:
         if smallest_batch_bytes(columns.largest) > limits.max_message_bytes:
             raise RecordTooLarge(columns.largest, limits.max_message_bytes)
         if partition is not None and not 0 <= partition < self.partitions:
-            raise TopicNotFound(f"{topic} has partitions 0 to {self.partitions - 1}, not {partition}.")
+            raise no_partition(topic, self.partitions, partition)
         if limits.is_compacted and None in keys:
             raise RequestFailed(ErrorCode.INVALID_RECORD, "the topic is compacted, so every record needs a key")
         if limits.is_log_append_time:
@@ -77,7 +78,9 @@ class MemoryTopics:
         (first_ms, last_ms), limit_ms = columns.times, now_ms + limits.after_max_ms
         if last_ms > limit_ms and not is_future_allowed:
             reason = f"timestamp {last_ms} is too far in the future (limit {limit_ms}); check the producer's clock"
-            raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, reason)
+            raise RequestFailed(
+                ErrorCode.INVALID_TIMESTAMP, reason, ErrorInfo(Reason.FUTURE_TIMESTAMP, {"limit_ms": limit_ms})
+            )
         if first_ms < (limit_ms := now_ms - limits.before_max_ms):
             reason = f"timestamp {first_ms} is too far in the past (limit {limit_ms})"
             raise RequestFailed(ErrorCode.INVALID_TIMESTAMP, reason)

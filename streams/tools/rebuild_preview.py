@@ -42,7 +42,7 @@ async def checked_deployment(
     for what, name, _, error, _ in checks.refusals:
         if not (stores := deployment.lineage.stores_with(name) if what == "topic" else [name]):
             raise ConfigError(error.args[0], hint="It feeds no store. Keep the type, or give its step another name.")
-        reasons = dict.fromkeys(stores, str(error.args[0]).replace(f"the store {name} has", "it has")) | reasons
+        reasons = dict.fromkeys(stores, str(error.args[0])) | reasons
     return deployment, reasons
 
 

@@ -13,9 +13,18 @@ from ottla.cli.app import COMMAND_ALIASES, make_app
 from ottla.cli.main import run
 from ottla.cli.problems import exit_code_for, show_problem
 from ottla.cli.sdk import advise
-from ottla.client.errors import ConfigError, ConnectFailed, NotAuthorized, OttlaError, RecordTooLarge, TopicNotFound
+from ottla.client.errors import (
+    ConfigError,
+    ConnectFailed,
+    NotAuthorized,
+    OttlaError,
+    RecordTooLarge,
+    TopicNotFound,
+    no_topic,
+)
 from ottla.client.version import VERSION
 from ottla.common.command_errors import NotFound, UsageProblem
+from ottla.common.reasons import ErrorInfo, Reason
 from ottla.protocol.error_codes import ErrorCode
 from tests.helpers.nobody import NOBODY
 
@@ -226,13 +235,17 @@ def test_a_bad_file_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str])
         assert "node.toml" in error
 
 
+def failed_at(address: str, reason: Reason, **facts: int) -> ConnectFailed:
+    return ConnectFailed([("c:1", "refused"), (address, OttlaError("any words", info=ErrorInfo(reason, facts)))])
+
+
 @pytest.mark.parametrize(
     ("error", "advice"),
     [
-        (TopicNotFound("there is no topic a.b."), "ottla topic create a.b,"),
+        (no_topic("a.b"), "ottla topic create a.b,"),
         (TopicNotFound("t has partitions 0 to 5, not 9."), None),
         (RecordTooLarge(2, 1), "ottla topic set TOPIC max.message.bytes=N"),
-        (ConnectFailed([("a:1", "a:1: it is not ready.")]), "ottla health --servers a:1"),
+        (failed_at("a:1", Reason.NOT_READY), "ottla health --servers a:1"),
         (ConnectFailed([("a:1", "refused")]), "--servers HOST:PORT"),
         (
             NotAuthorized(ErrorCode.GROUP_AUTHORIZATION_FAILED, "User:a b may not read group:c d."),
@@ -242,8 +255,9 @@ def test_a_bad_file_is_named(tmp_path: Path, capsys: pytest.CaptureFixture[str])
             NotAuthorized(ErrorCode.TOPIC_AUTHORIZATION_FAILED, "User:shop may not write topic:t."),
             "ottla acl grant shop write topic:t",
         ),
-        (ConnectFailed([("a:1", "its certificate is for other names than this address")]), "tls.names"),
-        (ConnectFailed([("b:1", "b:1: this cluster accepts only TLS from other machines")]), "ottla login b:1"),
+        (failed_at("a:1", Reason.WRONG_HOST_NAME), "tls.names"),
+        (failed_at("b:1", Reason.TLS_REQUIRED), "ottla login b:1"),
+        (failed_at("b:1", Reason.WRONG_PORT, http_port=2), "--servers b:2"),
     ],
 )
 def test_advice_uses_the_terms_of_the_command_line(error: OttlaError, advice: str | None) -> None:

@@ -4,7 +4,9 @@ from types import SimpleNamespace
 
 import pytest
 
-from ottla.client.cluster.reachability import FENCING_S, NO_SUCH_HOST, Reachability
+from ottla.client.cluster.reachability import FENCING_S, Reachability
+from ottla.client.errors import OttlaError
+from ottla.common.reasons import ErrorInfo, Reason
 from ottla.protocol.addresses import Address
 from ottla.protocol.metadata import BrokerEndpoint, MetadataResponse
 
@@ -31,7 +33,8 @@ def test_when_an_address_is_logged(facts: set[str], warnings: int, caplog: pytes
     if "reached before" in facts:
         reachability.reached(Address("n2", 7080))
     for _ in range(3):
-        reachability.failed(broker, NO_SUCH_HOST if "unknown name" in facts else "connection refused", metadata)
+        info = ErrorInfo(Reason.NO_SUCH_HOST) if "unknown name" in facts else None
+        reachability.failed(broker, OttlaError("no such host" if info else "connection refused", info=info), metadata)
         now_s += FENCING_S if "lasts" in facts else 1
         if "outage" not in facts:
             reachability.cluster_answered()

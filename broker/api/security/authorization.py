@@ -107,7 +107,8 @@ class RequestAuthorizer:
 
     def _refusal(self, operation: Operation, resource: ResourceType, name: str) -> ApiError:
         error = ERRORS.get(resource, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
-        return ApiError(error, self.caller.refusal(operation, resource, name))
+        message, info = self.caller.refusal(operation, resource, name)
+        return ApiError(error, message, info=info)
 
     # --- requests that are allowed as a whole or not at all ----------------------------------------------------------
 
@@ -131,7 +132,7 @@ class RequestAuthorizer:
                 with self.caller.while_authorized(partial(self._require, request)):
                     response, parts = await self._begin(request, NOTHING)
         except ApiError as refused:
-            return ErrorResponse(refused.error, str(refused)), []
+            return ErrorResponse(refused.error, str(refused), info=refused.info), []
         response = await without_hidden_topics(response, self.caller, self._image())
         return self._visible(request, response), parts
 
@@ -282,7 +283,7 @@ class RequestAuthorizer:
 
     def _hidden(self, name: str, operation: Operation) -> TopicMetadata:
         refused = self._refusal(operation, "topic", name)
-        return TopicMetadata(refused.error, name, None, message=str(refused))
+        return TopicMetadata(refused.error, name, None, message=str(refused), info=refused.info)
 
     # --- partitions that are allowed one by one ----------------------------------------------------------------------
 
@@ -320,7 +321,9 @@ class RequestAuthorizer:
                 tuple(
                     next(results)
                     if (reason := refused.get(target.topic_id)) is None
-                    else ProduceResult(target.topic_id, target.partition, reason.error, message=str(reason))
+                    else ProduceResult(
+                        target.topic_id, target.partition, reason.error, message=str(reason), info=reason.info
+                    )
                     for target in targets
                 )
             )

@@ -8,6 +8,7 @@ from typing import Any
 import msgspec
 import structlog
 
+from ottla.common.reasons import ErrorInfo, Reason
 from ottla.protocol.admin import ConfigsAltered
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.security.hosts import ANY_HOST, address_of, host_error
@@ -223,12 +224,12 @@ class SecurityModeHandler:
         ``on`` with TLS also needs a super user, and all nodes must accept TLS.
         """
         if request.mode != "open" and not self._has_secret:
-            raise ApiError(ErrorCode.INVALID_REQUEST, NO_SECRET)
+            raise ApiError(ErrorCode.INVALID_REQUEST, NO_SECRET, info=ErrorInfo(Reason.NO_SECRET))
         mode: Mode = request.mode
         if mode == "on" and not request.plain_text and self._certificates is not None:
             security = await self._security()
             if not any(user.is_super for user in security.users.values()):
-                raise ApiError(ErrorCode.INVALID_REQUEST, NO_SUPER_USER)
+                raise ApiError(ErrorCode.INVALID_REQUEST, NO_SUPER_USER, info=ErrorInfo(Reason.NO_SUPER_USER))
             await self._until_all_accept_tls(self._certificates, security.mode)
             mode = "on-tls"
         _, index = await self._controller.decide(SetMode(mode), request.change_id)
@@ -247,7 +248,7 @@ class SecurityModeHandler:
         if not problem and present == "open":
             await self._controller.decide(SetMode("trial"), "")
         if problem := problem or await self._others_tls_problem(READY_S):
-            raise ApiError(ErrorCode.INVALID_REQUEST, f"{NO_TLS}: {problem}")
+            raise ApiError(ErrorCode.INVALID_REQUEST, f"{NO_TLS}: {problem}", info=ErrorInfo(Reason.TLS_UNAVAILABLE))
 
     @staticmethod
     async def _own_tls_problem(certificates: Certificates) -> str:

@@ -311,4 +311,5 @@ class SchemaAccess:
         narrow = _permission(operation, subject)
         operation, topic = (operation, SCHEMA_TOPIC) if topic_name_error(narrow[1]) else narrow
         if not self._caller.is_permitted(operation, "topic", topic):
-            raise ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, self._caller.refusal(operation, "topic", topic))
+            message, info = self._caller.refusal(operation, "topic", topic)
+            raise ApiError(ErrorCode.TOPIC_AUTHORIZATION_FAILED, message, info=info)

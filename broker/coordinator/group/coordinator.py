@@ -46,7 +46,7 @@ from .assigned_partitions import NO_PARTITIONS
 from .classic import SESSION
 from .classic_state import ClassicGroup
 from .consumer_state import ConsumerGroupState
-from .decision import INTERNAL_TOPIC, GroupLimits, GroupResult, OneGroupRequest, coordinator_error, refusal
+from .decision import INTERNAL_TOPIC, GroupLimits, GroupResult, OneGroupRequest, coordinator_error, refusal, refusal_of
 from .matched_topics import MatchedTopics
 from .member_changes import MemberChange
 from .offsets import must_wait
@@ -100,6 +100,9 @@ class GroupCoordinatorContext(CoordinatorContext[GroupCoordinatorShard, GroupRec
 
     def refusal(self, request: OneGroupRequest, error: ErrorCode, message: str) -> GroupResponse:
         return refusal(request, error, message)
+
+    def refusal_of(self, request: OneGroupRequest, refused: ApiError) -> GroupResponse:
+        return refusal_of(request, refused)
 
     @staticmethod
     def append_error(error: ErrorCode) -> ErrorCode:
@@ -464,7 +467,7 @@ async def _left(shard: GroupCoordinatorContext, group_id: str, done: StateChange
     if response.error in (ErrorCode.NOT_COORDINATOR, ErrorCode.COORDINATOR_LOAD_IN_PROGRESS):
         return StateChanges()
     if response.error is not ErrorCode.NONE:
-        raise ApiError(response.error, response.message)
+        raise ApiError(response.error, response.message, info=response.info)
     return left[0] if left else StateChanges()
 
 

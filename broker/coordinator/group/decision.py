@@ -46,6 +46,7 @@ from ottla.raft.metadata.config_rules import canonical
 from ottla.raft.metadata.group_configs import AUTOMATIC, NEWEST_GROUP_CONFIGS, group_configs_at
 from ottla.raft.metadata.image import MetadataImage
 
+from ...errors import ApiError
 from ...security.visibility import EVERYTHING, ClientIdentity, Visibility
 from ...settings import Settings
 from ...share.limits import value_for_all_groups
@@ -208,6 +209,11 @@ def refusal(request: OneGroupRequest, error: ErrorCode, message: str) -> GroupRe
             return OffsetFetchResponse(error, message=message)
         case OffsetDeleteRequest():
             return OffsetDeleteResponse(error, message=message)
+
+
+def refusal_of(request: OneGroupRequest, refused: ApiError) -> GroupResponse:
+    """Return the response that reports an error with its facts."""
+    return msgspec.structs.replace(refusal(request, refused.error, str(refused)), info=refused.info)
 
 
 _APPEND_ERRORS = {

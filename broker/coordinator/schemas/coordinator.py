@@ -160,7 +160,9 @@ class SchemaCoordinator(CoordinatorRuntime[SchemaCoordinatorContext]):
             result = _outcome(decide, shard.state, isinstance(request, ValidateSchemasRequest), waiter)
             if site.is_fenced and result.records and request.method == "POST" and shard.state.mode("") != "IMPORT":
                 refusal = RegistryError(42205 if site.has_successor else TIMED_OUT, site.refusal)
-                return CoordinatorResult(replies=[(waiter, refused(refusal))])
+                return CoordinatorResult(
+                    replies=[(waiter, msgspec.structs.replace(refused(refusal), info=site.refusal_info))]
+                )
             changes.extend(changes_of(result.records, shard.state))
             return result
 

@@ -58,7 +58,7 @@ async def join_transaction(
         try:
             response = await join(add_request)
         except ApiError as refused:
-            raise ApiError(_client_error(refused.error, retry), str(refused)) from refused
+            raise ApiError(_client_error(refused.error, retry), str(refused), info=refused.info) from refused
         if response.error:
             raise ApiError(_client_error(response.error, retry), response.message)
         if response.missing:

@@ -95,6 +95,9 @@ class TransactionCoordinatorContext(
     def refusal(self, request: TransactionRequest, error: ErrorCode, message: str) -> TransactionResponse:
         return TransactionResponse(error, message=message)
 
+    def refusal_of(self, request: TransactionRequest, refused: ApiError) -> TransactionResponse:
+        return TransactionResponse(refused.error, message=str(refused), info=refused.info)
+
     async def load(self, run_blocking: RunBlocking) -> bool:
         """Replay the log, and send the markers of decided transactions again."""
         loaded = await super().load(run_blocking)
@@ -296,7 +299,7 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
                     await self._confirm()  # the topic may be new instead
                 shard = self.context(name)
             except ApiError as refused:
-                return TransactionResponse(refused.error, message=str(refused))
+                return TransactionResponse(refused.error, message=str(refused), info=refused.info)
             if isinstance(request, EndTransactionRequest) and request.commits:
                 await self._hold.may_commit()  # nothing may come between this and the decision
             is_fenced = shard.state.has_later_epoch(request)  # that also holds at every later coordinator
@@ -338,7 +341,7 @@ class TransactionCoordinator(CoordinatorRuntime[TransactionCoordinatorContext]):
         shard, request = self.context(name), AddToTransactionRequest(name, found.producer_id, found.producer_epoch, ())
         decide = partial(shard.state.note_open, request, observed_s(self.clock), self.clock.now_ms())
         if (response := await shard.handle(request, decide)).error:
-            raise ApiError(response.error, response.message)
+            raise ApiError(response.error, response.message, info=response.info)
 
     def gauges(self) -> Iterable[tuple[str, str, float]]:
         shards = [shard.state for shard in self._shards.values() if shard.loaded]

@@ -37,6 +37,7 @@ Invariants:
 from collections.abc import Callable, Collection, Iterable
 from typing import NamedTuple, NoReturn
 
+from ottla.common.reasons import ErrorInfo, Reason
 from ottla.log.model import ProducerId, TopicId, TopicPartition
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.transactions import (
@@ -447,7 +448,7 @@ class TransactionShard:
             try:
                 changed, response = self._decide(current, request, now_ms)
             except ApiError as declined:
-                changed, response = None, TransactionResponse(declined.error, message=str(declined))
+                changed, response = None, TransactionResponse(declined.error, message=str(declined), info=declined.info)
             if changed is not None:
                 if changed.state.is_decided:
                     break
@@ -481,10 +482,11 @@ class TransactionShard:
 
     def _init(self, current: TransactionMetadata | None, request: InitTransactionsRequest, now_ms: int) -> Transition:
         if not 0 < request.timeout_ms <= self._limits.timeout_max_ms:
-            raise ApiError(  # `ottla produce --transaction` reads the limit from this message
+            raise ApiError(
                 ErrorCode.INVALID_TRANSACTION_TIMEOUT,
                 f"the timeout is {request.timeout_ms} ms, not 1 to {self._limits.timeout_max_ms}; the setting is "
                 "transaction.max.timeout.ms",
+                info=ErrorInfo(Reason.TIMEOUT_TOO_LONG, {"limit_ms": self._limits.timeout_max_ms}),
             )
         requester = None
         if request.producer_id is not None and request.producer_epoch is not None:
@@ -507,7 +509,7 @@ class TransactionShard:
                 and requester == identity_of(current)
                 and any(map(self.is_deleted, request.topic_ids))
             ):
-                raise ApiError(ErrorCode.TRANSACTION_ABORTABLE, TOPIC_DELETED)
+                raise ApiError(ErrorCode.TRANSACTION_ABORTABLE, TOPIC_DELETED, info=ErrorInfo(Reason.TOPIC_DELETED))
             return _with_response(
                 end(
                     current,

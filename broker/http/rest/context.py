@@ -124,7 +124,7 @@ async def query_all_nodes[ResponseT: Response](
 def _failure_reason(given: Response | str) -> str:
     """Return why a node's response is not the expected one. Raises NotAuthorized if that is the reason."""
     if isinstance(given, ErrorResponse):
-        error = error_for(given.error, given.message)
+        error = error_for(given.error, given.message, given.info)
         if isinstance(error, NotAuthorized):
             raise error
         return str(error)

@@ -19,6 +19,8 @@ class Problem(msgspec.Struct, kw_only=True):
     detail: str
     hint: str
     retriable: bool
+    reason: str | msgspec.UnsetType = msgspec.UNSET
+    facts: dict[str, Any] | msgspec.UnsetType = msgspec.UNSET
 
 
 class Unanswered(msgspec.Struct):

@@ -61,7 +61,7 @@ def _require(resource: ResourceType, name: str) -> None:
     caller = current_caller()
     if not caller.is_permitted("describe", resource, name):
         error = ERRORS.get(resource, ErrorCode.CLUSTER_AUTHORIZATION_FAILED)
-        raise error_for(error, caller.refusal("describe", resource, name))
+        raise error_for(error, *caller.refusal("describe", resource, name))
 
 
 def _unanswered(context: RestContext, silent: dict[BrokerId, str]) -> list[Unanswered]:

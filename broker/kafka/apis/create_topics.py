@@ -9,6 +9,7 @@ from typing import TYPE_CHECKING
 from uuid import UUID
 
 from ottla.common.owners import OWNER
+from ottla.common.reasons import Reason, reason_of
 from ottla.log.model import BrokerId
 from ottla.protocol.admin import (
     CreatePartitionsRequest,
@@ -20,7 +21,6 @@ from ottla.protocol.admin import (
 )
 from ottla.protocol.error_codes import ErrorCode
 from ottla.protocol.message import pieces
-from ottla.protocol.trash import DELETION_DISABLED
 from ottla.raft.metadata.image import MUTATIONS
 
 from ...errors import ApiError
@@ -212,7 +212,7 @@ async def delete_topics(
             charge(view, caller, MUTATIONS, 0 if before is None else len(before.partitions))  # before the next check
             deleted = await view.call(DeleteTopicRequest(known), TopicChanged)
         except ApiError as refused:
-            if str(refused).startswith(DELETION_DISABLED):
+            if reason_of(refused.info) is Reason.DELETION_DISABLED:
                 return _deleted(name, uuid, ErrorCode.TOPIC_DELETION_DISABLED, str(refused))
             return _deleted(name, uuid, *failed(refused))
         return _deleted(deleted.name, uuid_of(deleted.topic_id), ErrorCode.NONE, None)

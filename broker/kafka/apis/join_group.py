@@ -146,7 +146,7 @@ async def sync_group(
             )
         synced = await view.call(sync, SyncGroupResponse, checked=True)
     except ApiError as refused:
-        synced = SyncGroupResponse(refused.error, message=str(refused))
+        synced = SyncGroupResponse(refused.error, message=str(refused), info=refused.info)
     return {
         "error_code": synced.error,
         "protocol_type": synced.protocol_type,
@@ -219,7 +219,7 @@ async def consumer_group_heartbeat(
             raise ApiError(ErrorCode.INVALID_REQUEST, "only a member with an instance id can leave with epoch -2")
         response = await view.call(beat, ConsumerGroupHeartbeatResponse, checked=True)
     except ApiError as refused:
-        response = ConsumerGroupHeartbeatResponse(refused.error, message=str(refused))
+        response = ConsumerGroupHeartbeatResponse(refused.error, message=str(refused), info=refused.info)
     assigned = response.assignment
     return {
         "error_code": response.error,

@@ -64,7 +64,7 @@ async def streams_group_heartbeat(
         )
         response = await view.call(beat, StreamsGroupHeartbeatResponse, checked=True)
     except ApiError as refused:
-        response = StreamsGroupHeartbeatResponse(refused.error, message=str(refused))
+        response = StreamsGroupHeartbeatResponse(refused.error, message=str(refused), info=refused.info)
     return {
         "error_code": response.error,
         "error_message": response.message or None,

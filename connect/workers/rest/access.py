@@ -173,7 +173,7 @@ def _refusals(*, only_of_logins: bool = False) -> Iterator[None]:
     except AuthenticationFailed as error:
         raise RestError(401, str(error.args[0]), hint=LOGIN_HINT) from error
     except NotAuthorized as error:
-        hint = grants_hint(error.args[0], [refused_need(error)])
+        hint = grants_hint(error, [refused_need(error)])
         if error.resource == f"topic:{group_of().configs}":
             hint = grant_warning(group_of()) + hint
         raise RestError(403, str(error.args[0]), hint=hint, code=error.code) from error

@@ -209,6 +209,8 @@ BODIES = {
     "/v1/queues/{topic}": {"value": {"data": 1}},
     "/v1/queues/{topic}/groups/{group}/leases/settle": {"ack": ["0.0.1.19b4c0f1e2a"]},
     "/v1/queues/{topic}/groups/{group}/leases": {},
+    "/v1/queues/{topic}/groups/{group}/dead-letters/records/retry": {"jobs": [{"partition": 0, "offset": 0}]},
+    "/v1/trash/{topic_id}/undelete": {},
 }
 
 
@@ -218,7 +220,7 @@ def test_a_path_is_closed_to_strangers_and_to_users_without_permissions(
     secured: Secured, method: str, path: str
 ) -> None:
     names = {"topic": "secret", "group": "g", "id": "t", "partition": "0", "producer": "1", "cluster": "-"}
-    names |= {"connector": "c", "application": "a", "instance": "i", "mirror": "m", "key": "k"}
+    names |= {"connector": "c", "application": "a", "instance": "i", "mirror": "m", "key": "k", "topic_id": "secret"}
     names |= {"fact": "id", "node": "1", "offset": "0", "rest": "/secret-value", "user": "x", "token": "t"}
     body = None if method == "GET" else BODIES.get(path, {"value": {"data": 1}})
     there = path.format(**names) + QUERIES.get((method, path), "")
@@ -239,7 +241,7 @@ def test_a_path_is_closed_to_strangers_and_to_users_without_permissions(
         assert (status, next(iter(json.loads(response).values()))) == (200, [])
     elif path == "/associations{rest}" and method in ("GET", "POST"):
         assert status == (200 if method == "GET" else 404), "serializers ask here first, and there is nothing"
-    elif path == "/v1/transactions/{id}":
+    elif path in ("/v1/transactions/{id}", "/v1/trash/{topic_id}/undelete"):
         assert status == 404, "it looks like one that never was"
     else:
         assert status == 403, response

@@ -6,7 +6,8 @@ import pytest
 
 from ottla.cli.cluster import health, http_probe
 from ottla.cli.main import run
-from ottla.client.errors import ConnectFailed
+from ottla.client.errors import ConnectFailed, OttlaError
+from ottla.common.reasons import ErrorInfo, Reason
 
 pytestmark = pytest.mark.slow
 
@@ -14,13 +15,16 @@ WAIT = ["-w", "--exit-when-healthy"]
 
 
 @pytest.mark.parametrize(
-    ("problem", "flags", "succeeds"),
-    [("it answers no TLS", WAIT, True), ("it answers no TLS", [], False), ("its certificate has expired", WAIT, False)],
+    ("reason", "flags", "succeeds"),
+    [(Reason.TLS_UNAVAILABLE, WAIT, True), (Reason.TLS_UNAVAILABLE, [], False), (Reason.UNTRUSTED_CA, WAIT, False)],
 )
 def test_only_missing_tls_is_awaited(
-    problem: str, flags: list[str], succeeds: bool, monkeypatch: pytest.MonkeyPatch
+    reason: Reason, flags: list[str], succeeds: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    answers = [ConnectFailed([("a:7080", problem)]), {"healthy": True, "nodes": []}]
+    answers = [
+        ConnectFailed([("a:7080", OttlaError("any words", info=ErrorInfo(reason)))]),
+        {"healthy": True, "nodes": []},
+    ]
     monkeypatch.setattr(health, "observe", Mock(side_effect=answers))
     assert (run(["health", "-o", "json", *flags]) == 0) == succeeds
 

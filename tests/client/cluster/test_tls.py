@@ -209,7 +209,7 @@ def test_errors_name_the_cause(servers: LocalCluster, directory: Path, tmp_path:
 
 
 def test_an_expired_certificate_is_called_so(tmp_path: Path) -> None:
-    from ottla.client.cluster.tls import tls_problem
+    from ottla.client.cluster.tls import tls_failure
 
     authority = authority_of(SECRET)
     old = tmp_path / "old.pem"
@@ -226,7 +226,7 @@ def test_an_expired_certificate_is_called_so(tmp_path: Path) -> None:
         answering.do_handshake()
     with pytest.raises(ssl.SSLCertVerificationError) as refused:
         asking.do_handshake()
-    assert tls_problem(refused.value) == "its certificate has expired"
+    assert str(tls_failure(refused.value)) == "its certificate has expired"
 
 
 @pytest.mark.parametrize(

@@ -22,7 +22,7 @@ from ottla.protocol.share_groups import (
     is_start,
 )
 
-from ....errors import ApiError
+from ....errors import ApiError, missing_topic
 from ...state_machine import ResponseHandle, Timers
 from ..assigned_partitions import NO_PARTITIONS, AssignedPartitions
 from ..classic import SESSION, GroupTimerKey
@@ -202,7 +202,7 @@ class ShareProtocol:
         self._table.require_complete(request.topics)
         topics = {name: self._table.find_topic(name) for name in request.topics}
         if missing := [name for name, topic in topics.items() if topic is None]:
-            raise ApiError(ErrorCode.UNKNOWN_TOPIC_OR_PARTITION, f"there is no topic {missing[0]}")
+            raise missing_topic(missing[0])
         if group is None:
             decision.write_group(GROUP, ShareGroupValue(1))
         begin(decision, topics, self._table.find_topic, start, now_ms)

@@ -31,7 +31,7 @@ from ottla.protocol.share_groups import (
 from ....errors import ApiError
 from ...share.interface import SharePartitionKey
 from ..coordinator import CONCURRENT_MAX, GroupCoordinator, GroupCoordinatorContext
-from ..decision import GroupResult, OneGroupRequest, ShareGroupRequest, refusal
+from ..decision import GroupResult, OneGroupRequest, ShareGroupRequest, refusal_of
 from .offsets import requested_partitions
 from .protocol import STATE_PENDING, StateEpochs, check_request
 
@@ -76,7 +76,7 @@ class ShareService:
                 case _:
                     return await self._change_offsets(request)
         except ApiError as refused:
-            return refusal(request, refused.error, str(refused))
+            return refusal_of(request, refused)
 
     async def _heartbeat(self, request: ShareGroupHeartbeatRequest) -> GroupResponse:
         """Handle a heartbeat. Waits briefly for share state to be initialized, so that a new member gets partitions."""
@@ -162,7 +162,7 @@ class ShareService:
 
         response = await self._decide_until_stored(request, decide, AlterShareOffsetsResponse)
         if response.error is not ErrorCode.NONE:
-            raise ApiError(response.error, response.message)
+            raise ApiError(response.error, response.message, info=response.info)
         await self._until_stored(request.group_id)
         return epochs
 
