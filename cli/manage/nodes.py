@@ -1,12 +1,12 @@
 """`ottla node drain`, `undrain`, `decommission` and `replace`: take nodes out of service, and bring them back."""
 
 import asyncio
-from collections import Counter
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Mapping
 from functools import partial
 from typing import TYPE_CHECKING, NamedTuple
 
-from ottla.broker.diagnosis.membership import idle_voters, response_of, responses_of, spare_voters, voters_of
+from ottla.broker.diagnosis.membership import responses_of, voters_of
+from ottla.broker.diagnosis.stopping import second_node_warning
 from ottla.client.administration.rebalancing import (
     DoesNotFit,
     Move,
@@ -29,53 +29,8 @@ from .partitions import report, until_moved, validate_moves
 from .rebalance import COLUMNS, row_of
 
 if TYPE_CHECKING:
-    from ottla.client.admin import ClusterDescription, NodeDescription
+    from ottla.client.admin import ClusterDescription
     from ottla.client.client import Client
-    from ottla.protocol.metadata import TopicMetadata
-
-
-# --- Warning about other nodes ----------------------------------------------------------------------------------------
-
-
-def second_node_warning(
-    name: str, nodes: Collection[int], cluster: "ClusterDescription", topics: "Sequence[TopicMetadata]"
-) -> str | None:
-    """If other nodes are already out of service, return a warning against stopping ``nodes`` too. Otherwise None.
-
-    ``name`` stands for ``nodes`` in the text. Other nodes are ignored if they have neither replicas nor a vote.
-    """
-    partitions = [partition for topic in topics for partition in topic.partitions]
-    voters = voters_of(cluster)
-    needed = {*voters, *(replica for each in partitions for replica in each.replicas)} - {*nodes}
-    behind = Counter(
-        replica for each in partitions for replica in each.replicas if replica not in (*each.isr, *each.adding)
-    )
-    others = [node for node in cluster.nodes if node.endpoint.broker_id in needed]
-    states = [state for node in others if (state := _state(node, behind[node.endpoint.broker_id]))]
-    if not states:
-        return None
-    risk = "partitions may refuse writes or lose their leader"
-    if len({*nodes} & voters.keys() - {*idle_voters(cluster)}) > max(0, spare_voters(cluster)):
-        risk = f"the quorum loses its majority, and {risk}"
-    return (
-        f"Warning: {'; '.join(states)}. If {name} stops too, {risk}.\n"
-        f"Keep {name} running until the other nodes are back and in sync: ottla status"
-    )
-
-
-def _state(node: "NodeDescription", behind: int) -> str | None:
-    """Return why a node is not in service, or None. ``behind`` is the number of its replicas outside the ISR."""
-    endpoint = node.endpoint
-    name = f"n{endpoint.broker_id}"
-    if response_of(node) is None or endpoint.fenced or endpoint.draining:
-        return f"{name} is down"
-    if endpoint.degraded:
-        return f"{name} is degraded"
-    if behind:
-        return f"{name} has {counted(behind, 'replica')} out of sync"
-    if node.details is not None and node.details.unsettled is not None:
-        return f"{name} is not settled"
-    return f"{name} is drained, and may be stopped soon" if endpoint.drained else None
 
 
 # --- The commands -----------------------------------------------------------------------------------------------------
@@ -113,7 +68,7 @@ def drain(servers: str, where: str, dry_run: bool) -> None:
         if (refusal := await missing_permission(client, "describe", "topic")) is not None:
             eprint(f"Warning: only some partitions are checked: {refusal.args[0]}")
         if warning := second_node_warning(name, nodes, cluster, topics):
-            eprint(warning)
+            eprint(f"Warning: {warning}")
         if dry_run:
             await _validate_drain(client, nodes)
             states = [state for topic in topics for state in topic.partitions if state.leader in nodes]

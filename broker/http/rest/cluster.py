@@ -14,6 +14,7 @@ from ottla.protocol.problems import Diagnosis, Problem
 from ottla.raft.metadata.image import MetadataImage
 
 from ...diagnosis.balance import REASONS, describe_pause
+from ...diagnosis.stopping import second_node_warning
 from ...metrics.topic_traffic import is_user_topic
 from ..authentication import current_caller
 from ..external import external_endpoint, is_external
@@ -168,8 +169,10 @@ NODE_MAX = (1 << 31) - 1
 
 async def drain(context: RestContext, query: Nothing, *, node: str) -> Done:
     """Move all leaderships off a node, for example before it is stopped for long."""
-    await (await context.admin()).drain_node(_number(node))
-    return Done(done=True)
+    admin, number = await context.admin(), _number(node)
+    warning = second_node_warning(f"n{number}", [number], await admin.describe_cluster(), await admin.list_topics())
+    await admin.drain_node(number)
+    return Done(done=True, warnings=[warning] if warning else [])
 
 
 async def undrain(context: RestContext, query: Nothing, *, node: str) -> Done:

@@ -2,7 +2,7 @@
 
 import pytest
 
-from ottla.cli.manage.nodes import second_node_warning
+from ottla.broker.diagnosis.stopping import second_node_warning
 
 from ..cluster.descriptions import node, three, topic
 
@@ -20,7 +20,7 @@ def test_there_is_no_warning_while_the_others_are_in_service() -> None:
 def test_a_node_that_is_away_endangers_the_quorum() -> None:
     for away in (node(3, runs=False), node(3, fenced=True)):
         assert second_node_warning("n1", [1], three(away), IN_SYNC) == (
-            "Warning: n3 is down. If n1 stops too, the quorum loses its majority, and partitions may refuse writes or "
+            "n3 is down. If n1 stops too, the quorum loses its majority, and partitions may refuse writes or "
             "lose their leader.\nKeep n1 running until the other nodes are back and in sync: ottla status"
         )
 
