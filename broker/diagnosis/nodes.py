@@ -7,6 +7,7 @@ from typing import TYPE_CHECKING
 from ottla.common.compiled import remedy_for
 from ottla.common.messages import counted
 from ottla.protocol.nodes import DescribeNodeResponse
+from ottla.protocol.problems import Severity
 
 from .advice import clock_remedy, clock_text, forecast_remedy, forecast_text, outlier_remedy
 from .balance import describe_takeover, held_back_repairs
@@ -75,8 +76,8 @@ def _outliers(cluster: "ClusterDescription") -> Iterator[Finding]:
     full = {number for number, details in responses_of(cluster) if _room_bytes(details) < FREE_BYTES_FULL}
     for each in cluster.outliers.values():
         if each.cause != "disk_full" or each.node not in full:  # otherwise _disk reports it
-            severity, subject = WARNING if each.is_degraded else ERROR, of_node(each.node)
-            text, facts = each.describe(), {"reason": each.cause}
+            severity: Severity = WARNING if each.is_degraded else ERROR
+            subject, text, facts = of_node(each.node), each.describe(), {"reason": each.cause}
             yield Finding(severity, "OTTLA-NODE-OUTLIER", subject, text, outlier_remedy(each), facts, subject)
 
 

@@ -4,7 +4,7 @@ from collections.abc import Collection, Iterator, Mapping
 from typing import TYPE_CHECKING
 
 from ottla.common.messages import counted
-from ottla.protocol.problems import Severity
+from ottla.protocol.problems import Fact, Severity
 from ottla.raft.metadata.image import DEFAULT_REPLICATION_FACTOR
 
 from .balance import held_back_repairs
@@ -32,7 +32,7 @@ _NODES_DOWN = (
 
 def _about(some: Partitions, severity: Severity, code: str, text: str, remedy: str, cause: str = "") -> Finding:
     """Return a finding about partitions. Its subject is the topic of the first."""
-    facts = {"count": some.count, "partitions": tuple(some.names)}
+    facts: dict[str, Fact] = {"count": some.count, "partitions": tuple(some.names)}
     return Finding(severity, code, f"topic:{some.names[0].rpartition('-')[0]}", text, remedy, facts, cause)
 
 

@@ -126,7 +126,7 @@ class Observer:
         factor = min(REUSE_FACTOR_MAX, 1 + self._summarized[1].partitions / PARTITIONS_PER_REUSE)
         parts = self._parts if self._has_quorum() else {}  # most reads would wait for a quorum
         renewed = (part.renew(factor * REUSE_S[name], is_thorough=is_thorough) for name, part in parts.items())
-        cluster, *_ = await asyncio.gather(self._client.admin.describe_cluster(), *renewed)
+        cluster, _ = await asyncio.gather(self._client.admin.describe_cluster(), asyncio.gather(*renewed))
         image = self._image()
         states: dict[str, Any] = {name: part.found for name, part in parts.items()}
         return Observation(
