@@ -26,7 +26,7 @@ _SPACE_REMEDY = (
     "Add a disk or a node, or move replicas: ottla rebalance. Otherwise shorten retention.ms or retention.bytes, "
     "which deletes the oldest records for good, since a full disk keeps no trash. For a queue, that deletes "
     "unfinished jobs, so run its workers instead; `ottla queue show` says what waits. Delete nothing in log.dirs. "
-    "Move *-quarantined directories to another disk: they may have the last copy of records."
+    "Move *-quarantined directories to another disk: they may have records that exist nowhere else."
 )
 
 
@@ -88,7 +88,7 @@ def stranger_problem(node: "NodeDescription", cluster: "ClusterDescription") -> 
     address = f"{endpoint.host}:{endpoint.port}, the address of n{endpoint.broker_id}"
     remedy = (
         "The node there has lost its disk, and formed a cluster of its own. Stop it, and move its data directory "
-        "aside: it has the only copy of what clients wrote there. "
+        "aside: no other node has what clients wrote there. "
         f"Then start it with the cluster's secret and --join {','.join(others)}"
     )
     text = f"Another cluster answers at {address}: {node.other_cluster}."
@@ -173,7 +173,7 @@ def _replicas(number: int, details: DescribeNodeResponse) -> Iterator[Finding]:
     if details.dropped:
         text = f"{name} has dropped committed records that a new leader lacked: {few(details.dropped)}."
         remedy = (
-            "These directories may have the last copy. Print their files with ottla log dump -r, write the "
+            "These directories may be the only place that has them. Print their files with ottla log dump -r, write the "
             "records again, and then move the directories out of log.dirs."
         )
         yield Finding(WARNING, "OTTLA-RECORDS-DROPPED", subject, text, remedy)

@@ -128,7 +128,7 @@ def _few_replicas(cluster: "ClusterDescription", topics: TopicSummary) -> Iterat
     growing = set() if cluster.balance is None or cluster.balance.mode == "off" else topics.growing
     cases: tuple[tuple[int, Severity, str, str], ...] = (
         (1, WARNING, "one replica", "A lost disk loses their records."),
-        (2, ADVICE, "two replicas", "While one node is down, new records have a single copy."),
+        (2, ADVICE, "two replicas", "While one node is down, new records have a single replica."),
     )
     for count, severity, amount, risk in cases[: possible - 1]:
         if names := [name for name in topics.few_copies.get(count, ()) if count == 1 or name not in growing]:

@@ -66,19 +66,19 @@ def _other_histories(stores: Collection[RemoteStoreDescription]) -> Iterator[Fin
         stops = "uploads and deletes" if is_out_of_date else "deletes"
         text = (
             f"The remote store has parts of {topic} with records that its log lacks, so it {stops} no parts. This "
-            "cluster was rolled back or has lost records, or a copy of it uses the same store."
+            "cluster was rolled back or has lost records, or a clone of it uses the same store."
         )
         remedy = (
-            "If one of two clusters is a copy, stop that one. For the later records after a rollback, restore into a "
+            "If one of two clusters is a clone, stop that one. For the later records after a rollback, restore into a "
             "new cluster: ottla backup restore URL --latest. To go on with this cluster's records, and keep the "
             f"others for the grace period: ottla remote resume {topic}"
         )
         yield _finding(f"topic:{topic}", "diverged", text, remedy, is_urgent=is_out_of_date)
     if is_shared := any(store.is_shared for store in stores):
-        text = "A copy of this cluster has run on the same remote store, or all nodes have moved. No parts are deleted."
+        text = "A clone of this cluster has run on the same remote store, or all nodes have moved. No parts are deleted."
         remedy = (
-            "If there is a copy, stop it, or give it its own copy of the store. Then run this with any topic, but "
-            "never on a copy that still shares the store: ottla remote resume TOPIC"
+            "If there is a clone, stop it, or copy the store for it. Then run this with any topic, but "
+            "never on a clone that still shares the store: ottla remote resume TOPIC"
         )
         yield _finding("cluster", "diverged", text, remedy, is_urgent=False)
     for topic in sorted({each for store in stores for each in store.lost}):
@@ -90,7 +90,7 @@ def _other_histories(stores: Collection[RemoteStoreDescription]) -> Iterator[Fin
     for topic, problem in sorted(dict(each for store in stores for each in store.held).items()):
         if topic not in diverged and not is_shared:
             text = f"Parts of {topic} in the remote store are not deleted, because {problem}."
-            remedy = "Stop any copy of this cluster. To see the parts and what can be done: ottla remote deleted"
+            remedy = "Stop any clone of this cluster. To see the parts and what can be done: ottla remote deleted"
             yield _finding(f"topic:{topic}", "diverged", text, remedy, is_urgent=False)
 
 
