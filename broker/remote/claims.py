@@ -136,7 +136,7 @@ class StoreClaim:
             if not self._is_placed and SHARED not in names:
                 await self._check_place(names, is_claim_old=is_claim_old)
             if SHARED in names and not self.is_shared:
-                problem = "a copy of this cluster uses the same store, or all its nodes have moved"
+                problem = "a clone of this cluster uses the same store, or all its nodes have moved"
                 hint = "No part is deleted. For the remedy, see: ottla doctor"
                 log.error("remote.shared", problem=problem, hint=hint)
             self.is_shared = SHARED in names

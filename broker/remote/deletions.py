@@ -64,7 +64,7 @@ CHECK_S, HELD_S = 1.0, 300.0
 LATE_MS = 120_000
 """The notes are read again this long after a failed write. A note that appears even later waits for the daily read."""
 DELAY = "file.delete.delay.ms"
-SHARED = "a copy of this cluster uses the same store, or all its nodes have moved"
+SHARED = "a clone of this cluster uses the same store, or all its nodes have moved"
 
 
 class _Verdict(NamedTuple):
@@ -286,7 +286,7 @@ class DelayedDeletions:
             return ""
         if verdict.user:
             is_same = user is not None and self._folder(user.topic_id) == note.folder
-            return "a copy of this cluster has given up parts that the topic uses" if is_same else ""
+            return "a clone of this cluster has given up parts that the topic uses" if is_same else ""
         # A cluster and a copy of it may delete the same topic at different times. The later note decides.
         same = (each.note for each in notes if (each.note.folder, each.note.reason) == (note.folder, "deleted"))
         due_ms = max(map(self._due_ms, same if note.reason == "deleted" else [note]))

@@ -440,7 +440,7 @@ def test_the_original_objects_when_a_copy_deletes_an_idle_topic() -> None:
         copy = snapshot(t)
         await restart_all(t, original)
         await asyncio.sleep(GRACE_S)
-        assert "a copy of this cluster" in (await problems(t))[0]
+        assert "a clone of this cluster" in (await problems(t))[0]
         await restart_all(t, copy)
         await asyncio.sleep(DAY_S)
         with pytest.raises(OttlaError, match="another cluster"):
@@ -478,7 +478,7 @@ def test_a_copy_that_runs_beside_an_idle_original_deletes_nothing(mistake: str) 
                 await asyncio.sleep(2 * CLAIM_S)
                 assert t.numbers() == parts
                 for each in (t, Tiered(copy, other)):
-                    assert "A copy of this cluster has run on the same remote store" in (await problems(each))[0]
+                    assert "A clone of this cluster has run on the same remote store" in (await problems(each))[0]
             cluster.kill("b1")  # the finding outlasts the original's process and the copy's
             copy.kill("c1")
             copy.start_all()

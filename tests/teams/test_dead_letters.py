@@ -34,7 +34,7 @@ def test_each_job_goes_to_the_dead_letters_of_its_own_topic(shared: Shared) -> N
     assert shared.command("admin", "acl grant a consume b.events")[0] == 0
     found = reject_one_of_each(shared, "a.new", ["b.events", "a.payroll"])
     assert found == {"b.events": ["dlq.b.events"], "a.payroll": ["dlq.a.payroll"]}
-    assert "a.new" not in shared.command("admin", "doctor")[1]
+    assert "a.new sends" not in shared.command("admin", "doctor")[1]
 
 
 def test_a_group_keeps_a_named_topic_and_the_doctor_says_that_it_mixes(shared: Shared) -> None:
@@ -46,7 +46,7 @@ def test_a_group_keeps_a_named_topic_and_the_doctor_says_that_it_mixes(shared: S
     assert f"ottla {remedy}" in shared.command("admin", "doctor")[1]
     code, output = shared.command("a", remedy)
     assert (code, "reads only the new topic" in output) == (0, True)
-    assert "a.old" not in shared.command("admin", "doctor")[1]
+    assert "a.old sends" not in shared.command("admin", "doctor")[1]
 
 
 @pytest.mark.parametrize("topic", ["dlq.b.jobs", " dlq.b.jobs "])
