@@ -210,7 +210,7 @@ def test_a_refused_sink_is_reported_with_the_code_of_the_store_until_it_writes(
             until_answered(lambda: state(worker, "archive") == "RUNNING", worker.said)  # it collects its next batch
             failing = 'ottla_connect_failing{code="ExpiredToken",connector="archive",task="0"} 1.0'
             assert failing in worker.page("/metrics")
-            assert re.search("warning +The connector archive fails: .*ExpiredToken", doctor())
+            assert re.search("warning +The connector archive fails\\. .*ExpiredToken", doctor())
             is_repaired.set()
             until_answered(lambda: "connector" not in doctor(), worker.said)
             assert "ottla_connect_failing{" not in worker.page("/metrics")
