@@ -93,7 +93,7 @@ def is_ip_address(host: str) -> bool:
 
 _caller: ContextVar[Caller] = ContextVar("caller")
 EndStream = Callable[[OttlaError], Awaitable[web.StreamResponse]]
-_end_stream: ContextVar[EndStream | None] = ContextVar("end_stream", default=None)
+_END_STREAM = web.RequestKey[EndStream]("end_stream")
 TLS_REQUIRED = "OTTLA-TLS-REQUIRED"
 FAILED = "OTTLA-AUTHENTICATION-FAILED"
 NOT_LOGGED_IN = "this cluster serves only clients that log in"
@@ -119,9 +119,9 @@ def current_caller() -> Caller:
     return _caller.get()
 
 
-def when_revoked(end: EndStream) -> None:
-    """Register ``end``, which finishes the current request's streamed response if the caller loses its permission."""
-    _end_stream.set(end)
+def when_revoked(request: web.Request, end: EndStream) -> None:
+    """Register ``end``, which finishes a request's streamed response if the caller loses its login or permission."""
+    request[_END_STREAM] = end
 
 
 class _Revoked(OttlaError):
@@ -129,6 +129,8 @@ class _Revoked(OttlaError):
 
 
 def _authorize(request: web.Request, caller: Caller, resources: tuple[ResourceType, ...]) -> None:
+    if caller.has_ended:
+        raise _Revoked("the login of this request is no longer valid.", code=FAILED, hint=HINT)
     for resource in resources:
         if not caller.is_permitted("read", resource, name := request.match_info[resource]):
             message, info = permission_refusal(caller.principal, "read", resource, name)
@@ -139,12 +141,11 @@ async def _deliver(
     handler: Handler, caller: Caller, resources: tuple[ResourceType, ...], request: web.Request
 ) -> web.StreamResponse:
     """Handle a request that delivers records, for as long as the caller may read them."""
-    _end_stream.set(None)
     try:
         with caller.while_authorized(partial(_authorize, request, caller, resources)):
             return await handler(request)
     except _Revoked as error:
-        if (end := _end_stream.get()) is not None:
+        if (end := request.get(_END_STREAM)) is not None:
             return await end(error)
         if request.writer.output_size and request.transport is not None:
             request.transport.abort()  # the response has begun
@@ -284,6 +285,8 @@ class AuthMiddleware:
             if request.method != "GET" and request.path.startswith(CHANGE_ACCESS) and request.content.is_eof():
                 continue  # it may have made the change, and needs its response
             ended = caller.has_ended or (caller.is_checked and not was_checked)
+            if caller.has_ended and _END_STREAM in request:
+                continue  # ``_deliver`` ends it with an event that says why
             if ended and request.path != STREAM_PATH and request.transport is not None:
                 request.transport.abort()
 

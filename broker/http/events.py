@@ -71,7 +71,7 @@ class EventResponse:
     async def _respond(self, opening: bytes, send: Callable[[], Awaitable[None]]) -> None:
         """Send ``opening``, and call ``send``, which returns when the stream has reached its limit."""
         await self.response.prepare(self._request)
-        when_revoked(self._end_with)
+        when_revoked(self._request, self._end_with)
         try:
             await self._write(f"retry: {RETRY_MS}\n".encode() + self._id_line() + b"\n" + opening)
             await send()

@@ -34,6 +34,7 @@ from ottla.broker.replication.replica import Replica
 from ottla.broker.security.reauthorization import Reauthorization
 from ottla.broker.share.share_partition_manager import SharePartitionManager
 from ottla.client import TransactionAborted, sync
+from ottla.client.administration.security_admin import id_of_token
 from ottla.client.cluster import worker_authentication
 from ottla.client.testing import LocalCluster, cluster
 from ottla.connect.workers.rest.access import _Access
@@ -598,6 +599,17 @@ async def test_a_new_entry_for_the_callers_address_counts(
             await scene.admin.admin.grant("a", "read", f"topic:{scene.name}", host="127.0.0.1", deny=True)
 
         assert TOPIC in await outcome_after(scene, await prepare(scene), deny)
+
+
+@pytest.mark.parametrize("prepare", [http_events, http_events_of_a_key])
+@pytest.mark.interpreted
+async def test_a_stream_whose_token_is_removed_ends_with_an_error_event(
+    servers: LocalCluster, monkeypatch: pytest.MonkeyPatch, prepare: Any
+) -> None:
+    async with scene_of(servers, monkeypatch) as scene:
+        remove = lambda: scene.admin.admin.remove_token(id_of_token(scene.token))  # noqa: E731
+        outcome = await outcome_after(scene, await prepare(scene), remove)
+        assert 'event: error\ndata: {"code":"OTTLA_AUTHENTICATION_FAILED"' in outcome
 
 
 async def test_a_change_of_other_permissions_ends_no_request(

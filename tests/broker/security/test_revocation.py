@@ -107,7 +107,9 @@ def rest_of(stream: Any) -> bytes:
     return data
 
 
-@pytest.mark.parametrize(("change", "last"), [(revoke, b"OTTLA-TOPIC-AUTHORIZATION-FAILED"), (remove, b"")])
+@pytest.mark.parametrize(
+    ("change", "last"), [(revoke, b"OTTLA-TOPIC-AUTHORIZATION-FAILED"), (remove, b"OTTLA-AUTHENTICATION-FAILED")]
+)
 def test_a_stream_of_events_ends(
     servers: LocalCluster, admin: sync.Client, change: Callable[[sync.Client], None], last: bytes
 ) -> None:

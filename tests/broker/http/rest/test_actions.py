@@ -61,3 +61,12 @@ def test_changes_have_their_warnings_in_one_field(servers: LocalCluster) -> None
     ):
         (warning,) = ask(servers, *request)["warnings"]
         assert expected in warning
+
+
+def test_a_drain_warns_of_another_node_that_is_out_of_service() -> None:
+    with cluster(nodes=3) as three:
+        ask(three, "/v1/topics", "POST", {"topic": "t", "partitions": 1, "replicas": 3})
+        ask(three, "/v1/nodes/3/drain", "POST")
+        (warning,) = ask(three, "/v1/nodes/2/drain", "POST")["warnings"]
+        assert "n3 " in warning
+        assert "If n2 stops too" in warning
