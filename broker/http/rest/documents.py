@@ -186,7 +186,7 @@ class GroupLags(msgspec.Struct):
 class TopicRow(msgspec.Struct, kw_only=True):
     """A topic in the list. ``bytes`` is the size of all its replicas together, or at least that much without
     ``has_all_bytes``. ``records`` is null while a partition's leader does not respond. ``under_replicated`` and
-    ``leaderless`` are null without a quorum.
+    ``leaderless`` are null without a quorum. ``lag`` is the sum of the ``groups``.
 
     ``owner`` is the program that has created the topic for its own use, such as ``streams:shop``, and ``role`` that
     use. Both are null for a user's topic. ``application`` is the owner's name if that is a Streams application.
@@ -204,6 +204,8 @@ class TopicRow(msgspec.Struct, kw_only=True):
     under_replicated: int | None
     leaderless: int | None
     groups: list[GroupLag]
+    lag: int | None
+    lag_bound: Bound
     application: str | None = None
     has_all_bytes: bool = True
     owner: str | None = None

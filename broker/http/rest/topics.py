@@ -11,6 +11,7 @@ from ottla.client.administration.configs import new_index_warning
 from ottla.client.administration.offset_targets import SetTo
 from ottla.client.administration.progress_texts import summary, warnings_of
 from ottla.client.errors import RequestFailed
+from ottla.common.figures import UNKNOWN, sum_of
 from ottla.common.owners import STREAMS, owner_of
 from ottla.common.scheduling import in_turns, map_in_turns
 from ottla.common.units import plain_setting, readable_setting
@@ -129,9 +130,13 @@ def _silent(now: ClusterSample) -> list[Unanswered]:
 
 def _row(context: RestContext, samples: SamplePair, topic: Topic) -> TopicRow:
     owner = owner_of(topic.name, context.around.image().topics)
+    lags = [each.lag_figure for each in _readers(context, samples.now.topics.get(topic.name))]
+    lag = sum_of(lags if samples.now.has_all_groups else [*lags, UNKNOWN])
     return TopicRow(
         **{name: field(context, samples, topic) for name, field in _FIELDS.items() if name != "lag"},
         groups=group_lags(context, samples.now.topics.get(topic.name)),
+        lag=lag.value,
+        lag_bound=lag.bound,
         application=owner.name if owner and owner.kind == STREAMS else None,
         role=owner.role if owner else None,
         records_bound=samples.now.records_of(topic).bound,
