@@ -4,7 +4,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
-from playwright.sync_api import Browser, Page
+from playwright.sync_api import Browser, Locator, Page
 
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
@@ -66,3 +66,12 @@ def page(browser: Browser, messages: list[str]) -> Iterator[Page]:
 
 def url(servers: LocalCluster, screen: str) -> str:
     return f"http://{next(iter(servers))}/#/{screen}"
+
+
+def find(page: Page, terms: str) -> None:
+    page.get_by_label("Find").fill(terms)
+    page.get_by_label("Find").press("Enter")
+
+
+def open_record(page: Page) -> Locator:
+    return page.get_by_role("region", name="Record", exact=True)

@@ -22,7 +22,7 @@ IMAGES = Path(__file__).parents[2] / "docs" / "images"
 PICTURES = {
     "overview": ("overview", ".events li", 884),
     "group": ("groups/billing", "#partitions", 868),
-    "records": ("topics/orders", "tbody tr", 720),
+    "records": ("topics/orders?find=.cents>4000&columns=.state,.cents", "tbody tr", 768),
     "schemas": ("schemas/orders-value?compare=1", "text=Lines:", 720),
 }
 """The screen of each picture, an element that shows that it has loaded, and its height."""
@@ -111,10 +111,12 @@ def take_pictures(address: str) -> None:
                 for fields in FIELDS:
                     schema = json.dumps({"type": "record", "name": "Order", "fields": fields})
                     assert page.request.post(f"{address}/subjects/orders-value/versions", data={"schema": schema}).ok
-            page.set_viewport_size({"width": 1280, "height": height})
+            page.set_viewport_size({"width": 1366, "height": height})
             page.goto(f"{address}/#/{screen}")
             expect(page.locator(ready).first).to_be_visible()
             expect(page.get_by_text("Loading ...")).to_have_count(0)
+            if name == "records":
+                page.locator("tbody tr").nth(3).click()
             page.wait_for_timeout(2_000)  # for the charts
             page.screenshot(path=IMAGES / f"console-{name}.png")
 

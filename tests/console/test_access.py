@@ -89,7 +89,7 @@ def test_a_user_gets_a_permission_a_token_and_a_quota(page: Page, servers: Local
     page.get_by_role("button", name="New token").click()
     submit(page, "Create", Programs_log_in_as="shop")
     expect(page.get_by_role("dialog").locator("pre")).to_have_text(re.compile(r"^[\w-]{43}$"))
-    page.get_by_role("button", name="Done").click()
+    page.get_by_role("button", name="Close").click()
     expect(row(page, "shop")).to_be_visible()
     check_looks(page, "access/tokens")
 

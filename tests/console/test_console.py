@@ -14,7 +14,7 @@ from ottla.cli.cluster.dev_nodes import write_secret
 from ottla.client import Avro, sync
 from ottla.client.testing import LocalCluster, cluster
 
-from .pages import EXACT, MARKUP, browser, by_sdk, messages, page, servers, url
+from .pages import EXACT, MARKUP, browser, by_sdk, find, messages, open_record, page, servers, url
 
 playwright = pytest.importorskip("playwright.sync_api", reason="playwright is not installed")
 from playwright.sync_api import Browser, Page, expect  # noqa: E402
@@ -25,8 +25,9 @@ __all__ = ["browser", "messages", "page", "servers"]  # fixtures
 
 pytestmark = [pytest.mark.real_system, pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")]
 
-SCREENS = ("overview", "topics", "topics/orders", "topics/orders/partitions", "topics/orders/groups",
-           "topics/orders/settings", "groups", "groups/billing", "nodes")  # fmt: skip
+SCREENS = ("overview", "topics", "topics/orders", "topics/orders?record=0-20&columns=.state", "topics/orders/charts",
+           "topics/orders/partitions", "topics/orders/groups", "topics/orders/settings",
+           "groups", "groups/billing", "nodes")  # fmt: skip
 
 
 def stop_frames(page: Page) -> None:
@@ -46,11 +47,11 @@ def test_the_overview_names_what_is_behind(page: Page, servers: LocalCluster) ->
 
 def test_a_record_is_found_and_shown_digit_for_digit(page: Page, servers: LocalCluster) -> None:
     page.goto(url(servers, "topics/orders"))
-    page.get_by_label("Find").fill("1042")
+    find(page, "1042")
     row = page.get_by_role("row").nth(1)
     expect(page.get_by_role("row")).to_have_count(2)
     row.get_by_role("button").click()
-    shown = page.get_by_role("dialog")
+    shown = open_record(page)
     expect(shown).to_contain_text('"id": 9007199254740993')
     expect(shown).to_contain_text('"total": 1.10')
     page.keyboard.press("Escape")
@@ -66,9 +67,7 @@ def test_the_whole_topic_is_searched(page: Page, servers: LocalCluster) -> None:
 
     by_sdk(servers, write)
     page.goto(url(servers, "topics/many"))
-    page.get_by_label("Find").fill(".id=9007199254740993")
-    expect(page.get_by_text("do not filter the page")).to_be_visible()
-    page.get_by_label("Find").press("Enter")
+    find(page, ".id=9007199254740993")
     expect(page.get_by_role("status")).to_contain_text("1 found in 5,001 records")
     expect(page.get_by_role("row")).to_have_count(2)
     expect(page.get_by_role("button", name="Search older records")).to_have_count(0)
@@ -83,9 +82,10 @@ def test_a_record_sent_again_keeps_its_digits_and_appears_in_the_live_view(page:
 
     by_sdk(servers, write)
     page.goto(url(servers, "topics/resent"))
-    with page.expect_response(lambda response: "from=end" in response.url):
+    find(page, "9007199254740993")
+    expect(page.get_by_role("status")).to_contain_text("1 found")
+    with page.expect_response(lambda response: "after=" in response.url):
         page.get_by_role("button", name="Go live").click()
-    page.get_by_label("Find").fill("9007199254740993")
     page.get_by_role("row").nth(1).get_by_role("button").click()
     page.get_by_role("button", name="Edit and resend").click()
     value = page.get_by_label("Value (JSON)")
@@ -142,8 +142,9 @@ def test_a_record_that_is_sent_again_unedited_has_the_same_bytes(
     page.get_by_role("row").nth(1).get_by_role("button").click()
     page.get_by_role("button", name="Edit and resend").click()
     dialog = page.get_by_role("dialog")
-    expect(dialog).to_contain_text("The headers are sent unchanged.")
-    expect(dialog.locator("[readonly]")).to_have_count(read_only)
+    expect(dialog.get_by_label("Name of header 2")).to_have_value("trace")
+    expect(dialog.locator("label [readonly]")).to_have_count(read_only)
+    expect(dialog.get_by_label("Text of header 1")).not_to_be_editable()
     page.get_by_role("button", name="Send", exact=True).click()
     expect(dialog.get_by_role("status")).to_contain_text("Sent: partition")
     page.close()  # before its topic is deleted
@@ -188,7 +189,7 @@ def test_an_edit_keeps_crlf_or_says_that_it_does_not(
 def test_markup_in_records_is_text(page: Page, servers: LocalCluster) -> None:
     page.goto(url(servers, "topics/logs"))
     page.get_by_role("row").nth(1).get_by_role("button").click()
-    expect(page.get_by_role("dialog").locator("pre")).to_have_text(MARKUP)
+    expect(open_record(page).locator("pre")).to_have_text(MARKUP)
     expect(page.locator("img")).to_have_count(0)
     expect(page).to_have_title(re.compile("logs"))
 
@@ -205,7 +206,7 @@ def test_a_large_value_is_cut_and_can_be_saved(page: Page, servers: LocalCluster
     by_sdk(servers, write)
     page.goto(url(servers, "topics/large"))
     page.get_by_role("row").nth(2).get_by_role("button").click()
-    shown = page.get_by_role("dialog")
+    shown = open_record(page)
     expect(shown.locator("pre")).to_have_text("é" * 4_000)  # the rest came when it was opened
     page.keyboard.press("Escape")
     page.get_by_role("row").nth(1).get_by_role("button").click()
@@ -314,7 +315,7 @@ def test_a_queue_shows_its_jobs(page: Page, servers: LocalCluster) -> None:
     page.goto(url(servers, "groups/senders"))
     expect(page.locator(".facts > div").filter(has_text="Workers").locator("dd")).to_have_text("1")
     expect(page.get_by_role("row", name="mails-0@0 no address")).to_be_visible()
-    page.get_by_role("button", name="Retry dead jobs").click()
+    page.get_by_role("button", name="Retry all dead jobs").click()
     page.get_by_role("dialog").get_by_role("button", name="Retry").click()
     expect(page.get_by_role("dialog")).to_contain_text("Retried: 1.")
     expect(dead_letters).to_have_text("none")
@@ -363,23 +364,6 @@ def test_keys_lead_through_the_screens(page: Page, servers: LocalCluster) -> Non
     expect(page.get_by_role("heading", name="logs")).to_be_visible()
 
 
-def test_enter_opens_a_record_and_presses_none_of_its_buttons(page: Page, servers: LocalCluster) -> None:
-    def write(client: sync.Client) -> None:
-        client.admin.create_topic("tombstones", partitions=1)
-        with client.producer() as producer:
-            producer.send("tombstones", None, key=b"1")
-
-    by_sdk(servers, write)
-    stop_frames(page)
-    page.goto(url(servers, "topics/tombstones"))
-    expect(page.get_by_role("row")).to_have_count(2)
-    page.evaluate("window.clicks = 0; addEventListener('click', () => window.clicks++)")
-    page.keyboard.press("j")
-    page.keyboard.press("Enter")
-    expect(page.get_by_role("button", name="Download value")).to_be_focused()
-    assert page.evaluate("window.clicks") == 0
-
-
 @pytest.mark.parametrize("look", ["light", "dark", "phone"])
 def test_every_screen_is_accessible(browser: Browser, messages: list[str], servers: LocalCluster, look: str) -> None:
     from axe_playwright_python.sync_playwright import Axe
@@ -423,7 +407,7 @@ def test_the_page_shows_that_its_node_does_not_respond(browser: Browser) -> None
         expect(page.get_by_text("1 of 1")).to_be_visible()
         alone.kill(1)
         expect(page.get_by_role("alert").first).to_contain_text("does not answer")
-        expect(page.get_by_text("1 of 1")).to_be_visible()  # the last figures stay
+        expect(page.get_by_text("1 of 1")).to_have_css("text-decoration-line", "line-through")
         page.close()
 
 

@@ -43,7 +43,6 @@ def servers():
 
 def search(opened, nodes, topic, find):
     opened.goto(url(nodes, f"topics/{topic}?find={find}"))
-    opened.get_by_role("button", name="Search the whole topic").click()
     expect(opened.get_by_role("status")).to_contain_text(" found in ")
     expect(opened.get_by_role("button", name="Stop")).to_have_count(0)
     opened.get_by_role("button", name="Download").click()
@@ -97,8 +96,8 @@ def test_an_incomplete_search_is_named(page, servers):  # noqa: F811
     assert name == "many-3000-records.jsonl"
     assert sorted(json.loads(line)["offset"] for line in content.splitlines()) == list(range(3_000))
     page.keyboard.press("Escape")
-    page.get_by_label("Find").fill("te")
-    expect(page.get_by_role("status")).to_have_text("In the records below")
+    page.get_by_label("Find").clear()
+    expect(page.get_by_role("status")).to_contain_text("50 records.")
     page.get_by_role("button", name="Download").click()
     expect(dialog).to_contain_text("only the records on the page")
     assert save(page, "csv")[0] == "many-50-records-partial.csv"
@@ -110,7 +109,7 @@ def test_nothing_is_saved_if_a_long_record_is_gone(page, servers):  # noqa: F811
     page.route("**/records?type=STRING*", lambda route: route.fulfill(json=later))  # as after compaction
     dialog.get_by_role("button", name="Save").click()
     expect(dialog.get_by_role("alert")).to_contain_text("has been deleted")
-    expect(dialog.get_by_role("status")).to_have_text("")
+    expect(dialog).not_to_contain_text("Saved")
 
 
 @pytest.mark.parametrize(("size", "is_refused"), [(199_000_000, False), (201_000_000, True)])

@@ -6,7 +6,7 @@ playwright = pytest.importorskip("playwright.sync_api", reason="playwright is no
 from playwright.sync_api import expect  # noqa: E402
 
 from .browser import CHROMIUM, open_page  # noqa: E402
-from .pages import browser, by_sdk, messages, page, servers, url  # noqa: E402, F401
+from .pages import browser, by_sdk, find, messages, page, servers, url  # noqa: E402, F401
 
 pytestmark = [pytest.mark.real_system, pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")]
 
@@ -20,7 +20,7 @@ def test_an_address_shows_the_same_rows_to_everybody(browser, page, servers, mes
     page.goto(url(servers, "topics/orders"))
     page.get_by_label("Partition").select_option("1")
     expect(page.get_by_role("row")).to_have_count(21)
-    page.get_by_label("Find").fill("58")
+    find(page, "58")
     expect(page).to_have_url(url(servers, "topics/orders?partition=1&find=58"))
     expect(page.get_by_role("row")).to_have_count(2)
     found = rows(page)

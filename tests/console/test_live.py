@@ -35,7 +35,7 @@ def make(servers, topic):  # noqa: F811
 def go_live(opened, servers, topic):  # noqa: F811
     opened.goto(url(servers, f"topics/{topic}"))
     expect(opened.get_by_role("row")).to_have_count(2)
-    with opened.expect_response(lambda response: "from=end" in response.url):
+    with opened.expect_response(lambda response: "after=" in response.url):
         opened.get_by_role("button", name="Go live").click()
 
 

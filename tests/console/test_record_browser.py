@@ -14,7 +14,7 @@ from playwright.sync_api import Locator, Page, expect  # noqa: E402
 
 from .browser import CHROMIUM  # noqa: E402
 from .looks import check_looks  # noqa: E402
-from .pages import browser, by_sdk, messages, page, url  # noqa: E402
+from .pages import browser, by_sdk, messages, open_record, page, url  # noqa: E402
 
 pytestmark = [pytest.mark.real_system, pytest.mark.skipif(CHROMIUM is None, reason="Chromium is not installed")]
 
@@ -143,7 +143,7 @@ def test_a_record_without_the_schema_is_marked_and_corrected(
     expect(page.get_by_role("row").filter(has_text="no schema")).to_contain_text("rice")
     check_looks(page, "records-with-schemas")
     page.get_by_role("row").filter(has_text="tea").get_by_role("button").click()
-    expect(page.get_by_role("dialog").get_by_role("link")).to_contain_text("mixed-value version 1, Avro, id")
+    expect(open_record(page).get_by_role("link")).to_contain_text("mixed-value version 1, Avro, id")
     check_looks(page, "record-with-schema")
     page.keyboard.press("Escape")
     dialog = edit(page, "rice")
@@ -200,7 +200,7 @@ def test_a_topic_is_created_with_settings_and_grown(page: Page, servers: LocalCl
     assert "400" in messages.pop()
     dialog.get_by_label("Partitions in total").fill("8")
     dialog.get_by_role("button", name="Add", exact=True).click()
-    expect(dialog).to_have_count(0)
+    expect(dialog.get_by_role("status")).to_contain_text("Warning")
     configs = by_sdk(servers, lambda client: {each.name: each.value for each in client.admin.topic_config("made")})
     assert (configs["retention.ms"], configs["retention.bytes"]) == (str(42 * 86_400_000), str(1 << 30))
     assert len(by_sdk(servers, lambda client: client.admin.describe_topic("made")).partitions) == 8

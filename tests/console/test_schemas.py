@@ -100,14 +100,14 @@ def test_a_schema_is_checked_at_the_level_of_its_subject(page, servers):  # noqa
         (order(NUMBER, {"name": "price", "type": "int"}), "Order.price is new and has no default"),
     ):
         page.get_by_role("textbox").first.fill(schema)
-        expect(status).to_have_text("")
+        expect(status.locator(".note")).to_have_count(0)
         check.click()
         expect(status).to_contain_text(verdict)
     check_looks(page, "check")
     page.get_by_role("button", name="Change compatibility").click()
     page.get_by_label("Level").select_option("FORWARD")
     page.get_by_role("button", name="Apply").click()
-    expect(status).to_have_text("")
+    expect(status.locator(".note")).to_have_count(0)
     check.click()
     expect(status).to_contain_text("Compatible (FORWARD)")
     assert page.request.get(f"http://{next(iter(servers))}/subjects/bills-value/versions").json() == [1]

@@ -112,12 +112,12 @@ def test_a_past_incident_is_found_and_followed(page, servers, now_s):  # noqa: F
 
     page.get_by_role("link", name="Timeline").click()
     page.get_by_role("link", name="logs", exact=True).click()
-    expect(page).to_have_url(re.compile(r"topics/logs\?range=1h&until="))
+    expect(page).to_have_url(re.compile(r"topics/logs/charts\?range=1h&until="))
     page.reload()
     expect(page.locator(".facts > div").filter(has_text="Bytes in").first).to_contain_text("2.7 MB/s highest mean")
     check_looks(page, "history-topic")
     page.get_by_role("button", name="Now").click()
-    expect(page).to_have_url(url(servers, "topics/logs?range=1h"))
+    expect(page).to_have_url(url(servers, "topics/logs/charts?range=1h"))
     assert page.title() != "1"
 
 

@@ -1,4 +1,6 @@
-"""The console says what a change deletes, and lists the trash with commands that work."""
+"""The console says what a change deletes, and undeletes what is in the trash."""
+
+import re
 
 import pytest
 
@@ -48,16 +50,25 @@ def test_a_deletion_is_explained_listed_and_undone(browser: Browser) -> None:  #
 
         command("topic trim orders --to 1 -y")
         page.get_by_role("button", name="Delete", exact=True).click()
-        for text in (f"Cluster: {servers.servers[0]}", "58 records", "billing (16)", "ottla topic undelete orders"):
+        for text in (
+            f"Cluster: {page.locator('header .cluster').inner_text()}",
+            "58 records",
+            "billing (16)",
+            "ottla topic undelete orders",
+        ):
             expect(dialog).to_contain_text(text)
         dialog.get_by_label("Type orders").fill("orders")
         dialog.get_by_role("button", name="Delete the topic").click()
         page.get_by_role("link", name="Trash").click()
-        expect(page.locator("td code")).to_have_count(2)
+        expect(page.get_by_role("button", name="Undelete orders")).to_have_count(2)
         check_looks(page, "trash")
-        deleted, trimmed = (each.removeprefix("ottla ") for each in page.locator("td code").all_inner_texts())
-        assert "3 records" in command(trimmed)
-        assert "Undeleted orders with up to 58 records" in command(deleted)
+        for item, topic, records in (("(trimmed|lowered)", "orders-old", 3), ("deleted", "orders", 58)):
+            page.get_by_role("button", name=re.compile(f"Undelete orders, {item}")).click()
+            dialog.get_by_role("button", name="Undelete").dblclick()
+            dialog.get_by_role("link", name=topic, exact=True).click()
+            page.get_by_role("combobox", name="Show").select_option("500")
+            expect(page.get_by_role("status")).to_contain_text(f"{records} records.")
+            page.goto(url(servers, "trash"))
         command("config set trash.retention.ms=0 --yes")
         page.reload()
         expect(page.get_by_text("The trash is off")).to_be_visible()

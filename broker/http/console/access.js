@@ -1,11 +1,15 @@
 // The users with their logins and permissions, and the clients that mode on would refuse.
-import { Action, Confirm, Loaded, html, link, usePages, usePoll, useRefusal, useState } from './parts.js';
+import { link } from './address.js';
 import { hasLogin, send } from './api.js';
-import { Check, Choice, Field, Form, SLOW_POLL_MS, shell } from './access_forms.js';
+import { Check, Choice, Form, shell } from './form.js';
+import { Filter, usePages } from './lists.js';
+import { Action, Field } from './parts.js';
 import { Permissions } from './permissions.js';
+import { html, useState } from './preact.js';
 import { Quotas } from './quotas.js';
-import { Tokens } from './tokens.js';
+import { Loaded, SLOW_POLL_MS, useRead, useRefusal } from './reads.js';
 import { whole } from './text.js';
+import { Tokens } from './tokens.js';
 
 const TABS = { users: 'Users', permissions: 'Permissions', tokens: 'Tokens', quotas: 'Quotas', refused: 'Refused' };
 const MODES = {
@@ -93,14 +97,7 @@ function Users({ query, setQuery, refusal }) {
   const [dialog, setDialog] = useState(null);
   const close = () => setDialog(null);
   return html`<div class="tools">
-      <label class="wide">
-        Filter<input
-          id="filter"
-          type="search"
-          value=${match}
-          onInput=${(event) => setQuery({ match: event.target.value })}
-        />
-      </label>
+      <${Filter} query=${query} setQuery=${setQuery} />
       <${Action} refusal=${refusal} class="main" onClick=${() => setDialog({ make: true })}>New user<//>
     </div>
     <${Loaded} of=${poll}>
@@ -162,16 +159,15 @@ function Users({ query, setQuery, refusal }) {
     ${dialog?.change && html`<${NewPassword} user=${dialog.change} close=${close} done=${poll.refresh} />`}
     ${
       dialog?.remove &&
-      html`<${Confirm}
+      html`<${Form}
         title=${`Remove ${dialog.remove}?`}
-        name=${dialog.remove}
+        confirm=${dialog.remove}
         action="Remove the user"
+        danger
         close=${close}
         command=${`ottla user rm ${shell(dialog.remove)}`}
-        run=${async () => {
-          await send('DELETE', `v1/users/${encodeURIComponent(dialog.remove)}`);
-          poll.refresh();
-        }}
+        done=${poll.refresh}
+        run=${() => send('DELETE', `v1/users/${encodeURIComponent(dialog.remove)}`)}
       >
         <p>Its permissions, tokens, certificates and connections end.</p>
       <//>`
@@ -193,7 +189,7 @@ function Refused({ mode, changeMode }) {
 }
 
 function NotReady() {
-  const poll = usePoll('v1/refusals', SLOW_POLL_MS);
+  const poll = useRead('v1/refusals', SLOW_POLL_MS);
   return html`${
       !hasLogin() &&
       html`<p class="note">
@@ -240,22 +236,20 @@ function NotReady() {
               ${whole(others)} more requests would be refused. Clear the list to see their clients.
             </p>`
           }
-          <p class="soft">
-            A client leaves the list when it has logged in and has the permissions.
-            <button
-              onClick=${async () => {
-                await send('DELETE', 'v1/refusals');
-                poll.refresh();
-              }}
-            >
-              Clear the list
-            </button>
-          </p>`}
+          <${Form}
+            class="tools"
+            action="Clear the list"
+            repeatable
+            run=${() => send('DELETE', 'v1/refusals')}
+            done=${poll.refresh}
+          >
+            <p class="soft">A client leaves the list when it has logged in and has the permissions.</p>
+          <//>`}
     <//>`;
 }
 
 export function Access({ tab = 'users', query, setQuery }) {
-  const state = usePoll('v1/security', SLOW_POLL_MS);
+  const state = useRead('v1/security', SLOW_POLL_MS);
   const [changing, setChanging] = useState(false);
   const refusal = useRefusal('alter', 'cluster');
   const parts = { users: Users, permissions: Permissions, tokens: Tokens, quotas: Quotas, refused: Refused };
@@ -297,6 +291,8 @@ export function Access({ tab = 'users', query, setQuery }) {
           />`}
     <//>
     ${
-      changing && html`<${ChangeMode} now=${state.data.mode} close=${() => setChanging(false)} done=${state.refresh} />`
+      changing &&
+      state.data &&
+      html`<${ChangeMode} now=${state.data.mode} close=${() => setChanging(false)} done=${state.refresh} />`
     }`;
 }

@@ -1,7 +1,9 @@
 // Requests to the node that serves this page. Numbers of records are never parsed here: they could be rounded.
+import { exactOffsets } from './text.js';
 const base = new URL('.', location.href.split('#')[0]).href;
 let token = sessionStorage.getItem('token');
 
+// A request without a response has the status 0.
 export class Failed extends Error {
   constructor(problem) {
     super(problem.detail || problem.title || problem.message || 'The request failed.');
@@ -9,7 +11,27 @@ export class Failed extends Error {
     this.code = problem.code;
     this.hint = problem.hint || '';
   }
+
+  // Whether the node has refused the request. Any other failure says nothing about what was asked for.
+  get isRefusal() {
+    return this.status >= 400 && this.status < 500 && this.status !== 429;
+  }
 }
+
+// A read counts as failed after LATE_MS, but its response is still taken until the deadline, since a node may need
+// that long to find out that another one is down.
+export const LATE_MS = 10000;
+const DEADLINE_MS = 45000;
+
+const unanswered = (method = 'GET') =>
+  new Failed({
+    detail: 'This node does not answer.',
+    hint:
+      method === 'GET'
+        ? 'Open the console of another node.'
+        : 'It may still have made the change. Check that before you send it again.',
+    status: 0,
+  });
 
 export const hasLogin = () => token !== null;
 
@@ -20,7 +42,7 @@ const basic = (user, password) =>
 export async function logIn(user, password) {
   const response = await request('v1/session', { method: 'POST', authorization: basic(user, password) });
   logOut();
-  ({ token } = await response.json());
+  ({ token } = JSON.parse(response.body));
   sessionStorage.setItem('token', token);
 }
 
@@ -39,9 +61,31 @@ export function logOut() {
   sessionStorage.removeItem('token');
 }
 
-export async function request(
+// Calls `work` with a signal, which aborts with the caller's or at the deadline. `work` may call `extend` to restart
+// that time. `onLate` gets an error as soon as the work is late.
+export async function withDeadline({ method, signal, onLate, lateMs = LATE_MS }, work) {
+  const expiry = new AbortController();
+  const lateTimer = onLate && setTimeout(() => onLate(unanswered()), lateMs);
+  let timer;
+  const extend = () => {
+    clearTimeout(timer);
+    timer = setTimeout(() => expiry.abort(), DEADLINE_MS);
+  };
+  extend();
+  try {
+    return await work(signal ? AbortSignal.any([signal, expiry.signal]) : expiry.signal, extend);
+  } catch (error) {
+    throw error instanceof Failed || signal?.aborted ? error : unanswered(method);
+  } finally {
+    clearTimeout(timer);
+    clearTimeout(lateTimer);
+  }
+}
+
+export async function begin(
   path,
-  { method = 'GET', body, signal, accept, tag, after, authorization = token && `Bearer ${token}` } = {},
+  signal,
+  { method, body, accept, tag, after, authorization = token && `Bearer ${token}` },
 ) {
   const headers = { 'ottla-console': '1' }; // so that looking at records does not make the user a topic's reader
   if (tag) headers['if-none-match'] = tag;
@@ -49,13 +93,7 @@ export async function request(
   if (body !== undefined) headers['content-type'] = 'application/json';
   if (accept) headers.accept = accept;
   if (after) headers['last-event-id'] = after;
-  let response;
-  try {
-    response = await fetch(base + path, { method, body, headers, signal });
-  } catch (error) {
-    if (error.name === 'AbortError') throw error;
-    throw new Failed({ detail: 'This node does not answer.', hint: 'Open the console of another node.', status: 0 });
-  }
+  const response = await fetch(base + path, { method, body, headers, signal });
   if (!response.ok && response.status !== 304) {
     const problem = await response.json().catch(() => ({ detail: response.statusText }));
     throw new Failed({ ...problem, status: response.status });
@@ -63,16 +101,22 @@ export async function request(
   return response;
 }
 
+// Returns the whole response. Its body is text, or with `as: 'blob'` a file.
+export const request = (path, { as = 'text', ...options } = {}) =>
+  withDeadline(options, async (signal) => {
+    const response = await begin(path, signal, options);
+    return { status: response.status, tag: response.headers.get('etag'), body: await response[as]() };
+  });
+
 // The last responses, cached by ETag.
 const responses = new Map();
 const RESPONSES = 20;
 
-export async function get(path) {
+export async function get(path, options) {
   const before = responses.get(path);
-  const response = await request(path, { tag: before?.tag });
-  if (response.status === 304) return before.data;
-  const data = await response.json();
-  const tag = response.headers.get('etag');
+  const { status, tag, body } = await request(path, { ...options, tag: before?.tag });
+  if (status === 304) return before.data;
+  const data = exactOffsets(body);
   responses.delete(path);
   if (tag) responses.set(path, { tag, data });
   if (responses.size > RESPONSES) responses.delete(responses.keys().next().value);
@@ -80,29 +124,4 @@ export async function get(path) {
 }
 
 export const send = async (method, path, body) =>
-  (await request(path, { method, body: body === undefined ? undefined : JSON.stringify(body) })).json();
-
-// Server-sent events, by fetch, since EventSource can send no login. `seen` gets each event's name and data.
-// `cursor.id` is that of the last event. The next call with the same `cursor` resumes after it.
-export async function listen(path, seen, signal, cursor = {}) {
-  const response = await request(path, { accept: 'text/event-stream', signal, after: cursor.id });
-  const reader = response.body.pipeThrough(new TextDecoderStream()).getReader();
-  let rest = '';
-  for (;;) {
-    const { done, value } = await reader.read();
-    if (done) throw new Failed({ detail: 'The node has ended the stream.', status: 0 });
-    const events = (rest + value).split(/\r?\n\r?\n/);
-    rest = events.pop();
-    for (const event of events) {
-      let name = '';
-      let data = null;
-      for (const line of event.split(/\r?\n/)) {
-        if (line.startsWith('data:')) data = (data === null ? '' : data + '\n') + line.slice(5).trimStart();
-        else if (line.startsWith('event:')) name = line.slice(6).trimStart();
-        else if (line.startsWith('id:')) cursor.id = line.slice(3).trimStart();
-      }
-      if (name === 'error') throw new Failed({ ...JSON.parse(data), status: 0 });
-      if (data !== null) seen(name, data);
-    }
-  }
-}
+  JSON.parse((await request(path, { method, body: JSON.stringify(body) })).body);

@@ -1,230 +1,82 @@
-import { render } from './preact.js';
-import { Dialog, Problem, go, html, link, useEffect, usePoll, useRefusal, useState } from './parts.js';
-import { Failed, hasLogin, logIn, logOut } from './api.js';
+import { JUMPS, SCREENS, go, keepRange, link, useAddress } from './address.js';
+import { Failed, LATE_MS, hasLogin, logOut } from './api.js';
 import { Overview } from './overview.js';
+import { Dialog, Field, cluster } from './parts.js';
+import { html, render, useEffect, useState } from './preact.js';
+import { ReadStatus, SLOW_POLL_MS, UNREAD, classOf, useRead, useRefusal, withStatus } from './reads.js';
+import { clock } from './text.js';
 
-// The other screens are loaded when they are first opened.
-const LOADERS = {
-  Access: () => import('./access.js'),
-  Application: () => import('./streams.js'),
-  Applications: () => import('./streams.js'),
-  Clients: () => import('./clients.js'),
-  Connector: () => import('./connectors.js'),
-  Connectors: () => import('./connectors.js'),
-  Group: () => import('./groups.js'),
-  Groups: () => import('./groups.js'),
-  Mirrors: () => import('./mirrors.js'),
-  Node: () => import('./nodes.js'),
-  Nodes: () => import('./nodes.js'),
-  OwnPassword: () => import('./access_forms.js'),
-  Subject: () => import('./schemas.js'),
-  Subjects: () => import('./schemas.js'),
-  TeamOverview: () => import('./team.js'),
-  Timeline: () => import('./timeline.js'),
-  Topic: () => import('./topic.js'),
-  Topics: () => import('./topics.js'),
-  Trash: () => import('./trash.js'),
+// The file of each part that is loaded when it is first shown.
+const FILES = {
+  Access: 'access',
+  Application: 'streams',
+  Applications: 'streams',
+  Clients: 'clients',
+  Connector: 'connectors',
+  Connectors: 'connectors',
+  Group: 'groups',
+  Groups: 'groups',
+  Keys: 'shortcuts',
+  LogIn: 'login',
+  Matches: 'shortcuts',
+  Mirrors: 'mirrors',
+  Node: 'nodes',
+  Nodes: 'nodes',
+  OwnPassword: 'login',
+  Subject: 'schemas',
+  Subjects: 'schemas',
+  TeamOverview: 'team',
+  Timeline: 'timeline',
+  Topic: 'topic',
+  Topics: 'topics',
+  Trash: 'trash',
 };
+
 const loaded = new Map();
 
 function Part({ part, ...rest }) {
-  const [, again] = useState(0);
-  const [error, setError] = useState(null);
+  const [state, setState] = useState({});
   useEffect(() => {
-    if (!loaded.has(part))
-      LOADERS[part]().then(
-        (found) => {
-          loaded.set(part, found[part]);
-          again((count) => count + 1);
-        },
-        () =>
-          setError(
-            new Failed({
-              detail: 'This screen cannot be loaded.',
-              hint: 'Reload the page: the node may have another release now.',
-            }),
-          ),
-      );
+    if (loaded.has(part)) return undefined;
+    const fail = () =>
+      setState({
+        part,
+        error: new Failed({
+          detail: 'This screen cannot be loaded.',
+          hint: 'Reload the page: the node may be down, or have another release.',
+        }),
+      });
+    const timer = setTimeout(fail, LATE_MS);
+    import(`./${FILES[part]}.js`).then((found) => {
+      loaded.set(part, found[part]);
+      setState({});
+    }, fail);
+    return () => clearTimeout(timer);
   }, [part]);
-  const found = loaded.get(part);
-  return found
-    ? html`<${found} ...${rest} />`
-    : error
-      ? html`<${Problem} error=${error} />`
-      : html`<p class="empty">Loading ...</p>`;
+  if (loaded.has(part)) return html`<${loaded.get(part)} ...${rest} />`;
+  return html`<${ReadStatus} of=${withStatus({ ...UNREAD, error: state.part === part && state.error })} />`;
 }
 
-const SCREENS = {
-  overview: 'Overview',
-  timeline: 'Timeline',
-  topics: 'Topics',
-  groups: 'Groups',
-  schemas: 'Schemas',
-  connectors: 'Connectors',
-  streams: 'Streams',
-  mirrors: 'Mirrors',
-  nodes: 'Nodes',
-  clients: 'Clients',
-  access: 'Access',
-};
-const JUMPS = {
-  o: 'overview',
-  e: 'timeline',
-  t: 'topics',
-  g: 'groups',
-  m: 'schemas',
-  k: 'connectors',
-  s: 'streams',
-  n: 'nodes',
-  c: 'clients',
-  a: 'access',
-};
-const KEYS = [
-  ['/', 'move to the filter'],
-  ['Ctrl K', 'find a topic or group'],
-  ['j, k, Enter', 'select the next or previous record, open it'],
-  ['l', 'turn the live view on or off'],
-  ['n', 'produce a record'],
-  ['←, →, Home, End', 'select a value of a chart'],
-  ['Enter', 'zoom into a chart'],
-  ...Object.entries(JUMPS).map(([key, screen]) => [`g ${key}`, `go to ${SCREENS[screen]}`]),
-  ['?', 'show this list'],
-];
-
-const isRange = ([name]) => name === 'range' || name === 'until';
-const rangeOf = (address) => [...new URLSearchParams(address.split('?')[1])].filter(isRange);
-
-// The range of the charts stays when a link leads to another screen, so that an incident can be followed.
-function keepRange(event) {
-  const address = event.target.closest?.('a[href^="#/"]')?.getAttribute('href');
-  const range = rangeOf(location.hash);
-  if (
-    !address ||
-    !range.length ||
-    rangeOf(address).length ||
-    event.defaultPrevented ||
-    event.ctrlKey ||
-    event.metaKey ||
-    event.shiftKey
-  )
-    return;
-  event.preventDefault();
-  location.hash = `${address}${address.includes('?') ? '&' : '?'}${new URLSearchParams(range)}`;
-}
-
-// The URL holds the whole view state, so that it can be shared: #/topics?match=log&sort=-lag
-function useAddress() {
-  const read = () => {
-    const [path, query = ''] = location.hash.slice(1).split('?');
-    return {
-      parts: path.split('/').filter(Boolean).map(decodeURIComponent),
-      query: Object.fromEntries([...new URLSearchParams(query)].filter((each) => !isRange(each))),
-    };
-  };
-  const [address, setAddress] = useState(read);
-  useEffect(() => {
-    const change = () => setAddress(read());
-    addEventListener('hashchange', change);
-    return () => removeEventListener('hashchange', change);
-  }, []);
-  const setQuery = (query) => {
-    const text = new URLSearchParams([
-      ...Object.entries(query).filter(([, value]) => value),
-      ...rangeOf(location.hash),
-    ]).toString();
-    history.replaceState(null, '', link(...address.parts) + (text && `?${text}`));
-    setAddress(read());
-  };
-  return { ...address, setQuery };
-}
-
-function LogIn({ done }) {
-  const [user, setUser] = useState('');
-  const [password, setPassword] = useState('');
-  const [error, setError] = useState(null);
-  const submit = async (event) => {
-    event.preventDefault();
-    try {
-      await logIn(user, password);
-      done();
-    } catch (failed) {
-      logOut();
-      setError(failed);
-    }
-  };
-  return html`<main>
-    <h1>Log in</h1>
-    <form onSubmit=${submit} class="tools">
-      <label>
-        User<input value=${user} onInput=${(event) => setUser(event.target.value)} autocomplete="username" required />
-      </label>
-      <label>
-        Password<input
-          type="password"
-          value=${password}
-          onInput=${(event) => setPassword(event.target.value)}
-          autocomplete="current-password"
-          required
-        />
-      </label>
-      <button class="main">Log in</button>
-    </form>
-    <${Problem} error=${error} />
-  </main>`;
-}
-
+// This field is there at once, for the keys that follow Ctrl K.
 function Jump({ close }) {
-  const [text, setText] = useState('');
-  const topics = usePoll(`v1/topics?limit=8&match=${encodeURIComponent(text)}`, 0);
-  const groups = usePoll('v1/groups', 0);
-  const found = [
-    ...(topics.data?.topics || []).map((each) => ['topics', each.topic]),
-    ...(groups.data?.groups || [])
-      .filter((each) => each.group.toLowerCase().includes(text.toLowerCase()))
-      .slice(0, 8)
-      .map((each) => ['groups', each.group]),
-  ];
-  const open = (route) => {
-    close();
-    go(...route);
+  const [choice, setChoice] = useState({ text: '', moves: [] });
+  const press = (event) => {
+    const step = { ArrowDown: 1, ArrowUp: -1 }[event.key];
+    if (!step && event.key !== 'Enter') return;
+    event.preventDefault();
+    setChoice((last) => (step ? { ...last, moves: [...last.moves, step] } : { ...last, isChosen: true }));
   };
   return html`<${Dialog} title="Go to" close=${close}>
-    <form
-      onSubmit=${(event) => {
-        event.preventDefault();
-        if (found[0]) open(found[0]);
-      }}
-    >
-      <label>Topic or group<input value=${text} onInput=${(event) => setText(event.target.value)} autofocus /></label>
-      <table>
-        <tbody>
-          ${found.map(
-            (route) =>
-              html`<tr class="row" key=${route.join()}>
-                <td><a href=${link(...route)} onClick=${close}>${route[1]}</a></td>
-                <td class="soft">${route[0].slice(0, -1)}</td>
-              </tr>`,
-          )}
-        </tbody>
-      </table>
-    </form>
+    <${Field}
+      name="Topic or group"
+      value=${choice.text}
+      set=${(text) => setChoice({ text, moves: [] })}
+      onKeyDown=${press}
+      autofocus
+    />
+    <${Part} part="Matches" ...${choice} close=${close} />
   <//>`;
 }
-
-const Keys = ({ close }) =>
-  html`<${Dialog} title="Keyboard shortcuts" close=${close}>
-    <table>
-      <tbody>
-        ${KEYS.map(
-          ([key, what]) =>
-            html`<tr key=${key}>
-              <td><kbd>${key}</kbd></td>
-              <td>${what}</td>
-            </tr>`,
-        )}
-      </tbody>
-    </table>
-  <//>`;
 
 function useKeys(setDialog) {
   useEffect(() => {
@@ -232,7 +84,7 @@ function useKeys(setDialog) {
     const press = (event) => {
       if (event.key === 'k' && (event.ctrlKey || event.metaKey)) {
         event.preventDefault();
-        setDialog('jump');
+        setDialog('Jump');
         return;
       }
       if (event.ctrlKey || event.metaKey || event.altKey || event.target.closest?.('input, textarea, select, dialog'))
@@ -247,7 +99,7 @@ function useKeys(setDialog) {
         event.preventDefault();
         document.querySelector('#filter')?.focus();
       }
-      if (event.key === '?') setDialog('keys');
+      if (event.key === '?') setDialog('Keys');
     };
     addEventListener('keydown', press, true);
     return () => removeEventListener('keydown', press, true);
@@ -261,11 +113,9 @@ function setTheme(theme) {
   localStorage.setItem('theme', theme);
 }
 
-const MIRRORS_POLL_MS = 10000;
-
 // Most clusters have no mirror, so that screen is listed only if there is one.
 function Screens({ current }) {
-  const { mirrors = [], role } = usePoll('v1/mirrors', MIRRORS_POLL_MS).data ?? {};
+  const { mirrors = [], role } = useRead('v1/mirrors', SLOW_POLL_MS).data ?? {};
   const shown = Object.entries(SCREENS).filter(([key]) => key !== 'mirrors' || mirrors.length > 0);
   return html`${
       role &&
@@ -282,105 +132,108 @@ function Screens({ current }) {
 // The permission is checked first, so that a team's visit leaves no refusal in the audit log.
 function Home(props) {
   const refusal = useRefusal('describe', 'cluster');
-  if (refusal === null) return html`<p class="empty">Loading ...</p>`;
+  if (refusal === null) return html`<p class="loading">Loading ...</p>`;
   return refusal ? html`<${Part} part="TeamOverview" />` : html`<${Overview} ...${props} />`;
 }
 
-function App() {
-  const {
-    parts: [screen = 'overview', name, tab],
-    query,
-    setQuery,
-  } = useAddress();
-  const [login, setLogin] = useState(false);
+// The parts of each screen: its list, and the page of one item.
+const PARTS = {
+  topics: ['Topics', 'Topic'],
+  groups: ['Groups', 'Group'],
+  schemas: ['Subjects', 'Subject'],
+  connectors: ['Connectors', 'Connector'],
+  streams: ['Applications', 'Application'],
+  nodes: ['Nodes', 'Node'],
+  timeline: ['Timeline'],
+  trash: ['Trash'],
+  mirrors: ['Mirrors'],
+};
+
+function Page({ parts: [screen, name, tab], ...view }) {
+  if (screen === 'clients') return html`<${Part} part="Clients" tab=${name} instance=${tab} ...${view} />`;
+  if (screen === 'access') return html`<${Part} part="Access" tab=${name} ...${view} />`;
+  if (!Object.hasOwn(PARTS, screen)) return html`<${Home} ...${view} />`;
+  const [list, item = list] = PARTS[screen];
+  return html`<${Part} part=${name ? item : list} key=${name} name=${name} tab=${tab} ...${view} />`;
+}
+
+const SESSION_POLL_MS = 4000;
+
+function Console() {
+  const address = useAddress();
+  const [screen = 'overview', name] = address.parts;
   const [dialog, setDialog] = useState(null);
   const [theme, keepTheme] = useState(localStorage.getItem('theme') || '');
+  // A node answers this by itself. If it does not, all of the page is old, also what is read seldom or only once.
+  const session = useRead('v1/session', SESSION_POLL_MS);
+  const isOutdated = session.status === 'outdated';
+  cluster.name = session.data?.cluster ?? null;
   useKeys(setDialog);
+  useEffect(() => {
+    document.title = [name, SCREENS[screen], cluster.name, 'Ottla'].filter(Boolean).join(' · ');
+  }, [screen, name, cluster.name]);
+  const changeTheme = () => {
+    setTheme(themes[theme]);
+    keepTheme(themes[theme]);
+  };
+  const leave = () => {
+    logOut();
+    location.reload();
+  };
+  return html`<header>
+      <a class="brand" href=${link('overview')}>Ottla</a>
+      ${cluster.name && html`<strong class="cluster" title=${`Cluster: ${cluster.name}`}>${cluster.name}</strong>`}
+      <${Screens} current=${screen} />
+      <button class="small" onClick=${() => setDialog('Jump')}>Go to <kbd>Ctrl K</kbd></button>
+      <button class="small" onClick=${changeTheme} title="Change the theme">${`Theme: ${theme || 'auto'}`}</button>
+      ${
+        hasLogin() &&
+        html`<button class="small" onClick=${() => setDialog('OwnPassword')}>My password</button>
+          <button onClick=${leave}>Log out</button>`
+      }
+    </header>
+    ${
+      isOutdated &&
+      html`<p class="banner" role="alert">
+        <strong>This page is out of date: it shows the state of ${clock(session.at)}.</strong> ${session.error.message}
+        ${session.error.hint}
+      </p>`
+    }
+    <main class=${classOf(session)}><${Page} ...${address} /></main>
+    ${
+      dialog &&
+      html`<${dialog === 'Jump' ? Jump : Part}
+        part=${dialog}
+        key=${dialog}
+        user=${session.data?.user}
+        close=${() => setDialog(null)}
+      />`
+    }`;
+}
+
+function App() {
+  const [login, setLogin] = useState(false);
   useEffect(() => {
     const demand = () => setLogin(true);
     addEventListener('login', demand);
     return () => removeEventListener('login', demand);
   }, []);
-  useEffect(() => {
-    document.title = [name, SCREENS[screen], 'Ottla'].filter(Boolean).join(' · ');
-  }, [screen, name]);
-  if (login) return html`<${LogIn} done=${() => setLogin(false)} />`;
-  const page =
-    screen === 'topics'
-      ? name
-        ? html`<${Part} part="Topic" name=${name} tab=${tab} key=${name} query=${query} setQuery=${setQuery} />`
-        : html`<${Part} part="Topics" query=${query} setQuery=${setQuery} />`
-      : screen === 'groups'
-        ? name
-          ? html`<${Part} part="Group" name=${name} key=${name} />`
-          : html`<${Part} part="Groups" query=${query} setQuery=${setQuery} />`
-        : screen === 'schemas'
-          ? name
-            ? html`<${Part} part="Subject" name=${name} tab=${tab} key=${name} query=${query} setQuery=${setQuery} />`
-            : html`<${Part} part="Subjects" query=${query} setQuery=${setQuery} />`
-          : screen === 'connectors'
-            ? name
-              ? html`<${Part} part="Connector" name=${name} key=${name} query=${query} />`
-              : html`<${Part} part="Connectors" query=${query} setQuery=${setQuery} />`
-            : screen === 'streams'
-              ? name
-                ? html`<${Part} part="Application" name=${name} key=${name} />`
-                : html`<${Part} part="Applications" query=${query} setQuery=${setQuery} />`
-              : screen === 'timeline'
-                ? html`<${Part} part="Timeline" query=${query} setQuery=${setQuery} />`
-                : screen === 'trash'
-                  ? html`<${Part} part="Trash" query=${query} setQuery=${setQuery} />`
-                  : screen === 'mirrors'
-                    ? html`<${Part} part="Mirrors" query=${query} setQuery=${setQuery} />`
-                    : screen === 'clients'
-                      ? html`<${Part}
-                          part="Clients"
-                          tab=${name}
-                          instance=${tab}
-                          key=${name}
-                          query=${query}
-                          setQuery=${setQuery}
-                        />`
-                      : screen === 'access'
-                        ? html`<${Part} part="Access" tab=${name} query=${query} setQuery=${setQuery} />`
-                        : screen === 'nodes'
-                          ? name
-                            ? html`<${Part} part="Node" name=${name} key=${name} query=${query} setQuery=${setQuery} />`
-                            : html`<${Part} part="Nodes" />`
-                          : html`<${Home} query=${query} setQuery=${setQuery} />`;
-  return html`<header>
-      <a class="brand" href=${link('overview')}>Ottla</a>
-      <${Screens} current=${screen} />
-      <button class="small" onClick=${() => setDialog('jump')}>Go to <kbd>Ctrl K</kbd></button>
-      <button
-        class="small"
-        onClick=${() => {
-          setTheme(themes[theme]);
-          keepTheme(themes[theme]);
-        }}
-        title="Change the theme"
-      >
-        ${`Theme: ${theme || 'auto'}`}
-      </button>
-      ${
-        hasLogin() &&
-        html`<button class="small" onClick=${() => setDialog('password')}>My password</button>
-          <button
-            onClick=${() => {
-              logOut();
-              location.reload();
-            }}
-          >
-            Log out
-          </button>`
-      }
-    </header>
-    <main>${page}</main>
-    ${dialog === 'jump' && html`<${Jump} close=${() => setDialog(null)} />`}
-    ${dialog === 'password' && html`<${Part} part="OwnPassword" close=${() => setDialog(null)} />`}
-    ${dialog === 'keys' && html`<${Keys} close=${() => setDialog(null)} />`}`;
+  return login ? html`<${Part} part="LogIn" done=${() => setLogin(false)} />` : html`<${Console} />`;
+}
+
+// The first click on a button may send a form, or open or close a dialog. So the second one of a double click would
+// send again, or hit whatever is there now. Only a button outside of forms, such as Next, takes both.
+let firstClicked = null;
+function dropSecondClick(event) {
+  const button = event.target.closest?.('button');
+  if (event.detail < 2) firstClicked = button;
+  else if (firstClicked && (button !== firstClicked || button.form)) {
+    event.preventDefault();
+    event.stopPropagation();
+  }
 }
 
 setTheme(localStorage.getItem('theme') || '');
+addEventListener('click', dropSecondClick, true);
 addEventListener('click', keepRange);
 render(html`<${App} />`, document.body);

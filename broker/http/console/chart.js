@@ -64,11 +64,11 @@ const bands = (points, x) =>
     .join('');
 
 // `show` formats a value. `least` is the lowest top of the value axis. `marks` are events: { at, tone, title }.
-// A click or Enter calls `zoom` with the selected time.
-export function Chart({ points, label, show, least = 2, marks = [], zoom }) {
+// A click or Enter calls `zoom` with the selected time. `none` is the text in place of a chart without values.
+export function Chart({ points, label, show, least = 2, marks = [], zoom, none }) {
   const [selected, select] = useState(null); // a time, so that the selection stays on its value when new ones arrive
   const known = points.filter((point) => point.value !== null);
-  if (known.length === 0) return html`<div class="chart none">No values</div>`;
+  if (known.length === 0) return html`<div class="chart none">${none}</div>`;
   const to = points.at(-1).at;
   const from = Math.min(points[0].at, to - SPAN_MIN);
   const top = axisTop(Math.max(least, ...known.map((point) => point.value)));

@@ -1,7 +1,10 @@
 // The clients that are connected to any node, their traffic, and the metrics that Kafka clients report about themselves.
-import { Loaded, Sort, html, link, usePages, usePoll } from './parts.js';
-import { shortened } from './traffic.js';
+import { link } from './address.js';
+import { Filter, Sort, usePages } from './lists.js';
+import { html } from './preact.js';
+import { Loaded, useRead } from './reads.js';
 import { bytes, duration, rate, whole } from './text.js';
+import { shortened } from './traffic.js';
 
 const Tabs = ({ tab }) =>
   html`<h1>Clients</h1>
@@ -9,21 +12,9 @@ const Tabs = ({ tab }) =>
       <a href=${link('clients')} aria-current=${tab ? null : 'page'}>Connected</a>
       <a href=${link('clients', 'metrics')} aria-current=${tab ? 'page' : null}>Client metrics</a>
     </nav>`;
-const Filter = ({ query, setQuery }) =>
-  html`<div class="tools">
-    <label class="wide">
-      Filter<input
-        id="filter"
-        type="search"
-        value=${query.match || ''}
-        onInput=${(event) => setQuery({ ...query, match: event.target.value })}
-      />
-    </label>
-  </div>`;
-
 // All names and values here are the client's own text.
 function Metrics({ instance, query, setQuery }) {
-  const poll = usePoll(`v1/client-metrics/${encodeURIComponent(instance)}`, 10000);
+  const poll = useRead(`v1/client-metrics/${encodeURIComponent(instance)}`, 10000);
   const wanted = (query.match || '').toLowerCase();
   return html`<${Loaded} of=${poll}>
     ${({ client, software, user, age_s: age, metrics }) => {
@@ -32,7 +23,7 @@ function Metrics({ instance, query, setQuery }) {
       );
       return html`<h2>${client || instance} <span class="soft">${software}</span></h2>
         <p class="soft">Reported ${duration(age)} ago${user !== 'ANONYMOUS' && ` by ${user}`}</p>
-        <${Filter} query=${query} setQuery=${setQuery} />
+        <div class="tools"><${Filter} query=${query} setQuery=${setQuery} /></div>
         ${
           found.length === 0
             ? html`<p class="empty">${wanted ? 'No metric matches.' : 'This client has reported no metrics.'}</p>`
@@ -80,7 +71,8 @@ function Reporting({ query, setQuery }) {
               Clients with librdkafka 2.5 or Java 3.7 and later report every 30 seconds, from their next connection on.
             </p>
           </div>`
-        : html`<${Filter} query=${query} setQuery=${setQuery} />${
+        : html`<div class="tools"><${Filter} query=${query} setQuery=${setQuery} /></div>
+            ${
               total === 0
                 ? html`<p class="empty">No client matches.</p>`
                 : html`<table class="words">
@@ -127,7 +119,7 @@ function Connected({ query, setQuery }) {
   const { match = '', sort = '-bytes_in_per_s' } = query;
   const poll = usePages(`v1/clients?limit=200&match=${encodeURIComponent(match)}&sort=${encodeURIComponent(sort)}`);
   const by = [sort, (name) => setQuery({ ...query, sort: name })];
-  return html`<${Filter} query=${query} setQuery=${setQuery} />
+  return html`<div class="tools"><${Filter} query=${query} setQuery=${setQuery} /></div>
     <${Loaded} of=${poll}>
       ${({ clients, total, unanswered }) =>
         html` ${unanswered.map(

@@ -1,26 +1,15 @@
 // The connectors of the workers: what they copy, and whether they do.
-import {
-  Action,
-  Command,
-  Confirm,
-  Dialog,
-  Loaded,
-  Problem,
-  Sort,
-  go,
-  html,
-  link,
-  useEffect,
-  usePages,
-  usePoll,
-  useRefusal,
-  useState,
-} from './parts.js';
-import { EventHistory } from './history.js';
-import { GroupHeadline } from './readers.js';
+import { connectorLink, go, link } from './address.js';
 import { send } from './api.js';
+import { Form, shell } from './form.js';
+import { EventHistory } from './history.js';
+import { Filter, Sort, usePages } from './lists.js';
+import { Action } from './parts.js';
+import { html, useEffect, useState } from './preact.js';
 import { Dead, DeadLetters, Topics } from './programs.js';
-import { whole } from './text.js';
+import { GroupHeadline } from './readers.js';
+import { Loaded, useRead, useRefusal } from './reads.js';
+import { figure, whole } from './text.js';
 
 const TONES = { RUNNING: 'good', FAILED: 'bad', RESTARTING: 'warn', UNASSIGNED: 'warn' };
 const SAMPLE = `[archive]
@@ -62,14 +51,7 @@ export function Connectors({ query, setQuery }) {
         total === 0 && !match && groups.length < 2
           ? html`<${Begin} />`
           : html` <div class="tools">
-                <label class="wide">
-                  Filter<input
-                    id="filter"
-                    type="search"
-                    value=${match}
-                    onInput=${(event) => setQuery({ ...query, match: event.target.value })}
-                  />
-                </label>
+                <${Filter} query=${query} setQuery=${setQuery} />
                 ${
                   groups.length > 1 &&
                   html`<label>
@@ -108,9 +90,7 @@ export function Connectors({ query, setQuery }) {
                             (row) =>
                               html`<tr class="row" key=${row.connector}>
                                 <td>
-                                  <a href=${link('connectors', row.connector) + (group && `?${of(group)}`)}>
-                                    ${row.connector} </a
-                                  >${
+                                  <a href=${connectorLink(row.connector, group)}> ${row.connector} </a>${
                                     row.error &&
                                     row.state !== 'RUNNING' &&
                                     html`<div class="soft">${row.error.slice(0, 200)}</div>`
@@ -120,10 +100,10 @@ export function Connectors({ query, setQuery }) {
                                 <td><${State} state=${row.state} /></td>
                                 <td class="number small">${row.tasks}</td>
                                 <td class="number">
-                                  ${row.type === 'source' ? html`<span class="soft">source</span>` : whole(row.lag)}
+                                  ${row.type === 'source' ? html`<span class="soft">source</span>` : figure(row, 'lag')}
                                 </td>
                                 <td class=${`number small ${row.dead_letters ? 'warn' : ''}`}>
-                                  ${whole(row.dead_letters)}
+                                  ${figure(row, 'dead_letters')}
                                 </td>
                               </tr>`,
                           )}
@@ -145,25 +125,16 @@ const CHANGES = {
 };
 
 function Change({ name, verb, group, close, done }) {
-  const [error, setError] = useState(null);
   const [title, effect] = CHANGES[verb];
-  const run = async (event) => {
-    event.preventDefault();
-    try {
-      await send('POST', `v1/connectors/${encodeURIComponent(name)}/${verb}?${of(group)}`);
-      done();
-      close();
-    } catch (failed) {
-      setError(failed);
-    }
-  };
-  return html`<${Dialog} title=${`${title} ${name}?`} close=${close}>
-    <form onSubmit=${run}>
-      <${Problem} error=${error} />
-      <p>${effect}</p>
-      <${Command}>ottla connect ${verb} ${name}${option(group)}<//>
-      <menu><button type="button" onClick=${close}>Cancel</button> <button class="main">${title}</button></menu>
-    </form>
+  return html`<${Form}
+    title=${`${title} ${name}?`}
+    action=${title}
+    close=${close}
+    done=${done}
+    command=${`ottla connect ${verb} ${shell(name)}${option(group)}`}
+    run=${() => send('POST', `v1/connectors/${encodeURIComponent(name)}/${verb}?${of(group)}`)}
+  >
+    <p>${effect}</p>
   <//>`;
 }
 
@@ -173,7 +144,7 @@ function Positions({ name, group }) {
     <${Loaded} of=${poll}>
       ${({ offsets, total }) =>
         total === 0
-          ? html`<p class="soft">Nothing yet.</p>`
+          ? html`<p class="soft none">Nothing yet.</p>`
           : html`<table class="words">
                 <thead>
                   <tr>
@@ -199,7 +170,7 @@ function Tasks({ tasks }) {
   return html`<h2>Tasks</h2>
     ${
       tasks.length === 0
-        ? html`<p class="soft">No task is running.</p>`
+        ? html`<p class="soft none">No task is running.</p>`
         : html`<table class="words">
             <thead>
               <tr>
@@ -235,7 +206,7 @@ function Tasks({ tasks }) {
 
 export function Connector({ name, query }) {
   const { group = '' } = query;
-  const poll = usePoll(`v1/connectors/${encodeURIComponent(name)}?${of(group)}`);
+  const poll = useRead(`v1/connectors/${encodeURIComponent(name)}?${of(group)}`);
   const [verb, setVerb] = useState(null);
   const [workers, topics] = (group || 'connect').split('=');
   const refusal = useRefusal('write', `topic:${topics ? topics.split(',')[0] : `${workers}-configs`}`);
@@ -271,14 +242,14 @@ export function Connector({ name, query }) {
               found.type === 'sink' &&
               html`<div>
                 <dt>Lag</dt>
-                <dd><a href=${link('groups', `connect-${name}`)}>${whole(found.lag)}</a></dd>
+                <dd><a href=${link('groups', `connect-${name}`)}>${figure(found, 'lag')}</a></dd>
               </div>`
             }
-            <${Dead} count=${found.dead_letters} topic=${`dlq.connect-${name}`} />
+            <${Dead} of=${found} topic=${`dlq.connect-${name}`} />
           </dl>
           <${DeadLetters} owner=${`v1/connectors/${encodeURIComponent(name)}`} count=${found.dead_letters} />
           <${Tasks} tasks=${found.tasks} />
-          <${EventHistory} resource=${`connector:${name}`} />
+          <${EventHistory} resource=${`connector:${group && group !== 'connect' ? `${group}/` : ''}${name}`} />
           <h2>${found.type === 'sink' ? 'Reads' : 'Writes'}</h2>
           <${Topics} names=${found.topics} none="No topic yet." />
           ${found.type === 'source' && html`<${Positions} name=${name} group=${group} />`}
@@ -301,16 +272,15 @@ export function Connector({ name, query }) {
     <//>
     ${
       verb === 'rm'
-        ? html`<${Confirm}
+        ? html`<${Form}
             title=${`Remove ${name}?`}
-            name=${name}
+            confirm=${name}
             action="Remove the connector"
-            command=${`ottla connect rm ${name}${option(group)}`}
+            danger
+            command=${`ottla connect rm ${shell(name)}${option(group)}`}
             close=${close}
-            run=${async () => {
-              await send('DELETE', `v1/connectors/${encodeURIComponent(name)}?${of(group)}`);
-              go('connectors');
-            }}
+            run=${() => send('DELETE', `v1/connectors/${encodeURIComponent(name)}?${of(group)}`)}
+            leave=${() => go('connectors')}
           >
             <p>
               What it has written stays. A replication slot or MQTT session is dropped, and what waits there is lost. To

@@ -1,5 +1,5 @@
 // The differences between two texts, line by line.
-import { html } from './parts.js';
+import { html } from './preact.js';
 import { whole } from './text.js';
 
 const EDITS_MAX = 2000;

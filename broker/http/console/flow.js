@@ -1,8 +1,10 @@
 // The flow around a topic. It is nested lists in reading order, and flow.css draws the lines between their items.
-import { Loaded, html, link, usePoll } from './parts.js';
-import { State as ProgressState, lagOf } from './readers.js';
+import { connectorLink, link } from './address.js';
+import { html } from './preact.js';
+import { State as ProgressState } from './readers.js';
+import { Loaded, useRead } from './reads.js';
+import { byteRate, figure, fraction, whole } from './text.js';
 import { Missing, clientName, rateOf, userName } from './traffic.js';
-import { byteRate, fraction, whole } from './text.js';
 
 const POLL_MS = 5000;
 const SHOWN = 8;
@@ -31,7 +33,7 @@ const State = ({ state }) => html`<div class=${TONES[state.toLowerCase()] || 'so
 
 function Progress({ of }) {
   if (of === null) return html`<div>lag unknown</div>`;
-  return html`<div>lag ${lagOf(of)}</div>
+  return html`<div>lag ${figure(of, 'lag')}</div>
     ${of.read_per_s !== null && html`<div>reads ${records(of.read_per_s)}</div>`}
     <div><${ProgressState} of=${of} /></div>`;
 }
@@ -51,13 +53,7 @@ const Producer = ({ of, topic, least }) =>
   <//>`;
 
 const Connector = ({ of, kind }) =>
-  html`<${Card}
-    kind=${kind}
-    name=${of.connector}
-    href=${
-      link('connectors', of.connector) + (of.workers === 'connect' ? '' : `?group=${encodeURIComponent(of.workers)}`)
-    }
-  >
+  html`<${Card} kind=${kind} name=${of.connector} href=${connectorLink(of.connector, of.workers)}>
     <div class="soft">${of.use}</div>
     <${State} state=${of.state} />${kind === 'Sink connector' && html`<${Progress} of=${of.progress} />`}
   <//>`;
@@ -65,7 +61,7 @@ const Connector = ({ of, kind }) =>
 function Application({ of, reads }) {
   const card = html`<${Card} kind="Streams application" name=${of.application} href=${link('streams', of.application)}>
     <${State} state=${of.state} />
-    ${reads ? html`<${Progress} of=${of.progress} />` : html`<div>lag ${whole(of.lag)}</div>`}
+    ${reads ? html`<${Progress} of=${of.progress} />` : html`<div>lag ${figure(of, 'lag')}</div>`}
   <//>`;
   const topics =
     of.topics.length > 0 &&
@@ -90,7 +86,7 @@ const Side = ({ side, label, items, none }) =>
   </ul>`;
 
 export function Flow({ topic }) {
-  const poll = usePoll(`v1/topics/${encodeURIComponent(topic)}/flow`, POLL_MS);
+  const poll = useRead(`v1/topics/${encodeURIComponent(topic)}/flow`, POLL_MS);
   return html`<${Loaded} of=${poll}>
     ${(flow) => {
       const isPartial = flow.unanswered.length > 0 || flow.unknown.length > 0;

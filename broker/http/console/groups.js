@@ -1,41 +1,26 @@
-import {
-  Action,
-  Confirm,
-  Loaded,
-  PAGE_ROWS,
-  Paged,
-  Stat,
-  go,
-  html,
-  link,
-  usePoll,
-  useRefusal,
-  useState,
-} from './parts.js';
+import { go, link } from './address.js';
 import { send } from './api.js';
+import { Form, shell } from './form.js';
 import { GroupHistory } from './history.js';
+import { Filter, PAGE_ROWS, Paged } from './lists.js';
 import { Seek, Skip, recordLink } from './offsets.js';
+import { Action, Stat } from './parts.js';
+import { html, useState } from './preact.js';
 import { Jobs } from './queues.js';
-import { Headline, MissingGroups, Name, State, lagOf, moment, span, toneOf } from './readers.js';
-import { countRate, whole } from './text.js';
+import { Headline, MissingGroups, Name, State, moment, span, toneOf } from './readers.js';
+import { Loaded, classOf, useRead, useRefusal } from './reads.js';
+import { countRate, figure, whole } from './text.js';
 
 export function Groups({ query, setQuery }) {
-  const poll = usePoll('v1/groups');
-  const lags = usePoll('v1/group-lags');
+  const poll = useRead('v1/groups');
+  const lags = useRead('v1/group-lags');
   const match = query.match || '';
-  const measured = new Map((lags.data?.groups || []).map((each, rank) => [each.group, { ...each, rank }]));
+  const measured = new Map((lags.current?.groups ?? []).map((each, rank) => [each.group, { ...each, rank }]));
   const rank = (each) => measured.get(each.group)?.rank ?? measured.size;
-  const hasAll = lags.data?.has_all_groups && !lags.error;
+  const hasAll = lags.current?.has_all_groups;
   return html`<h1>Groups</h1>
     <div class="tools">
-      <label class="wide">
-        Filter<input
-          id="filter"
-          type="search"
-          value=${match}
-          onInput=${(event) => setQuery({ match: event.target.value })}
-        />
-      </label>
+      <${Filter} query=${query} setQuery=${setQuery} />
     </div>
     <${Loaded} of=${poll}>
       ${({ groups, unanswered }) => {
@@ -56,13 +41,13 @@ export function Groups({ query, setQuery }) {
             <td class="small state">${each.state}</td>
             <td class="number small">${whole(each.members)}</td>
             <td class="number">
-              ${progress ? lagOf(progress) : html`<span class="soft">${hasAll ? '–' : 'unknown'}</span>`}
+              ${progress ? figure(progress, 'lag') : html`<span class="soft">${hasAll ? '–' : 'unknown'}</span>`}
             </td>
           </tr>`;
         return html`${unanswered.map(
           (each) => html`<p class="note" key=${each.node}>The groups of n${each.node} are missing: ${each.problem}</p>`,
         )}
-        ${unanswered.length === 0 && lags.data?.has_all_groups === false && html`<${MissingGroups} />`}
+        ${unanswered.length === 0 && lags.current?.has_all_groups === false && html`<${MissingGroups} />`}
         ${
           found.length === 0
             ? unanswered.length === 0 &&
@@ -111,7 +96,7 @@ const age = ({ behind_s: seconds, unknown }) => (seconds === 0 ? (unknown ? 'unk
 function Facts({ group: { progress, members, state } }) {
   const catchUp = progress.catch_up_s === null ? '–' : span(progress.catch_up_s);
   return html`<dl class="facts">
-    <${Stat} name="Lag" value=${lagOf(progress)} />
+    <${Stat} name="Lag" value=${figure(progress, 'lag')} />
     <${Stat} name="Oldest unread" value=${(progress.unknown && progress.behind_s ? 'at least ' : '') + age(progress)} />
     <${Stat} name="Read" value=${countRate(progress.read_per_s)} />
     <${Stat} name="Written" value=${countRate(progress.written_per_s)} />
@@ -157,6 +142,7 @@ function Partitions({ group, rows, refusal, open }) {
                 ${progress.status}${progress.since_ms !== null && ` since ${moment(progress.since_ms)}`}
               </div>`
             }
+            ${progress.waits_for_member && html`<div class="soft">waits for its consumer</div>`}
             ${progress.expired > 0 && html`<div class="bad">${whole(progress.expired)} deleted unread</div>`}
           </td>
           <td class="number small">${row.committed ?? 'none'}</td>
@@ -176,6 +162,7 @@ function Partitions({ group, rows, refusal, open }) {
           <td class="number actions">
             ${
               progress.first !== null &&
+              !progress.waits_for_member &&
               group.type !== 'share' &&
               html`<${Action}
                 refusal=${refusal}
@@ -195,8 +182,8 @@ function Partitions({ group, rows, refusal, open }) {
   </table>`;
 }
 
-const Details = ({ group, refusal, open }) =>
-  html` ${
+const Details = ({ group, refusal, open }) => html`
+  ${
     group.partitions.length > 0 &&
     html`<section>
       <h2>Partitions</h2>
@@ -235,17 +222,46 @@ const Details = ({ group, refusal, open }) =>
       <//>
     </section>`
   }
-  ${
-    group.type === 'share' &&
-    html`<section>
-      <${Paged} rows=${[...new Set(group.partitions.map((row) => row.topic))]} noun="topics" size=${5}>
-        ${(page) => page.map((topic) => html`<${Jobs} key=${topic} topic=${topic} group=${group.group} />`)}
-      <//>
-    </section>`
-  }`;
+`;
+
+const Queues = ({ group }) =>
+  html`<section class="queues">
+    <${Paged} rows=${[...new Set(group.partitions.map((row) => row.topic))]} noun="topics" size=${5}>
+      ${(page) => page.map((topic) => html`<${Jobs} key=${topic} topic=${topic} group=${group.group} />`)}
+    <//>
+  </section>`;
+
+const Summary = ({ group }) =>
+  group.progress === null
+    ? html`<p class="headline none">This group has committed nothing yet.</p>
+        <dl class="facts">
+          <${Stat} name="State" value=${group.state} /> <${Stat} name="Members" value=${whole(group.members.length)} />
+        </dl>`
+    : html`<${Headline} progress=${group.progress} /> <${Facts} group=${group} />`;
+
+const Delete = ({ name, close }) =>
+  html`<${Form}
+    title=${`Delete ${name}?`}
+    confirm=${name}
+    action="Delete the group"
+    danger
+    command=${`ottla group rm ${shell(name)}`}
+    close=${close}
+    run=${() => send('DELETE', `v1/groups/${encodeURIComponent(name)}`)}
+    leave=${() => go('groups')}
+  >
+    <p>
+      Its committed offsets, or its progress in queues, are deleted. Its next consumers then skip or repeat records. The
+      topics keep their records.
+    </p>
+    <p>
+      The progress in queues is gone for good. To bring offsets back:
+      <code>ottla group seek ${shell(name)} --undo</code>
+    </p>
+  <//>`;
 
 export function Group({ name }) {
-  const poll = usePoll(`v1/groups/${encodeURIComponent(name)}`);
+  const poll = useRead(`v1/groups/${encodeURIComponent(name)}`);
   const ofSeek = useRefusal('read', `group:${name}`);
   const ofDelete = useRefusal('delete', `group:${name}`);
   const [dialog, setDialog] = useState(null);
@@ -254,8 +270,11 @@ export function Group({ name }) {
   return html`<div>
     <div class="head">
       <h1>${name}</h1>
-      <${Action} refusal=${ofSeek} onClick=${() => setDialog({ kind: 'seek', row: null })}>Reset offsets <//>
-      <${Action} refusal=${ofDelete} class="danger" onClick=${() => setDialog({ kind: 'delete' })}>Delete<//>
+      ${
+        group &&
+        html`<${Action} refusal=${ofSeek} onClick=${() => setDialog({ kind: 'seek', row: null })}>Reset offsets<//>
+          <${Action} refusal=${ofDelete} class="danger" onClick=${() => setDialog({ kind: 'delete' })}>Delete<//>`
+      }
     </div>
     <div>
       ${
@@ -263,22 +282,12 @@ export function Group({ name }) {
         html`<p class="headline warn">Its progress is unknown, because its coordinator cannot respond.</p>`
       }
       <${Loaded} of=${poll}>
-        ${() =>
-          group.progress === null
-            ? html`<p class="headline">This group has committed nothing yet.</p>
-                <dl class="facts">
-                  <${Stat} name="State" value=${group.state} />
-                  <${Stat} name="Members" value=${whole(group.members.length)} />
-                </dl>`
-            : html`<${Headline} progress=${group.progress} /> <${Facts} group=${group} />`}
+        ${() => html`<${Summary} group=${group} /> ${group.type === 'share' && html`<${Queues} group=${group} />`}`}
       <//>
     </div>
-    <${GroupHistory} group=${name} />
+    ${!poll.error?.isRefusal && html`<${GroupHistory} group=${name} />`}
     ${
-      group &&
-      html`<div class=${poll.error ? 'stale' : ''}>
-        <${Details} group=${group} refusal=${ofSeek} open=${setDialog} />
-      </div>`
+      group && html`<div class=${classOf(poll)}><${Details} group=${group} refusal=${ofSeek} open=${setDialog} /></div>`
     }
     ${
       group &&
@@ -290,27 +299,6 @@ export function Group({ name }) {
       dialog?.kind === 'skip' &&
       html`<${Skip} group=${group} row=${dialog.row} close=${close} done=${poll.refresh} />`
     }
-    ${
-      dialog?.kind === 'delete' &&
-      html`<${Confirm}
-        title=${`Delete ${name}?`}
-        name=${name}
-        action="Delete the group"
-        command=${`ottla group rm ${name}`}
-        close=${close}
-        run=${async () => {
-          await send('DELETE', `v1/groups/${encodeURIComponent(name)}`);
-          go('groups');
-        }}
-      >
-        <p>
-          Its committed offsets, or its progress in queues, are deleted. Its next consumers then skip or repeat records.
-          The topics keep their records.
-        </p>
-        <p>
-          The progress in queues is gone for good. To bring offsets back: <code>ottla group seek ${name} --undo</code>
-        </p>
-      <//>`
-    }
+    ${dialog?.kind === 'delete' && html`<${Delete} name=${name} close=${close} />`}
   </div>`;
 }

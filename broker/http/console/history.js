@@ -1,6 +1,9 @@
 // The charts and events of the cluster, a node, a topic or a group, in the range of time that the URL names.
-import { Problem, Stat, html, link, useEffect, usePoll, useState } from './parts.js';
+import { link, resourceOf } from './address.js';
 import { moment } from './chart.js';
+import { Stat } from './parts.js';
+import { html, useEffect, useState } from './preact.js';
+import { ReadStatus, classOf, useRead } from './reads.js';
 import { byteRate, countRate, counted, fraction, whole } from './text.js';
 
 export const RANGES = {
@@ -123,7 +126,7 @@ const SHORTEST = 24;
 
 // The series that `of` selects, such as '&node=1'. `points(name)` returns one for a chart.
 export function useSeries(range, of = '') {
-  const poll = usePoll(`v1/history/series?${range.query}${of}`, range.every);
+  const poll = useRead(`v1/history/series?${range.query}${of}`, range.every);
   const { data } = poll;
   const all = Object.values(data?.series ?? {});
   // Unless a range is chosen, the charts of a new cluster or group begin with its first value.
@@ -219,6 +222,8 @@ export function SeriesStat({ name, title = SERIES[name][0], heading, series, ran
     value=${value}
     tone=${range.until === null ? tone : ''}
     series=${points}
+    none=${series.current ? 'No values' : series.error ? 'Unknown' : ''}
+    class=${classOf(series)}
     show=${show}
     least=${least}
     marks=${marks}
@@ -227,8 +232,10 @@ export function SeriesStat({ name, title = SERIES[name][0], heading, series, ran
 }
 
 // What the charts leave out or simplify.
-export function Remarks({ series: { data, error }, range }) {
-  if (!data) return html`<${Problem} error=${error} />`;
+export function Remarks({ series, range }) {
+  const { data } = series;
+  if (series.error) return html`<${ReadStatus} of=${series} />`;
+  if (!data) return null;
   const step = inUnit(...unitOf(2 * data.resolution_s))(data.resolution_s);
   const remarks = [
     data.resolution_s > 10 && `Each step of ${step} shows the mean of rates, and the peak of other values.`,
@@ -242,17 +249,17 @@ export function Remarks({ series: { data, error }, range }) {
 
 // --- Events
 
-const SCREENS = { topic: 'topics', group: 'groups', node: 'nodes', connector: 'connectors' };
-
 // The resource of an event. Its link shows the hour around the event.
 export function Resource({ event }) {
-  const [type, name] = [event.resource.split(':', 1)[0], event.resource.slice(event.resource.indexOf(':') + 1)];
+  const { type, text, href } = resourceOf(event.resource);
+  if (!href) return text;
   const until = event.time_ms + 1800000;
-  return Object.hasOwn(SCREENS, type)
-    ? html`<a href=${`${link(SCREENS[type], name)}?range=1h${until < Date.now() ? `&until=${until}` : ''}`}>
-        ${type === 'node' ? `node n${name}` : `${type} ${name}`}
-      </a>`
-    : event.resource;
+  const page = type === 'topic' ? `${href}/charts` : href;
+  return html`<a
+    href=${`${page}${page.includes('?') ? '&' : '?'}range=1h${until < Date.now() ? `&until=${until}` : ''}`}
+  >
+    ${text}
+  </a>`;
 }
 
 export const When = ({ event }) =>
@@ -299,7 +306,7 @@ function withoutRepeats(events) {
 
 // The events in the range, and the week's incidents before it, which a short range would hide.
 function Events({ events, range, resource, filter }) {
-  const week = usePoll(`v1/history/events?seconds=${WEEK_S}&limit=${LISTED}&kinds=${INCIDENTS}${filter}`, 60000);
+  const week = useRead(`v1/history/events?seconds=${WEEK_S}&limit=${LISTED}&kinds=${INCIDENTS}${filter}`, 60000);
   const start = (range.until ?? Date.now()) - 1000 * range.seconds;
   const earlier = (week.data?.events ?? []).filter((event) => event.time_ms < start);
   const found = events.data?.events ?? [];
@@ -311,11 +318,11 @@ function Events({ events, range, resource, filter }) {
           ${found.length > LISTED ? `Show all ${found.length}${events.data.next === null ? '' : '+'}` : 'Show all'}
         </a>
       </p>
-      <${Problem} error=${events.error} />
+      <${ReadStatus} of=${events} />
       ${
         found.length > 0
           ? html`<${EventItems} events=${withoutRepeats(found).slice(0, LISTED)} resource=${resource} />`
-          : events.data && html`<p class="soft">None in this range.</p>`
+          : events.current && html`<p class="soft none">None in this range.</p>`
       }
       ${
         earlier.length > 0 &&
@@ -332,7 +339,7 @@ export function History({ names, of = '', resource = '', titles = {}, now = {}, 
   const range = useRange();
   const series = useSeries(range, of);
   const filter = resource && `&resource=${encodeURIComponent(resource)}`;
-  const events = usePoll(`v1/history/events?${range.query}&limit=${MARKS}${filter}`, range.every);
+  const events = useRead(`v1/history/events?${range.query}&limit=${MARKS}${filter}`, range.every);
   const marks = marksOf(events.data?.events);
   return html`<div class="history">
     <div>
@@ -363,7 +370,7 @@ export function EventHistory({ resource }) {
   const range = useRange('7d');
   const filter = `&resource=${encodeURIComponent(resource)}`;
   return html`<${Events}
-    events=${usePoll(`v1/history/events?${range.query}&limit=${MARKS}${filter}`, 10000)}
+    events=${useRead(`v1/history/events?${range.query}&limit=${MARKS}${filter}`, 10000)}
     range=${range}
     resource=${resource}
     filter=${filter}

@@ -1,5 +1,9 @@
 // The mirrors that copy other clusters into this one: how far they are behind, and what does not arrive.
-import { Loaded, Paged, Sort, Stat, html, link, usePages, usePoll } from './parts.js';
+import { link } from './address.js';
+import { Filter, Paged, Sort, usePages } from './lists.js';
+import { Stat } from './parts.js';
+import { html } from './preact.js';
+import { Loaded, useRead } from './reads.js';
 import { counted, duration, whole } from './text.js';
 
 const TONES = { running: 'good', stopped: 'bad', promoting: 'warn', promoted: 'soft', unknown: 'warn' };
@@ -76,7 +80,7 @@ function Mirror({ found, query, setQuery }) {
 }
 
 export function Mirrors({ query, setQuery }) {
-  const poll = usePoll('v1/mirrors', CUT_MS);
+  const poll = useRead('v1/mirrors', CUT_MS);
   return html`<h1>Mirrors</h1>
     <${Loaded} of=${poll}>
       ${({ mirrors }) =>
@@ -87,14 +91,7 @@ export function Mirrors({ query, setQuery }) {
           : html`${
               mirrors.some((each) => each.topics > 0) &&
               html`<div class="tools">
-                <label class="wide">
-                  Filter topics<input
-                    id="filter"
-                    type="search"
-                    value=${query.match || ''}
-                    onInput=${(event) => setQuery({ ...query, match: event.target.value })}
-                  />
-                </label>
+                <${Filter} name="Filter topics" query=${query} setQuery=${setQuery} />
               </div>`
             }
             ${mirrors.map(

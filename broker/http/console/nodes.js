@@ -1,8 +1,14 @@
-import { Action, Command, Dialog, Loaded, Paged, Problem, html, link, usePoll, useRefusal, useState } from './parts.js';
-import { NodeHistory } from './history.js';
-import { FrequentKeys, KeysButton, Missing, rateOf } from './traffic.js';
+import { link } from './address.js';
 import { send } from './api.js';
+import { Form } from './form.js';
+import { NodeHistory } from './history.js';
+import { Paged } from './lists.js';
+import { Action } from './parts.js';
+import { html, useState } from './preact.js';
+import { Finding } from './problems.js';
+import { Loaded, useRead, useRefusal } from './reads.js';
 import { bytes, countRate, duration, whole } from './text.js';
+import { FrequentKeys, KeysButton, Missing, rateOf } from './traffic.js';
 
 const DRAIN_EFFECT =
   'Other nodes take over the partitions that it leads, if they have a replica in sync. ' +
@@ -17,28 +23,16 @@ function stateOf(node) {
 }
 
 function Drain({ node, close, done }) {
-  const [error, setError] = useState(null);
-  const verb = node.drained ? 'undrain' : 'drain';
-  const run = async (event) => {
-    event.preventDefault();
-    try {
-      await send('POST', `v1/nodes/${node.node}/${verb}`);
-      done();
-      close();
-    } catch (failed) {
-      setError(failed);
-    }
-  };
-  return html`<${Dialog} title=${`${node.drained ? 'Undrain' : 'Drain'} n${node.node}?`} close=${close}>
-    <form onSubmit=${run}>
-      <${Problem} error=${error} />
-      <p>${node.drained ? 'It leads partitions again.' : DRAIN_EFFECT}</p>
-      <${Command}>ottla node ${verb} ${node.node}<//>
-      <menu>
-        <button type="button" onClick=${close}>Cancel</button>
-        <button class="main">${node.drained ? 'Undrain' : 'Drain'}</button>
-      </menu>
-    </form>
+  const [verb, action] = node.drained ? ['undrain', 'Undrain'] : ['drain', 'Drain'];
+  return html`<${Form}
+    title=${`${action} n${node.node}?`}
+    action=${action}
+    close=${close}
+    done=${done}
+    command=${`ottla node ${verb} ${node.node}`}
+    run=${() => send('POST', `v1/nodes/${node.node}/${verb}`)}
+  >
+    <p>${node.drained ? 'It leads partitions again.' : DRAIN_EFFECT}</p>
   <//>`;
 }
 
@@ -50,7 +44,7 @@ const MODES = {
 
 function Balance({ balance, problems }) {
   const blocked = problems.filter(
-    (each) => each.code === 'OTTLA-BALANCE-BLOCKED' && each.about !== balance.paused?.about,
+    (each) => each.code === 'OTTLA-BALANCE-BLOCKED' && each.facts.reason !== balance.paused?.about,
   );
   return html`<h2>Automatic moves</h2>
     <p class="soft">
@@ -59,12 +53,10 @@ function Balance({ balance, problems }) {
         balance.mode === 'off' && html` To turn them on: <code>ottla config set auto.balance=balance</code>`
       }
     </p>
-    ${[balance.paused, ...blocked]
-      .filter(Boolean)
-      .map((each) => html`<p class="note" key=${each.about}>${each.text} <span class="soft">${each.hint}</span></p>`)}
+    ${[balance.paused, ...blocked].filter(Boolean).map((each) => html`<${Finding} of=${each} />`)}
     ${
       balance.moves.length === 0
-        ? html`<p class="soft">No automatic move is running or planned.</p>`
+        ? html`<p class="soft none">No automatic move is running or planned.</p>`
         : html`<table>
             <thead>
               <tr>
@@ -112,7 +104,7 @@ function Busiest({ report, withNode }) {
   return html`<h2>Busiest partitions</h2>
     ${
       report.partitions.length === 0
-        ? html`<p class="soft">
+        ? html`<p class="soft none">
             ${
               report.unanswered.length > 0
                 ? 'None is known.'
@@ -165,11 +157,11 @@ function Busiest({ report, withNode }) {
 const UNKNOWN = { bytes_in_per_s: null, bytes_out_per_s: null, cpu_percent: null };
 
 export function Nodes() {
-  const traffic = usePoll('v1/nodes/all/traffic');
-  const report = traffic.error ? null : traffic.data;
+  const traffic = useRead('v1/nodes/all/traffic');
+  const report = traffic.current;
   const trafficOf = (node) =>
     report?.nodes.find((each) => each.node === node.node) ?? (report || traffic.error ? UNKNOWN : {});
-  const poll = usePoll('v1/cluster');
+  const poll = useRead('v1/cluster');
   const refusal = useRefusal('alter', 'cluster');
   const [changing, setChanging] = useState(null);
   return html`<h1>Nodes</h1>
@@ -250,14 +242,7 @@ export function Nodes() {
               )}
             </tbody>
           </table>
-          ${problems
-            .filter((each) => ['OTTLA-NODE-OUTLIER', 'OTTLA-DISK-FILLING'].includes(each.code))
-            .map(
-              (each) =>
-                html`<p class="note" key=${each.code + each.about}>
-                  ${each.text} <span class="soft">${each.hint}</span>
-                </p>`,
-            )}
+          ${problems.filter((each) => each.subject.startsWith('node:')).map((each) => html`<${Finding} of=${each} />`)}
           <p class="soft">To remove a node permanently: <code>ottla node decommission N</code></p>
           ${changing && html`<${Drain} node=${changing} close=${() => setChanging(null)} done=${poll.refresh} />`}
           ${unanswered.map(
@@ -271,7 +256,7 @@ export function Nodes() {
 }
 
 export function Node({ name }) {
-  const traffic = usePoll(`v1/nodes/${encodeURIComponent(name)}/traffic`);
+  const traffic = useRead(`v1/nodes/${encodeURIComponent(name)}/traffic`);
   return html`<h1>n${name}</h1>
     <${Loaded} of=${traffic}>
       ${(report) => html`<${Missing} what="rates" unanswered=${report.unanswered} /> <${Busiest} report=${report} />`}

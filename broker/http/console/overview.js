@@ -1,9 +1,12 @@
-import { Stat, Loaded, html, link, usePoll } from './parts.js';
+import { link } from './address.js';
 import { History, useRange } from './history.js';
-import { UrgentGroups, atLeast } from './readers.js';
-import { bytes, counted, rate, whole } from './text.js';
+import { Stat } from './parts.js';
+import { html } from './preact.js';
+import { Problems } from './problems.js';
+import { UrgentGroups } from './readers.js';
+import { Loaded, useRead } from './reads.js';
+import { atLeast, bytes, counted, rate, whole } from './text.js';
 
-const PROBLEMS_SHOWN = 5;
 const CHARTS = [
   'bytes_in',
   'bytes_out',
@@ -27,7 +30,7 @@ const TITLES = {
 const Present = ({ title }) => html`<h2>${title}${useRange().until === null ? '' : ' now'}</h2>`;
 
 function Busiest() {
-  const busy = usePoll('v1/topics?sort=-records_per_s&limit=100');
+  const busy = useRead('v1/topics?sort=-records_per_s&limit=100');
   return html`<${Present} title="Busiest topics" />
     <${Loaded} of=${busy}>
       ${({ topics }) =>
@@ -57,7 +60,7 @@ function Busiest() {
 }
 
 export function Overview() {
-  const poll = usePoll('v1/cluster');
+  const poll = useRead('v1/cluster');
   return html`<h1>Overview</h1>
     <${Loaded} of=${poll}>
       ${(cluster) => {
@@ -71,24 +74,10 @@ export function Overview() {
           bytes_out: cluster.bytes_out_per_s,
           records_in: cluster.records_per_s,
           lag: atLeast(cluster.lag, cluster.has_all_lag),
-          under_replicated,
-          offline: leaderless,
+          under_replicated: whole(under_replicated),
+          offline: whole(leaderless),
         };
-        return html`${cluster.problems
-            .slice(0, PROBLEMS_SHOWN)
-            .map(
-              (each) =>
-                html`<p class="note" key=${each.about + each.code}>
-                  ${each.text} <span class="soft">${each.hint}</span>
-                </p>`,
-            )}
-          ${
-            cluster.problem_count > PROBLEMS_SHOWN &&
-            html`<p class="note">
-              ${counted(cluster.problem_count - PROBLEMS_SHOWN, 'more problem')}.
-              <span class="soft">To examine all: <code>ottla doctor</code></span>
-            </p>`
-          }
+        return html`<${Problems} of=${cluster} />
           ${moving.map(
             (each) =>
               html`<p class="soft" key=${each.reason}>

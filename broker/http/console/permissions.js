@@ -1,7 +1,10 @@
 // The permissions of each user, and a form that tests a permission.
-import { Action, Loaded, Problem, html, usePages, useState } from './parts.js';
 import { get, send } from './api.js';
-import { Choice, Field, Form, SLOW_POLL_MS, shell } from './access_forms.js';
+import { Choice, Form, shell } from './form.js';
+import { Filter, usePages } from './lists.js';
+import { Action, Field } from './parts.js';
+import { html, useState } from './preact.js';
+import { Loaded, SLOW_POLL_MS } from './reads.js';
 
 const SINGLE = ['read', 'write', 'create', 'delete', 'alter', 'describe', 'alter-configs', 'describe-configs'];
 const BUNDLES = {
@@ -29,7 +32,7 @@ function groupAcls(acls) {
   return [...rows.values()];
 }
 
-function Grant({ first, close, done, warn }) {
+function Grant({ first, close, done }) {
   const [user, setUser] = useState(first.user || '');
   const [what, setWhat] = useState(first.operation || 'consume');
   const [resources, setResources] = useState(first.resource || '');
@@ -51,11 +54,7 @@ function Grant({ first, close, done, warn }) {
     close=${close}
     done=${done}
     command=${command}
-    run=${async () =>
-      warn(
-        (await send('POST', 'v1/acls', { user, operations: what, resources: words(resources), groups: named, deny }))
-          .warning,
-      )}
+    run=${() => send('POST', 'v1/acls', { user, operations: what, resources: words(resources), groups: named, deny })}
   >
     <${Field} name="User (* is everybody)" value=${user} set=${setUser} required />
     <${Choice} name="Operations" value=${what} set=${setWhat} of=${OPERATIONS} />
@@ -123,70 +122,40 @@ function reason({ allowed, entry }, user) {
 
 function PermissionTest({ grant, refusal }) {
   const [check, setCheck] = useState({ user: '', operation: 'read', resource: '' });
-  const [decision, setDecision] = useState(null);
-  const [error, setError] = useState(null);
-  const change = (name) => (value) => {
-    setCheck({ ...check, [name]: value });
-    setDecision(null);
-  };
-  const submit = async (event) => {
-    event.preventDefault();
-    try {
-      setDecision(await get(`v1/acls/test?${new URLSearchParams(check)}`));
-      setError(null);
-    } catch (failed) {
-      setError(failed);
-      setDecision(null);
-    }
-  };
-  return html`<form class="tools" onSubmit=${submit} aria-label="Test a permission">
-      <${Field} name="Principal" value=${check.user} set=${change('user')} required />
-      <${Choice}
-        name="Operation"
-        value=${check.operation}
-        set=${change('operation')}
-        of=${Object.fromEntries(SINGLE.map((each) => [each, each]))}
-      />
-      <${Field} name="Resource" value=${check.resource} set=${change('resource')} placeholder="topic:orders" required />
-      <button>Test</button>
-    </form>
-    <${Problem} error=${error} />
-    <div role="status">
+  const change = (name) => (value) => setCheck({ ...check, [name]: value });
+  const run = async () => ({ check, decision: await get(`v1/acls/test?${new URLSearchParams(check)}`) });
+  const result = ({ check: tested, decision }) =>
+    tested === check &&
+    html`<p class="note">
+      <strong class=${decision.allowed ? 'good' : 'bad'}>${decision.allowed ? 'Yes.' : 'No.'}</strong>
+      ${reason(decision, check.user)}
       ${
-        decision &&
-        html`<p class="note">
-          <strong class=${decision.allowed ? 'good' : 'bad'}>${decision.allowed ? 'Yes.' : 'No.'}</strong>
-          ${reason(decision, check.user)}
-          ${
-            !decision.allowed &&
-            !decision.entry &&
-            html`<${Action} refusal=${refusal} onClick=${() => grant(check)}>Grant it<//>`
-          }
-          <br /><code class="soft">
-            ottla acl test ${shell(check.user)} ${check.operation} ${shell(check.resource)}
-          </code>
-        </p>`
+        !decision.allowed &&
+        !decision.entry &&
+        html`<${Action} type="button" refusal=${refusal} onClick=${() => grant(check)}>Grant it<//>`
       }
-    </div>`;
+      <br /><code class="soft">ottla acl test ${shell(check.user)} ${check.operation} ${shell(check.resource)}</code>
+    </p>`;
+  return html`<${Form} class="tools" label="Test a permission" action="Test" repeatable run=${run} result=${result}>
+    <${Field} name="Principal" value=${check.user} set=${change('user')} required />
+    <${Choice}
+      name="Operation"
+      value=${check.operation}
+      set=${change('operation')}
+      of=${Object.fromEntries(SINGLE.map((each) => [each, each]))}
+    />
+    <${Field} name="Resource" value=${check.resource} set=${change('resource')} placeholder="topic:orders" required />
+  <//>`;
 }
 
 export function Permissions({ query, setQuery, refusal }) {
   const match = query.match || '';
   const poll = usePages(`v1/acls?limit=1000&match=${encodeURIComponent(match)}`, SLOW_POLL_MS);
   const [dialog, setDialog] = useState(null);
-  const [warning, setWarning] = useState(null);
   const close = () => setDialog(null);
   return html`<${PermissionTest} refusal=${refusal} grant=${(first) => setDialog({ first })} />
-    ${warning && html`<p class="note" role="status">Warning: ${warning}</p>`}
     <div class="tools">
-      <label class="wide">
-        Filter<input
-          id="filter"
-          type="search"
-          value=${match}
-          onInput=${(event) => setQuery({ match: event.target.value })}
-        />
-      </label>
+      <${Filter} query=${query} setQuery=${setQuery} />
       <${Action} refusal=${refusal} class="main" onClick=${() => setDialog({ first: {} })}>New permission<//>
     </div>
     <${Loaded} of=${poll}>
@@ -233,6 +202,6 @@ export function Permissions({ query, setQuery, refusal }) {
               </table>
               ${poll.footer('entries')}`}
     <//>
-    ${dialog?.first && html`<${Grant} first=${dialog.first} close=${close} done=${poll.refresh} warn=${setWarning} />`}
+    ${dialog?.first && html`<${Grant} first=${dialog.first} close=${close} done=${poll.refresh} />`}
     ${dialog?.row && html`<${Remove} row=${dialog.row} close=${close} done=${poll.refresh} />`}`;
 }

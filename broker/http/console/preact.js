@@ -5,7 +5,10 @@
 import htm from './vendor/htm.module.js';
 
 export const { render } = globalThis.preact;
-export const { useCallback, useLayoutEffect, useRef, useState } = globalThis.preactHooks;
+export const { useMemo, useRef, useState } = globalThis.preactHooks;
+// Effects run with the render. Preact's own useEffect waits for the next frame, so input before that frame would
+// miss a new listener or dialog, or meet the previous request's data.
+export const useEffect = globalThis.preactHooks.useLayoutEffect;
 
 // The formatter breaks a template's lines at spaces, as HTML allows, but htm would drop those spaces. So a line break
 // is made a space again. Space at the start or end of an element, and between the cells of a table, is dropped.

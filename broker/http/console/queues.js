@@ -1,72 +1,86 @@
-import { Action, Command, Dialog, Loaded, Paged, Problem, html, link, usePoll, useRefusal, useState } from './parts.js';
+import { link } from './address.js';
 import { send } from './api.js';
-import { DeadLetters } from './programs.js';
-import { atLeast, moment, span } from './readers.js';
-import { duration, whole } from './text.js';
+import { Form, shell } from './form.js';
+import { Paged } from './lists.js';
+import { Action, Stat } from './parts.js';
+import { html, useState } from './preact.js';
+import { Dead, DeadLetters, originOf } from './programs.js';
+import { moment, span } from './readers.js';
+import { Loaded, useRead, useRefusal } from './reads.js';
+import { atLeast, counted, duration, figure, whole } from './text.js';
 
-function DeadCount({ data }) {
-  let shown = 'none';
-  if (!data) shown = '–';
-  else if (data.topic === null) shown = 'not kept';
-  else if (data.count)
-    shown = html`<a href=${link('topics', data.topic)}>${data.exact ? '' : 'up to '}${whole(data.count)}</a>`;
-  return html`<div>
-    <dt>Dead letters</dt>
-    <dd class=${data?.count ? 'warn' : ''}>${shown}</dd>
-  </div>`;
+const Retried = ({ topic, result }) =>
+  html`<p>
+      Retried: ${whole(result.retried)}. ${result.not_dead > 0 && `Retried before: ${whole(result.not_dead)}.`}
+      ${result.more && 'There are more.'}
+    </p>
+    ${
+      result.deleted > 0 &&
+      html`<p class="note bad">Deleted from ${topic}, and so not retried: ${whole(result.deleted)}.</p>`
+    }
+    ${Object.entries(result.failed).map(
+      ([name, count]) => html`<p class="note bad" key=${name}>Refused with ${name}: ${whole(count)}.</p>`,
+    )}`;
+
+// Retries the dead letters in `rows`, those of the key `only`, or else all.
+function Retry({ path, topic, group, only, rows, close, done }) {
+  const [hasMore, setHasMore] = useState(false);
+  const run = async () => {
+    const result = await (rows
+      ? send('POST', `${path}/dead-letters/records/retry`, {
+          jobs: rows.map(({ partition, offset }) => ({ partition, offset })),
+        })
+      : send('POST', `${path}/dead-letters/retry${only === undefined ? '' : `?key=${encodeURIComponent(only)}`}`));
+    setHasMore(result.more);
+    return result;
+  };
+  const command =
+    !rows && `ottla queue dead ${topic} -g ${shell(group)}${only === undefined ? '' : ` --key ${shell(only)}`} --retry`;
+  const which = rows
+    ? rows.map(originOf).join(', ')
+    : only === undefined
+      ? 'them'
+      : html`those with the key <code>${only}</code>`;
+  return html`<${Form}
+    title=${`Retry ${rows ? counted(rows.length, 'dead job') : 'the dead jobs'} of ${topic}?`}
+    action="Retry"
+    again=${hasMore && 'Retry more'}
+    stays
+    close=${close}
+    done=${done}
+    run=${run}
+    command=${command}
+    result=${(result) => html`<${Retried} topic=${topic} result=${result} />`}
+  >
+    <p class="wrap">The workers of ${group} get ${which} again, with all their attempts.</p>
+  <//>`;
 }
 
-function Retry({ path, topic, group, only, close, done }) {
-  const [error, setError] = useState(null);
-  const [result, setResult] = useState(null);
-  const [busy, setBusy] = useState(false);
-  const run = async (event) => {
-    event.preventDefault();
-    setBusy(true);
-    try {
-      setResult(
-        await send('POST', `${path}/dead-letters/retry${only === null ? '' : `?key=${encodeURIComponent(only)}`}`),
-      );
-      setError(null);
-      done();
-    } catch (failed) {
-      setError(failed);
-    }
-    setBusy(false);
-  };
-  return html`<${Dialog} title=${`Retry the dead jobs of ${topic}?`} close=${close}>
-    <form onSubmit=${run}>
-      <${Problem} error=${error} />
-      <p>
-        The workers of ${group} get ${only === null ? 'them' : html`those with the key <code>${only}</code>`} again,
-        with all their attempts.
-      </p>
-      ${
-        result &&
-        html`<p role="status">
-            Retried:
-            ${whole(result.retried)}.${
-              result.not_dead > 0 && ` Retried before: ${whole(result.not_dead)}.`
-            }${result.more && ' There are more.'}
-          </p>
-          ${
-            result.deleted > 0 &&
-            html`<p class="note bad">Deleted from ${topic}, and so not retried: ${whole(result.deleted)}.</p>`
-          }
-          ${Object.entries(result.failed).map(
-            ([name, count]) => html`<p class="note bad" key=${name}>Refused with ${name}: ${whole(count)}.</p>`,
-          )}`
-      }
-      <${Command}>
-        ottla queue dead ${topic} -g ${group}${only === null ? '' : ` --key '${only.replaceAll("'", "'\\''")}'`} --retry
-      <//>
-      <menu>
-        <button type="button" onClick=${close}>${result ? 'Close' : 'Cancel'}</button>${
-          (!result || result.more) && html`<button class="main" disabled=${busy}>Retry</button>`
-        }
-      </menu>
-    </form>
+const PAUSES = {
+  pause: ['Pause', 'Its workers get no more jobs until it is resumed. They finish those that they have.'],
+  resume: ['Resume', 'Its workers get jobs again. A key that is paused by itself stays paused.'],
+};
+
+function Pause({ path, topic, group, verb, close, done }) {
+  const [title, effect] = PAUSES[verb];
+  return html`<${Form}
+    title=${`${title} ${topic} for ${group}?`}
+    action=${title}
+    close=${close}
+    done=${done}
+    command=${`ottla queue ${verb} ${topic} -g ${shell(group)}`}
+    run=${() => send('POST', `${path}/${verb}`)}
+  >
+    <p>${effect}</p>
   <//>`;
+}
+
+// The rows that the user has chosen.
+function useChoice() {
+  const [rows, setRows] = useState([]);
+  const has = (row) => rows.some((each) => originOf(each) === originOf(row));
+  const toggle = (row) => setRows(has(row) ? rows.filter((each) => originOf(each) !== originOf(row)) : [...rows, row]);
+  return { rows, has, toggle, clear: () => setRows([]) };
 }
 
 const REASONS = {
@@ -121,96 +135,117 @@ function Keys({ keys, dead, refusal, retry }) {
   </table>`;
 }
 
+const RunningJobs = ({ jobs }) =>
+  html`<table>
+    <thead>
+      <tr>
+        <th>Job</th>
+        <th class="number">Attempt</th>
+        <th class="number">Lock expires in</th>
+        <th>Worker</th>
+      </tr>
+    </thead>
+    <tbody>
+      ${jobs.map(
+        (job) =>
+          html`<tr class="row" key=${`${job.partition}-${job.offset}`}>
+            <td class="mono">${job.partition}-${job.offset}</td>
+            <td class="number">${job.attempt}</td>
+            <td class="number">${duration(job.lock_s)}</td>
+            <td class="mono wrap">${job.worker ?? html`<span class="soft">unknown</span>`}</td>
+          </tr>`,
+      )}
+    </tbody>
+  </table>`;
+
+function Facts({ queue, dead }) {
+  return html`<dl class="facts six">
+    <${Stat} name="Workers" value=${whole(queue.workers?.length)} />
+    <${Stat} name="Waiting" value=${figure(queue, 'waiting')} />
+    <${Stat} name="In progress" value=${figure(queue, 'held')} />
+    <${Stat} name="Delayed" value=${figure(queue, 'delayed')} />
+    ${
+      dead.current
+        ? html`<${Dead} of=${dead.current} name="count" topic=${dead.current.topic} />`
+        : html`<${Stat} name="Dead letters" value=${dead.error ? 'unknown' : '–'} />`
+    }
+    <${Stat}
+      name="Oldest job"
+      value=${queue.oldest_s === null && !queue.unknown ? '–' : atLeast(queue.oldest_s, !queue.unknown, span)}
+    />
+  </dl>`;
+}
+
 // The jobs of one topic for a group of workers.
 export function Jobs({ topic, group }) {
   const path = `v1/queues/${encodeURIComponent(topic)}/groups/${encodeURIComponent(group)}`;
-  const poll = usePoll(path);
-  const dead = usePoll(`${path}/dead-letters`);
-  const refusal = useRefusal('read', `group:${group}`);
-  const [retrying, setRetrying] = useState(null);
-  return html`<h2>Jobs in <a class="inline" href=${link('topics', topic)}>${topic}</a></h2>
-    <${Loaded} of=${poll}>
+  const read = useRead(path);
+  const dead = useRead(`${path}/dead-letters`);
+  const ofRetry = useRefusal('read', `group:${group}`);
+  const ofPause = useRefusal('alter-configs', `group:${group}`);
+  const choice = useChoice();
+  const [dialog, setDialog] = useState(null);
+  const shared = { path, topic, group, close: () => setDialog(null) };
+  const verb = read.data?.paused ? 'resume' : 'pause';
+  const retried = () => {
+    choice.clear();
+    dead.refresh();
+  };
+  return html`<div class="head section">
+      <h2>
+        Jobs in
+        <a class="inline" href=${link('topics', topic)}>${topic}</a>
+        ${read.current?.paused && html`<span class="warn">paused</span>`}
+      </h2>
+      ${
+        read.data &&
+        html`<${Action}
+          refusal=${ofPause}
+          aria-label=${`${PAUSES[verb][0]} ${topic}`}
+          onClick=${() => setDialog({ verb })}
+        >
+          ${PAUSES[verb][0]}
+        <//>`
+      }
+      ${
+        dead.data?.count > 0 &&
+        html`<${Action}
+            refusal=${ofRetry}
+            disabled=${choice.rows.length === 0}
+            onClick=${() => setDialog({ rows: choice.rows })}
+          >
+            Retry chosen
+          <//>
+          <${Action} refusal=${ofRetry} onClick=${() => setDialog({})}>Retry all dead jobs<//>`
+      }
+    </div>
+    <${Loaded} of=${read}>
       ${(queue) =>
-        html`<dl class="facts">
-            <div>
-              <dt>Workers</dt>
-              <dd>${queue.workers ? whole(queue.workers.length) : 'unknown'}</dd>
-            </div>
-            <div>
-              <dt>Waiting</dt>
-              <dd>${atLeast(queue.waiting, !queue.unknown)}</dd>
-            </div>
-            <div>
-              <dt>In progress</dt>
-              <dd>${atLeast(queue.held, !queue.unknown)}</dd>
-            </div>
-            <div>
-              <dt>Delayed</dt>
-              <dd>${atLeast(queue.delayed, !queue.unknown)}</dd>
-            </div>
-            <${DeadCount} data=${dead.data} />
-            <div>
-              <dt>Oldest job</dt>
-              <dd>
-                ${queue.oldest_s === null && !queue.unknown ? '–' : atLeast(queue.oldest_s, !queue.unknown, span)}
-              </dd>
-            </div>
-          </dl>
+        html`<${Facts} queue=${queue} dead=${dead} />
+          <${DeadLetters} owner=${path} count=${dead.data?.count} newest=${dead.data?.newest_ms} choice=${choice} />
           ${
             queue.jobs.length > 0 &&
             html`<${Paged} rows=${queue.jobs} noun="jobs in progress">
-              ${(page) =>
-                html`<table>
-                  <thead>
-                    <tr>
-                      <th>Job</th>
-                      <th class="number">Attempt</th>
-                      <th class="number">Lock expires in</th>
-                      <th>Worker</th>
-                    </tr>
-                  </thead>
-                  <tbody>
-                    ${page.map(
-                      (job) =>
-                        html`<tr class="row" key=${`${job.partition}-${job.offset}`}>
-                          <td class="mono">${job.partition}-${job.offset}</td>
-                          <td class="number">${job.attempt}</td>
-                          <td class="number">${duration(job.lock_s)}</td>
-                          <td class="mono wrap">${job.worker ?? html`<span class="soft">unknown</span>`}</td>
-                        </tr>`,
-                    )}
-                  </tbody>
-                </table>`}
+              ${(page) => html`<${RunningJobs} jobs=${page} />`}
             <//>`
           }
           ${
             queue.keys.length > 0 &&
             html`<${Keys}
-              keys=${queue.keys}
-              dead=${dead.data?.keys}
-              refusal=${refusal}
-              retry=${(only) => setRetrying({ only })}
-            />`
-          }
-          <p class="soft">
-            To pause and resume delivery: <code>ottla queue pause ${topic} -g ${group}</code>,
-            <code>ottla queue resume</code>. For one key, add <code>--key KEY</code>.
-          </p>
-          <${DeadLetters} owner=${path} count=${dead.data?.count} />
-          ${
-            dead.data?.count > 0 &&
-            html`<p><${Action} refusal=${refusal} onClick=${() => setRetrying({ only: null })}>Retry dead jobs<//></p>`
+                keys=${queue.keys}
+                dead=${dead.current?.keys}
+                refusal=${ofRetry}
+                retry=${(only) => setDialog({ only })}
+              />
+              <p class="soft">
+                To pause one key: <code>ottla queue pause ${topic} -g ${shell(group)} --key KEY</code>
+              </p>`
           }`}
     <//>
     ${
-      retrying &&
-      html`<${Retry}
-        path=${path}
-        topic=${topic}
-        group=${group}
-        only=${retrying.only}
-        close=${() => setRetrying(null)}
-        done=${dead.refresh}
-      />`
+      dialog &&
+      (dialog.verb
+        ? html`<${Pause} ...${shared} ...${dialog} done=${read.refresh} />`
+        : html`<${Retry} ...${shared} ...${dialog} done=${retried} />`)
     }`;
 }

@@ -1,7 +1,10 @@
 // The shares of each node that users, client ids and addresses may use.
-import { Action, Loaded, html, usePages, useRefusal, useState } from './parts.js';
 import { send } from './api.js';
-import { Choice, Field, Form, SLOW_POLL_MS, shell } from './access_forms.js';
+import { Choice, Form, shell } from './form.js';
+import { usePages } from './lists.js';
+import { Action, Field } from './parts.js';
+import { html, useState } from './preact.js';
+import { Loaded, SLOW_POLL_MS, useRefusal } from './reads.js';
 import { bytes, whole } from './text.js';
 
 const LIMITS = {

@@ -1,6 +1,8 @@
 // The progress of groups, queues, Streams applications and connectors. The nodes compute and word it; this only shows it.
-import { Loaded, Paged, html, link, usePoll } from './parts.js';
-import { countRate, whole } from './text.js';
+import { link } from './address.js';
+import { html } from './preact.js';
+import { Loaded, useRead } from './reads.js';
+import { countRate, figure, whole } from './text.js';
 
 const TONES = {
   stuck: 'bad',
@@ -42,11 +44,6 @@ export const sentence = ({ summary, since_ms: since }) =>
 export const toneOf = (progress) =>
   (TONES[progress.status] === 'good' && progress.warnings.length > 0 ? '' : TONES[progress.status]) ??
   (progress.behind_s >= BEHIND_S ? 'warn' : '');
-// A sum that lacks a part says so.
-export const atLeast = (number, isComplete, show = whole) =>
-  isComplete ? show(number) : number ? `at least ${show(number)}` : 'unknown';
-export const lagOf = (progress) => atLeast(progress.lag, !progress.unknown);
-
 export const MissingGroups = () =>
   html`<p class="note">
     The list of groups is incomplete, because a coordinator has not reported. Their lag is unknown.
@@ -67,7 +64,7 @@ export function Headline({ progress }) {
 
 // The same for the group of an application or a connector, which may not exist yet.
 export function GroupHeadline({ group }) {
-  const progress = usePoll(`v1/groups/${encodeURIComponent(group)}`).data?.progress;
+  const progress = useRead(`v1/groups/${encodeURIComponent(group)}`).current?.progress;
   return progress ? html`<${Headline} progress=${progress} />` : null;
 }
 
@@ -78,7 +75,7 @@ export const Name = ({ of }) =>
   html`<a href=${link('groups', of.group)}>${of.group} </a>
     ${KINDS[of.kind] && html`<span class="soft">${KINDS[of.kind]}</span>`}`;
 
-const Table = ({ rows }) =>
+export const GroupTable = ({ rows }) =>
   html`<table class="words readers">
     <thead>
       <tr>
@@ -95,25 +92,15 @@ const Table = ({ rows }) =>
             <td><${Name} of=${each} /></td>
             <td><${State} of=${each} /></td>
             <td class="number small">${countRate(each.read_per_s)}</td>
-            <td class="number">${lagOf(each)}</td>
+            <td class="number">${figure(each, 'lag')}</td>
           </tr>`,
       )}
     </tbody>
   </table>`;
 
-// The groups of `topic`, a response of v1/topics/NAME.
-export function Readers({ topic }) {
-  return html`${!topic.has_all_groups && html`<${MissingGroups} />`}
-  ${
-    topic.groups.length > 0
-      ? html`<${Paged} rows=${topic.groups} noun="groups">${(page) => html`<${Table} rows=${page} />`}<//>`
-      : topic.has_all_groups && html`<p class="empty">No group reads this topic.</p>`
-  }`;
-}
-
 // The groups that need attention most. With `all`, also those that are caught up.
 export function UrgentGroups({ all = false }) {
-  const poll = usePoll(`v1/group-lags?limit=${URGENT_SHOWN}`);
+  const poll = useRead(`v1/group-lags?limit=${URGENT_SHOWN}`);
   return html`<${Loaded} of=${poll}>
     ${({ groups, total, has_all_groups: hasAll }) => {
       const rows = groups.filter(
@@ -122,8 +109,8 @@ export function UrgentGroups({ all = false }) {
       return html`${!hasAll && html`<${MissingGroups} />`}
       ${
         rows.length > 0
-          ? html`<${Table} rows=${rows} />`
-          : hasAll && html`<p class="soft">${all ? 'No groups yet.' : 'No group has lag.'}</p>`
+          ? html`<${GroupTable} rows=${rows} />`
+          : hasAll && html`<p class="soft none">${all ? 'No groups yet.' : 'No group has lag.'}</p>`
       }
       ${
         rows.length === URGENT_SHOWN &&

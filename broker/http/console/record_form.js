@@ -1,8 +1,11 @@
 // The dialog that writes a new record, or an edited copy of a stored one.
-import { Command, Dialog, Problem, html, useEffect, useState } from './parts.js';
 import { request } from './api.js';
-import { readAgain } from './record_pages.js';
-import { pretty, schemaName, shown } from './text.js';
+import { Form, shell } from './form.js';
+import { html, useState } from './preact.js';
+import { Problem, useRead } from './reads.js';
+import { useRecord } from './record_query.js';
+import { isJson, pretty, schemaName, shown } from './record_text.js';
+import { exactOffsets } from './text.js';
 
 const PARTS = ['key', 'value'];
 const NO_SCHEMA = { encoded: false, has_plain: false, schemas: [] };
@@ -11,14 +14,6 @@ const PLAIN = 'plain';
 const AUTOMATIC = 'automatic';
 const choiceOf = (schema) => JSON.stringify({ schema_id: schema.id, message: schema.message });
 
-const isJson = (text) => {
-  try {
-    JSON.parse(text);
-    return true;
-  } catch {
-    return false;
-  }
-};
 const base64 = (text) => btoa(Array.from(new TextEncoder().encode(text), (byte) => String.fromCharCode(byte)).join(''));
 
 // The text of a key or value can be edited only if it is what is stored, or what its schema has decoded.
@@ -132,95 +127,133 @@ function Format({
   }`;
 }
 
-// With `from`, the headers and whatever is not edited are sent byte for byte as they are stored.
-// Without `formats`, which a user who may only write lacks, the node chooses the schemas.
+// A row is { name, text }, and for a header of the original also { stored, isReadOnly }. An edit removes `stored`.
+const headerRows = (from, stored) =>
+  stored.headers.map((header, at) => {
+    const part = from.headers[at].value;
+    const text = shown(part) ?? '';
+    return {
+      name: header.name,
+      text,
+      stored: header,
+      isReadOnly: !isStoredAsText(part, header.value) || /[\r\n]/.test(header.name + text),
+    };
+  });
+
+const headerOf = ({ name, text, stored }) => stored ?? { name, value: { type: 'STRING', data: text } };
+
+function Headers({ rows, setRows }) {
+  const edit = (row, change) =>
+    setRows(rows.map((each) => (each === row ? { ...row, ...change, stored: null } : each)));
+  // A form learns of edits by their input events, which buttons do not send.
+  const replace = (next) => (event) => {
+    event.target.dispatchEvent(new Event('input', { bubbles: true }));
+    setRows(next);
+  };
+  return html`<div class="headers" role="group" aria-label="Headers">
+    ${rows.map(
+      (row, at) =>
+        html`<div>
+          <input
+            aria-label=${`Name of header ${at + 1}`}
+            placeholder="name"
+            value=${row.name}
+            readonly=${row.isReadOnly}
+            onInput=${(event) => edit(row, { name: event.target.value })}
+            required=${!row.stored}
+          />
+          <input
+            aria-label=${`Text of header ${at + 1}`}
+            placeholder=${row.stored?.value === null ? 'null' : 'value'}
+            value=${row.text}
+            readonly=${row.isReadOnly}
+            onInput=${(event) => edit(row, { text: event.target.value })}
+          />
+          <button
+            type="button"
+            aria-label=${`Remove header ${at + 1}`}
+            onClick=${replace(rows.filter((each) => each !== row))}
+          >
+            ×
+          </button>
+        </div>`,
+    )} <button type="button" onClick=${replace([...rows, { name: '', text: '' }])}>Add header</button>
+  </div>`;
+}
+
+// With `from`, whatever is not edited is sent byte for byte as it is stored. `formats` are read unless they are given.
+// Without them, as for a user who may only write, the node chooses the schemas.
 export function Produce({ topic, partitions, formats, from, close, done }) {
+  const path = `v1/topics/${encodeURIComponent(topic)}/records`;
   const [partition, setPartition] = useState('');
-  const [error, setError] = useState(null);
-  const [sent, setSent] = useState(null);
-  const [stored, setStored] = useState(null);
-  useEffect(() => {
-    if (from) readAgain(from, 'BINARY').then(setStored).catch(setError);
-  }, [from]);
-  const [key, value] = PARTS.map((name) => usePart(name, formats?.[name] ?? NO_SCHEMA, from, stored));
+  const [edited, setHeaders] = useState(null);
+  const page = useRead(!formats && `${path}?type=STRING&from=-1&limit=1&cut=1&page=first`, 0);
+  const original = useRecord(from, { type: 'BINARY' });
+  const stored = original.data;
+  const [key, value] = PARTS.map((name) =>
+    usePart(name, (formats ?? page.data?.formats)?.[name] ?? NO_SCHEMA, from, stored),
+  );
+  const headers = edited ?? (stored ? headerRows(from, stored) : []);
   const isLoading = Boolean(from) && !stored;
   // Producers hash keys in different ways, so only the original's partition keeps the order of its key.
   const target = partition === '' && key.isUnchanged ? from.partition : partition;
-  const submit = async (event) => {
-    event.preventDefault();
-    if (isLoading) return;
-    const fields = [`"value":${value.body()}`, `"key":${key.body()}`];
-    if (stored) fields.push(`"headers":${JSON.stringify(stored.headers)}`);
-    fields.push(target === '' ? '"partitioner":"sampled"' : `"partition_id":${target}`);
-    setSent(null);
-    try {
-      const response = await (
-        await request(`v1/topics/${encodeURIComponent(topic)}/records`, {
-          method: 'POST',
-          body: `{${fields.join(',')}}`,
-        })
-      ).text();
-      setSent({ ...JSON.parse(response)[0], offset: /"offset":(\d+)/.exec(response)[1] });
-      setError(null);
-      done();
-    } catch (failed) {
-      setError(
-        failed.code === 'OTTLA-UNENCODABLE-RECORD' ? { message: `Nothing was sent: ${failed.message}` } : failed,
-      );
-    }
+  const run = async () => {
+    const place = target === '' ? '"partitioner":"sampled"' : `"partition_id":${target}`;
+    const body = `{"value":${value.body()},"key":${key.body()},"headers":${JSON.stringify(headers.map(headerOf))},${place}}`;
+    return exactOffsets((await request(`${path}?create=false`, { method: 'POST', body })).body);
   };
   const isPlain = value.choice === PLAIN;
-  return html`<${Dialog} title=${`Produce to ${topic}`} close=${close}>
-    <form
-      onSubmit=${submit}
-      onKeyDown=${(event) => event.key === 'Enter' && (event.ctrlKey || event.metaKey) && submit(event)}
-    >
-      <${Problem} error=${error} />
-      <label>
-        Key (empty: none)<${/[\r\n]/.test(key.original) ? 'textarea' : 'input'}
-          value=${key.text}
-          readOnly=${isLoading || key.isReadOnly}
-          onInput=${(event) => key.setText(event.target.value)}
-          autocomplete="off"
-        />
-      </label>
-      <${Format} part=${key} />
-      <label>
-        Value (${!isPlain || isJson(value.text) ? 'JSON' : 'text'})<textarea
-          value=${value.text}
-          readonly=${isLoading || value.isReadOnly}
-          onInput=${(event) => value.setText(event.target.value)}
-          spellcheck=${false}
-        />
-      </label>
-      <${Format} part=${value} />
-      ${
-        value.text.trim() === 'null' &&
-        !value.isUnchanged &&
-        html`<p class="soft">null is sent as a tombstone, which deletes its key in a compacted topic.</p>`
-      }
-      ${value.isUnchanged && !stored.value && html`<p class="soft">Without a value, a tombstone is sent again.</p>`}
-      ${stored?.headers.length > 0 && html`<p class="soft">The headers are sent unchanged.</p>`}
-      <label>
-        Partition<select value=${partition} onChange=${(event) => setPartition(event.target.value)}>
-          <option value="">${key.isUnchanged ? `${from.partition}, as the original` : 'by key'}</option>
-          ${Array.from(
-            { length: partitions },
-            (_, number) => html`<option key=${number} value=${number}>${number}</option>`,
-          )}
-        </select>
-      </label>
-      ${sent && html`<p class="good" role="status">Sent: partition ${sent.partition}, offset ${sent.offset}</p>`}
-      ${sent?.warning && html`<p class="warn">${sent.warning}</p>`}
-      <${Command}>
-        echo '...' | ottla produce
-        ${topic}${
-          target !== '' ? ` -p ${target}` : sent?.warning?.includes('CRC-32') ? ' --partitioner crc32' : ''
-        }${!value.hasChoice ? '' : isPlain ? ' --raw' : ' --schema'}
-      <//>
-      <menu>
-        <button type="button" onClick=${close}>Close</button> <button class="main" disabled=${isLoading}>Send</button>
-      </menu>
-    </form>
+  const options = [
+    target !== '' && `-p ${target}`,
+    ...headers.map((row) => `-H ${shell(`${row.name}=${row.text}`)}`),
+    value.hasChoice && (isPlain ? '--raw' : '--schema'),
+  ];
+  return html`<${Form}
+    title=${`Produce to ${topic}`}
+    action="Send"
+    again="Send again"
+    stays
+    disabled=${isLoading || (!formats && page.status === 'loading')}
+    close=${close}
+    done=${done}
+    run=${run}
+    command=${["echo '...' | ottla produce", topic, ...options.filter(Boolean)].join(' ')}
+    result=${([sent]) => html`<p class="good">Sent: partition ${sent.partition}, offset ${sent.offset}</p>`}
+  >
+    <${Problem} error=${original.error} />
+    <label>
+      Key (empty: none)<${/[\r\n]/.test(key.original) ? 'textarea' : 'input'}
+        value=${key.text}
+        readOnly=${isLoading || key.isReadOnly}
+        onInput=${(event) => key.setText(event.target.value)}
+        autocomplete="off"
+      />
+    </label>
+    <${Format} part=${key} />
+    <label>
+      Value (${!isPlain || isJson(value.text) ? 'JSON' : 'text'})<textarea
+        value=${value.text}
+        readonly=${isLoading || value.isReadOnly}
+        onInput=${(event) => value.setText(event.target.value)}
+        spellcheck=${false}
+      />
+    </label>
+    <${Format} part=${value} />
+    ${
+      value.text.trim() === 'null' &&
+      !value.isUnchanged &&
+      html`<p class="soft">null is sent as a tombstone, which deletes its key in a compacted topic.</p>`
+    }
+    ${value.isUnchanged && !stored.value && html`<p class="soft">Without a value, a tombstone is sent again.</p>`}
+    ${!isLoading && html`<${Headers} rows=${headers} setRows=${setHeaders} />`}
+    <label>
+      Partition<select value=${partition} onChange=${(event) => setPartition(event.target.value)}>
+        <option value="">${key.isUnchanged ? `${from.partition}, as the original` : 'by key'}</option>
+        ${Array.from(
+          { length: partitions },
+          (_, number) => html`<option key=${number} value=${number}>${number}</option>`,
+        )}
+      </select>
+    </label>
   <//>`;
 }

@@ -1,22 +1,14 @@
 // The schema registry: subjects, their versions and differences, the compatibility level, and a check of a new schema.
-import {
-  Action,
-  Command,
-  Loaded,
-  Paged,
-  Problem,
-  Stat,
-  html,
-  link,
-  usePoll,
-  useRef,
-  useRefusal,
-  useState,
-} from './parts.js';
+import { link } from './address.js';
 import { Failed, send } from './api.js';
-import { Choice, Form, SLOW_POLL_MS, shell } from './access_forms.js';
 import { Diff } from './diff.js';
-import { pretty, whole } from './text.js';
+import { Choice, Form, linesOf, shell } from './form.js';
+import { Filter, Paged } from './lists.js';
+import { Action, Stat } from './parts.js';
+import { html, useRef, useState } from './preact.js';
+import { Loaded, SLOW_POLL_MS, useRead, useRefusal, withStatus } from './reads.js';
+import { pretty } from './record_text.js';
+import { whole } from './text.js';
 
 const TABS = { versions: 'Versions', check: 'Check a schema' };
 const TYPES = { AVRO: 'Avro', JSON: 'JSON Schema', PROTOBUF: 'Protobuf' };
@@ -56,7 +48,7 @@ const comparedText = (version) =>
 
 export function Subjects({ query, setQuery }) {
   const { match = '' } = query;
-  const poll = usePoll('subjects', SLOW_POLL_MS);
+  const poll = useRead('subjects', SLOW_POLL_MS);
   return html`<h1>Schemas</h1>
     <${Loaded} of=${poll}>
       ${(subjects) => {
@@ -66,14 +58,7 @@ export function Subjects({ query, setQuery }) {
           </p>`;
         const found = subjects.filter((subject) => subject.toLowerCase().includes(match.toLowerCase()));
         return html`<div class="tools">
-            <label class="wide">
-              Filter<input
-                id="filter"
-                type="search"
-                value=${match}
-                onInput=${(event) => setQuery({ match: event.target.value })}
-              />
-            </label>
+            <${Filter} query=${query} setQuery=${setQuery} />
           </div>
           ${
             found.length === 0
@@ -105,7 +90,7 @@ export function Subjects({ query, setQuery }) {
 function ChangeLevel({ subject, current, close, done }) {
   const [level, setLevel] = useState(current);
   const context = referenced(subject, '');
-  const inherited = usePoll(context ? `config/${inPath(context)}?defaultToGlobal=true` : 'config', 0).data
+  const inherited = useRead(context ? `config/${inPath(context)}?defaultToGlobal=true` : 'config', 0).data
     ?.compatibilityLevel;
   const isReset = level === 'default';
   const choices = {
@@ -150,7 +135,7 @@ function Version({ version }) {
 }
 
 function Comparison({ subject, from, to }) {
-  const poll = usePoll(versionPath(subject, from), 0);
+  const poll = useRead(versionPath(subject, from), 0);
   return html`<${Loaded} of=${poll}>
     ${(before) =>
       html`<h2>Changes from version ${before.version} to ${to.version}</h2>
@@ -160,7 +145,7 @@ function Comparison({ subject, from, to }) {
 
 function Versions({ subject, numbers, query, setQuery }) {
   const { version = String(numbers.at(-1)), compare = '' } = query;
-  const poll = usePoll(versionPath(subject, version), 0);
+  const poll = useRead(versionPath(subject, version), 0);
   const choose = (name) => (event) => setQuery({ version, compare, [name]: event.target.value });
   const options = () =>
     [...numbers]
@@ -193,12 +178,6 @@ function Versions({ subject, numbers, query, setQuery }) {
     <//>`;
 }
 
-const lines = (text) =>
-  text
-    .split('\n')
-    .map((line) => line.trim())
-    .filter(Boolean);
-
 function parseReference(text) {
   const found = /^([^=]+)=(.+):(\d+)$/.exec(text);
   if (!found) throw new Failed({ detail: `${text} is not a reference.`, hint: 'Write NAME=SUBJECT:VERSION.' });
@@ -221,75 +200,57 @@ function SchemaCheck({ subject, latest, level }) {
     schemaType: latest.schemaType,
     references: (latest.references ?? []).map(referenceText).join('\n'),
   });
-  const [result, setResult] = useState(null);
-  const checks = useRef(0);
   const change = (name) => (value) => setGiven((last) => ({ ...last, [name]: value }));
-  const submit = async (event) => {
-    event.preventDefault();
-    const mine = ++checks.current;
-    const report = (outcome) => mine === checks.current && setResult({ given, level, latest: latest.id, ...outcome });
-    report({ busy: true });
-    try {
-      report({
-        verdict: await send('POST', `compatibility/subjects/${inPath(subject)}/versions?verbose=true`, {
-          ...given,
-          references: lines(given.references).map(parseReference),
-        }),
-      });
-    } catch (error) {
-      report({ error });
-    }
+  const inputs = [given, level, latest.id];
+  const run = async () => {
+    const body = { ...given, references: linesOf(given.references).map(parseReference) };
+    return {
+      checked: inputs,
+      verdict: await send('POST', `compatibility/subjects/${inPath(subject)}/versions?verbose=true`, body),
+    };
   };
-  // A result is shown only while everything that it depends on is unchanged.
-  const { busy, verdict, error } =
-    result?.given === given && result.level === level && result.latest === latest.id ? result : {};
-  return html`<form class="stack" onSubmit=${submit}>
-      <label>
-        Schema<textarea
-          rows="8"
-          value=${given.schema}
-          onInput=${(event) => change('schema')(event.target.value)}
-          spellcheck=${false}
-          required
-        />
-      </label>
-      <label>
-        References (NAME=SUBJECT:VERSION, one on each line)<textarea
-          class="short"
-          rows="2"
-          value=${given.references}
-          onInput=${(event) => change('references')(event.target.value)}
-          spellcheck=${false}
-        />
-      </label>
-      <div class="tools">
-        <${Choice} name="Type" value=${given.schemaType} set=${change('schemaType')} of=${TYPES} />
-        <button type="button" onClick=${() => change('schema')(schemaText(latest))}>Insert the latest version</button>
-        <button class="main">Check</button>
-      </div>
-    </form>
-    <${Problem} error=${error} />
-    <div role="status">
-      ${busy && html`<p class="soft">Checking ...</p>`}
-      ${
-        verdict && html`<${Verdict} verdict=${verdict} level=${level} />`
-      }${verdict?.warning && html`<p>Warning: ${verdict.warning}</p>`}
+  // A verdict is shown only while everything that it depends on is unchanged.
+  const result = ({ checked, verdict }) =>
+    checked.every((each, at) => each === inputs[at]) &&
+    html`<${Verdict} verdict=${verdict} level=${level} />
+      ${verdict.warning && html`<p>Warning: ${verdict.warning}</p>`}`;
+  const command = [
+    'ottla schema check',
+    shell(subject),
+    FILES[given.schemaType],
+    ...linesOf(given.references).map((each) => `--ref ${shell(each)}`),
+  ].join(' ');
+  return html`<${Form} class="stack" action="Check" repeatable run=${run} result=${result} command=${command}>
+    <label>
+      Schema<textarea
+        rows="8"
+        value=${given.schema}
+        onInput=${(event) => change('schema')(event.target.value)}
+        spellcheck=${false}
+        required
+      />
+    </label>
+    <label>
+      References (NAME=SUBJECT:VERSION, one on each line)<textarea
+        class="short"
+        rows="2"
+        value=${given.references}
+        onInput=${(event) => change('references')(event.target.value)}
+        spellcheck=${false}
+      />
+    </label>
+    <div class="tools">
+      <${Choice} name="Type" value=${given.schemaType} set=${change('schemaType')} of=${TYPES} />
+      <button type="button" onClick=${() => change('schema')(schemaText(latest))}>Insert the latest version</button>
     </div>
-    <${Command}>
-      ${[
-        'ottla schema check',
-        shell(subject),
-        FILES[given.schemaType],
-        ...lines(given.references).map((each) => `--ref ${shell(each)}`),
-      ].join(' ')}
-    <//>`;
+  <//>`;
 }
 
 function Registered({ name, numbers, config, tab, query, setQuery }) {
-  const poll = usePoll(versionPath(name, numbers.at(-1)), 0);
+  const poll = useRead(versionPath(name, numbers.at(-1)), 0);
   const latest = useRef(null); // kept while a newer one loads, so that a pasted schema is not lost
   latest.current = poll.data ?? latest.current;
-  return html`<${Loaded} of=${{ ...poll, data: latest.current }}>
+  return html`<${Loaded} of=${withStatus({ ...poll, data: latest.current })}>
     ${(version) =>
       html`<${Loaded} of=${config}>
         ${({ compatibilityLevel: level, compatibilityPolicy: policy }) =>
@@ -320,17 +281,19 @@ function Registered({ name, numbers, config, tab, query, setQuery }) {
 }
 
 export function Subject({ name, tab = 'versions', query, setQuery }) {
-  const versions = usePoll(`subjects/${inPath(name)}/versions`, SLOW_POLL_MS);
-  const config = usePoll(`config/${inPath(name)}?defaultToGlobal=true`, SLOW_POLL_MS);
+  const versions = useRead(`subjects/${inPath(name)}/versions`, SLOW_POLL_MS);
+  const config = useRead(`config/${inPath(name)}?defaultToGlobal=true`, SLOW_POLL_MS);
   const ofRegistry = useRefusal('alter', 'topic:__schemas');
   const ofTopic = useRefusal('alter', `topic:${name.replace(/^:\.[^:]*:/, '').replace(/(?<=.)-(value|key)$/, '')}`);
   const refusal = ofRegistry && ofTopic;
   const [changing, setChanging] = useState(false);
   return html`<div class="head">
       <h1>${name}</h1>
-      <${Action} refusal=${refusal} disabled=${!config.data || !versions.data} onClick=${() => setChanging(true)}>
-        Change compatibility
-      <//>
+      ${
+        config.data &&
+        versions.data &&
+        html`<${Action} refusal=${refusal} onClick=${() => setChanging(true)}>Change compatibility<//>`
+      }
     </div>
     <${Loaded} of=${versions}>
       ${(numbers) =>
@@ -345,6 +308,7 @@ export function Subject({ name, tab = 'versions', query, setQuery }) {
     <//>
     ${
       changing &&
+      config.data &&
       html`<${ChangeLevel}
         subject=${name}
         current=${config.data.compatibilityLevel}

@@ -1,10 +1,13 @@
 // Streams applications: their workers and tasks, and what they read, keep and write.
-import { Loaded, Sort, html, link, usePages, usePoll } from './parts.js';
+import { link } from './address.js';
+import { Filter, Sort, usePages } from './lists.js';
+import { html } from './preact.js';
 import { Dead, DeadLetters, Topics } from './programs.js';
-import { GroupHeadline } from './readers.js';
-import { whole } from './text.js';
+import { GroupHeadline, moment } from './readers.js';
+import { Loaded, useRead } from './reads.js';
+import { figure, whole } from './text.js';
 
-const TONES = { running: 'good', loading: 'warn', stopped: 'soft' };
+const TONES = { running: 'good', loading: 'warn', stopped: 'soft', failed: 'bad' };
 const SAMPLE = `from ottla.streams import App
 
 app = App("words")
@@ -33,14 +36,7 @@ export function Applications({ query, setQuery }) {
         total === 0 && !match
           ? html`<${Begin} />`
           : html` <div class="tools">
-                <label class="wide">
-                  Filter<input
-                    id="filter"
-                    type="search"
-                    value=${match}
-                    onInput=${(event) => setQuery({ ...query, match: event.target.value })}
-                  />
-                </label>
+                <${Filter} query=${query} setQuery=${setQuery} />
               </div>
               ${
                 total === 0
@@ -64,9 +60,9 @@ export function Applications({ query, setQuery }) {
                                 <td class=${TONES[row.state]}>${row.state}</td>
                                 <td class="number">${whole(row.workers)}</td>
                                 <td class="number small">${whole(row.tasks)}</td>
-                                <td class="number">${whole(row.lag)}</td>
+                                <td class="number">${figure(row, 'lag')}</td>
                                 <td class=${`number small ${row.dead_letters ? 'warn' : ''}`}>
-                                  ${whole(row.dead_letters)}
+                                  ${figure(row, 'dead_letters')}
                                 </td>
                               </tr>`,
                           )}
@@ -78,13 +74,17 @@ export function Applications({ query, setQuery }) {
 }
 
 export function Application({ name }) {
-  const poll = usePoll(`v1/streams/${encodeURIComponent(name)}`);
+  const poll = useRead(`v1/streams/${encodeURIComponent(name)}`);
   return html`<h1>${name}</h1>
     <${GroupHeadline} group=${name} />
     <${Loaded} of=${poll}>
-      ${({ state, lag, dead_letters: dead, late_records: late, workers, parts }) => {
+      ${(found) => {
+        const { state, failure, lag, dead_letters: dead, late_records: late, workers, parts } = found;
         const tasks = workers.flatMap((worker) => worker.tasks.map((task) => ({ ...task, worker })));
-        return html`<dl class="facts">
+        return html`${
+            failure && html`<p class="note bad wrap">It failed at ${moment(failure.time_ms)}: ${failure.error}</p>`
+          }
+          <dl class="facts">
             <div>
               <dt>State</dt>
               <dd class=${TONES[state]}>${state}</dd>
@@ -95,9 +95,9 @@ export function Application({ name }) {
             </div>
             <div>
               <dt>Lag</dt>
-              <dd>${lag === null ? 'unknown' : html`<a href=${link('groups', name)}>${whole(lag)}</a>`}</dd>
+              <dd>${lag === null ? 'unknown' : html`<a href=${link('groups', name)}>${figure(found, 'lag')}</a>`}</dd>
             </div>
-            <${Dead} count=${dead} topic=${`dlq.streams-${name}`} />
+            <${Dead} of=${found} topic=${`dlq.streams-${name}`} />
           </dl>
           ${late.map((row) => html`<p class="warn" key=${row.step}>The step ${row.text}</p>`)}
           <${DeadLetters} owner=${`v1/streams/${encodeURIComponent(name)}`} count=${dead} />
@@ -124,7 +124,7 @@ export function Application({ name }) {
           <h2>Tasks</h2>
           ${
             tasks.length === 0
-              ? html`<p class="soft">
+              ? html`<p class="soft none">
                   No worker runs. Start one with the program's file: <code>ottla streams run FILE</code>
                 </p>`
               : html`<table class="words">

@@ -1,12 +1,14 @@
 // The first screen of a user who may not describe the cluster: the topics and groups that it may see.
-import { Loaded, html, link, usePoll } from './parts.js';
-import { UrgentGroups, atLeast } from './readers.js';
-import { bytes, counted, rate, whole } from './text.js';
+import { link } from './address.js';
+import { html } from './preact.js';
+import { UrgentGroups } from './readers.js';
+import { Loaded, useRead } from './reads.js';
+import { bytes, counted, figure, rate } from './text.js';
 
 const TOPICS_SHOWN = 10;
 
 export function TeamOverview() {
-  const poll = usePoll(`v1/topics?sort=-records_per_s&limit=${TOPICS_SHOWN}`);
+  const poll = useRead(`v1/topics?sort=-records_per_s&limit=${TOPICS_SHOWN}`);
   return html`<h1>Overview</h1>
     <p class="soft">These are the topics and groups that you may see.</p>
     <h2>Your groups</h2>
@@ -36,9 +38,9 @@ export function TeamOverview() {
                           <a href=${link('topics', row.topic)}>${row.topic} </a
                           >${row.leaderless > 0 && html`<div class="bad">${row.leaderless} offline</div>`}
                         </td>
-                        <td class="number">${whole(row.records)}</td>
+                        <td class="number">${figure(row, 'records')}</td>
                         <td class="number">${rate(row.records_per_s)}</td>
-                        <td class="number small">${atLeast(row.bytes, row.has_all_bytes, bytes)}</td>
+                        <td class="number small">${figure(row, 'bytes', bytes)}</td>
                       </tr>`,
                   )}
                 </tbody>

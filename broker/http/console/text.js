@@ -1,4 +1,4 @@
-// Formats numbers, times and records.
+// Formats numbers, figures and times.
 const units = ['B', 'KB', 'MB', 'GB', 'TB', 'PB'];
 
 export const whole = (number) =>
@@ -31,50 +31,21 @@ export function duration(seconds) {
   return `${Math.floor(seconds)} s`;
 }
 
-export const time = (ms) =>
-  new Date(ms).toLocaleTimeString([], { hour12: false }) + '.' + String(ms % 1000).padStart(3, '0');
-
-// The local date, as in 2026-12-24.
-export const date = (ms) => {
-  const at = new Date(ms);
-  return [at.getFullYear(), at.getMonth() + 1, at.getDate()].map((each) => String(each).padStart(2, '0')).join('-');
-};
-
-const SCHEMA_TYPES = { AVRO: 'Avro', PROTOBUF: 'Protobuf', JSON: 'JSON Schema' };
-
-// The schema of a key or value, with as much as is known of it.
-export const schemaName = ({ id, type, subject, version, message }) =>
-  [subject && `${subject} version ${version}`, message, SCHEMA_TYPES[type], `id ${id}`].filter(Boolean).join(', ');
-
 // Offsets that a number would round stay text.
 export const exactOffsets = (text) => JSON.parse(text.replace(/"offset":(\d{16,})/g, '"offset":"$1"'));
 
-// JSON with line breaks, digit for digit as it was written. What is no JSON stays as it is.
-export function pretty(text) {
-  try {
-    JSON.parse(text);
-  } catch {
-    return text;
-  }
-  let out = '';
-  let depth = 0;
-  let opened = false;
-  const line = () => '\n' + '  '.repeat(depth);
-  for (const [token] of text.matchAll(/"(?:[^"\\]|\\.)*"|[{}[\],:]|[^\s{}[\],:"]+/g)) {
-    const closes = token === '}' || token === ']';
-    if (closes) depth--;
-    if (opened !== closes) out += line(); // an empty object or array stays on one line
-    opened = token === '{' || token === '[';
-    if (opened) {
-      depth++;
-      out += token;
-    } else if (token === ',') out += token + line();
-    else if (token === ':') out += ': ';
-    else out += token;
-  }
-  return out;
-}
+export const clock = (ms) => new Date(ms).toLocaleTimeString('en-GB');
 
-// A key, value or header as the API shows it with type=STRING: text, or base64 of what is none.
-export const shown = (part) =>
-  part === null || part === undefined ? null : part.type === 'BINARY' ? `base64 ${part.data}` : String(part.data);
+const BOUNDS = { 'at-least': 'at least ', 'at-most': 'at most ' };
+
+// A figure is exact, a bound, or unknown. Without a bound, it is exact.
+export const bounded = (number, bound, show = whole) =>
+  number === null || number === undefined || bound === 'unknown' || (bound === 'at-least' && !number)
+    ? 'unknown'
+    : (BOUNDS[bound] ?? '') + show(number);
+
+// The figure that a response has in the fields NAME and NAME_bound.
+export const figure = (of, name, show) => bounded(of[name], of[`${name}_bound`], show);
+
+// A sum that may lack a part.
+export const atLeast = (number, isComplete, show) => bounded(number, isComplete ? 'exact' : 'at-least', show);

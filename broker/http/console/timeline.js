@@ -1,5 +1,5 @@
 // The timeline: all events with filters, below the charts that show when something began.
-import { Loaded, html, link, usePoll, useRefusal, useState } from './parts.js';
+import { link } from './address.js';
 import {
   INCIDENTS,
   KINDS,
@@ -15,6 +15,10 @@ import {
   useRange,
   useSeries,
 } from './history.js';
+import { Filter } from './lists.js';
+import { html, useState } from './preact.js';
+import { Problems } from './problems.js';
+import { Loaded, SLOW_POLL_MS, useRead, useRefusal } from './reads.js';
 
 const kinds = (...prefixes) =>
   Object.keys(KINDS)
@@ -39,7 +43,7 @@ function Ranked({ type, name, series, range, marks }) {
   return html`<${SeriesStat}
     name=${series}
     title=${name}
-    heading=${html`<a href=${link(`${type}s`, name)}>${name}</a>`}
+    heading=${html`<a href=${type === 'topic' ? link('topics', name, 'charts') : link('groups', name)}>${name}</a>`}
     series=${found}
     range=${range}
     marks=${marks}
@@ -50,7 +54,7 @@ function Ranked({ type, name, series, range, marks }) {
 function Charts({ range }) {
   const series = useSeries(range);
   const marks = marksOf(
-    usePoll(`v1/history/events?${range.query}&limit=500&kinds=${INCIDENTS}`, range.every).data?.events,
+    useRead(`v1/history/events?${range.query}&limit=500&kinds=${INCIDENTS}`, range.every).data?.events,
   );
   const ranked = (title, type, names = [], shown) =>
     names.length > 0 &&
@@ -79,7 +83,7 @@ function Charts({ range }) {
 
 // The shortest range that has all the history of a new cluster, or null until that is known.
 function useWholeRange() {
-  const { data, error } = usePoll(`v1/history/series?seconds=${RANGES['7d'][0]}`, 0);
+  const { data, error } = useRead(`v1/history/series?seconds=${RANGES['7d'][0]}`, 0);
   if (!data) return error ? '7d' : null;
   const first = data.series.cpu.findIndex((value) => value !== null);
   const age = first < 0 ? 0 : (Date.now() - data.start_ms) / 1000 - first * data.step_s;
@@ -89,7 +93,7 @@ function useWholeRange() {
 function EventTable({ path, every }) {
   const [turned, setTurned] = useState({ path, after: [] });
   const after = turned.path === path ? turned.after : [];
-  const poll = usePoll(after.length ? `${path}&after=${after.at(-1)}` : path, every);
+  const poll = useRead(after.length ? `${path}&after=${after.at(-1)}` : path, every);
   return html`<${Loaded} of=${poll}>
     ${({ events, next, unanswered }) =>
       html` ${
@@ -133,6 +137,9 @@ function EventTable({ path, every }) {
   <//>`;
 }
 
+const CurrentProblems = () =>
+  html`<${Loaded} of=${useRead('v1/problems', SLOW_POLL_MS)}>${(found) => html`<${Problems} of=${found} />`}<//>`;
+
 function Screen({ usual, hasCharts, query, setQuery }) {
   const range = useRange(usual);
   const { match = '', resource = '' } = query;
@@ -141,6 +148,7 @@ function Screen({ usual, hasCharts, query, setQuery }) {
       <h1>Timeline</h1>
       <${RangePicker} range=${range} />
     </div>
+    ${hasCharts && !resource && html`<${CurrentProblems} />`}
     ${
       hasCharts &&
       !resource &&
@@ -153,14 +161,7 @@ function Screen({ usual, hasCharts, query, setQuery }) {
           ${Object.entries(TYPES).map(([key, [title]]) => html`<option key=${key} value=${key}>${title}</option>`)}
         </select>
       </label>
-      <label class="wide">
-        Filter by resource, user or text<input
-          id="filter"
-          type="search"
-          value=${match}
-          onInput=${(event) => setQuery({ ...query, match: event.target.value })}
-        />
-      </label>
+      <${Filter} name="Filter by resource, user or text" query=${query} setQuery=${setQuery} />
       ${
         resource &&
         html`<p class="wrap">
@@ -176,14 +177,14 @@ function Screen({ usual, hasCharts, query, setQuery }) {
 
 function WithCharts(props) {
   const usual = useWholeRange();
-  return usual ? html`<${Screen} ...${props} usual=${usual} hasCharts />` : html`<p class="empty">Loading ...</p>`;
+  return usual ? html`<${Screen} ...${props} usual=${usual} hasCharts />` : html`<p class="loading">Loading ...</p>`;
 }
 
 // A team may not see the cluster's charts.
 export function Timeline(props) {
   const refusal = useRefusal('describe', 'cluster');
   return refusal === null
-    ? html`<p class="empty">Loading ...</p>`
+    ? html`<p class="loading">Loading ...</p>`
     : refusal
       ? html`<${Screen} ...${props} usual="7d" />`
       : html`<${WithCharts} ...${props} />`;

@@ -1,21 +1,24 @@
 // Tokens, with which programs log in. A new one is shown once.
-import { Action, Dialog, Loaded, html, usePages, useState } from './parts.js';
 import { send } from './api.js';
-import { Field, Form, SLOW_POLL_MS, shell } from './access_forms.js';
+import { Form, shell } from './form.js';
+import { usePages } from './lists.js';
+import { Action, Field } from './parts.js';
+import { html, useState } from './preact.js';
+import { Loaded, SLOW_POLL_MS } from './reads.js';
 
-function NewToken({ close, created }) {
+function NewToken({ close, done }) {
   const [user, setUser] = useState('');
   const [days, setDays] = useState('90');
   return html`<${Form}
     title="New token"
     action="Create"
     close=${close}
-    done=${() => {}}
+    done=${done}
     command=${`ottla token add ${shell(user || 'NAME')} --expires ${days}d`}
-    run=${async () => {
-      created((await send('POST', 'v1/tokens', { user, expires_s: Number(days) * 86400 })).secret);
-      return false;
-    }}
+    run=${() => send('POST', 'v1/tokens', { user, expires_s: Number(days) * 86400 })}
+    result=${({ secret }) =>
+      html`<p>The token is shown only now. Keep it where only its program can read it.</p>
+        <pre>${secret}</pre>`}
   >
     <${Field} name="Programs log in as this user" value=${user} set=${setUser} required />
     <${Field} name="Days until it expires" value=${days} set=${setDays} type="number" min="1" required />
@@ -66,24 +69,7 @@ export function Tokens({ refusal }) {
               </table>
               ${poll.footer('tokens')}`}
     <//>
-    ${
-      dialog?.make &&
-      html`<${NewToken}
-        close=${close}
-        created=${(secret) => {
-          setDialog({ secret });
-          poll.refresh();
-        }}
-      />`
-    }
-    ${
-      dialog?.secret &&
-      html`<${Dialog} title="The new token" close=${close}>
-        <p>It is shown only now. Keep it where only its program can read it.</p>
-        <pre>${dialog.secret}</pre>
-        <menu><button class="main" onClick=${close}>Done</button></menu>
-      <//>`
-    }
+    ${dialog?.make && html`<${NewToken} close=${close} done=${poll.refresh} />`}
     ${
       dialog?.row &&
       html`<${Form}

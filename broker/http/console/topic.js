@@ -1,15 +1,36 @@
-import { Action, Confirm, Loaded, Paged, Sort, go, html, link, usePoll, useRefusal, useState } from './parts.js';
-import { Readers } from './readers.js';
-import { Records } from './records.js';
+import { go, link } from './address.js';
+import { send } from './api.js';
 import { Flow } from './flow.js';
+import { Form } from './form.js';
 import { TopicHistory } from './history.js';
+import { Paged, Sort } from './lists.js';
+import { Action } from './parts.js';
+import { html, useState } from './preact.js';
+import { GroupTable, MissingGroups } from './readers.js';
+import { Loaded, SLOW_POLL_MS, useRead, useRefusal } from './reads.js';
+import { Produce } from './record_form.js';
+import { Records } from './records.js';
+import { bytes, countRate, figure, whole } from './text.js';
 import { AddPartitions, Settings, Warnings } from './topic_settings.js';
 import { FrequentKeys, KeysButton, Missing, TopicClients, rateOf } from './traffic.js';
-import { send } from './api.js';
-import { bytes, countRate, whole } from './text.js';
+
+// Only this screen needs these styles, so the first one loads without them.
+const loadStyles = (file) =>
+  new Promise((onload, onerror) => {
+    document.head.append(
+      Object.assign(document.createElement('link'), {
+        rel: 'stylesheet',
+        href: import.meta.resolve(file),
+        onload,
+        onerror,
+      }),
+    );
+  });
+await Promise.all(['./records.css', './flow.css'].map(loadStyles));
 
 const TABS = {
   records: 'Records',
+  charts: 'Charts',
   flow: 'Flow',
   clients: 'Clients',
   partitions: 'Partitions',
@@ -79,7 +100,7 @@ function PartitionTable({ topic, partitions, by, showKeys }) {
                 row.move && html`<span class="soft">(automatic move: ${row.move})</span>${' '}`
               }${row.pinned && html`<span class="soft">(pinned)</span>`}
             </td>
-            <td class="number">${whole(row.end === null ? null : row.end - row.start)}</td>
+            <td class="number">${figure(row, 'records')}</td>
             <td class="number small">${row.start ?? 'unknown'}</td>
             <td class="number small">${row.end ?? 'unknown'}</td>
             <td class="number small">${bytes(row.bytes)}</td>
@@ -105,7 +126,7 @@ function PartitionTable({ topic, partitions, by, showKeys }) {
 const UNKNOWN_RATES = { records_in_per_s: null, bytes_in_per_s: null, bytes_out_per_s: null };
 
 function Partitions({ topic, partitions, query, setQuery }) {
-  const traffic = usePoll(`v1/topics/${encodeURIComponent(topic)}/traffic`);
+  const traffic = useRead(`v1/topics/${encodeURIComponent(topic)}/traffic`);
   const sort = query.sort || 'partition';
   const [value, sign] = [ORDERS[sort.replace('-', '')] || ORDERS.partition, sort.startsWith('-') ? -1 : 1];
   const rows = partitions
@@ -134,79 +155,90 @@ function Partitions({ topic, partitions, query, setQuery }) {
 // A refusal, as of a protected topic, takes the place of the question. A node that cannot count does not prevent it.
 function Delete({ topic, close }) {
   const path = `v1/topics/${encodeURIComponent(topic)}`;
-  const losses = usePoll(`${path}/losses`, 0);
-  const unknown = losses.error?.status >= 500;
-  return html`<${Confirm}
+  const losses = useRead(`${path}/losses`, 0);
+  const isUnknown = Boolean(losses.error) && !losses.error.isRefusal;
+  const isReady = isUnknown || losses.status === 'current';
+  return html`<${Form}
     title=${`Delete ${topic}?`}
-    name=${topic}
+    confirm=${isReady ? topic : undefined}
+    disabled=${!isReady}
     action="Delete the topic"
+    danger
     command=${`ottla topic rm ${topic}`}
     close=${close}
-    clusterId=${losses.data?.cluster_id}
-    ready=${unknown || (losses.data !== null && !losses.error)}
-    run=${async () => {
-      await send('DELETE', path);
-      go('topics');
-    }}
+    run=${() => send('DELETE', path)}
+    leave=${() => go('topics')}
   >
-    <${Loaded} of=${losses}>${(found) => html`<${Warnings} of=${found} />`} <//
-    >${unknown && html`<p>How many records would go, and who has not read them, is unknown.</p>`}
+    <${Loaded} of=${losses}>${(found) => html`<${Warnings} of=${found} />`}<//>
+    ${isUnknown && html`<p>How many records would go, and who has not read them, is unknown.</p>`}
   <//>`;
 }
 
+// The groups of `topic`, a response of v1/topics/NAME.
+function Readers({ topic }) {
+  return html`${!topic.has_all_groups && html`<${MissingGroups} />`}
+  ${
+    topic.groups.length > 0
+      ? html`<${Paged} rows=${topic.groups} noun="groups">${(page) => html`<${GroupTable} rows=${page} />`}<//>`
+      : topic.has_all_groups && html`<p class="empty">No group reads this topic.</p>`
+  }`;
+}
+
+function Tab({ tab, topic, done, produce, ...view }) {
+  const { topic: name, partitions } = topic;
+  if (tab === 'groups') return html`<${Readers} topic=${topic} />`;
+  if (tab === 'partitions')
+    return html`<${Partitions} topic=${name} partitions=${partitions} ...${view} />
+      <${AddPartitions} topic=${name} partitions=${partitions.length} done=${done} />`;
+  if (tab !== 'settings')
+    return html`<${Records} topic=${name} partitions=${partitions.length} produce=${produce} ...${view} />`;
+  if (topic.settings_hidden)
+    return html`<p class="soft">
+      To see the settings, you need this: <code>ottla acl grant NAME describe-configs topic:${name}</code>
+    </p>`;
+  return html`<${Settings} topic=${name} settings=${topic.settings} done=${done} />`;
+}
+
+// These tabs do not wait for the topic's description.
+const INDEPENDENT = { charts: TopicHistory, flow: Flow, clients: TopicClients };
+
 export function Topic({ name, tab = 'records', query, setQuery }) {
-  const poll = usePoll(
+  const poll = useRead(
     `v1/topics/${encodeURIComponent(name)}`,
-    ['records', 'flow', 'clients'].includes(tab) ? 10000 : 2000,
+    ['partitions', 'groups', 'settings'].includes(tab) ? undefined : SLOW_POLL_MS,
   );
   const [deleting, setDeleting] = useState(false);
+  const [producing, setProducing] = useState(null); // here, so that the form keeps its text if the topic disappears
   const refusal = useRefusal('delete', `topic:${name}`);
-  return html`<div class="head">
+  const topic = poll.data;
+  return html`<div class="head topic">
       <h1>${name}</h1>
-      <${Action} refusal=${refusal} class="danger" onClick=${() => setDeleting(true)}>Delete<//>
+      <nav class="tabs" aria-label="Topic sections">
+        ${Object.entries(TABS).map(
+          ([key, title]) =>
+            html`<a key=${key} href=${link('topics', name, key)} aria-current=${key === tab ? 'page' : null}>
+              ${title}
+            </a>`,
+        )}
+      </nav>
+      ${topic && html`<${Action} refusal=${refusal} class="danger" onClick=${() => setDeleting(true)}>Delete<//>`}
     </div>
-    ${poll.data?.owner && html`<p class="soft">This is the ${poll.data.role} topic of ${poll.data.owner}.</p>`}
-    <${TopicHistory} topic=${name} />
-    <nav class="tabs" aria-label="Topic sections">
-      ${Object.entries(TABS).map(
-        ([key, title]) =>
-          html`<a key=${key} href=${link('topics', name, key)} aria-current=${key === tab ? 'page' : null}>
-            ${title}
-          </a>`,
-      )}
-    </nav>
+    ${topic?.owner && html`<p class="soft owner">This is the ${topic.role} topic of ${topic.owner}.</p>`}
     ${
-      tab === 'flow'
-        ? html`<${Flow} topic=${name} />`
-        : tab === 'clients'
-          ? html`<${TopicClients} topic=${name} />`
-          : html`<${Loaded} of=${poll}>
-              ${(topic) =>
-                tab === 'partitions'
-                  ? html`<${Partitions}
-                        topic=${name}
-                        partitions=${topic.partitions}
-                        query=${query}
-                        setQuery=${setQuery}
-                      />
-                      <${AddPartitions} topic=${name} partitions=${topic.partitions.length} done=${poll.refresh} />`
-                  : tab === 'settings' && topic.settings_hidden
-                    ? html`<p class="empty">
-                        To see the settings, you need this:
-                        <code>ottla acl grant NAME describe-configs topic:${name}</code>
-                      </p>`
-                    : tab === 'settings'
-                      ? html`<${Settings} topic=${name} settings=${topic.settings} done=${poll.refresh} />`
-                      : tab === 'groups'
-                        ? html`<${Readers} topic=${topic} />`
-                        : html`<${Records}
-                            topic=${name}
-                            partitions=${topic.partitions.length}
-                            key=${name}
-                            query=${query}
-                            setQuery=${setQuery}
-                          />`}
-            <//>`
+      Object.hasOwn(INDEPENDENT, tab)
+        ? html`<${INDEPENDENT[tab]} topic=${name} />`
+        : html`<${Loaded} of=${poll}>
+            ${() =>
+              html`<${Tab}
+                tab=${tab}
+                topic=${topic}
+                done=${poll.refresh}
+                produce=${setProducing}
+                query=${query}
+                setQuery=${setQuery}
+              />`}
+          <//>`
     }
+    ${producing && html`<${Produce} ...${producing} topic=${name} close=${() => setProducing(null)} />`}
     ${deleting && html`<${Delete} topic=${name} close=${() => setDeleting(false)} />`}`;
 }

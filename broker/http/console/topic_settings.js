@@ -1,64 +1,52 @@
-import { Action, Command, Confirm, Dialog, Problem, html, useRefusal, useState } from './parts.js';
 import { get, send } from './api.js';
+import { Form, NEXT_STEP, shell } from './form.js';
+import { Action, Field } from './parts.js';
+import { html, useState } from './preact.js';
+import { useRefusal } from './reads.js';
 
 export const Warnings = ({ of }) => of.warnings.map((line) => html`<p key=${line}>${line}</p>`);
 
+// A change that deletes records has a second step, which shows them and asks for the topic's name.
 function Change({ topic, setting, close, done }) {
   const [value, setValue] = useState(setting.readable);
-  const [error, setError] = useState(null);
   const [losses, setLosses] = useState(null);
   const path = `v1/topics/${encodeURIComponent(topic)}`;
-  const change = async (next) => {
-    await send('PATCH', `${path}/configs`, { configs: { [setting.name]: next } });
-    done();
-  };
+  const change = (next) => send('PATCH', `${path}/configs`, { configs: { [setting.name]: next } });
   const apply = async (next) => {
-    try {
-      const found = await get(
-        `${path}/losses?${new URLSearchParams({ setting: setting.name, ...(next !== null && { value: next }) })}`,
-      );
-      if (found.warnings.length) setLosses({ ...found, next });
-      else {
-        await change(next);
-        close();
-      }
-    } catch (failed) {
-      setError(failed);
-    }
+    const found = await get(
+      `${path}/losses?${new URLSearchParams({ setting: setting.name, ...(next !== null && { value: next }) })}`,
+    );
+    if (found.warnings.length === 0) return change(next);
+    setLosses({ ...found, next });
+    return NEXT_STEP;
   };
+  const command = `ottla topic set ${topic} ${shell(`${setting.name}=${losses ? (losses.next ?? '') : value}`)}`;
   if (losses) {
-    return html`<${Confirm}
+    return html`<${Form}
       title=${`Change ${setting.name}?`}
-      name=${topic}
+      confirm=${topic}
       action="Change the setting"
-      command=${`ottla topic set ${topic} ${setting.name}=${losses.next ?? ''}`}
-      clusterId=${losses.cluster_id}
+      danger
+      command=${command}
       close=${close}
+      done=${done}
       run=${() => change(losses.next)}
     >
       <${Warnings} of=${losses} />
     <//>`;
   }
-  return html`<${Dialog} title=${setting.name} close=${close}>
-    <form
-      onSubmit=${(event) => {
-        event.preventDefault();
-        apply(value);
-      }}
-    >
-      <p class="soft">${setting.doc}</p>
-      <${Problem} error=${error} />
-      <label>Value<input value=${value} onInput=${(event) => setValue(event.target.value)} autocomplete="off" /></label>
-      <p class="soft">Durations and sizes may have a unit, as in 30d and 1GiB.</p>
-      <${Command}>ottla topic set ${topic} ${setting.name}=${value}<//>
-      <menu>
-        ${
-          setting.source === 'topic' &&
-          html`<button type="button" onClick=${() => apply(null)}>Reset to default</button>`
-        }
-        <button type="button" onClick=${close}>Cancel</button> <button class="main">Apply</button>
-      </menu>
-    </form>
+  return html`<${Form}
+    title=${setting.name}
+    action="Apply"
+    command=${command}
+    close=${close}
+    done=${done}
+    run=${() => apply(value)}
+    others=${[setting.source === 'topic' && { action: 'Reset to default', run: () => apply(null) }]}
+  >
+    <p class="soft">${setting.doc}</p>
+    <${Field} name="Value" value=${value} set=${setValue} />
+    <p class="soft">Durations and sizes may have a unit, as in 30d and 1GiB.</p>
   <//>`;
 }
 
@@ -106,36 +94,26 @@ export function Settings({ topic, settings, done }) {
 
 function Grow({ topic, partitions, close, done }) {
   const [total, setTotal] = useState(String(partitions + 1));
-  const [error, setError] = useState(null);
-  const submit = async (event) => {
-    event.preventDefault();
-    try {
-      await send('POST', `v1/topics/${encodeURIComponent(topic)}/partitions`, { total: Number(total) });
-      done();
-      close();
-    } catch (failed) {
-      setError(failed);
-    }
-  };
-  return html`<${Dialog} title=${`Add partitions to ${topic}`} close=${close}>
-    <form onSubmit=${submit}>
-      <${Problem} error=${error} />
-      <label>
-        Partitions in total (now ${partitions})<input
-          type="number"
-          min=${partitions + 1}
-          value=${total}
-          onInput=${(event) => setTotal(event.target.value)}
-          required
-        />
-      </label>
-      <p class="note">
-        Keys move to other partitions, while their stored records stay. A key's new records may then be read before its
-        old ones. A compacted topic or an ordered queue must be empty. Partitions cannot be removed again.
-      </p>
-      <${Command}>ottla topic grow ${topic} -p ${total}<//>
-      <menu><button type="button" onClick=${close}>Cancel</button> <button class="main">Add</button></menu>
-    </form>
+  return html`<${Form}
+    title=${`Add partitions to ${topic}`}
+    action="Add"
+    close=${close}
+    done=${done}
+    command=${`ottla topic grow ${topic} -p ${total}`}
+    run=${() => send('POST', `v1/topics/${encodeURIComponent(topic)}/partitions`, { total: Number(total) })}
+  >
+    <${Field}
+      name=${`Partitions in total (now ${partitions})`}
+      value=${total}
+      set=${setTotal}
+      type="number"
+      min=${partitions + 1}
+      required
+    />
+    <p class="note">
+      Keys move to other partitions, while their stored records stay. A key's new records may then be read before its
+      old ones. A compacted topic or an ordered queue must be empty. Partitions cannot be removed again.
+    </p>
   <//>`;
 }
 

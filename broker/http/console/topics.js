@@ -1,26 +1,11 @@
-import {
-  Action,
-  Command,
-  Dialog,
-  Loaded,
-  Problem,
-  Sort,
-  go,
-  html,
-  link,
-  usePages,
-  useRefusal,
-  useState,
-} from './parts.js';
+import { go, link } from './address.js';
 import { send } from './api.js';
-import { atLeast } from './readers.js';
-import { bytes, counted, rate, whole } from './text.js';
-
-const linesOf = (text) =>
-  text
-    .split('\n')
-    .map((line) => line.trim())
-    .filter(Boolean);
+import { Form, linesOf, shell } from './form.js';
+import { Filter, Sort, usePages } from './lists.js';
+import { Action, Field } from './parts.js';
+import { html, useState } from './preact.js';
+import { Loaded, useRefusal } from './reads.js';
+import { bytes, counted, figure, rate } from './text.js';
 
 // The node reads the values, so that they mean the same as in a command.
 function configsOf(text) {
@@ -40,65 +25,51 @@ function NewTopic({ close, mayCreateAll }) {
   const [partitions, setPartitions] = useState('');
   const [replicas, setReplicas] = useState('');
   const [settings, setSettings] = useState('');
-  const [error, setError] = useState(null);
-  const submit = async (event) => {
-    event.preventDefault();
-    try {
-      await send('POST', 'v1/topics', {
-        topic,
-        partitions: partitions === '' ? null : Number(partitions),
-        replicas: replicas === '' ? null : Number(replicas),
-        configs: configsOf(settings),
-      });
-      close();
-      go('topics', topic);
-    } catch (failed) {
-      setError(failed);
-    }
-  };
-  return html`<${Dialog} title="New topic" close=${close}>
-    <form onSubmit=${submit}>
-      <${Problem} error=${error} />
-      <label>
-        Name<input value=${topic} onInput=${(event) => setTopic(event.target.value)} required autocomplete="off" />
-      </label>
-      <label>
-        Partitions (empty: the cluster's default)<input
-          type="number"
-          min="1"
-          value=${partitions}
-          onInput=${(event) => setPartitions(event.target.value)}
-        />
-      </label>
-      <label>
-        Replicas (empty: the cluster's default)<input
-          type="number"
-          min="1"
-          value=${replicas}
-          onInput=${(event) => setReplicas(event.target.value)}
-        />
-      </label>
-      <label>
-        Settings (one NAME=VALUE in each line)<textarea
-          value=${settings}
-          onInput=${(event) => setSettings(event.target.value)}
-          spellcheck=${false}
-          placeholder=${'retention.ms=30d\nretention.bytes=1GiB'}
-          style=${{ minHeight: '88px' }}
-        />
-      </label>
-      <${Command}>
-        ottla topic create
-        ${topic || 'NAME'}${partitions && ` -p ${partitions}`}${replicas && ` -r ${replicas}`}${linesOf(settings)
-          .map((line) => ` -c ${line.replace(/\s*=\s*/, '=')}`)
-          .join('')}
-      <//>
-      <menu>
-        <button type="button" onClick=${close}>Cancel</button>
-        <${Action} class="main" refusal=${(!mayCreateAll && ofName) || ''}>Create<//>
-      </menu>
-    </form>
-  <//>`;
+  const numberOf = (text) => (text === '' ? null : Number(text));
+  const run = () =>
+    send('POST', 'v1/topics', {
+      topic,
+      partitions: numberOf(partitions),
+      replicas: numberOf(replicas),
+      configs: configsOf(settings),
+    });
+  const options = [
+    partitions && `-p ${partitions}`,
+    replicas && `-r ${replicas}`,
+    ...linesOf(settings).map((line) => `-c ${shell(line.replace(/\s*=\s*/, '='))}`),
+  ];
+  return html`<${Form}
+    title="New topic"
+    action="Create"
+    refusal=${(!mayCreateAll && ofName) || ''}
+    close=${close}
+    run=${run}
+    leave=${() => go('topics', topic)}
+    command=${['ottla topic create', shell(topic || 'NAME'), ...options.filter(Boolean)].join(' ')}
+  >
+    <${Field} name="Name" value=${topic} set=${setTopic} required />
+    <${Field}
+      name="Partitions (empty: the cluster's default)"
+      value=${partitions}
+      set=${setPartitions}
+      type="number"
+      min="1" />
+    <${Field}
+      name="Replicas (empty: the cluster's default)"
+      value=${replicas}
+      set=${setReplicas}
+      type="number"
+      min="1" />
+    <label>
+      Settings (one NAME=VALUE in each line)<textarea
+        class="short"
+        rows="4"
+        value=${settings}
+        onInput=${(event) => setSettings(event.target.value)}
+        spellcheck=${false}
+        placeholder=${'retention.ms=30d\nretention.bytes=1GiB'}
+      /></label
+  ><//>`;
 }
 
 export function Topics({ query, setQuery }) {
@@ -116,14 +87,7 @@ export function Topics({ query, setQuery }) {
       ><${Action} refusal=${refusal} class="main" onClick=${() => setCreating(true)}>New topic<//>
     </div>
     <div class="tools">
-      <label class="wide">
-        Filter<input
-          id="filter"
-          type="search"
-          value=${match}
-          onInput=${(event) => change({ match: event.target.value })}
-        />
-      </label>
+      <${Filter} query=${query} setQuery=${setQuery} />
       <label>
         Internal topics<select value=${internal} onChange=${(event) => change({ internal: event.target.value })}>
           <option value="">hidden</option>
@@ -167,17 +131,14 @@ export function Topics({ query, setQuery }) {
                         </td>
                         <td class="small">${row.owner && html`${row.owner} <span class="soft">${row.role}</span>`}</td>
                         <td class="number small">${row.partitions}</td>
-                        <td class="number small">${whole(row.records)}</td>
+                        <td class="number small">${figure(row, 'records')}</td>
                         <td class=${`number ${row.application ? 'soft' : ''}`}>${rate(row.records_per_s)}</td>
-                        <td class="number small">${atLeast(row.bytes, row.has_all_bytes, bytes)}</td>
+                        <td class="number small">${figure(row, 'bytes', bytes)}</td>
                         <td class="number">
                           ${
                             row.groups.length === 0 && hasAllGroups
                               ? html`<span class="soft">no group</span>`
-                              : atLeast(
-                                  row.groups.reduce((sum, each) => sum + each.lag, 0),
-                                  hasAllGroups && row.groups.every((each) => !each.unknown),
-                                )
+                              : figure(row, 'lag')
                           }
                         </td>
                       </tr>`,

@@ -1,5 +1,8 @@
 // Who writes and reads a topic, and the most frequent keys of a partition. The names of clients and keys are users' text.
-import { Command, Dialog, Loaded, Paged, html, usePoll, useState } from './parts.js';
+import { Paged } from './lists.js';
+import { Command, Dialog } from './parts.js';
+import { html, useState } from './preact.js';
+import { Loaded, useRead } from './reads.js';
 import { byteRate, bytes, countRate, counted, duration, whole } from './text.js';
 
 const PORTS = { kafka: 'Kafka', sdk: 'SDK', http: 'HTTP' };
@@ -26,7 +29,7 @@ function ClientTable({ title, rows, report, least }) {
     report.now_ms - row.last_ms < 5000 ? 'now' : `${duration((report.now_ms - row.last_ms) / 1000)} ago`;
   if (rows.length === 0)
     return html`<h2>${title}</h2>
-      <p class="soft">
+      <p class="soft none">
         ${
           least
             ? 'None is known to the nodes that respond.'
@@ -83,7 +86,7 @@ function ClientTable({ title, rows, report, least }) {
 }
 
 export function TopicClients({ topic }) {
-  const poll = usePoll(`v1/topics/${encodeURIComponent(topic)}/clients`);
+  const poll = useRead(`v1/topics/${encodeURIComponent(topic)}/clients`);
   return html`<${Loaded} of=${poll}>
     ${(report) => {
       const has = (sum) => [...report.producers, ...report.readers].some((row) => row.sum_of === sum);
@@ -126,7 +129,7 @@ function Key({ row }) {
 }
 
 function Sample({ topic, partition }) {
-  const poll = usePoll(`v1/topics/${encodeURIComponent(topic)}/partitions/${partition}/frequent-keys`, 0);
+  const poll = useRead(`v1/topics/${encodeURIComponent(topic)}/partitions/${partition}/frequent-keys`, 0);
   return html`<${Loaded} of=${poll}>
     ${(sample) =>
       sample.records === 0

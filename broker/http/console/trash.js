@@ -1,26 +1,61 @@
-import { Loaded, html, link, usePages } from './parts.js';
-import { bytes, duration, whole } from './text.js';
+import { link } from './address.js';
+import { send } from './api.js';
+import { Check, Form, shell } from './form.js';
+import { Filter, usePages } from './lists.js';
+import { Field } from './parts.js';
+import { html, useState } from './preact.js';
+import { Loaded } from './reads.js';
+import { bytes, duration, figure } from './text.js';
 
 const POLL_MS = 10000; // a listing asks all nodes for their files
 const REASONS = { deleted: 'deleted topic', trimmed: 'trimmed records', retention: 'lowered retention' };
 const date = (ms) => new Date(ms).toLocaleString([], { hour12: false });
 
+// Removed records come back as a new topic. Whether a deleted topic's name is free, only the node knows.
+function Undelete({ row, close, done }) {
+  const trimmed = row.reason !== 'deleted';
+  const [name, setName] = useState(trimmed ? `${row.topic}-old` : row.topic);
+  const [skip, setSkip] = useState(false);
+  const renamed = name === row.topic ? null : name;
+  const options = [renamed && `--as ${shell(name)}`, trimmed && '--trimmed', skip && '--skip-missing'].filter(Boolean);
+  return html`<${Form}
+    title=${`Undelete ${row.topic}?`}
+    action="Undelete"
+    close=${close}
+    done=${done}
+    command=${['ottla topic undelete', ...options, '--', row.topic_id].join(' ')}
+    run=${() =>
+      send('POST', `v1/trash/${encodeURIComponent(row.topic_id)}/undelete`, {
+        name: renamed,
+        trimmed,
+        skip_missing: skip,
+      })}
+    result=${({ topic }) =>
+      html`<p>The records are in <a class="inline" href=${link('topics', topic)}>${topic}</a>.</p>`}
+  >
+    <p>
+      The ${trimmed ? 'removed ' : ''}records are copied from the trash into a topic. The copy goes on if you leave this
+      page.
+    </p>
+    <${Field} name="Name of the topic" value=${name} set=${setName} required />
+    ${
+      row.problem &&
+      html`<p class="note">${row.problem}</p>
+        <${Check} name="Go on without the missing records" value=${skip} set=${setSkip} />`
+    }
+  <//>`;
+}
+
 export function Trash({ query, setQuery }) {
   const { match = '' } = query;
   const poll = usePages(`v1/trash?match=${encodeURIComponent(match)}`, POLL_MS);
+  const [chosen, setChosen] = useState(null);
   return html`<div class="head">
       <h1>Trash</h1>
       <a href=${link('topics')}>All topics</a>
     </div>
     <div class="tools">
-      <label class="wide">
-        Filter<input
-          id="filter"
-          type="search"
-          value=${match}
-          onInput=${(event) => setQuery({ match: event.target.value })}
-        />
-      </label>
+      <${Filter} query=${query} setQuery=${setQuery} />
     </div>
     <${Loaded} of=${poll}>
       ${({ items, retention_ms }) =>
@@ -44,7 +79,7 @@ export function Trash({ query, setQuery }) {
                       <th class="number small">Size</th>
                       <th class="small">Since</th>
                       <th class="small">Until</th>
-                      <th>To undo</th>
+                      <td></td>
                     </tr>
                   </thead>
                   <tbody>
@@ -54,18 +89,29 @@ export function Trash({ query, setQuery }) {
                           <td class="wrap">
                             ${row.topic}
                             <span class="soft">${REASONS[row.reason]} </span>
-                            ${row.problem && html`<span class="bad">${row.problem}</span>`}
+                            ${
+                              row.problem &&
+                              html`<div class=${row.silent_nodes.length > 0 ? 'warn' : 'bad'}>${row.problem}</div>`
+                            }
                           </td>
-                          <td class="number">${whole(row.records)}</td>
-                          <td class="number small">${bytes(row.bytes)}</td>
+                          <td class="number">${figure(row, 'records')}</td>
+                          <td class="number small">${figure(row, 'bytes', bytes)}</td>
                           <td class="small">${date(row.time_ms)}</td>
                           <td class="small">${date(row.expires_ms)}</td>
-                          <td class="wrap"><code>${row.undo}</code></td>
+                          <td class="number">
+                            <button
+                              aria-label=${`Undelete ${row.topic}, ${REASONS[row.reason]}`}
+                              onClick=${() => setChosen(row)}
+                            >
+                              Undelete
+                            </button>
+                          </td>
                         </tr>`,
                     )}
                   </tbody>
                 </table>
                 ${poll.footer('items')}`
         }`}
-    <//>`;
+    <//>
+    ${chosen && html`<${Undelete} row=${chosen} close=${() => setChosen(null)} done=${poll.refresh} />`}`;
 }
