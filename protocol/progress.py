@@ -181,7 +181,7 @@ def total(parts: Sequence[Progress]) -> Progress:
     alike = sorted((each for each in parts if each.status == worst.status), key=_longest_first)
     at_risk = min((each for each in parts if each.risk), key=lambda each: each.expires_ms or 0, default=worst)
     partitions, unknown, lag, expired, given_up, dropped = map(sum, zip(*map(_COUNTS, parts), strict=True))
-    dead = sum_of(each.dead_letters for each in parts if each.kind == "queue")
+    dead = _dead_letters(parts)
     return Progress(
         group=worst.group,
         topic=worst.topic if all(each.topic == worst.topic for each in parts) else "",
@@ -212,6 +212,10 @@ def total(parts: Sequence[Progress]) -> Progress:
         affected=sum(each.affected for each in alike),
         named=tuple(key for each in alike[:NAMED_MAX] for key in named_partitions(each))[:NAMED_MAX],
     )
+
+
+def _dead_letters(parts: Sequence[Progress]) -> Figure:
+    return sum_of(each.dead_letters for each in parts if each.kind == "queue")
 
 
 def _behind_s(parts: Sequence[Progress]) -> float | None:

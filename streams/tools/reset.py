@@ -73,9 +73,6 @@ async def reset(
     obsolete = _processed_again(lineage, waiting, offsets)
     if not validate_only:
         await _apply(deployment, deleted, offsets)
-        if deployment.registry.failure is not None and app.name + SUFFIX not in deleted:
-            with suppress(NotAuthorized):  # the next start removes it
-                await clear_failure(client, app.name)
         if obsolete:
             await dismiss(client, app, obsolete)
     return ResetResult(deleted, whole, kept, lost, len(obsolete), len(waiting) - len(obsolete))
@@ -195,3 +192,6 @@ async def _apply(deployment: Deployment, deleted: Collection[str], offsets: Mapp
         stores |= deployment.emptied(found, deleted)
         commits[partition] = InputPositions(offset, stores).commit(client.cluster.time.now_ms())
     await set_commits(client.cluster, graph.app, commits)
+    if deployment.registry.failure is not None and graph.app + SUFFIX not in deleted:
+        with suppress(NotAuthorized):  # the next start removes it
+            await clear_failure(client, graph.app)

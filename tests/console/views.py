@@ -78,7 +78,7 @@ class Scene(NamedTuple):
 
 
 def number(text: str) -> int | str:
-    return UNKNOWN if re.search("unknown|at least", text) else int(text.replace(",", ""))
+    return UNKNOWN if re.search("unknown|at least|at most", text) else int(text.replace(",", ""))
 
 
 def of_words(group: str, text: str, *, has_warnings: bool = True) -> Claims:

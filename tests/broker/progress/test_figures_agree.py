@@ -197,3 +197,18 @@ async def test_an_application_that_fails_on_its_first_record_has_lag_and_its_err
     await until(lambda: client.admin.describe_group("sums"), accept=lambda group: not group.members)
     await reset(client, program(int), "latest")
     assert await failed() == []
+
+
+async def test_a_reset_of_one_input_removes_the_failure_and_keeps_the_registry(servers, client, tmp_path):
+    app = App("halves")
+    for topic in ("left", "right"):
+        await client.admin.create_topic(topic)
+        app.stream(topic, value=str).map(int).map(str).to("both")
+    async with client.producer(value=str) as producer:
+        await producer.send("left", "x")
+    with pytest.raises(StepFailed):
+        await ApplicationWorker(app, ",".join(servers), None, str(tmp_path)).run()
+    assert await FailedApplications().read(client, ["halves"])
+    await until(lambda: client.admin.describe_group("halves"), accept=lambda group: not group.members)
+    assert "halves-roster" not in (await reset(client, app, "latest", ["left"])).deleted
+    assert await FailedApplications().read(client, ["halves"]) == []
