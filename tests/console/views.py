@@ -146,6 +146,7 @@ def http_topics(scene):
     for row in found["topics"] if found else ():
         if row["topic"] in scene.ledger.times_ms:
             claims[row["topic"], "records"] = UNKNOWN if row["records"] is None else row["records"]
+            claims[row["topic"], "lag of all groups"] = row["lag"] if row["lag_bound"] == "exact" else UNKNOWN
             claims |= of_list(readers_of(scene, row["topic"]), row["groups"], found["has_all_groups"])
     return claims
 

@@ -205,7 +205,7 @@ export function Produce({ topic, partitions, formats, from, close, done }) {
   const isPlain = value.choice === PLAIN;
   const options = [
     target !== '' && `-p ${target}`,
-    ...headers.map((row) => `-H ${shell(`${row.name}=${row.text}`)}`),
+    ...headers.filter((row) => row.name).map((row) => `-H ${shell(`${row.name}=${row.text}`)}`),
     value.hasChoice && (isPlain ? '--raw' : '--schema'),
   ];
   return html`<${Form}
