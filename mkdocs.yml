@@ -83,9 +83,6 @@ nav:
       - reference/apply.md
       - reference/configuration.md
       - reference/cluster.md
-      - reference/degraded-nodes.md
-      - reference/full-disks.md
-      - reference/network.md
       - reference/security.md
       - reference/trash.md
       - reference/owners.md
@@ -139,6 +136,11 @@ nav:
       - internals/data-path.md
       - internals/glossary.md
       - internals/raft.md
+      - internals/placement.md
+      - internals/degraded-nodes.md
+      - internals/network.md
+      - internals/resources.md
+      - internals/clocks.md
       - internals/simulation.md
       - internals/benchmarks.md
       - internals/contributing.md

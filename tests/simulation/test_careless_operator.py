@@ -200,7 +200,7 @@ class Operator:
             await retried(lambda: self.admin.delete_topic("old"))
 
     async def until_in_sync(self):
-        """A demoted node stays out of its ISRs for minutes, as docs/reference/degraded-nodes.md says."""
+        """A demoted node stays out of its ISRs for minutes, as docs/internals/degraded-nodes.md says."""
         cluster = self.cluster
         await cluster.until(lambda: cluster.in_sync() or degraded_hosts(newest_image(cluster)), "in sync", 120)
         await cluster.until(cluster.in_sync, "in sync after a demotion", 480)

@@ -55,7 +55,7 @@ OPERATIONS = {
     "only_copy_moves_to_successor": Bug(
         put(balance_planner, "unproven_brokers", lambda _: frozenset()),
         "The only replica of a partition does not move to a node whose empty directory may be a mount point",
-        "docs/reference/cluster.md",
+        "docs/internals/placement.md",
     ),
     "log_starts_at_first_segment": Bug(
         put(partition_log, "recover", _recover_from_first_segment),
