@@ -93,9 +93,6 @@ nav:
       - reference/remote-store.md
       - reference/monitoring.md
       - reference/console.md
-      - reference/history.md
-      - reference/progress.md
-      - reference/traffic.md
       - reference/migration.md
       - reference/helm.md
       - reference/python-api.md
@@ -141,6 +138,9 @@ nav:
       - internals/network.md
       - internals/resources.md
       - internals/clocks.md
+      - internals/recorded-metrics.md
+      - internals/progress.md
+      - internals/traffic.md
       - internals/simulation.md
       - internals/benchmarks.md
       - internals/contributing.md

@@ -3,7 +3,7 @@
 The lag and the age of the oldest record need only one measurement. Rates, and the time since which records have waited,
 need the earlier ones. These are kept in memory. A new coordinator begins with the time of the last commit instead.
 
-docs/reference/progress.md defines each status. The hard one is "stuck", since healthy readers also pause: a sink
+docs/internals/progress.md defines each status. The hard one is "stuck", since healthy readers also pause: a sink
 commits rarely, a job takes long, and a client works off one partition while the others wait.
 """
 

@@ -112,7 +112,7 @@ def warnings_of(progress: Progress, now_ms: int) -> list[str]:
 
 
 class ProgressDocument(Progress, array_like=False):
-    """A group's progress in one partition, or a sum. See docs/reference/progress.md for each field.
+    """A group's progress in one partition, or a sum. See docs/internals/progress.md for each field.
 
     ``summary`` states it in words, and ``warnings`` names losses and missing figures.
     """
