@@ -60,7 +60,7 @@ async def join_transaction(
         except ApiError as refused:
             raise ApiError(_client_error(refused.error, retry), str(refused), info=refused.info) from refused
         if response.error:
-            raise ApiError(_client_error(response.error, retry), response.message)
+            raise ApiError(_client_error(response.error, retry), response.message, info=response.info)
         if response.missing:
             raise ApiError(
                 ErrorCode.TRANSACTION_ABORTABLE,
