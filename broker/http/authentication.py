@@ -145,8 +145,8 @@ async def _deliver(
         with caller.while_authorized(partial(_authorize, request, caller, resources)):
             return await handler(request)
     except _Revoked as error:
-        if (end := request.get(_END_STREAM)) is not None:
-            return await end(error)
+        if _END_STREAM in request:
+            return await request[_END_STREAM](error)
         if request.writer.output_size and request.transport is not None:
             request.transport.abort()  # the response has begun
         raise

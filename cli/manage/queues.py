@@ -178,7 +178,7 @@ def pause(servers: str, topic: str, group: str, key: str | None, *, paused: bool
 
     async def apply(client: "Client") -> bool:
         changed = await client.admin.pause_queue(topic, group, paused=paused, key=key)
-        print_warnings(await of_pause(client, topic, group, key, paused=paused))
+        print_warnings(await of_pause(client.cluster, topic, group, key, paused=paused))
         return changed
 
     needs = [Need("describe", "topic", topic), Need("alter-configs", "group", group)]

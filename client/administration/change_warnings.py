@@ -2,27 +2,24 @@
 
 from collections.abc import Sequence
 from contextlib import suppress
-from typing import TYPE_CHECKING
 
 from msgspec.structs import replace
 
 from ottla.common.messages import some_of
 from ottla.protocol.security.requests import AclEntry
 
+from ..cluster.metadata import Cluster
 from ..errors import NotAuthorized, OttlaError
-from .group_admin import group_if_any
+from .group_admin import GroupAdmin, group_if_any
 from .group_descriptions import OffsetChange
 from .queues import describe_queue
-
-if TYPE_CHECKING:
-    from ..admin import Admin
-    from ..client import Client
+from .security_admin import SecurityAdmin
 
 LIST_QUEUES = "List all queues: ottla queue ls"
 MOVED_KEYS = "Keys map to other partitions from now on."
 
 
-async def of_revoke(admin: Admin, user: str, removed: Sequence[AclEntry]) -> list[str]:
+async def of_revoke(admin: SecurityAdmin, user: str, removed: Sequence[AclEntry]) -> list[str]:
     """Warn if the user keeps the removed permissions for other hosts."""
     with suppress(NotAuthorized):
         gone = {replace(entry, host="") for entry in removed}
@@ -31,7 +28,7 @@ async def of_revoke(admin: Admin, user: str, removed: Sequence[AclEntry]) -> lis
     return []
 
 
-async def of_reset(admin: Admin, group: str, plan: Sequence[OffsetChange]) -> list[str]:
+async def of_reset(admin: GroupAdmin, group: str, plan: Sequence[OffsetChange]) -> list[str]:
     """Warn if a reset of offsets that is not applied yet would create its group."""
     if any(change.before is not None for change in plan) or await group_if_any(admin, group) is not None:
         return []
@@ -41,7 +38,7 @@ async def of_reset(admin: Admin, group: str, plan: Sequence[OffsetChange]) -> li
     ]
 
 
-async def of_queue_change(admin: Admin, group: str) -> list[str]:
+async def of_queue_change(admin: GroupAdmin, group: str) -> list[str]:
     """Warn if the group does not exist. That is no failure, since a group can be configured before it has workers."""
     try:
         listed = await admin.list_groups()
@@ -52,12 +49,12 @@ async def of_queue_change(admin: Admin, group: str) -> list[str]:
     return []
 
 
-async def of_pause(client: Client, topic: str, group: str, key: str | None, *, paused: bool) -> list[str]:
+async def of_pause(cluster: Cluster, topic: str, group: str, key: str | None, *, paused: bool) -> list[str]:
     """Warn of a group or a key that may be mistyped. A key can be paused before it has jobs."""
-    warnings = await of_queue_change(client.admin, group)
+    warnings = await of_queue_change(GroupAdmin(cluster), group)
     if paused and key is not None:
         with suppress(OttlaError):  # the pause needs neither the leaders nor the permission to see keys
-            found = await describe_queue(client.cluster, topic, group, key)
+            found = await describe_queue(cluster, topic, group, key)
             is_known = found.keys and not any(each.error for each in found.partitions)
             if is_known and not any(each.waiting for each in found.keys):
                 warnings.append(

@@ -512,7 +512,7 @@ class Sender:
         until_s = self._cluster.clock.monotonic() + pause_s
         self._note_problem(batch, f"{error.stable_code}: {message.rstrip('.') or error.name}")
         refused = error_for(error, message, info)
-        is_full = error is ErrorCode.KAFKA_STORAGE_ERROR and refused.reason is Reason.STORAGE_FULL
+        is_full = (error, refused.reason) == (ErrorCode.KAFKA_STORAGE_ERROR, Reason.STORAGE_FULL)
         if refused.reason is Reason.SWITCHING:
             self._fenced_from[batch.target] = min(batch.number, self._fenced_from.get(batch.target, batch.number))
         if (refusal := self._cluster.succession.refusal(refused)) is not None:

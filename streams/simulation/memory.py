@@ -13,9 +13,9 @@ from ottla.client import (
     ErrorCode,
     RecordTooLarge,
     RequestFailed,
+    TopicNotFound,
     partition_for_key,
 )
-from ottla.client.errors import no_partition
 from ottla.client.spi.records import (
     OutgoingColumns,
     TopicPartitionKey,
@@ -70,7 +70,7 @@ class MemoryTopics:
         if smallest_batch_bytes(columns.largest) > limits.max_message_bytes:
             raise RecordTooLarge(columns.largest, limits.max_message_bytes)
         if partition is not None and not 0 <= partition < self.partitions:
-            raise no_partition(topic, self.partitions, partition)
+            raise TopicNotFound(f"{topic} has partitions 0 to {self.partitions - 1}, not {partition}.")
         if limits.is_compacted and None in keys:
             raise RequestFailed(ErrorCode.INVALID_RECORD, "the topic is compacted, so every record needs a key")
         if limits.is_log_append_time:

@@ -61,7 +61,7 @@ class PauseChanged(Done):
 async def _set_paused(context: RestContext, topic: str, group: str, key: str | None, *, paused: bool) -> PauseChanged:
     client = await context.client()
     changed = await client.admin.pause_queue(topic, group, paused=paused, key=key)
-    warnings = await of_pause(client, topic, group, key, paused=paused)
+    warnings = await of_pause(client.cluster, topic, group, key, paused=paused)
     return PauseChanged(done=True, changed=changed, warnings=warnings)
 
 

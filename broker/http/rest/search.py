@@ -155,12 +155,7 @@ async def search(context: RestContext, query: SearchQuery, *, topic: str) -> Fou
         failures = await run.find_offsets(ends or dict.fromkeys(read.partitions, within.stop))
         is_followable = not (query.more or failures) and within.stop == within.stop_ms == OFFSET_MAX
         live = id_to_follow(read.reader.topic_id, run.ends, query.partition) if is_followable else None
-        clock = asyncio.get_running_loop().time
-        until_s = clock() + TIME_S
-        while run.is_open and len(run.total.found) < query.limit and not run.total.is_full and clock() < until_s:
-            await run.scan_older()
-            if run.is_open and not await may_search():
-                break
+        await run.scan_until(query.limit)
     unreadable = read.reader.unreadable_records
     total = run.total
     total.found.sort(key=lambda record: (-record.timestamp_ms, record.partition, -record.offset))
@@ -280,6 +275,15 @@ class _Search:
     def is_open(self) -> bool:
         """Whether older records remain to be searched."""
         return any(end > self.begins[number] for number, end in self.ends.items())
+
+    async def scan_until(self, limit: int) -> None:
+        """Search until there are ``limit`` matches, or the time or the quota of one request is used up."""
+        clock = asyncio.get_running_loop().time
+        until_s = clock() + TIME_S
+        while self.is_open and len(self.total.found) < limit and not self.total.is_full and clock() < until_s:
+            await self.scan_older()
+            if self.is_open and not await may_search():
+                break
 
     async def scan_older(self) -> None:
         """Search the next older records, by reading a window or by a lookup in the key index.
