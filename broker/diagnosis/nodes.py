@@ -173,8 +173,8 @@ def _replicas(number: int, details: DescribeNodeResponse) -> Iterator[Finding]:
     if details.dropped:
         text = f"{name} has dropped committed records that a new leader lacked: {few(details.dropped)}."
         remedy = (
-            "These directories may be the only place that has them. Print their files with ottla log dump -r, write the "
-            "records again, and then move the directories out of log.dirs."
+            "These directories may be the only place that has them. Print their files with ottla log dump -r, write "
+            "the records again, and then move the directories out of log.dirs."
         )
         yield Finding(WARNING, "OTTLA-RECORDS-DROPPED", subject, text, remedy)
     if details.quarantined:

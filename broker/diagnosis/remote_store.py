@@ -75,7 +75,7 @@ def _other_histories(stores: Collection[RemoteStoreDescription]) -> Iterator[Fin
         )
         yield _finding(f"topic:{topic}", "diverged", text, remedy, is_urgent=is_out_of_date)
     if is_shared := any(store.is_shared for store in stores):
-        text = "A clone of this cluster has run on the same remote store, or all nodes have moved. No parts are deleted."
+        text = "A clone of this cluster has run on the same remote store, or all nodes have moved. No part is deleted."
         remedy = (
             "If there is a clone, stop it, or copy the store for it. Then run this with any topic, but "
             "never on a clone that still shares the store: ottla remote resume TOPIC"

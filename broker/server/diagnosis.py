@@ -97,10 +97,10 @@ class NodeDiagnosis:
     def collect(self) -> Iterator[Metric]:
         image, of_cluster = self._image(), ("cluster_id", "cluster_name")
         info = GaugeMetricFamily("ottla_cluster_info", "The id and the name of this node's cluster", labels=of_cluster)
-        info.add_metric((image.cluster_id, image.name), 1)
+        info.add_metric((image.cluster_id or "", image.name), 1)
         yield info
         labels = (*of_cluster, "code", "reason", "severity", "subject")
         problems = GaugeMetricFamily("ottla_problem", "1 for each error and warning of the diagnosis", labels=labels)
         for each in self._series:
-            problems.add_metric((image.cluster_id, image.name, *each), 1)
+            problems.add_metric((image.cluster_id or "", image.name, *each), 1)
         yield problems

@@ -98,9 +98,7 @@ def observe(
     rows = [_row(number, address, probe, ready, unsettled, account.get("cluster_id")) for number, address in nodes]
     leader = account.get("quorum_leader")
     clusters = _by_cluster(accounts)
-    serving = [(row, address) for row, (_, address) in zip(rows, nodes, strict=True) if row["state"] in _SERVING]
-    serving.sort(key=lambda each: (not each[0]["settled"], each[0]["node"] != leader))
-    diagnosis = next(filter(None, (diagnose(*address) for _, address in serving[:ATTEMPTS])), None)
+    diagnosis = _ask_diagnosis(rows, [address for _, address in nodes], leader, diagnose)
     is_serving = diagnosis is None or diagnosis["serving"]  # nodes of the previous release make no diagnosis
     faults = [] if diagnosis is None else diagnosis["problems"]
     return {
@@ -112,6 +110,18 @@ def observe(
         "problems": [f"{each['text']} {each['hint']}" for each in faults],
         "diagnosis": None if diagnosis is None else faults,
     }
+
+
+def _ask_diagnosis(
+    rows: list[dict[str, Any]],
+    addresses: list[HostAndPort],
+    leader: int | None,
+    diagnose: Callable[[str, int], dict[str, Any] | None],
+) -> dict[str, Any] | None:
+    """Return the diagnosis of a settled node, preferably the quorum's leader, or else of any that serves clients."""
+    serving = [(row, address) for row, address in zip(rows, addresses, strict=True) if row["state"] in _SERVING]
+    serving.sort(key=lambda each: (not each[0]["settled"], each[0]["node"] != leader))
+    return next(filter(None, (diagnose(*address) for _, address in serving[:ATTEMPTS])), None)
 
 
 def _by_cluster(accounts: list[tuple[HostAndPort, dict[str, Any]]]) -> dict[str, list[str]]:

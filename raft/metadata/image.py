@@ -662,7 +662,7 @@ class MetadataImage(msgspec.Struct, frozen=True):
     @property
     def name(self) -> str:
         """The name that an operator has given the cluster, or else its id."""
-        return self.broker_configs.get(ALL_BROKERS, {}).get(CLUSTER_NAME) or self.cluster_id
+        return self.broker_configs.get(ALL_BROKERS, {}).get(CLUSTER_NAME) or self.cluster_id or ""
 
     def min_insync(self, topic: Topic, partition: Partition | None = None) -> int:
         """Return the effective min.insync.replicas: the smallest ISR with which the high watermark may advance."""
