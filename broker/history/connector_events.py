@@ -3,6 +3,7 @@
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
 
+from ottla.common.connect_topics import connector_resource
 from ottla.common.owners import worker_groups
 from ottla.log.model import BrokerId
 from ottla.protocol.history import EVENTS_MAX, ReadEventsRequest
@@ -12,8 +13,6 @@ from .queries import HistoryQueries
 from .timeline import Timeline
 
 TIMEOUT_S = 20.0
-DEFAULT_WORKERS = "connect"
-"""The events of other worker groups have the resource ``connector:GROUP/NAME``."""
 NO_WORKER = "No worker runs."
 
 ReadProblems = Callable[[str], Awaitable[Mapping[str, str | None] | None]]
@@ -70,14 +69,15 @@ class ConnectorEvents:
     def _compare(
         self, failed: dict[str, str], problems: Mapping[str, str | None], group: str, topics: tuple[str, ...]
     ) -> None:
-        prefix = "connector:" if group == DEFAULT_WORKERS else f"connector:{group}/"
         for name in failed.keys() - problems.keys():
             del failed[name]  # a removal is an audited change
         for name, problem in problems.items():
             # A connector is often added before its worker starts. That event must not hide the failure of a task.
             if problem and (name not in failed or failed[name] == NO_WORKER != problem):
                 failed[name] = problem
-                self._timeline.add("connector_failed", prefix + name, problem, topics=topics)
+                self._timeline.add("connector_failed", connector_resource(group, name), problem, topics=topics)
             elif problem == "" and name in failed:
                 del failed[name]
-                self._timeline.add("connector_recovered", prefix + name, "It works again.", topics=topics)
+                self._timeline.add(
+                    "connector_recovered", connector_resource(group, name), "It works again.", topics=topics
+                )

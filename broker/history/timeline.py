@@ -124,7 +124,8 @@ class Timeline:
             values and f"{';' if detail else ':'} {values}{more}",
         )
         topics = (key[0] for key in keys if not isinstance(key, str))
-        self.add("change", line.resource, "".join(parts), topics=topics, user=line.principal, time_ms=line.time_ms)
+        resource = line.subject or line.resource
+        self.add("change", resource, "".join(parts), topics=topics, user=line.principal, time_ms=line.time_ms)
 
     def take(self, *, is_last: bool = False) -> list[Event]:
         """Return the new events. With ``is_last``, also those that their resource's rate limit holds back."""

@@ -106,7 +106,8 @@ class AuditWriter:
     def _documents(self, line: AuditLine) -> Iterator[dict[str, object]]:
         time = datetime.fromtimestamp(line.time_ms / 1000, UTC).isoformat(timespec="milliseconds")
         found = {"time": time.replace("+00:00", "Z"), "by_node": self._node_id, "user": line.principal}
-        found |= {name: value for name, value in line._asdict().items() if name not in ("time_ms", "principal")}
+        left_out = ("time_ms", "principal", "subject")
+        found |= {name: value for name, value in line._asdict().items() if name not in left_out}
         for old, new in _value_pieces(line):
             found |= {"resource": _cut(line.resource), "old": old, "new": new}
             yield {name: value for name, value in found.items() if value not in ("", {})}

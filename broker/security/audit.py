@@ -49,6 +49,7 @@ class AuditedChange(NamedTuple):
     detail: str = ""
     old: Values = NO_VALUES
     new: Values = NO_VALUES
+    subject: str = ""  # the resource of its event in the timeline, if that has another name
 
 
 class AuditLine(NamedTuple):
@@ -65,6 +66,7 @@ class AuditLine(NamedTuple):
     detail: str
     old: Values = NO_VALUES
     new: Values = NO_VALUES
+    subject: str = ""  # only for the timeline
 
 
 class Audit:
@@ -132,12 +134,13 @@ class Audit:
 
     def add(self, sender: TrialSender | None, outcome: str, change: AuditedChange) -> None:
         """Add a line in the name of ``sender``, or of the node itself."""
-        operation, resource, detail, old, new = change
+        operation, resource, detail, old, new, subject = change
         if sender is None:
             principal, host, program, port = "Node", "", "", ""
         else:
             principal, host, program, port = sender.principal, sender.host, sender.program[:TEXT_MAX], sender.port
-        line = AuditLine(self._now_ms(), principal, host, program, port, operation, resource, outcome, detail, old, new)
+        who = principal, host, program, port
+        line = AuditLine(self._now_ms(), *who, operation, resource, outcome, detail, old, new, subject)
         self.on_line(line)
         if len(self._waiting) >= WAITING_MAX:
             self.dropped += 1

@@ -11,6 +11,7 @@ from collections.abc import Awaitable, Callable, Iterable, Mapping
 from contextlib import suppress
 from typing import Any, Protocol, cast
 
+from ottla.common.connect_topics import connector_resource
 from ottla.common.kafka_streams import is_trimmed_by_reader
 from ottla.common.scheduling import in_turns
 from ottla.log.model import TopicIdPartition
@@ -287,4 +288,8 @@ async def connector(call: Call) -> Finish:
     caller = "" if request.caller is None else " caller={} caller_host={}".format(*request.caller)
     old = {name: value for name, value, _ in request.values}
     new = {name: value for name, _, value in request.values}
-    return _line(call, request.operation, f"connector:{request.connector}", f"topic={request.topic}{caller}", old, new)
+    workers, _, role = request.topic.rpartition("-")
+    subject = connector_resource(workers, request.connector) if workers and role in ("configs", "status") else ""
+    resource, detail = f"connector:{request.connector}", f"topic={request.topic}{caller}"
+    change = AuditedChange(request.operation, resource, detail, old, new, subject)
+    return lambda response: _write(call, response, change)

@@ -1,12 +1,14 @@
 """A real worker's failures enter the timeline, although nobody asks for the connectors."""
 
+import asyncio
 from contextlib import suppress
 from pathlib import Path
 
 import pytest
 
-from ottla.client import OttlaError, sync
+from ottla.client import OttlaError, connect, sync
 from ottla.client.testing import cluster
+from ottla.connect.tasks.audit import ConnectorChange, report
 from ottla.connect.workers.groups import group_of
 from tests.broker.http.rest.requests import ask
 from tests.connect.workers.beating import configuration
@@ -37,3 +39,18 @@ def test_a_failed_task_and_a_missing_worker_are_events(tmp_path: Path) -> None:
             assert failures("logs") == []
         assert wait_until(lambda: failures("logs")) == ["No worker runs."]
         assert len(failures("locked")) == 1
+
+
+def test_a_change_names_the_worker_group(tmp_path: Path) -> None:
+    def changes() -> list[str]:
+        events = ask(servers, "/v1/history/events?kinds=change")["events"]
+        return [event["resource"] for event in events if event["resource"].startswith("connector:")]
+
+    async def change() -> None:
+        async with connect(servers) as client:
+            await client.admin.create_topic("pay-configs")
+            await report(client, ConnectorChange("pay-configs", "logs", "restart", {}, {}))
+
+    with cluster(num_partitions=1) as servers:
+        asyncio.run(change())
+        assert wait_until(changes) == ["connector:pay/logs"]
