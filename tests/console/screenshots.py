@@ -83,6 +83,7 @@ def busy_cluster() -> Iterator[LocalCluster]:
     stop, stop_analytics = threading.Event(), threading.Event()
     with cluster(nodes=3, kafka=True, offsets_topic_num_partitions=6) as servers, ThreadPoolExecutor(8) as threads:
         with sync.connect(servers) as client:
+            client.admin.alter_broker_config(None, {"cluster.name": "shop"})
             for name, (partitions, _) in TOPICS.items():
                 client.admin.create_topic(name, partitions=partitions)
         programs = [threads.submit(write, servers, stop)]
