@@ -96,11 +96,7 @@ nav:
       - reference/migration.md
       - reference/helm.md
       - reference/python-api.md
-      - reference/sdk-rules.md
-      - reference/handlers.md
-      - reference/typed-records.md
-      - reference/groups.md
-      - reference/expiry.md
+      - reference/sdk.md
       - reference/queues.md
       - reference/schedules.md
       - reference/schemas.md
@@ -141,6 +137,9 @@ nav:
       - internals/recorded-metrics.md
       - internals/progress.md
       - internals/traffic.md
+      - internals/sdk.md
+      - internals/groups.md
+      - internals/expiry.md
       - internals/simulation.md
       - internals/benchmarks.md
       - internals/contributing.md
