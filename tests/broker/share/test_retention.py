@@ -43,7 +43,7 @@ async def starts_after_a_trim(policies, **finished):
 
 async def test_a_partition_starts_at_the_first_job_that_any_group_has_not_finished():
     first, last, unfinished, start = example(
-        "queues.md", "finished the jobs {} to {}, and another all of them except {}. ... starts at offset {}."
+        "jobs.md", "finished the jobs {} to {}, and another all of them except {}. ... starts at offset {}."
     )
     jobs = set(range(first, last + 1))
     assert await starts_after_a_trim(["delete"], mails=jobs, bills=jobs - {unfinished}) == [start]
