@@ -97,8 +97,7 @@ nav:
       - reference/helm.md
       - reference/python-api.md
       - reference/sdk.md
-      - reference/queues.md
-      - reference/schedules.md
+      - reference/jobs.md
       - reference/schemas.md
       - reference/streams.md
       - reference/streams-releases.md
@@ -115,8 +114,6 @@ nav:
       - reference/debezium.md
       - reference/services.md
       - reference/iceberg.md
-      - reference/outbox.md
-      - reference/django.md
       - reference/metrics.md
       - reference/errors.md
       - reference/guarantees.md
@@ -140,6 +137,7 @@ nav:
       - internals/sdk.md
       - internals/groups.md
       - internals/expiry.md
+      - internals/jobs.md
       - internals/simulation.md
       - internals/benchmarks.md
       - internals/contributing.md
