@@ -85,7 +85,7 @@ def of_words(group: str, text: str, *, has_warnings: bool = True) -> Claims:
     """Return the claims of a sentence such as "3 days behind, stuck on partition 4", and of the warnings after it."""
     if re.search("unknown|at least", text, re.IGNORECASE):
         return {(group, "status"): UNKNOWN}
-    words = {"caught up": "caught-up", "stuck on partition 4 since": "stuck", "no (consumer|worker)": "stopped"}
+    words = {"caught up": "caught-up", "stuck on partition 4 (since|for)": "stuck", "no (consumer|worker)": "stopped"}
     status = next((each for pattern, each in words.items() if re.search(pattern, text, re.IGNORECASE)), "behind")
     claims: Claims = {(group, "status"): status}
     if age := re.search(r"(\d+) (s|minutes|hours|days) behind", text):
