@@ -98,7 +98,7 @@ def observe(
     rows = [_row(number, address, probe, ready, unsettled, account.get("cluster_id")) for number, address in nodes]
     leader = account.get("quorum_leader")
     clusters = _by_cluster(accounts)
-    diagnosis = _ask_diagnosis(rows, [address for _, address in nodes], leader, diagnose)
+    diagnosis = _ask_diagnosis(rows, nodes, leader, diagnose)
     is_serving = diagnosis is None or diagnosis["serving"]  # nodes of the previous release make no diagnosis
     faults = [] if diagnosis is None else diagnosis["problems"]
     return {
@@ -114,12 +114,12 @@ def observe(
 
 def _ask_diagnosis(
     rows: list[dict[str, Any]],
-    addresses: list[HostAndPort],
+    nodes: list[tuple[int | None, HostAndPort]],
     leader: int | None,
     diagnose: Callable[[str, int], dict[str, Any] | None],
 ) -> dict[str, Any] | None:
     """Return the diagnosis of a settled node, preferably the quorum's leader, or else of any that serves clients."""
-    serving = [(row, address) for row, address in zip(rows, addresses, strict=True) if row["state"] in _SERVING]
+    serving = [(row, address) for row, (_, address) in zip(rows, nodes, strict=True) if row["state"] in _SERVING]
     serving.sort(key=lambda each: (not each[0]["settled"], each[0]["node"] != leader))
     return next(filter(None, (diagnose(*address) for _, address in serving[:ATTEMPTS])), None)
 
