@@ -12,11 +12,12 @@ from typing import TYPE_CHECKING, Any, NamedTuple
 import msgspec
 
 from ottla.client.errors import OttlaError
+from ottla.common.figures import exact, figure_of
 from ottla.common.messages import visible
 from ottla.common.owners import STREAMS, owner_of
 from ottla.protocol.addresses import Address
 
-from ..output import Output, fitting, plain, show_document, show_table, size_cell, time_cell
+from ..output import Output, figure_cell, fitting, plain, show_document, show_table, size_cell, time_cell
 from ..progress import progress_json
 from ..sdk import describe_cluster, missing_permission, require_permission, with_client
 from .problems import ask_diagnosis
@@ -310,10 +311,9 @@ def parts(document: Mapping[str, Any]) -> list[tuple[Sequence[str], list[dict[st
 
 def _progress_cells(group: Mapping[str, Any]) -> dict[str, Any]:
     lag, progress = group["lag"], group["progress"]
-    if lag is None:
-        lag = f"at least {progress['lag']}" if progress and progress["lag"] else "unknown"
     if progress is None:
-        return {"lag": lag}
+        return {"lag": figure_cell(exact(lag))}
+    lag = figure_cell(figure_of(progress["lag"], progress["lag_bound"]))
     since = "" if progress["since_ms"] is None else f" since {time_cell(progress['since_ms'])}"
     return {"lag": lag, "progress": " ".join([f"{progress['summary']}{since}.", *progress["warnings"]]).rstrip(".")}
 

@@ -5,7 +5,7 @@ import { html } from './preact.js';
 import { Problems } from './problems.js';
 import { UrgentGroups } from './readers.js';
 import { Loaded, useRead } from './reads.js';
-import { atLeast, bytes, counted, rate, whole } from './text.js';
+import { bytes, counted, figure, rate, whole } from './text.js';
 
 const CHARTS = [
   'bytes_in',
@@ -73,7 +73,7 @@ export function Overview() {
           bytes_in: cluster.bytes_in_per_s,
           bytes_out: cluster.bytes_out_per_s,
           records_in: cluster.records_per_s,
-          lag: atLeast(cluster.lag, cluster.has_all_lag),
+          lag: figure(cluster, 'lag'),
           under_replicated: whole(under_replicated),
           offline: whole(leaderless),
         };

@@ -72,6 +72,7 @@ async def show_cluster(context: RestContext, query: Nothing) -> ClusterState:
         bytes_out_per_s=samples.rate(old["bytes_out"], new["bytes_out"]),
         records_per_s=samples.rate(old["records_in"], new["records_in"]),
         lag=now.lag,
+        lag_bound=now.lag_bound,
         has_all_lag=now.has_all_groups and not now.unknown_lags,
         unanswered=[Unanswered(node, problem) for node, problem in now.unanswered.items()],
         balance=None if described.balance is None else _balance(described.balance),

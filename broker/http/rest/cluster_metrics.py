@@ -14,7 +14,7 @@ from typing import NamedTuple
 import msgspec
 
 from ottla.common.clock import Clock
-from ottla.common.figures import UNKNOWN, Figure, at_least, at_most, exact
+from ottla.common.figures import UNKNOWN, Bound, Figure, at_least, at_most, exact
 from ottla.common.scheduling import in_turns
 from ottla.protocol.nodes import KafkaMetricsResponse
 from ottla.protocol.progress import Progress, is_complete
@@ -63,6 +63,14 @@ class ClusterSample(NamedTuple):
     unknown_lags: int
     changed: Sequence[str]
     families: Mapping[int, Mapping[str, Mapping[str, int]]]  # as each node has sent them
+    is_lag_too_high: bool = False  # the lag of some group is an upper bound
+
+    @property
+    def lag_bound(self) -> Bound:
+        """How ``lag`` relates to the lag of all groups."""
+        if self.unknown_lags or not self.has_all_groups:
+            return "unknown" if self.is_lag_too_high else at_least(self.lag).bound
+        return "at-most" if self.is_lag_too_high else "exact"
 
     def records_of(self, topic: Topic) -> Figure:
         """Return the number of a topic's records, which is unknown unless each partition was counted once."""
@@ -121,6 +129,7 @@ async def build_sample(responses: Responses, at_s: float, before: ClusterSample 
     groups = await _add_groups(changed, before, chain.from_iterable(each.progress for each in answered.values()))
     rows = list(chain.from_iterable(groups.values()))
     lag, unknown = sum(map(attrgetter("lag"), rows)), sum(map(attrgetter("unknown"), rows))
+    is_high = "at-most" in map(attrgetter("lag_bound"), rows)
     topics = dict(before.topics)
     topics.update(changed)
     for name in [name for name, topic in changed.items() if not topic.lines and not topic.groups]:
@@ -128,7 +137,7 @@ async def build_sample(responses: Responses, at_s: float, before: ClusterSample 
     unanswered = {node: each for node, each in responses.items() if isinstance(each, str)}
     has_all = is_complete([each.coverage for each in answered.values() if each.coverage is not None])
     return ClusterSample(
-        at_s, topics, unanswered, frozenset(answered), groups, has_all, lag, unknown, list(changed), families
+        at_s, topics, unanswered, frozenset(answered), groups, has_all, lag, unknown, list(changed), families, is_high
     )
 
 

@@ -142,6 +142,7 @@ class ClusterState(ProblemList, kw_only=True):
     bytes_out_per_s: float | None
     records_per_s: float | None
     lag: int
+    lag_bound: Bound
     unanswered: list[Unanswered]
     balance: BalanceState | None = None
     has_all_lag: bool = True

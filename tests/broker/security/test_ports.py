@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any, NamedTuple
+from unittest.mock import ANY
 
 import pytest
 
@@ -234,7 +235,8 @@ def test_a_path_is_closed_to_strangers_and_to_users_without_permissions(
     if (method, path) == ("POST", "/v1/session"):
         assert status == 401, "it takes only a password"
     elif path == "/v1/session":
-        assert json.loads(response) == {"user": "nobody", "roles": [], "mode": "on", "tls_required": True}
+        session = {"user": "nobody", "roles": [], "mode": "on", "tls_required": True, "cluster": ANY}
+        assert json.loads(response) == session
     elif path == "/openapi.json":
         assert status == 200
     elif method == "GET" and path in LISTS:
