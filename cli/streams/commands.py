@@ -60,7 +60,7 @@ def streams_app() -> typer.Typer:
     )(_reset)
     app.command(
         "plan",
-        description="Show what this release of an application changes, before it runs.",
+        description="Show what this version of an application changes, before it runs.",
         epilog=examples("ottla streams plan words.py"),
     )(_plan)
     app.command(

@@ -64,7 +64,7 @@ def rebuild(
             client, app, preview.stores, Path(data), version, report, skips_failed=skips_failed
         ).run(),
     )
-    eprint(f"Rebuilt {names}. Start the workers of this release.")
+    eprint(f"Rebuilt {names}. Start the workers of this version.")
 
 
 def _version_of(modules: list[str]) -> str:

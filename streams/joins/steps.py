@@ -44,7 +44,7 @@ class TableChange(NamedTuple):
 
     ``is_newest`` is False for an out-of-order record of a versioned table: its key already has a later version.
     ``is_repeat`` is True if a join has the same result as before. Streams do not get such a change, but stores do,
-    because a store may still hold the result that an earlier release of the application computed with another function.
+    because a store may still hold the result that an earlier version of the application computed with another function.
     """
 
     before: Any
@@ -65,7 +65,7 @@ class TableChange(NamedTuple):
 def _join_change(joined: TableChange, *, may_have_had_value: bool, stays_unmatched: bool) -> TableChange | None:
     """Return the change that a table-table join forwards, or None if downstream steps need none.
 
-    ``joined.before`` is recomputed with the current functions. It may differ from what an earlier release of the
+    ``joined.before`` is recomputed with the current functions. It may differ from what an earlier version of the
     application emitted, so a removal is forwarded whenever the key may have had a value.
 
     ``may_have_had_value`` is True if any function could have given the key a value. ``stays_unmatched`` is True for an
@@ -195,7 +195,7 @@ class ExpiringTableStep(TableStep):
 class TableMapStep(PlainStep):
     """Applies ``filter`` or ``map`` to a table's changes. A new key whose result is None causes no change.
 
-    A key's old result is forwarded as UNKNOWN_VALUE: an earlier release of the application may have computed it.
+    A key's old result is forwarded as UNKNOWN_VALUE: an earlier version of the application may have computed it.
     """
 
     store_access = "change"

@@ -51,7 +51,7 @@ class SubtopologyEntry(msgspec.Struct, frozen=True):
 
 
 class StoreEntry(msgspec.Struct, frozen=True):
-    """What a later release needs to know of a store. See ``Lineage``, ``StoreSpec`` and ``StoreIdentity``."""
+    """What a later version needs to know of a store. See ``Lineage``, ``StoreSpec`` and ``StoreIdentity``."""
 
     outputs: tuple[str, ...] = ()
     depth: int = 0

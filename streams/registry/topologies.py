@@ -1,4 +1,4 @@
-"""Compares the workers' topologies, to tell two releases of an application from two applications with one name."""
+"""Compares the workers' topologies, to tell two versions of an application from two applications with one name."""
 
 import asyncio
 import logging
@@ -20,7 +20,7 @@ Program = tuple[SubtopologyEntry, ...]
 
 
 def program_of(graph: Topology) -> Program:
-    """Return each subtopology's inputs, stores and outputs. Functions are left out, as any release may change them."""
+    """Return each subtopology's inputs, stores and outputs. Functions are left out, as any version may change them."""
     stores: defaultdict[str, list[str]] = defaultdict(list)
     for spec in graph.stores.values():
         if (topic := graph.changelogs.get(spec.changelog)) is not None:
@@ -45,7 +45,7 @@ def _listed(parts: Iterable[str]) -> str:
 def difference(own: Program, other: Program) -> str:
     """Describe which inputs, stores and outputs only one of two topologies has. Returns "" if they have the same."""
     mine, theirs = _parts(own), _parts(other)
-    sentences = (("Only this release", mine - theirs), ("Only the other one", theirs - mine))
+    sentences = (("Only this version", mine - theirs), ("Only the other one", theirs - mine))
     return " ".join(f"{which} {_listed(parts)}." for which, parts in sentences if parts)
 
 
@@ -109,7 +109,7 @@ async def until_no_moved_stores(client: Client, graph: Topology) -> None:
         if not has_logged:
             has_logged = True
             log.warning(
-                "%s: workers of another release fill %s from other topics. "
+                "%s: workers of another version fill %s from other topics. "
                 "They do all the work until the last of them has stopped; this worker waits.",
                 graph.app,
                 _listed(moved),
@@ -123,5 +123,5 @@ async def check_program(client: Client, graph: Topology, registry: WorkerRegistr
     for other, host in (await running_programs(client, graph.app, registry)).items():
         if other != own:
             check_name(graph.app, own, other)
-            differences.append(f"a worker on {host} runs another release. {difference(own, other)}")
+            differences.append(f"a worker on {host} runs another version. {difference(own, other)}")
     return differences

@@ -1,4 +1,4 @@
-"""Compares a release of an application with the stores and offsets that a cluster has of it.
+"""Compares a version of an application with the stores and offsets that a cluster has of it.
 
 The start checks, `ottla streams plan`, `rebuild` and `reset` all judge by this.
 """
@@ -53,7 +53,7 @@ def describe_ranges(ranges: Collection[OffsetRange]) -> str:
 
 
 def last_names(app: str, registry: WorkerRegistry) -> list[str]:
-    """Return the stores and repartition topics of the release that was started last, as positions name them."""
+    """Return the stores and repartition topics of the version that was started last, as positions name them."""
     stores = [store.partition(" ")[0] for each in registry.program for store in each.stores]
     topics = [topic for each in registry.program for topic in each.topics if topic.endswith(REPARTITION_SUFFIX)]
     return [*stores, *(topic.removeprefix(f"{app}-") for topic in topics)]
@@ -65,7 +65,7 @@ def pending_changelog(repartition_topic: str) -> str:
 
 
 def keep_order(graph: Topology, registry: WorkerRegistry, present: Collection[str]) -> bool:
-    """Keep merging a repartition topic if the last release did, since records may wait. Returns whether that is new."""
+    """Keep merging a repartition topic if the last version did, since records may wait. Returns whether that is new."""
     before = len(graph.ordered)
     last = {f"{graph.app}-{name}{CHANGELOG_SUFFIX}" for name in last_names(graph.app, registry)}
     for topic in graph.repartition_topics:
@@ -95,7 +95,7 @@ class Deployment:
     """A release and the state that it would start from. Call ``load`` first. Methods raise OttlaError.
 
     ``present`` has the partition count of each existing topic, except those of other owners that have the name of an
-    internal topic. ``positions`` has all partitions that the release reads.
+    internal topic. ``positions`` has all partitions that the version reads.
     """
 
     def __init__(self, client: Client, graph: Topology, registry: WorkerRegistry) -> None:
@@ -135,7 +135,7 @@ class Deployment:
         await self.identify_stores()
 
     def _internal_names(self) -> set[str]:
-        """Return all names under which this release looks for its internal topics, or for those of earlier ones."""
+        """Return all names under which this version looks for its internal topics, or for those of earlier ones."""
         graph = self.graph
         bypassed = {f"{graph.app}-{store}{REPARTITION_SUFFIX}" for store in graph.stores}
         pending = map(pending_changelog, graph.repartition_topics)
@@ -182,7 +182,7 @@ class Deployment:
                     yield name, self._absence(name)
 
     def _was_in_use(self, name: str, found: InputPositions) -> bool:
-        """Whether the last release had a store or repartition topic. A restore may have left out the registry too."""
+        """Whether the last version had a store or repartition topic. A restore may have left out the registry too."""
         if self.registry.program:
             return name in self.release.earlier
         return found.is_moved or found.stores[name].offset == found.offset
@@ -292,7 +292,7 @@ class Deployment:
         return sorted({*self.graph.fields[name][1]} - {*known} if known else self.absent_fields.get(name, ()))
 
     def redefinition(self, name: str) -> str:
-        """Describe how a store's entries were computed differently, if a release has visibly changed that."""
+        """Describe how a store's entries were computed differently, if a version has visibly changed that."""
         known, own = self.registry.lineage.get(name), self.entry_of(name)
         if fields := self.absent_key_fields.get(name):
             return f"have keys without {', '.join(fields)}"
@@ -305,7 +305,7 @@ class Deployment:
         return f"were computed from {' and '.join(changed)}" if changed else ""
 
     def changed_before(self, name: str) -> list[str]:
-        """Return the stores upstream of an existing one whose windows or arguments the release changes."""
+        """Return the stores upstream of an existing one whose windows or arguments the version changes."""
 
         def has_changed(store: str) -> bool:
             own = self.graph.stores[store].meaning
@@ -316,7 +316,7 @@ class Deployment:
         return sorted(filter(has_changed, self.lineage.stores_before(name))) if self.exists(name) else []
 
     def outdated(self, name: str) -> str:
-        """Return a sentence about "its entries" with advice, if the release would have computed others."""
+        """Return a sentence about "its entries" with advice, if the version would have computed others."""
         inputs = self.registry.lineage.get(name, StoreEntry()).inputs if self.exists(name) else ()
         removed, fields = sorted({*inputs} - {*self.lineage.inputs_of(name)}), self.new_fields(name)
         texts = [self.redefinition(name)]
@@ -335,7 +335,7 @@ class Deployment:
                 return self.diverged[each]
         known, fields = self.registry.lineage.get(name, StoreEntry()).key_fields, self.graph.fields[name][0]
         if known and known != fields and self.exists(name):
-            text = f"the store {name} has keys with the fields {', '.join(known)}, which this release would not find."
+            text = f"the store {name} has keys with the fields {', '.join(known)}, which this version would not find."
             return ConfigError(text, hint=REBUILD)
         for partition, found, position in self.of(name):
             if error := self.release.refusal(partition, name, found):
@@ -377,7 +377,7 @@ class Deployment:
         )
 
     def digest(self, name: str) -> str:
-        """Return a digest of how the release defines a store."""
+        """Return a digest of how the version defines a store."""
         entry, spec = self.entry_of(name), self.graph.stores[name]
         parts = spec.meaning, self.graph.fields[name], entry.inputs, entry.has_new_keys, entry.arguments
         return hashlib.sha256(json.dumps(parts).encode()).hexdigest()[:16]
@@ -398,7 +398,7 @@ class Deployment:
         return f"{self.graph.app}-{store}{CHANGELOG_SUFFIX}"
 
     def emptied(self, found: InputPositions, deleted: Collection[str]) -> dict[str, StorePosition]:
-        """Return the new positions of unused topics that a tool deletes, so that no later release misses them."""
+        """Return the new positions of unused topics that a tool deletes, so that no later version misses them."""
         gone = (it for it in found.stores if self.changelog_of(it) in deleted or f"{self.graph.app}-{it}" in deleted)
         return {name: StorePosition(offset=0) for name in gone if name not in self.lineage.topics}
 
@@ -407,17 +407,17 @@ class Deployment:
         return {*map(self.changelog_of, self.registry.stores), *(f"{self.graph.app}-{name}" for name in names)}
 
     def unused_topics(self) -> list[str]:
-        """Return the changelogs and repartition topics that only earlier releases have."""
+        """Return the changelogs and repartition topics that only earlier versions have."""
         topics = self._stored_topics().intersection(self.present)
         return sorted(topics.difference(self.graph.changelogs, self.graph.topics))
 
     def bypassed_topic(self, store: str) -> str | None:
-        """Return the repartition topic through which an earlier release has fed a store, if this one does not."""
+        """Return the repartition topic through which an earlier version has fed a store, if this one does not."""
         topic = f"{self.graph.app}-{store}{REPARTITION_SUFFIX}"
         return topic if topic in self.present and topic not in self.graph.repartition_topics else None
 
     def predecessors(self, name: str) -> list[str]:
-        """Return the stores of earlier releases that a store replaces: of its kind, and with one of its outputs."""
+        """Return the stores of earlier versions that a store replaces: of its kind, and with one of its outputs."""
         kind, own = _kind(name, self.graph.stores[name].meaning), self.entry_of(name)
         found = []
         for other, meaning in sorted(self.registry.stores.items()):

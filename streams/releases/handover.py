@@ -76,7 +76,7 @@ async def _in_flight(deployment: Deployment, topic: str) -> list[InFlight]:
         found.extend(records)
         if len(found) > IN_FLIGHT_MAX:
             text = f"{topic} has more than {IN_FLIGHT_MAX} records that the workers have not handled."
-            raise ConfigError(text, hint="Let the last release catch up first.")
+            raise ConfigError(text, hint="Let the last version catch up first.")
 
     for partition in deployment.partitions_of(topic):
         _, start, end, *_ = await changelogs.bounds(*partition)

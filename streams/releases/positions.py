@@ -1,16 +1,16 @@
 """Store positions: which records of a partition each store reflects. Kafka Streams' counterpart is ``Position``.
 
-All stores share the offsets of one consumer group, but a release may add a store, remove it, or bring it back. So each
+All stores share the offsets of one consumer group, but a version may add a store, remove it, or bring it back. So each
 committed offset carries the positions of the stores that its partition feeds, or has fed, as its metadata. They are
 committed in the same transaction as the changelog records, and need no topic, request or permission of their own:
 
     ottla.streams 1 OFFSET NEWEST_EVENT_TIME COMMIT_TIME PAUSE_OFFSET PAUSE_EVENT_TIME {"STORE": {...}, ...}
 
 A store counts as fed once a record is in its repartition topic, so these topics have positions too. A store that is at
-OFFSET has no offset of its own in the text, which therefore changes only with a release. A long text is compressed.
+OFFSET has no offset of its own in the text, which therefore changes only with a version. A long text is compressed.
 
 Coordinators keep the metadata if an offset is committed outside of a transaction: by `ottla group seek`, or by a
-release without stores. All stores are then behind or ahead of the group. An offset without positions is from 0.4.0 or
+version without stores. All stores are then behind or ahead of the group. An offset without positions is from 0.4.0 or
 earlier, or was set after a deletion. It counts for the stores that existed at that time.
 """
 
@@ -62,7 +62,7 @@ class StorePosition(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 class StoreIdentity(NamedTuple):
-    """What decides whether a committed position belongs to a store of this release.
+    """What decides whether a committed position belongs to a store of this version.
 
     ``topic_id`` is None if the changelog does not exist. ``is_copy`` means that it was restored or mirrored, which may
     have changed its id. ``is_newer`` means that the store was added after the offsets that have no positions.
@@ -136,7 +136,7 @@ def digest(text: str) -> str:
 def positions_at(commit: Commit, stores: Mapping[str, StoreIdentity], earlier: Iterable[str] = ()) -> InputPositions:
     """Return the positions of ``stores``, and of any others that the commit knows. A new store is at offset 0.
 
-    ``earlier`` names the stores of the release that ran last, for an offset without positions.
+    ``earlier`` names the stores of the version that ran last, for an offset without positions.
     """
     if has_positions(commit):
         found = _decoded(commit)

@@ -384,7 +384,7 @@ class Replay:
 def _last_matches(records: list[tuple[int, int, InFlight]], in_flight: list[InFlight]) -> dict[int, set[int]]:
     """Choose a record for each one in flight. ``records`` has partitions and offsets, and so has the result.
 
-    Several may have one key and time, and a release may have changed their values. Each sender's last are in flight.
+    Several may have one key and time, and a version may have changed their values. Each sender's last are in flight.
     """
     chosen: defaultdict[int, set[int]] = defaultdict(set)
     for fields in (("value", "sender"), ("value",), ("sender",), ()):

@@ -1,6 +1,6 @@
 """Reconciles the stores of a task with the group's offsets when the task starts, and commits their positions.
 
-Each task does that for itself, since it may move between the workers of two releases. Its phases are:
+Each task does that for itself, since it may move between the workers of two versions. Its phases are:
 
 1. **Catch-up.** Each table that is behind gets the records that it lacks, through only the steps that lead to it. This
    is committed like other work, but the group's offsets stay where they are.

@@ -113,7 +113,7 @@ class TaskAssignor:
 
 
 def _subtopologies(subtopologies: Iterable[SubtopologyEntry]) -> dict[str, str]:
-    """Map each topic to its subtopology's name, merging the subtopologies of all releases that share a topic.
+    """Map each topic to its subtopology's name, merging the subtopologies of all versions that share a topic.
 
     The name is the alphabetically first topic.
     """

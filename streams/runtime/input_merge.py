@@ -282,8 +282,8 @@ class Channels:
         if channel.rank < 0 and mark.now_ms > self._opened_ms and not self._has_warned:
             self._has_warned = True
             log.warning(
-                "%s gets records from the task %s of another release, which reads or joins other inputs. The windows "
-                "after it may wait until all workers run the same release: finish the restart.",
+                "%s gets records from the task %s of another version, which reads or joins other inputs. The windows "
+                "after it may wait until all workers run the same version: finish the restart.",
                 *(self.topic, mark.channel),
             )
         channel.time_ms = max(channel.time_ms, mark.time_ms)

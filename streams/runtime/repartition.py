@@ -12,7 +12,7 @@ If the order of records matters downstream, each data record begins with this he
 
 ``TimedBatch`` explains the three times, and ``input_merge`` how they are used.
 
-If stores downstream lack records after a release, a watermark record has this header in place of its second one:
+If stores downstream lack records after a change, a watermark record has this header in place of its second one:
 
     ottla.streams.gap    the arguments of ``Step.miss``, as a JSON array
 """

@@ -97,7 +97,7 @@ SAVED = "saved at"
 
 
 def merged_times(found: Iterable[Mapping[str, int]]) -> dict[str, int]:
-    """Combine a task's times from several changelogs. Those of a store that a release has left out are older."""
+    """Combine a task's times from several changelogs. Those of a store that a version has left out are older."""
     oldest_first = sorted(found, key=lambda some: some.get(SAVED, 0))
     return idle_watermarks.task_times({key: value for some in oldest_first for key, value in some.items()})
 

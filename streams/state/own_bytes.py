@@ -1,4 +1,4 @@
-"""Lets a table or join keep its records' own bytes, so that a later release can read fields that today's class lacks.
+"""Lets a table or join keep its records' own bytes, so that a later version can read fields that today's class lacks.
 
 An entry needs no schema registry, and the codecs of 0.4.0 read it too:
 

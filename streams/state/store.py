@@ -206,7 +206,7 @@ class StoreSpec(NamedTuple):
 
     * ``keeps_times``: the changelog also has the task's event times, under a key that none of its entries can have.
     * ``result``: returns what queries show of a value.
-    * ``meaning``: describes the values. If a release of the application changes the meaning, it needs a new store.
+    * ``meaning``: describes the values. If a version of the application changes the meaning, it needs a new store.
     * ``grouped``: set if a record key has several entries, such as windows.
     * ``tracks_mutations``: set if user functions get the store. What they change in place is then written back.
     * ``ttl_ms``, ``write_times``: the ttl, and the store with the event time of each key's last write.
@@ -637,7 +637,7 @@ class Expiry:
         self.on_removed: Callable[[Any, Any, int], None] | None = None  # gets the key, the value and the expiry time
 
     def restart(self, newest_ms: int) -> None:
-        """Forget all write times, because a release without the ttl has written up to the event time ``newest_ms``."""
+        """Forget all write times, because a version without the ttl has written up to the event time ``newest_ms``."""
         self._times.clear()
         self._queued, self._heap, self._undated = {}, [], list(self._store.raw_keys())
         self._saved[self._undated_key] = newest_ms

@@ -56,7 +56,7 @@ def changed_format(graph: Topology, registry: WorkerRegistry, topic: str) -> str
     for what, name, present in _entries(graph, topic):
         known = registry.stores.get(name)
         if known and present and known != present:
-            return f"has {what} of type {known}, but this release needs {present}."
+            return f"has {what} of type {known}, but this version needs {present}."
     return None
 
 
@@ -69,7 +69,7 @@ def acceptance(deployment: Deployment, store: str) -> str:
 
 
 def registry_updates(deployment: Deployment, topics: Container[str]) -> dict[bytes, object]:
-    """Return the records that would describe these internal topics in the worker registry as the release has them."""
+    """Return the records that would describe these internal topics in the worker registry as the version has them."""
     graph, registry = deployment.graph, deployment.registry
     texts = {name: text for topic in graph.formats if topic in topics for _, name, text in _entries(graph, topic)}
     texts |= {name: spec.meaning for name, spec in graph.stores.items() if spec.changelog in topics}
@@ -359,7 +359,7 @@ class StartChecks:
             known = self.registry.stores.get(name, spec.meaning)
             if known != spec.meaning and spec.changelog in self.present:
                 error = ConfigError(
-                    f"the store {name} has {known}, but this release needs {spec.meaning}.",
+                    f"the store {name} has {known}, but this version needs {spec.meaning}.",
                     hint=REBUILD,
                 )
                 self._require_rebuild("store", name, error)
@@ -398,14 +398,14 @@ class StartChecks:
                 await self._check_bypassed_topic(deployment, name)
 
     async def _check_bypassed_topic(self, deployment: Deployment, store: str) -> None:
-        """Refuse a store whose position counts records that are left in the last release's repartition topic."""
+        """Refuse a store whose position counts records that are left in the last version's repartition topic."""
         topic = deployment.bypassed_topic(store)
         if topic is None or deployment.lineage.name_of(topic) not in deployment.release.earlier:
             return
         if count := len(await in_flight(deployment, topic)):
             error = ConfigError(
-                f"the store {store} lacks records in {topic}, which this release does not read: {count}.",
-                hint="Let the last release handle them. Or add them without their results: ottla streams rebuild",
+                f"the store {store} lacks records in {topic}, which this version does not read: {count}.",
+                hint="Let the last version handle them. Or add them without their results: ottla streams rebuild",
             )
             self._require_rebuild("store", store, error, REFUSED)
 
@@ -488,7 +488,7 @@ class StartChecks:
         if failures:
             (number, key), (offset, reason) = next(iter(failures.items()))
             error = ConfigError(
-                f"the store {spec.name} has entries that this release cannot decode: {len(failures)} of {count} "
+                f"the store {spec.name} has entries that this version cannot decode: {len(failures)} of {count} "
                 f"checked. One has the key {key!r:.100}, in {spec.changelog}-{number} at offset {offset}: {reason}.",
                 hint=f"{REBUILD} Or keep the types of its keys and fields, and give new fields a default.",
             )

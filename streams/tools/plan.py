@@ -1,4 +1,4 @@
-"""`ottla streams plan`: reports what a release of an application changes, before it runs."""
+"""`ottla streams plan`: reports what a version of an application changes, before it runs."""
 
 import uuid
 from collections.abc import Mapping

@@ -110,7 +110,7 @@ def _processed_again(
 
 
 async def _deletable(deployment: Deployment, own: Collection[str], *, with_unused: bool) -> list[str]:
-    """Return those of ``own`` that exist, after the topics of earlier releases. Raises what a deletion would raise."""
+    """Return those of ``own`` that exist, after the topics of earlier versions. Raises what a deletion would raise."""
     admin, found = deployment.client.admin, []
     for topic in deployment.unused_topics() if with_unused else ():  # first, since only the registry names them
         with suppress(NotAuthorized):

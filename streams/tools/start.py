@@ -1,4 +1,4 @@
-"""The start of a worker: it refuses whatever `ottla streams plan` reports as a failure, and records its release."""
+"""The start of a worker: it refuses whatever `ottla streams plan` reports as a failure, and records its version."""
 
 import asyncio
 import logging
@@ -48,7 +48,7 @@ async def check_start(client: Client, app: AppDefinition, transactional_id: str)
 
 
 async def _warn_of_unread_topics(deployment: Deployment) -> None:
-    """Warn of records in the last release's repartition topics that this one does not read, as that of a lookup."""
+    """Warn of records in the last version's repartition topics that this one does not read, as that of a lookup."""
     for topic in deployment.unused_topics():
         if (
             not topic.endswith(REPARTITION_SUFFIX)
@@ -56,10 +56,10 @@ async def _warn_of_unread_topics(deployment: Deployment) -> None:
         ):
             continue
         if (count := await count_in_flight(deployment, topic)) != "0":
-            text = "This release does not read %s. Records in it that only the last release can handle: %s."
+            text = "This version does not read %s. Records in it that only the last version can handle: %s."
             log.warning(text, topic, count)
 
 
 async def _refuse_incomplete(checks: StartChecks) -> None:
     for row in await incomplete_stores(checks):
-        raise ConfigError(f"the store {row.name} is incomplete for this release.", hint=f"{row.advice} {ACCEPT}")
+        raise ConfigError(f"the store {row.name} is incomplete for this version.", hint=f"{row.advice} {ACCEPT}")

@@ -7,7 +7,7 @@ the order of results depends neither on how far the watermark jumps nor on the o
 A step with ``changes()`` outputs may have a second store. For each open window it has the time of the newest record,
 and a bit for each periodic output that has not forwarded the current result.
 
-After a release, a store may lack earlier records. The task's times then have the newest event time among them, and a
+After a change, a store may lack earlier records. The task's times then have the newest event time among them, and a
 window that could contain that time or an earlier one is *incomplete*. It has no final result, its changes are marked,
 and the steps downstream learn up to which time results are missing.
 """

@@ -154,7 +154,7 @@ async def test_a_release_is_planned_and_a_changed_store_refused(
         )
         program.write_text("from ottla.streams import tumbling\n" + program.read_text())
         assert await asyncio.to_thread(plan) == (1, {"input texts": "stays", **stay, "store parities": "changed"})
-        with pytest.raises(ottla.ConfigError, match="has count, but this release needs count in windows of 60000 ms"):
+        with pytest.raises(ottla.ConfigError, match="has count, but this version needs count in windows of 60000 ms"):
             await ApplicationWorker(app_of(program), ",".join(servers), None, str(tmp_path)).run()
         program.write_text(text.replace('"parities"', '"new"'))
         assert await asyncio.to_thread(plan) == (

@@ -47,9 +47,9 @@ async def test_two_releases_share_the_work(
         for entry in entries:
             known = {unit.topics[0] for unit in entry.program}
             assert {task.topic for task in entry.tasks} <= known, "a worker has a task that it does not know"
-        [reported] = [record.getMessage() for record in caplog.records if "another release" in record.getMessage()]
+        [reported] = [record.getMessage() for record in caplog.records if "another version" in record.getMessage()]
         assert reported.endswith(
-            "Only this release has the store returned (count), reads returns and writes return-counts."
+            "Only this version has the store returned (count), reads returns and writes return-counts."
         )
         async with client.consumer("return-counts", value=int) as consumer:
             assert (await anext(consumer)).value == 1

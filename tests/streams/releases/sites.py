@@ -72,7 +72,7 @@ class Site:
 
     async def accept(self, app):
         """Check that a worker refuses an incomplete store, and accept it."""
-        with pytest.raises(OttlaError, match=r"is incomplete for this release.*plan FILE --accept"):
+        with pytest.raises(OttlaError, match=r"is incomplete for this version.*plan FILE --accept"):
             await self.run(app)
         assert "incomplete" not in [row.change for row in await plan(self.client, app, accepts=True)]
 

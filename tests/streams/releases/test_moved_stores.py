@@ -75,6 +75,6 @@ async def test_records_left_in_a_repartition_topic_without_a_store_are_reported(
     logged = []
     monkeypatch.setattr(checks.log, "warning", lambda text, *arguments: logged.append(text % arguments))
     await site.run(bills(False), 3)
-    assert "only the last release can handle: 1." in "".join(logged)
+    assert "only the last version can handle: 1." in "".join(logged)
     await site.run(bills(True), 3)
     assert await site.values("bills") == [3]

@@ -491,4 +491,4 @@ def test_a_running_release_with_other_joins_is_logged_once(caplog: pytest.LogCap
     assert read("in", BEGAN_MS + 1) == 0
     assert read("other", BEGAN_MS - 1) == 0, "that release may have stopped before this one began"
     assert (read("other", BEGAN_MS + 1), read("other", BEGAN_MS + 2)) == (1, 1)
-    assert "until all workers run the same release" in caplog.text
+    assert "until all workers run the same version" in caplog.text

@@ -328,7 +328,7 @@ async def test_another_format_is_refused_although_it_decodes(servers: LocalClust
         changed = {change[1] for change in await plan(op.client, release(float)) if change.change == CHANGED}
         assert {"sums", "visits", "seen", "seen-timers", "pairs-left"} < changed
         assert any(name.endswith("-repartition") for name in changed)
-        with pytest.raises(ottla.ConfigError, match="of type int, but this release needs float"):
+        with pytest.raises(ottla.ConfigError, match="of type int, but this version needs float"):
             await ApplicationWorker(release(float), ",".join(servers), None, str(tmp_path)).run()
 
 
