@@ -5,7 +5,7 @@ import pytest
 from ottla.streams import App, Collect, hopping, session, sliding, tumbling
 from tests.manual.worked_examples import MIDNIGHT_MS, example, table
 
-PAGE = "event-time.md"
+PAGE, DETAILS = "streams.md", "../internals/event-time.md"
 SECOND, MINUTE, HOUR = 1000, 60_000, 3_600_000
 
 
@@ -110,8 +110,12 @@ def test_with_idle_the_clock_closes_the_window_of_old_records():
 
 
 def test_a_stateful_step_merges_its_partitions_by_their_next_records():
-    written = example(PAGE, "partition 0 has records of the seconds {}, {} and {}, and partition 1 of {}, {} and {}.")
-    merged = example(PAGE, "gets {} from partition 1, then {} and {} from partition 0, then {} and {}, and finally {}.")
+    written = example(
+        DETAILS, "partition 0 has records of the seconds {}, {} and {}, and partition 1 of {}, {} and {}."
+    )
+    merged = example(
+        DETAILS, "gets {} from partition 1, then {} and {} from partition 0, then {} and {}, and finally {}."
+    )
     app = App("example")
     stream = app.stream("in", key=str, value=int).key_by(lambda _: "all", key=str)
     stream.window(tumbling(records=6)).agg("windows", seconds=Collect()).final().to("final")
@@ -138,14 +142,14 @@ def test_a_window_closes_when_the_watermark_reaches_its_end_plus_grace():
         [final] = world.records("final")
         [change] = [record for record in world.records("changes") if tuple(record.window) == (start, end)]
         [late] = [record for record in world.records("late") if record.key == "a"]
-    timestamps = example(PAGE, "| `final()` | ... | {} | | `changes()` | ... | {}, ... | `late()` | ... | {} |")
+    timestamps = example(DETAILS, "| `final()` | ... | {} | | `changes()` | ... | {}, ... | `late()` | ... | {} |")
     assert [final.timestamp_ms, change.timestamp_ms, late.timestamp_ms] == timestamps
-    assert [lateness(late)] == example(PAGE, "behind the watermark: {} in the example")
+    assert [lateness(late)] == example(DETAILS, "behind the watermark: {} in the example")
 
 
 def test_a_record_is_added_to_those_hopping_windows_that_are_open():
-    size_s, every_s, reached = example(PAGE, "of {} s that begin every {} s, with `grace=0`, and the watermark {}:")
-    for time, ends, added, counted, passed_on in table(PAGE, "| Record | Its windows end at |"):
+    size_s, every_s, reached = example(DETAILS, "of {} s that begin every {} s, with `grace=0`, and the watermark {}:")
+    for time, ends, added, counted, passed_on in table(DETAILS, "| Record | Its windows end at |"):
         with collecting(hopping(size_s, every=every_s, grace=0)).test() as world:
             send(world, reached, key="other")
             send(world, time)
@@ -178,7 +182,7 @@ def test_a_session_takes_a_record_at_its_end_and_closes_after_that():
 
 def test_a_closed_session_is_never_extended():
     gap_s, reached, first, beginning, late = example(
-        PAGE,
+        DETAILS,
         "a gap of {} s, `grace=0` and the watermark {}, a key's session of {} is closed. "
         "Its record of {} begins a new session. If its record of {} came instead, that would be late.",
     )
@@ -193,9 +197,11 @@ def test_a_closed_session_is_never_extended():
 
 def test_sessions_merge_in_the_order_of_their_starts():
     gap_s, disorder, *records = example(
-        PAGE, 'a gap of {} s and `disorder="{}"`, a key gets `{}` of {}, `{}` of {}, and `{}` of {}, in this order.'
+        DETAILS, 'a gap of {} s and `disorder="{}"`, a key gets `{}` of {}, `{}` of {}, and `{}` of {}, in this order.'
     )
-    *collected, removed = example(PAGE, "`Collect` then has `{}`, `{}`, `{}`. ... began at {} gets the result `None`")
+    *collected, removed = example(
+        DETAILS, "`Collect` then has `{}`, `{}`, `{}`. ... began at {} gets the result `None`"
+    )
     times = dict(zip(records[::2], records[1::2], strict=True))
     with collecting(session(gap=gap_s, grace=0), disorder=disorder).test() as world:
         send(world, *times.values())
@@ -247,7 +253,7 @@ def test_a_left_join_reports_a_missing_match_once_none_can_come():
 
 
 def test_a_record_is_late_for_a_join_once_a_match_may_be_forgotten():
-    [last] = example(PAGE, "The left record is late if the watermark is past {} when it comes")
+    [last] = example(DETAILS, "The left record is late if the watermark is past {} when it comes")
     app, left = join_example()
     with app.test() as world:
         for reached, expected in ((last, []), (last + 1, ["late"])):
@@ -258,7 +264,7 @@ def test_a_record_is_late_for_a_join_once_a_match_may_be_forgotten():
 
 def test_a_table_with_history_keeps_the_version_that_was_valid_at_the_horizon():
     horizon, first, second, finds_second, finds_first, late = example(
-        PAGE,
+        DETAILS,
         "the horizon is {}, and a key has versions of {} and {}. "
         "A record of {} finds the second, one of {} finds the first, and one of {} is late.",
     )
@@ -274,7 +280,7 @@ def test_a_table_with_history_keeps_the_version_that_was_valid_at_the_horizon():
 
 def test_a_timer_fires_before_a_later_record_of_its_key_although_another_partition_is_slow():
     disorder_s, due, before, after, held = example(
-        PAGE,
+        DETAILS,
         '`disorder="{}s"`, the key `a` has a timer for {}. A record of {} is processed before it fires. '
         "... the time {} is processed after it, even if a slow partition keeps the watermark at {}.",
     )
@@ -294,11 +300,11 @@ def test_a_timer_fires_before_a_later_record_of_its_key_although_another_partiti
 
 
 def test_an_entry_expires_its_ttl_after_the_latest_event_time_that_wrote_it():
-    ttl, disorder = example("streams.md", '`count("n", ttl="{}")` and `disorder="{}"`')
+    ttl, disorder = example(PAGE, '`count("n", ttl="{}")` and `disorder="{}"`')
     app = App("example")
     app.stream("in", key=str, value=int, disorder=disorder).count("n", ttl=ttl)
     times = []
-    for time, count, expiry in table("streams.md", "| Record | Count | The entry expires at |"):
+    for time, count, expiry in table(PAGE, "| Record | Count | The entry expires at |"):
         times.append(time)
         for following, expected in ((expiry - 1, count + 1), (expiry, 1)):
             with app.test() as world:

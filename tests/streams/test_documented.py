@@ -10,7 +10,7 @@ from ottla.streams.dsl.stream import Results, Windowed
 from ottla.streams.testing import World
 
 DOCS = Path(__file__).parents[2] / "docs"
-PAGES = ("guides/streams", "guides/windows", "guides/joins", "reference/streams", "reference/event-time")
+PAGES = ("guides/streams", "guides/windows", "guides/joins", "reference/streams")
 OF_THE_ENGINE = {
     "App": {"written_topics"},
     "Store": {"changed_bytes", "changes", "commit", "committed", "fold", "framed", "load", "prefetch"}
