@@ -100,8 +100,6 @@ nav:
       - reference/jobs.md
       - reference/schemas.md
       - reference/streams.md
-      - reference/streams-releases.md
-      - reference/event-time.md
       - reference/http.md
       - reference/kafka.md
       - reference/tables.md
@@ -138,6 +136,9 @@ nav:
       - internals/groups.md
       - internals/expiry.md
       - internals/jobs.md
+      - internals/streams.md
+      - internals/event-time.md
+      - internals/streams-versions.md
       - internals/simulation.md
       - internals/benchmarks.md
       - internals/contributing.md
