@@ -2,5 +2,5 @@
 
 ``scenarios`` generates the requests, ``pair`` sends and compares them, and ``batches`` encodes and decodes record
 batches without any of Ottla's code. ``known`` lists the differences that are intended, each with its sentence in
-docs/reference/kafka.md. Any other difference fails the test.
+docs/internals/kafka.md or docs/reference/kafka.md. Any other difference fails the test.
 """

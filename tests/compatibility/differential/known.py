@@ -1,4 +1,4 @@
-"""The intended differences from Apache Kafka. Each has a sentence in docs/reference/kafka.md."""
+"""The intended differences from Apache Kafka. Each has a sentence in kafka.md of the reference or the internals."""
 
 from .pair import errors_in
 

@@ -70,5 +70,8 @@ def test_ottla_responds_as_apache_kafka_does(addresses, seed):
 
 
 def test_every_known_difference_is_documented():
-    page = " ".join((Path(__file__).parents[3] / "docs/reference/kafka.md").read_text().split())
+    docs = Path(__file__).parents[3] / "docs"
+    page = " ".join(
+        word for part in ("reference", "internals") for word in (docs / part / "kafka.md").read_text().split()
+    )
     assert [sentence for sentence in KNOWN if sentence not in page] == []
