@@ -139,6 +139,10 @@ nav:
       - internals/streams.md
       - internals/event-time.md
       - internals/streams-versions.md
+      - internals/schemas.md
+      - internals/tables.md
+      - internals/http.md
+      - internals/kafka.md
       - internals/simulation.md
       - internals/benchmarks.md
       - internals/contributing.md
