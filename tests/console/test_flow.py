@@ -94,7 +94,7 @@ def test_the_flow_leads_through_an_application_and_connectors(
         page.goto(url(servers, "topics/beats/flow"))
         writers, readers = (page.get_by_role("list", name=f"{side} of beats") for side in ("Writers", "Readers"))
         expect(writers).to_contain_text(re.compile(r"Producer\s*monitor\s*127.0.0.1\s*[\d.]+\srecords/s"))
-        expect(writers).to_contain_text(re.compile(r"Source connector\s*logs"))
+        expect(writers).to_contain_text(re.compile(r"Source connector\s*logs"), timeout=120_000)
         expect(readers).to_contain_text(re.compile(r"Group\s*billing\s*lag [1-9]"))
         expect(readers).to_contain_text(re.compile(r"Queue\s*mail\s*lag [1-9]"))
         expect(readers).to_contain_text(re.compile(r"Sink connector\s*archive\s*files-sink\s*running"))

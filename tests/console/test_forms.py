@@ -10,6 +10,7 @@ import pytest
 from ottla.cli.cluster.dev_nodes import write_secret
 from ottla.client import sync
 from ottla.client.testing import LocalCluster, cluster
+from tests.helpers.polling import wait_until
 
 playwright = pytest.importorskip("playwright.sync_api", reason="playwright is not installed")
 from playwright.sync_api import Browser, Locator, Page, Route, expect  # noqa: E402
@@ -35,6 +36,8 @@ def prepare(client: sync.Client) -> None:
     client.admin.add_user("shop", "long secret")
     client.admin.grant("shop", "read", "topic:orders")
     client.admin.set_quota({"produce": 1e6}, user="shop")
+    client.admin.add_user("root", "long secret", is_super=True)
+    client.admin.set_security_mode("trial")
 
 
 @pytest.fixture(scope="module")
@@ -140,8 +143,8 @@ def test_a_form_sends_once_keeps_its_text_and_shows_warnings(page: Page, servers
     expect(action).to_be_enabled()
     assert changes == []
 
-    with page.expect_request(lambda request: request.method != "GET"):
-        action.evaluate(TWO_CLICKS)
+    action.evaluate(TWO_CLICKS)
+    wait_until(lambda: page.evaluate("1") and changes, "a request")  # Playwright delivers it only during a call
     expect(action).to_be_disabled()
     expect(form.locator("input:enabled, textarea:enabled, select:enabled")).to_have_count(0)
     changes[0].fulfill(status=503, json={"detail": "Try again."})
@@ -160,17 +163,42 @@ def test_a_form_sends_once_keeps_its_text_and_shows_warnings(page: Page, servers
     assert len(changes) == 2
 
 
-def test_the_login_is_sent_once(page: Page, servers: LocalCluster) -> None:
+def test_the_login_and_the_own_password_are_sent_once(page: Page, servers: LocalCluster) -> None:
     node = Node(page)
-    page.goto(url(servers, "overview"))
-    expect(page.get_by_role("heading", name="Overview")).to_be_visible()
+    page.goto(url(servers, "trash"))
+    expect(page.get_by_role("heading", name="Trash")).to_be_visible()
     page.evaluate("dispatchEvent(new Event('login'))")
     page.get_by_label("User").fill("shop")
     page.get_by_label("Password").fill("long secret")
-    node.fail(only_changes=True)
     button(page, "Log in").dblclick()
-    expect(page.get_by_role("alert")).to_contain_text(Node.FAILURE)
+    button(page, "My password").click()
     assert len(node.changes) == 1
+    for name in ("Old password", "New password"):
+        page.get_by_label(name).fill("long secret")
+    node.fail(only_changes=True)
+    button(page, "Change").dblclick()
+    expect(page.get_by_role("dialog").get_by_role("alert")).to_contain_text(Node.FAILURE)
+    assert len(node.changes) == 2
+
+
+def test_the_remaining_forms_act_once(page: Page, servers: LocalCluster) -> None:
+    seen: list[str] = []
+    page.on("request", lambda request: seen.append(f"{request.method} {request.url}"))
+    page.on("download", lambda _: seen.append("saved"))
+    page.goto(url(servers, "access/refused"))
+    with page.expect_response(lambda response: response.request.method == "DELETE"):
+        button(page, "Clear the list").dblclick()
+    page.goto(url(servers, "access/permissions"))
+    page.get_by_label("Principal").fill("shop")
+    page.get_by_label("Resource", exact=True).fill("topic:orders")
+    button(page, "Test").dblclick()
+    expect(page.get_by_role("status")).to_contain_text("Yes.")
+    page.goto(url(servers, "topics/orders"))
+    button(page, "Download").click()
+    with page.expect_download():
+        button(page, "Save").dblclick()
+    expect(page.get_by_role("dialog")).to_contain_text("Saved 50 records")
+    assert [sum(part in each for each in seen) for part in ("DELETE ", "/acls/test", "saved")] == [1, 1, 1]
 
 
 # --- Single forms, with the real node ---------------------------------------------------------------------------------

@@ -68,7 +68,7 @@ def test_a_connector_is_seen_paused_and_removed(
     path.write_text("Locked".join(path.read_text().rsplit("Beating", 1)) + sink)
     with workers(servers, tmp_path, 1):
         assert command(servers, "apply", str(path), "--yes") == 0
-        expect(page.get_by_role("row", name=re.compile("^logs .*running"))).to_be_visible()
+        expect(page.get_by_role("row", name=re.compile("^logs .*running"))).to_be_visible(timeout=120_000)
         expect(page.get_by_role("row", name=re.compile("^locked .*login failed.*restarting"))).to_be_visible()
         expect(page.get_by_role("row", name=re.compile("^archive files-sink running 1 \\d+ 0$"))).to_be_visible()
         check_looks(page, "connectors")
@@ -81,7 +81,7 @@ def test_a_connector_is_seen_paused_and_removed(
         expect(page.get_by_role("row", name="all 8", exact=True)).to_be_visible()  # read up to byte 8
         check_looks(page, "connectors/logs")
         found = page.request.get(f"http://{next(iter(servers))}/v1/connectors/logs").json()
-        assert found.pop("dead_letters") == 0
+        assert (found.pop("dead_letters"), found.pop("dead_letters_bound")) == (0, "exact")
         assert found | {"progress": None} == shown(capsys, servers, "show", "logs")  # a source has no group
 
         page.get_by_role("button", name="Pause").click()

@@ -132,7 +132,7 @@ def test_a_page_says_only_what_it_knows(shared_page: tuple[Page, Node], servers:
     pass_time_until_visible(page, ".banner")
     expect(page.locator(".banner")).to_contain_text("This page is out of date")
     expect(main).to_have_class("outdated")
-    assert page.locator("main :is(.empty, .none):visible").count() == 0
+    expect(page.locator("main :is(.empty, .none):visible")).to_have_count(0)
 
     leave(page, node, servers)
     node.fail()
@@ -187,6 +187,20 @@ def test_the_overview_only_presents_the_problems_of_the_nodes(shared_page, serve
     finally:
         page.unroute("**/v1/cluster")
         page.unroute("**/v1/history/events*")
+
+
+def test_only_the_stuck_partition_of_a_consumer_can_be_skipped(shared_page, servers) -> None:
+    page, node = shared_page
+    leave(page, node, servers)
+    found = page.request.get(f"http://{servers.servers[0]}/v1/groups/billing").json()
+    found["members"] = [{"member": "m", "client": "shop", "host": "10.0.0.9", "partitions": []}]
+    for row in found["partitions"]:
+        is_stuck = row["partition"] == 2
+        row["progress"] |= {"status": "stuck" if is_stuck else "behind", "waits_for_member": not is_stuck, "first": 15}
+    with page.route("**/v1/groups/billing", lambda route: route.fulfill(json=found)):
+        page.goto(url(servers, "groups/billing"))
+        expect(page.get_by_text("waits for its consumer")).to_have_count(2)
+        expect(page.get_by_role("button", name="Skip")).to_have_accessible_name("Skip one record of orders-2")
 
 
 def test_a_request_that_is_never_answered_is_repeated(shared_page, servers) -> None:

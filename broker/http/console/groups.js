@@ -109,6 +109,10 @@ function Facts({ group: { progress, members, state } }) {
   </dl>`;
 }
 
+// While a consumer runs, a partition that is only behind has no bad record. It may wait for one that has.
+const maySkip = (group, progress) =>
+  progress.first !== null && group.type !== 'share' && !(progress.status === 'behind' && group.members.length > 0);
+
 function Partitions({ group, rows, refusal, open }) {
   let unowned = group.members.some((each) => each.partitions === null) ? 'unknown' : 'unassigned';
   if (group.type === 'share' && group.members.length > 0) unowned = 'shared';
@@ -161,9 +165,7 @@ function Partitions({ group, rows, refusal, open }) {
           </td>
           <td class="number actions">
             ${
-              progress.first !== null &&
-              !progress.waits_for_member &&
-              group.type !== 'share' &&
+              maySkip(group, progress) &&
               html`<${Action}
                 refusal=${refusal}
                 onClick=${() => open({ kind: 'skip', row })}

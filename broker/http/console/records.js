@@ -1,4 +1,5 @@
 // The tab of a topic's records: the query, the list, and one record beside it.
+import { moment } from './chart.js';
 import { Download } from './download.js';
 import { Action, Field } from './parts.js';
 import { html, useEffect, useState } from './preact.js';
@@ -27,8 +28,8 @@ function positionOf(typed) {
   const text = typed.trim();
   if (/^-\d+[a-z]/.test(text)) return `@${text}`;
   const [, day, time = '00:00'] = /^(\d{4}-\d\d-\d\d)(?:[ T](.+))?$/.exec(text) ?? [];
-  const moment = day && new Date(`${day}T${time}`).toJSON();
-  return moment ? `@${moment}` : text;
+  const utc = day && new Date(`${day}T${time}`).toJSON();
+  return utc ? `@${utc}` : text;
 }
 
 // What is typed stays in the form until it is sent, or until the address changes.
@@ -102,7 +103,7 @@ function QueryBar({ query, asked, partitions, change, rerun, children }) {
 
 function summaryOf({ data: list, at }, asked) {
   const searched = list.byIndex ? 'with the key index' : `in ${counted(list.searched)}`;
-  const back = list.backTo === null || list.next === null ? '' : `, back to ${new Date(list.backTo).toLocaleString()}`;
+  const back = list.backTo === null || list.next === null ? '' : `, back to ${moment(list.backTo)}`;
   const found = asked.isSearch
     ? `${whole(list.records.length)} found ${searched}${back}.`
     : `${counted(list.records.length)}.`;
