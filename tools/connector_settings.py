@@ -25,6 +25,14 @@ source `use_schema` (true: values are written [by the newest schemas](connect.md
 of their topics).
 """
 
+# The section of sources-and-sinks.md for each connector that has none under its own name.
+SECTIONS = {
+    **dict.fromkeys(("dlt-source", "dlt-sink", "singer-tap", "singer-target"), "dlt-and-singer"),
+    **dict.fromkeys(("opensearch-sink", "elasticsearch-sink"), "opensearch-and-elasticsearch"),
+    **dict.fromkeys(("postgres-sink", "sqlite-sink"), "postgres-sink-and-sqlite-sink"),
+    **dict.fromkeys(("redis-source", "redis-sink"), "redis"),
+}
+
 
 def page() -> str:
     """Return the page as it should be."""
@@ -32,6 +40,8 @@ def page() -> str:
     for name in BUILT_IN:
         kind = find_connector(name)
         summary = " ".join((kind.__doc__ or "").split())
+        if name != "outbox-source":  # Its summary links to the page about jobs.
+            summary += f" See also [its rules](sources-and-sinks.md#{SECTIONS.get(name, name)})."
         parts += [f"\n## {name}\n\n{summary}\n\n| setting | type | default | meaning |\n|---|---|---|---|\n"]
         for setting in describe_settings(kind):
             default = "(required)" if setting.default is None else f"`{setting.default}`" if setting.default else ""

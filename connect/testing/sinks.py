@@ -1,4 +1,4 @@
-"""The test kit for sinks: crashes, and the events of the contract in docs/reference/checkpoints.md."""
+"""The test kit for sinks: crashes, and the events of the contract in docs/internals/connect.md."""
 
 import asyncio
 import warnings

@@ -1,6 +1,6 @@
 """Records in the format of Debezium's connector for PostgreSQL, as its JsonConverter writes them without schemas.
 
-A value that Debezium would change or drop keeps all its information here. docs/reference/debezium.md lists the cases.
+A value that Debezium would change or drop keeps all its information here. See docs/internals/connectors.md.
 """
 
 import re

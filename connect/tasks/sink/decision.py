@@ -2,7 +2,7 @@
 
 The decision compares the checkpoint in the destination, the group's commit, and the log with its ancestry. The commit
 may be ahead of the checkpoint, since it also passes transaction markers, dead letters and dropped records. ``decide``
-tests the rows of the table in docs/reference/checkpoints.md in their order, and ``Rule`` has a member for each.
+tests the rows of the table in docs/internals/connect.md in their order, and ``Rule`` has a member for each.
 
 Invariant: a sink never begins after a record that is neither written nor a dead letter, unless an operator said so.
 """

@@ -1,7 +1,7 @@
 """Debezium and postgres-source read the same history, and the sinks apply the change events of both.
 
 Needs java, and the directory of the jars of pom.xml in OTTLA_DEBEZIUM_JARS.
-docs/reference/debezium.md has the same differences.
+docs/internals/connectors.md has the same differences.
 """
 
 import asyncio

@@ -126,9 +126,9 @@ def test_the_decision(rule, offset, given):
 
 
 def test_the_reference_and_the_cases_have_each_rule():
-    page = (Path(__file__).parents[3] / "docs/reference/checkpoints.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/internals/connect.md").read_text()
     rows = re.findall(
-        r"(?m)^\| `(\w+)` \|.*\| (\w+)[^|]*\|$", page.partition("## The decision")[2].partition("\n## ")[0]
+        r"(?m)^\| `(\w+)` \|.*\| (\w+)[^|]*\|$", page.partition("## Where a sink begins")[2].partition("\n## ")[0]
     )
     assert [(name, action == "stops") for name, action in rows] == [(rule, rule in STOPS) for rule in Rule]
     assert {rule for rule, *_ in CASES} == {*Rule}

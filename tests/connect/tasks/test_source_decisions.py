@@ -121,7 +121,7 @@ async def test_each_rule_acts_once(row, is_planted, caplog, monkeypatch):
 
 
 def test_the_reference_has_the_table():
-    page = (Path(__file__).parents[3] / "docs/reference/source-positions.md").read_text()
+    page = (Path(__file__).parents[3] / "docs/internals/connect.md").read_text()
     assert re.findall(r"\| \*\*(\w+)\*\* \|$", page, re.MULTILINE) == [expected for *_, expected in ROWS]
 
 
