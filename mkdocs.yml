@@ -93,7 +93,6 @@ nav:
       - reference/remote-store.md
       - reference/monitoring.md
       - reference/console.md
-      - reference/migration.md
       - reference/helm.md
       - reference/python-api.md
       - reference/sdk.md
@@ -104,14 +103,8 @@ nav:
       - reference/kafka.md
       - reference/tables.md
       - reference/connect.md
-      - reference/checkpoints.md
-      - reference/source-positions.md
+      - reference/sources-and-sinks.md
       - reference/connectors.md
-      - reference/files.md
-      - reference/databases.md
-      - reference/debezium.md
-      - reference/services.md
-      - reference/iceberg.md
       - reference/metrics.md
       - reference/errors.md
       - reference/guarantees.md
@@ -136,6 +129,8 @@ nav:
       - internals/groups.md
       - internals/expiry.md
       - internals/jobs.md
+      - internals/connect.md
+      - internals/connectors.md
       - internals/streams.md
       - internals/event-time.md
       - internals/streams-versions.md
