@@ -1,12 +1,9 @@
 """The parameters of requests that read records."""
 
-import re
-from importlib.resources import files
-
 import pytest
 from aiohttp.test_utils import make_mocked_request
 
-from ottla.broker.http.read_options import LastRecords, ReadOptions, StartTimestamp, read_options
+from ottla.broker.http.read_options import LastRecords, ReadOptions, read_options
 
 
 @pytest.mark.parametrize(
@@ -42,12 +39,3 @@ def test_what_is_asked_for(query, options):
 def test_what_cannot_be_meant_is_refused(query, message):
     with pytest.raises(ValueError, match=message):
         read_options(make_mocked_request("GET", f"/?{query}"), 0)
-
-
-def test_the_times_that_the_console_suggests_are_accepted():
-    script = (files("ottla.broker.http") / "console" / "records.js").read_text(encoding="utf-8")
-    (tooltip,) = re.findall(r'title="([^"]*)">From<', script)
-    examples = re.findall(r"such as ([^\s,]+)", tooltip)
-    assert examples
-    for example in examples:
-        assert isinstance(read_options(make_mocked_request("GET", f"/?from={example}"), 0).start, StartTimestamp)

@@ -21,7 +21,7 @@ async def test_a_change_is_visible_to_other_clients_when_it_returns(ottla_cluste
 
     write, look_up, lookups, seen = MarkerSender._write, offsets._list_offsets, [], []
     monkeypatch.setattr(MarkerSender, "_write", write_late)
-    monkeypatch.setattr(offsets, "_list_offsets", lambda *given: lookups.append(1) or look_up(*given))
+    monkeypatch.setattr(offsets, "_list_offsets", lambda *given, **more: lookups.append(1) or look_up(*given, **more))
     group, records = group_of("late"), created("logs", {"use": "files-source"}, TargetState.STOPPED)
     async with connect(ottla_cluster.servers) as other:
         await other.admin.create_topic(group.configs, partitions=1)
