@@ -65,7 +65,7 @@ RECORD_ERRORS = (
 
 class OutboxSource(RelaySource):
     """Relays the records that applications have written with ``Outbox`` to their topics, exactly once, and deletes
-    their rows. [The outbox](outbox.md) has the rules.
+    their rows. [The outbox](jobs.md#the-outbox) has the rules.
     """
 
     url: UrlOrPath

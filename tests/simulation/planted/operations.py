@@ -45,7 +45,7 @@ OPERATIONS = {
     "settled_with_single_internal_replica": Bug(
         put(readiness, "awaiting_replicas", lambda *_: iter(())),
         "The new nodes of a grown cluster are not settled until the internal topics have more replicas",
-        "docs/reference/http.md",
+        "docs/internals/http.md",
     ),
     "founder_begins_second_cluster": Bug(
         put(bootstrap, "is_second_cluster", lambda *_: False),
