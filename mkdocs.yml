@@ -84,13 +84,7 @@ nav:
       - reference/configuration.md
       - reference/cluster.md
       - reference/security.md
-      - reference/trash.md
-      - reference/owners.md
-      - reference/ancestry.md
-      - reference/backups.md
-      - reference/mirrors.md
-      - reference/standby.md
-      - reference/remote-store.md
+      - reference/recovery.md
       - reference/monitoring.md
       - reference/console.md
       - reference/helm.md
@@ -131,6 +125,8 @@ nav:
       - internals/jobs.md
       - internals/connect.md
       - internals/connectors.md
+      - internals/recovery.md
+      - internals/mirrors.md
       - internals/streams.md
       - internals/event-time.md
       - internals/streams-versions.md

@@ -57,7 +57,7 @@ class TlsSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
 
 
 class MirrorSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
-    """What a mirror copies, and how it reaches the source. docs/reference/mirrors.md describes each setting."""
+    """What a mirror copies, and how it reaches the source. docs/reference/recovery.md describes each setting."""
 
     source: str | list[str] = msgspec.field(default="", name="from")
     name: str = DEFAULT_NAME

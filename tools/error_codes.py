@@ -68,7 +68,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     ),
     "MIRROR-LOOP": (
         "The source of a mirror is this cluster, or mirrors it.",
-        "Check `--from` and `--servers`, or first [promote](mirrors.md#promotion) the topics there.",
+        "Check `--from` and `--servers`, or first [promote](recovery.md#promotion) the topics there.",
     ),
     "MIRROR-NOT-READY": (
         "A promotion, resync or return would leave something behind, or the mirror's process does not respond.",
@@ -561,7 +561,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
     "NOT-ENOUGH-REPLICAS": (
         "Too few replicas are in sync, a mirror or a restore writes the topic, a transaction's coordinator is "
         "unavailable, or the partition has [too many producers](limits.md). Nothing was stored.",
-        "Start the missing nodes, finish the restore, or [promote](mirrors.md#promotion) the topic.",
+        "Start the missing nodes, finish the restore, or [promote](recovery.md#promotion) the topic.",
     ),
     "NOT-ENOUGH-REPLICAS-AFTER-APPEND": (
         "The ISR shrank below the minimum after the append. The record may be stored.",
