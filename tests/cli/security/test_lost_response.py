@@ -8,7 +8,7 @@ import pytest
 from ottla.cli.main import run
 from ottla.cli.security import secure
 from ottla.client.errors import AuthenticationFailed
-from ottla.common.reasons import Reason
+from ottla.common.reasons import ErrorInfo, Reason
 
 NO_LOGIN = Reason.LOGIN_REQUIRED
 
@@ -21,7 +21,7 @@ def test_a_refused_retry_proves_the_change(
 ) -> None:
     client = AsyncMock()
     client.admin.security_mode.return_value = before
-    client.admin.set_security_mode.side_effect = AuthenticationFailed("refused", reason=refusal)
+    client.admin.set_security_mode.side_effect = AuthenticationFailed("refused", info=refusal and ErrorInfo(refusal))
     monkeypatch.setattr(secure, "with_client", lambda _, work, secret_file: asyncio.run(work(client)))
     monkeypatch.setattr(secure, "describe_cluster", AsyncMock(return_value=Mock(nodes=[])))
     assert (run(["secure", "on", "--force"]) == 0) == succeeds
