@@ -127,6 +127,7 @@ nav:
       - internals/connectors.md
       - internals/recovery.md
       - internals/mirrors.md
+      - internals/earlier-releases.md
       - internals/streams.md
       - internals/event-time.md
       - internals/streams-versions.md
