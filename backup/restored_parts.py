@@ -472,14 +472,14 @@ async def warn_of_later_partitions(
 
 
 async def warn_of_other_histories(location: StoreLocation, topics: Collection[RestoreTarget]) -> None:
-    """Warn of the topics whose later parts may be of either of two histories."""
+    """Warn of the topics whose later parts may be of either of two diverged logs."""
     folders = [topic_folder(location.cluster_id, each.topic.topic_id) for each in topics]
     found = await bounded_gather(CONCURRENCY, (partial(has_other_history, location.store, each) for each in folders))
     if names := [each.topic.name for each, has_other in zip(topics, found, strict=True) if has_other]:
         eprint(
-            f"Warning: the store has two histories of {some_of(names)}, as after a rollback or a power cut. --latest "
-            "takes the one with the most parts that continues the backup. The old cluster has its own, and gets the "
-            "other with: ottla remote resume TOPIC, then ottla remote undelete TOPIC --as NAME"
+            f"Warning: the store has two diverged logs of {some_of(names)}, as after a rollback or a power cut. "
+            "--latest takes the one with the most parts that continues the backup. The old cluster has its own, and "
+            "gets the other with: ottla remote resume TOPIC, then ottla remote undelete TOPIC --as NAME"
         )
 
 

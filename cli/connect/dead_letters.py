@@ -76,9 +76,9 @@ def retry_dead(name: str, servers: str, *, yes: bool, file: str | None = None) -
         shown = ", ".join(keys[:KEYS_MAX]) + (", ..." if len(keys) > KEYS_MAX else "")
         eprint(visible(f"Skipped {counted(len(keys), 'record')}, because {reason}. Keys: {shown}"))
     if lost := sum(reason not in (*SUPERSEDED, DROPPED) for _, reason in skipped):
-        hint = f"Send them again from their origin. The topic {dead_letters[0].record.topic} still has them."
+        hint = f"Send them again from the source system. The topic {dead_letters[0].record.topic} still has them."
         if any(reason == NOT_KEPT for _, reason in skipped):
-            hint = "Send them again from their origin."
+            hint = "Send them again from the source system."
         if lost == sum(reason == REFUSED_AGAIN for _, reason in skipped):
             hint = "Correct the transforms or the schema, and retry again."
         raise incomplete(f"{lost} of them are left out, and may still be missing.", hint)

@@ -118,7 +118,7 @@ def reset_offsets(name: str, servers: str, group: str, *, yes: bool) -> None:
     if positions and all(is_sink_entry(*each) for each in positions):
         effect, start = "accepts its topics as they are", "continues at the offsets of its group"
     else:
-        effect, start = "writes again all that its origin still has", "starts from the beginning"
+        effect, start = "writes again all that its source system still has", "starts from the beginning"
     confirm(f"{question} It then {effect}.", yes)
     with_client(servers, lambda client: reset(client, name, worker_group.name, worker_group.offsets))
     later = "" if restart_in_workers(name, servers, worker_group) else " at its next start. If it runs now, restart it"

@@ -73,7 +73,7 @@ def wrong_role(site: Site) -> NotReady:
     hints = {
         "primary": "It is the primary already. A switch, failover or drill is for the standby, if it is to take over.",
         "drill": "End it first: ottla mirror drill --end",
-        "deposed": "ottla mirror run makes it the standby. If its successor is lost: ottla mirror failover --force",
+        "deposed": "ottla mirror run makes it the standby. If the new primary is lost: ottla mirror failover --force",
         "standby": "Copy its promoted topics again first: ottla mirror resync --promoted",
     }
     if site.is_provisional:

@@ -89,7 +89,7 @@ async def follow_primary(client: Client, name: str, work: Callable[[], Coroutine
     """Run ``work``, and start it again after each change of the site. Raises its errors, and ConfigError."""
     first = TaskSite(client) if client.cluster.latest else await TaskSite.of(client)
     if is_drill := first.is_drill:
-        log.warning("%s runs in a drill, so its origins and destinations must be copies of the primary's.", name)
+        log.warning("%s runs in a drill, so it must use test systems, and not those of the primary.", name)
     while True:
         at = TaskSite(client)
         if is_drill and not at.is_drill:

@@ -377,7 +377,7 @@ def test_a_restart_does_not_end_the_stop_after_a_rollback_of_few_parts_and_a_res
         await asyncio.sleep(5)
         assert (await diverged_topics(t.client), parts_in(t.store.objects, "")) == ([("t", True)], parts)
         await restore_into(t, t.image().cluster_id, prefix="old.", pattern="t", is_latest=True)
-        assert "the store has two histories of t" in capsys.readouterr().err
+        assert "the store has two diverged logs of t" in capsys.readouterr().err
         await t.client.admin.delete_topic("old.t")
         await resume(t.client, ["t"])
         await t.until_offloaded()

@@ -35,7 +35,7 @@ log = logging.getLogger("ottla.connect")
 UNITS_MAX = 100
 """A topic with more units counts as written by all, which bounds the size of its annotation."""
 FORMER_IDS_MAX = 4
-RESET = "To write again all that its origin still has: ottla connect offsets {} --reset"
+RESET = "To write again all that its source system still has: ottla connect offsets {} --reset"
 
 
 def routing_checksum(settings: object, code: Iterable[Any]) -> int:
@@ -89,11 +89,11 @@ class OutputTopics:
         units = self._entries_of(lost, positions)
         if any(action is Action.STOP for action, _ in lost.values()):
             repeated = ", ".join(sorted({*lost, *(other for topic in lost for other in self._sharing_units(topic))}))
-            effect = f"Reading again writes all that the origin still has, and repeats what is in {repeated:.1000}."
+            effect = f"Reading again writes all that the source system has, and repeats what is in {repeated:.1000}."
             effect += " Their consumers and sinks get all these records again."
             is_all = any(self._outputs[topic].units is None for topic in lost)
             raise PositionStop(f"{causes}.", effect, None if is_all else [(unit, None) for unit in units])
-        log.warning("%s reads again all that its origin still has for these topics: %s.", self._name, causes)
+        log.warning("%s reads again all that its source system still has for these topics: %s.", self._name, causes)
         for topic in lost:
             self._put(topic, None)
         return units
@@ -201,7 +201,7 @@ class OutputTopics:
         }[change]
 
     def _warn(self, cause: str, *, has_gap: bool = True) -> None:
-        gone = "Its origin cannot send them again, unless it has kept them for a standby."
+        gone = "Its source system cannot send them again, unless it has kept them for a standby."
         remedy = gone if self._recovery == "none" else RESET.format(self._name)
         log.warning("%s continues at its position, although %s.%s", self._name, cause, f" {remedy}" * has_gap)
 

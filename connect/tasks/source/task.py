@@ -73,7 +73,7 @@ DELETED = object()
 SINGLE = (Record, Records, Bad, Position)
 """The item types that are not lists."""
 SILENT = "the source to yield a record or CaughtUp"
-NO_RESPONSE = "its origin to respond"
+NO_RESPONSE = "its source system to respond"
 
 WriteDeadLetter = Callable[[SourceOutputs, Bad], None]
 

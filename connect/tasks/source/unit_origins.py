@@ -81,7 +81,7 @@ class UnitOrigins:
         if stored is not None:
             action = decide(origin_change(stored, found, has_known_record=is_known), recovery_of(self._source))
             if action is Action.REREAD:
-                what = position_text(unit) or "its origin"
+                what = position_text(unit) or "its source system"
                 log.warning("%s reads %s from the beginning: it is not the one of its position.", self._name, what)
                 del self._stored[subject]
                 self.changes.pop((UnitOrigin, subject), None)
@@ -105,7 +105,7 @@ class UnitOrigins:
         cause = "its settings have changed" if has_moved else "none of its first records is the same"
         if cause not in self._warned:
             self._warned.add(cause)
-            text = "%s continues at its position, although its origin may be another one: %s. %s"
+            text = "%s continues at its position, although its source system may be another one: %s. %s"
             log.warning(text, self._name, cause, RESET.format(self._name))
 
     async def _identified(self, unit: Any, position: Any, stored: UnitOrigin | None, *, is_stored: bool) -> UnitOrigin:
@@ -141,7 +141,7 @@ class UnitOrigins:
                     if len(found) == FIRST_RECORDS or isinstance(item, CaughtUp):
                         break
         except Exception as error:  # an origin may refuse to start over, and still serve the position
-            log.warning("%s cannot check that its origin is the same: %r", self._name, error)
+            log.warning("%s cannot check that its source system is the same: %r", self._name, error)
             return found or None
         return found
 

@@ -472,7 +472,7 @@ async def test_check_source_finds_a_source_that_ignores_its_position():
 
 
 @limited
-@pytest.mark.parametrize(("valid_s", "lag_s", "waiting"), [(5, 20, "its origin to respond"), (None, 0, "")])
+@pytest.mark.parametrize(("valid_s", "lag_s", "waiting"), [(5, 20, "its source system to respond"), (None, 0, "")])
 async def test_the_lag_of_a_silent_origin_counts_from_its_last_response(valid_s, lag_s, waiting):
     source, now_s = Scripted(), 0
     state = progress.TaskProgress(now_s=lambda: now_s)
