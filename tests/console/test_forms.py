@@ -153,12 +153,10 @@ def test_a_form_sends_once_keeps_its_text_and_shows_warnings(page: Page, servers
     for field, text in fields.items():
         expect(field).to_have_value(text)
 
-    action.scroll_into_view_if_needed()
-    box = action.bounding_box()
-    page.mouse.click(box["x"] + 5, box["y"] + 5)
+    action.click()
     expect(form.get_by_role("status").last).to_be_visible()
-    page.mouse.down(click_count=2)  # the second click of a double click, after the response
-    page.mouse.up(click_count=2)
+    for each in form.locator("menu button").all():  # any of them may be where the second click of a double click lands
+        each.dispatch_event("click", {"detail": 2})
     expect(form.get_by_role("status").last).to_contain_text("Compatible" if use.action == "Check" else WARNING)
     assert len(changes) == 2
 
