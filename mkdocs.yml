@@ -135,6 +135,7 @@ nav:
       - internals/tables.md
       - internals/http.md
       - internals/kafka.md
+      - internals/measurements.md
       - internals/simulation.md
       - internals/benchmarks.md
       - internals/contributing.md

@@ -1,4 +1,4 @@
-"""Draws the charts of docs/reference/performance.md: ``python -m tests.benchmarks.charts``.
+"""Draws the charts of the pages with measurements: ``python -m tests.benchmarks.charts``.
 
 Each chart shows the table below it, so a figure is written only once. Each row has its own scale, which begins at zero.
 """
@@ -7,7 +7,8 @@ import re
 from html import escape
 from pathlib import Path
 
-PAGE = Path(__file__).parents[2] / "docs/reference/performance.md"
+ROOT = Path(__file__).parents[2]
+PAGES = ROOT / "docs/reference/performance.md", ROOT / "docs/internals/measurements.md"
 WIDTH, LABEL_WIDTH, BAR_WIDTH, BAR_HEIGHT, ROW_HEIGHT = 680, 230, 320, 17, 46
 UNKNOWN = "?"
 COLOURS = "#2a6fb8", "#b4bac4"
@@ -33,8 +34,11 @@ def chart(table):
 
 def charts():
     """Return the text of each chart, by its path."""
-    found = re.findall(r"!\[.*\]\((.*)\)\n\n((?:\|.*\n)+)", PAGE.read_text())
-    return {PAGE.parent / name: "\n".join(chart(table)) for name, table in found}
+    return {
+        page.parent / name: "\n".join(chart(table))
+        for page in PAGES
+        for name, table in re.findall(r"!\[.*\]\((.*)\)\n\n((?:\|.*\n)+)", page.read_text())
+    }
 
 
 def draw() -> None:

@@ -1,4 +1,4 @@
-"""Writes the results of ``bench_shapes --results FILE`` into docs/reference/performance.md, and redraws its charts.
+"""Writes the results of ``bench_shapes --results FILE`` into the pages with measurements, and redraws their charts.
 
     python -m tests.benchmarks.kafka_tables FILE
 
@@ -13,7 +13,7 @@ from math import floor, log10
 from pathlib import Path
 from statistics import median
 
-from tests.benchmarks.charts import PAGE, UNKNOWN, draw
+from tests.benchmarks.charts import PAGES, UNKNOWN, draw
 from tests.benchmarks.shapes.targets import Samples, median_ratio
 
 BULK = {
@@ -78,12 +78,13 @@ class Tables:
         yield "memory of three nodes", {"after 1 KB records": BULK["consume, 1 KB"]}, self._compared("memory MB")
 
 
-def filled(page: str, cases: dict[str, Samples]) -> str:
+def filled(pages: list[str], cases: dict[str, Samples]) -> list[str]:
     for title, rows, cells in Tables(cases):
         body = "".join(f"| {' | '.join([label, *cells(case)])} |\n" for label, case in rows.items())
-        page, count = re.subn(rf"(?m)^(\| {title}.*\n.*\n)(?:\|.*\n)*", rf"\g<1>{body}", page)
-        assert count == 1, f"{PAGE} has {count} tables of {title}"
-    return page
+        results = [re.subn(rf"(?m)^(\| {title}.*\n.*\n)(?:\|.*\n)*", rf"\g<1>{body}", page) for page in pages]
+        pages, count = [page for page, _ in results], sum(count for _, count in results)
+        assert count == 1, f"the pages have {count} tables of {title}"
+    return pages
 
 
 def main() -> None:
@@ -94,7 +95,8 @@ def main() -> None:
             cases |= result["cases"]
         else:
             print(f"{shape} is left out, because Kafka was not warm")
-    PAGE.write_text(filled(PAGE.read_text(), cases))
+    for page, text in zip(PAGES, filled([page.read_text() for page in PAGES], cases), strict=True):
+        page.write_text(text)
     draw()
 
 
