@@ -136,6 +136,9 @@ nav:
       - internals/http.md
       - internals/kafka.md
       - internals/measurements.md
+      - internals/durability.md
+      - internals/security.md
+      - internals/commands.md
       - internals/simulation.md
       - internals/benchmarks.md
       - internals/contributing.md

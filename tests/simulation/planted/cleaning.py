@@ -92,24 +92,24 @@ CLEANING = {
     "compaction_outruns_replica": Bug(
         put(AbsentReplicas, "notice_for", lambda *_: None),
         "A replica that may have missed a tombstone or a marker starts afresh",
-        "docs/reference/guarantees.md",
+        "docs/internals/durability.md",
     ),
     "tombstones_wait_for_nobody": Bug(
         put(AbsentReplicas, "awaited", lambda *_: []),
         "Tombstones and markers stay while a replica catches up",
-        "docs/reference/guarantees.md",
+        "docs/internals/durability.md",
     ),
     "copy_kept_under_any_leader": Bug(
         put_at(
             "ottla.broker.replication.replica_fetcher.may_keep", lambda replica, _: not replica.log.open_transactions()
         ),
         "A copy starts afresh if its new leader has removed tombstones of records that it may have",
-        "docs/reference/guarantees.md",
+        "docs/internals/durability.md",
     ),
     "compacted_log_truncated": Bug(
         put_at("ottla.broker.replication.replica_fetcher._cuts_into_compacted", lambda *_: False),
         "A compacted log that loses committed records in an unclean election starts afresh",
-        "docs/reference/guarantees.md",
+        "docs/internals/durability.md",
     ),
     "swap_undone_half": Bug(
         put_at("ottla.log.partition.partition_log.finish_swaps", _undo_swaps),
@@ -139,22 +139,22 @@ CLEANING = {
     "scrub_ignores_keys": Bug(
         put(KeyDigest, "add", lambda *_: None),
         "A scrub finds a replica that has kept a deleted key or an aborted record",
-        "docs/reference/guarantees.md",
+        "docs/internals/durability.md",
     ),
     "scrub_condemns_without_majority": Bug(
         put_at("ottla.broker.scrub.replica_comparison.majority_of", lambda views, _: [min(views)]),
         "Only a majority of all replicas condemns one",
-        "docs/reference/guarantees.md",
+        "docs/internals/durability.md",
     ),
     "compacted_while_compared": Bug(
         put(ScrubSteps, "holds", lambda *_: False),
         "A log is not compacted while it is compared",
-        "docs/reference/guarantees.md",
+        "docs/internals/durability.md",
     ),
     "damage_opens_again": Bug(
         put_at("ottla.log.partition.partition_log.mark_corrupt", lambda *_: None),
         "A damaged log does not open again",
-        "docs/reference/guarantees.md",
+        "docs/internals/durability.md",
     ),
     "crc_not_looked_at": Bug(
         put(RecordBatch, "verify_crc", lambda batch: None),

@@ -60,12 +60,12 @@ OPERATIONS = {
     "log_starts_at_first_segment": Bug(
         put(partition_log, "recover", _recover_from_first_segment),
         "A first segment above the stored log start offset is damage",
-        "docs/reference/guarantees.md",
+        "docs/internals/durability.md",
     ),
     "missing_txn_index_means_no_aborts": Bug(
         put(recovery, "TXN_CRC_SUFFIX", TXN_INDEX_SUFFIX),
         "A missing transaction index is rebuilt",
-        "docs/reference/guarantees.md",
+        "docs/internals/durability.md",
     ),
     "removal_searched_in_one_response": Bug(
         put(QuorumRole, "watch", _watch_one_response),
