@@ -139,6 +139,7 @@ nav:
       - internals/durability.md
       - internals/security.md
       - internals/commands.md
+      - internals/console.md
       - internals/simulation.md
       - internals/benchmarks.md
       - internals/contributing.md
