@@ -390,7 +390,7 @@ SENTENCES: dict[str, tuple[str, str]] = {
         "In the diagnosis: records or jobs are not being processed.",
         "`ottla doctor` names the remedy.",
     ),
-    "APPLICATION-FAILED CONNECTOR-FAILING MIRROR-BEHIND MIRROR-NOTICE": (
+    "APPLICATION-FAILED APPLICATION-STOPPED CONNECTOR-FAILING MIRROR-BEHIND MIRROR-NOTICE": (
         "In the diagnosis: a Streams application, a connector or a mirror does not work.",
         "`ottla doctor` names the remedy.",
     ),

@@ -29,7 +29,9 @@ OUTAGES = (
     "OTTLA-NOT-SETTLED",
 )
 """The problems with which a node or a partition does not serve as it should, the most urgent first."""
-CAUSES = frozenset({*OUTAGES, "OTTLA-NODE-GONE", "OTTLA-DISK-FAILED"})
+CAUSES = frozenset(
+    {*OUTAGES, "OTTLA-NODE-GONE", "OTTLA-DISK-FAILED", "OTTLA-APPLICATION-FAILED", "OTTLA-APPLICATION-STOPPED"}
+)
 """The problems into which the findings with their subject as the cause are folded."""
 
 _RANKS = {code: rank for rank, code in enumerate(OUTAGES)}
@@ -98,7 +100,7 @@ def ranked_and_folded(findings: Iterable[Finding]) -> list[Finding]:
 
 
 def _root(index: int, ranked: Sequence[Finding], causes: Mapping[str, int]) -> int:
-    """Follow the causes of a finding. A node's cause is the quorum or the node itself, so the chain ends."""
+    """Follow the causes of a finding. A cause's own cause is the quorum or its own subject, so the chain ends."""
     while (cause := causes.get(ranked[index].cause, index)) != index:
         index = cause
     return index
@@ -111,6 +113,7 @@ def _with_effect(cause: Finding, effect: Finding) -> Finding:
         text=f"{cause.text} {effect.text}",
         remedy=f"{cause.remedy} {effect.remedy}" if effect.keeps_remedy else cause.remedy,
         facts={**cause.facts, "effects": tuple(dict.fromkeys((*known, effect.code)))},
+        needs=(*cause.needs, *effect.needs),
     )
 
 

@@ -12,6 +12,9 @@ from .findings import ADVICE, WARNING, Finding, Need
 
 IDLE_S = 3_600
 """Records that wait for longer have probably no reader."""
+RESTART_S = 60
+"""The workers of an application may be away for this long, as during a deployment."""
+APPLICATION_STOPPED = "OTTLA-APPLICATION-STOPPED"
 
 
 def reader_finding(severity: Severity, code: str, group: str, topic: str, text: str, remedy: str) -> Finding:
@@ -31,7 +34,15 @@ def reader_problems(rows: Iterable[Progress], now_ms: int, is_mirrored: Callable
             for severity, code, text, remedy in found:
                 text = f"{each.group} in {each.topic}: {text}"
                 finding = reader_finding(severity, code, each.group, each.topic, text, remedy)
-                yield finding._replace(subject=f"queue:{each.topic}") if each.kind == "queue" else finding
+                yield _of_program(finding, each)
+
+
+def _of_program(finding: Finding, progress: Progress) -> Finding:
+    if progress.kind == "queue":
+        return finding._replace(subject=f"queue:{progress.topic}")
+    if finding.code == APPLICATION_STOPPED:  # one problem for all its inputs, and for its failure
+        return finding._replace(subject=f"streams:{progress.group}", cause=f"streams:{progress.group}")
+    return finding
 
 
 def retry_remedy(command: str, topic: str) -> str:
@@ -81,6 +92,10 @@ def _stall(progress: Progress, now_ms: int) -> Iterator[tuple[Severity, str, str
         yield WARNING, "OTTLA-GROUP-STUCK", text, remedy
     elif status == "unsubscribed":
         yield ADVICE, "OTTLA-GROUP-IDLE", text, _forget(progress)
+    elif status == "stopped" and progress.kind == "streams" and (progress.behind_s or 0) > RESTART_S:
+        # A worker that is killed, or runs out of memory, records no failure.
+        remedy = f"Start a worker of this Streams application. If nobody needs it any more: ottla group rm {group}"
+        yield WARNING, APPLICATION_STOPPED, text, remedy
     elif status == "stopped" and progress.kind != "queue" and not progress.members and is_old:
         remedy = f"Start its consumers. If nobody needs the group: ottla group rm {group}"
         yield ADVICE, "OTTLA-GROUP-IDLE", text, remedy

@@ -15,7 +15,7 @@ def summary(progress: Progress) -> str:
     if progress.status in ("caught-up", "unknown"):
         return progress.status.replace("-", " ")
     if progress.kind == "retries":
-        return f"{progress.lag_figure.text('dead letter')} not retried"
+        return "marks which dead letters were retried"  # their owner has the number of those that wait
     lag = progress.lag_figure.text(noun)
     without_age = {
         "delayed": f"caught up, with {progress.lag_figure.text('delayed job')}",

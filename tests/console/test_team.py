@@ -34,3 +34,5 @@ def test_a_team_begins_with_its_own_topics_and_groups(shared, browser):
         expect(page.get_by_role("alert")).to_have_count(0)
         assert "b." not in page.inner_text("main")
         check_looks(page, "team")
+        page.goto(url(shared.running, "streams"))
+        expect(page.get_by_text("There are no applications among those that you may see.")).to_be_visible()

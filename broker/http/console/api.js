@@ -28,7 +28,7 @@ const unanswered = (method = 'GET') =>
     detail: 'This node does not answer.',
     hint:
       method === 'GET'
-        ? 'Open the console of another node.'
+        ? 'It may be waiting for other nodes. If the overview does not load either, open the console of another node.'
         : 'It may still have made the change. Check that before you send it again.',
     status: 0,
   });

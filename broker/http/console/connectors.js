@@ -8,7 +8,7 @@ import { Action } from './parts.js';
 import { html, useEffect, useState } from './preact.js';
 import { Dead, DeadLetters, Topics } from './programs.js';
 import { GroupHeadline } from './readers.js';
-import { Loaded, useRead, useRefusal } from './reads.js';
+import { Loaded, Nothing, useRead, useRefusal } from './reads.js';
 import { figure, whole } from './text.js';
 
 const TONES = { RUNNING: 'good', FAILED: 'bad', RESTARTING: 'warn', UNASSIGNED: 'warn' };
@@ -49,7 +49,7 @@ export function Connectors({ query, setQuery }) {
     <${Loaded} of=${poll}>
       ${({ connectors, total, workers, groups }) =>
         total === 0 && !match && groups.length < 2
-          ? html`<${Begin} />`
+          ? html`<${Nothing} noun="connectors"><${Begin} /><//>`
           : html` <div class="tools">
                 <${Filter} query=${query} setQuery=${setQuery} />
                 ${

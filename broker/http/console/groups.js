@@ -8,7 +8,7 @@ import { Action, Stat } from './parts.js';
 import { html, useState } from './preact.js';
 import { Jobs } from './queues.js';
 import { Headline, MissingGroups, Name, State, moment, span, toneOf } from './readers.js';
-import { Loaded, classOf, useRead, useRefusal } from './reads.js';
+import { Loaded, Nothing, classOf, useRead, useRefusal } from './reads.js';
 import { countRate, figure, whole } from './text.js';
 
 export function Groups({ query, setQuery }) {
@@ -51,9 +51,11 @@ export function Groups({ query, setQuery }) {
         ${
           found.length === 0
             ? unanswered.length === 0 &&
-              html`<p class="empty">
-                ${match ? 'No group matches.' : 'No groups yet. A group is created when a consumer joins it.'}
-              </p>`
+              html`<${Nothing} noun=${match ? 'matching groups' : 'groups'}
+                ><p class="empty">
+                  ${match ? 'No group matches.' : 'No groups yet. A group is created when a consumer joins it.'}
+                </p><//
+              >`
             : html`<${Paged} key=${match} rows=${found} noun="groups">
                 ${(page) =>
                   html`<table class="words readers">

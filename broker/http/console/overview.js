@@ -4,7 +4,7 @@ import { Stat } from './parts.js';
 import { html } from './preact.js';
 import { Problems } from './problems.js';
 import { UrgentGroups } from './readers.js';
-import { Loaded, useRead } from './reads.js';
+import { Loaded, Nothing, useRead } from './reads.js';
 import { bytes, counted, figure, rate, whole } from './text.js';
 
 const CHARTS = [
@@ -35,12 +35,14 @@ function Busiest() {
     <${Loaded} of=${busy}>
       ${({ topics }) =>
         topics.length === 0
-          ? html`<p class="empty">
-              No topics yet. Create one:
-              <code>
-                curl -d '{"topic": "orders"}' -H 'content-type: application/json' ${location.origin}/v1/topics
-              </code>
-            </p>`
+          ? html`<${Nothing} noun="topics"
+              ><p class="empty">
+                No topics yet. Create one:
+                <code>
+                  curl -d '{"topic": "orders"}' -H 'content-type: application/json' ${location.origin}/v1/topics
+                </code>
+              </p><//
+            >`
           : html`<table>
               <tbody>
                 ${topics

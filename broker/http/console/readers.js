@@ -1,7 +1,7 @@
 // The progress of groups, queues, Streams applications and connectors. The nodes compute and word it; this only shows it.
 import { link } from './address.js';
 import { html } from './preact.js';
-import { Loaded, useRead } from './reads.js';
+import { Loaded, Nothing, useRead } from './reads.js';
 import { countRate, figure, whole } from './text.js';
 
 const TONES = {
@@ -104,13 +104,18 @@ export function UrgentGroups({ all = false }) {
   return html`<${Loaded} of=${poll}>
     ${({ groups, total, has_all_groups: hasAll }) => {
       const rows = groups.filter(
-        (each) => all || each.lag > 0 || each.warnings.length > 0 || each.status === 'out-of-range',
+        (each) =>
+          each.kind !== 'retries' &&
+          (all || each.lag > 0 || each.warnings.length > 0 || each.status === 'out-of-range'),
       );
       return html`${!hasAll && html`<${MissingGroups} />`}
       ${
         rows.length > 0
           ? html`<${GroupTable} rows=${rows} />`
-          : hasAll && html`<p class="soft none">${all ? 'No groups yet.' : 'No group has lag.'}</p>`
+          : hasAll &&
+            html`<${Nothing} noun=${all ? 'groups' : 'groups with lag'}
+              ><p class="soft none">${all ? 'No groups yet.' : 'No group has lag.'}</p><//
+            >`
       }
       ${
         rows.length === URGENT_SHOWN &&

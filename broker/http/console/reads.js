@@ -93,6 +93,16 @@ export function useRefusal(operation, resource) {
   return data.mode !== 'on' || data.allowed ? '' : `You may not ${operation} ${any ? `any ${resource}` : resource}`;
 }
 
+// Says that a list is empty. The nodes leave out what the user may not see, so its children, which say that there is
+// nothing at all, are only for a user who may see all topics and groups.
+export function Nothing({ noun, children }) {
+  const refusals = [useRefusal('describe', 'topic:*'), useRefusal('describe', 'group:*')];
+  if (refusals.includes(null)) return null;
+  return refusals.some(Boolean)
+    ? html`<p class="empty">There are no ${noun} among those that you may see.</p>`
+    : children;
+}
+
 export const Problem = ({ error }) =>
   error && html`<p class="note bad" role="alert">${error.message} <span class="soft">${error.hint}</span></p>`;
 

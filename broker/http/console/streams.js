@@ -4,7 +4,7 @@ import { Filter, Sort, usePages } from './lists.js';
 import { html } from './preact.js';
 import { Dead, DeadLetters, Topics } from './programs.js';
 import { GroupHeadline, moment } from './readers.js';
-import { Loaded, useRead } from './reads.js';
+import { Loaded, Nothing, useRead } from './reads.js';
 import { figure, whole } from './text.js';
 
 const TONES = { running: 'good', loading: 'warn', stopped: 'soft', failed: 'bad' };
@@ -34,7 +34,7 @@ export function Applications({ query, setQuery }) {
     <${Loaded} of=${poll}>
       ${({ applications, total }) =>
         total === 0 && !match
-          ? html`<${Begin} />`
+          ? html`<${Nothing} noun="applications"><${Begin} /><//>`
           : html` <div class="tools">
                 <${Filter} query=${query} setQuery=${setQuery} />
               </div>

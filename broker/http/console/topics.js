@@ -4,7 +4,7 @@ import { Form, linesOf, shell } from './form.js';
 import { Filter, Sort, usePages } from './lists.js';
 import { Action, Field } from './parts.js';
 import { html, useState } from './preact.js';
-import { Loaded, useRefusal } from './reads.js';
+import { Loaded, Nothing, useRefusal } from './reads.js';
 import { bytes, counted, figure, rate } from './text.js';
 
 // The node reads the values, so that they mean the same as in a command.
@@ -98,7 +98,9 @@ export function Topics({ query, setQuery }) {
     <${Loaded} of=${poll}>
       ${({ topics, total, unanswered, has_all_groups: hasAllGroups }) =>
         total === 0
-          ? html`<p class="empty">${match ? 'No topic matches.' : 'No topics yet.'}</p>`
+          ? html`<${Nothing} noun=${match ? 'matching topics' : 'topics'}
+              ><p class="empty">${match ? 'No topic matches.' : 'No topics yet.'}</p><//
+            >`
           : html`${unanswered.map(
                 (each) =>
                   html`<p class="note" key=${each.node}>The figures of n${each.node} are unknown: ${each.problem}</p>`,

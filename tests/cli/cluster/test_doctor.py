@@ -4,7 +4,7 @@ import msgspec
 import pytest
 
 from ottla.broker.diagnosis.findings import ADVICE, ERROR, WARNING, Finding
-from ottla.broker.diagnosis.programs import FailingConnector
+from ottla.broker.diagnosis.programs import FailedApplication, FailingConnector
 from ottla.broker.diagnosis.rules import diagnose, presented
 from ottla.broker.diagnosis.transactions import Transactions, transaction_problems
 from ottla.cli.cluster import doctor
@@ -16,6 +16,7 @@ from ottla.protocol.balance import BalanceDescription
 from ottla.protocol.health import Outlier
 from ottla.protocol.metadata import BrokerEndpoint, TopicMetadata
 from ottla.protocol.nodes import DiskForecast, TlsDescription
+from ottla.protocol.progress import Progress
 from ottla.protocol.transactions import ListedTransaction
 from tests.helpers.diagnosis import diagnosis_of, examine, observation
 
@@ -265,3 +266,15 @@ def test_a_problem_that_a_user_may_not_see_is_counted() -> None:
     assert "hunter2" not in str(hidden)
     *shown, rest = presented(seen, diagnose(seen), lambda *_: True).problems
     assert (len(shown), rest.facts, shown[0].facts) == (20, {"count": 5}, {"workers": "pay"})
+
+
+def test_an_application_whose_workers_were_killed_is_one_problem() -> None:
+    def stopped(behind_s: float) -> list[Progress]:
+        return [Progress("shop", name, None, "streams", "stopped", lag=5, behind_s=behind_s) for name in "ab"]
+
+    assert examine(three(), groups=stopped(10)) == [], "it may be restarting"
+    (found,) = examine(three(), groups=stopped(120))
+    assert (found.severity, found.code, found.subject) == (WARNING, "OTTLA-APPLICATION-STOPPED", "streams:shop")
+    (found,) = examine(three(), groups=stopped(120), applications=[FailedApplication("shop", "KeyError")])
+    assert (found.code, "KeyError" in found.text) == ("OTTLA-APPLICATION-FAILED", True)
+    assert ("describe", "topic", "b") in found.needs
